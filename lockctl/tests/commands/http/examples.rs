@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::caller::Service;
-use crate::has;
+use super::caller::Service;
+use super::has;
 use crate::server::Server;
 
 /// The program below a heading of the page.

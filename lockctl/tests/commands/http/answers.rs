@@ -10,7 +10,7 @@ use jsonschema::Validator;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::caller::{Service, agent};
+use super::caller::{Service, agent};
 use crate::program::{NO_SERVER, until};
 use crate::server::{Server, is_member};
 

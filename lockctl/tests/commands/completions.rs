@@ -1,14 +1,10 @@
 //! Completions, as the shells call them.
 
-#[path = "../../lock-client/tests/fake/mod.rs"]
-mod fake;
-mod program;
-
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use fake::Cluster;
-use program::{NO_SERVER, endpoints, held_elsewhere, output};
+use crate::fake::Cluster;
+use crate::program::{NO_SERVER, endpoints, held_elsewhere, output};
 
 /// The completions of the last word.
 fn completions(endpoints: &str, words: &[&str]) -> Vec<String> {

@@ -1,9 +1,5 @@
 //! `lockctl run`: commands under locks, their signals, and their end when the locks are lost.
 
-#[path = "../../lock-client/tests/fake/mod.rs"]
-mod fake;
-mod program;
-
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -13,10 +9,14 @@ use std::process::{Child, ChildStdin, Command, Output, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fake::Cluster;
-use program::{Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, lockctl, output, pid_in, runs, signal, until};
 use rustix::process::{Pid, Signal, geteuid, getpid, kill_process_group, set_child_subreaper};
 use rustix_libc_wrappers::process::SignalExt;
+
+use crate::fake::Cluster;
+use crate::program;
+use crate::program::{
+    Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, lockctl, output, pid_in, runs, signal, until,
+};
 
 /// Variable with the arguments of a `lockctl` to which the kernel gives orphans.
 const SUBREAPER: &str = "TEST_SUBREAPER";
@@ -347,7 +347,7 @@ fn orphans_that_come_to_lockctl_are_reaped() {
         "for i in 1 2 3 4 5; do (sleep 0.01 &); done; echo $$ > {file_path}; while [ ! -e {stop_path} ]; do sleep 0.02; done"
     );
     let mut lockctl = Command::new(std::env::current_exe().expect("it runs"));
-    lockctl.args(["--exact", "orphans_that_come_to_lockctl_are_reaped", "--nocapture"]).stdout(Stdio::null());
+    lockctl.args(["--exact", "run::orphans_that_come_to_lockctl_are_reaped", "--nocapture"]).stdout(Stdio::null());
     lockctl
         .env("LOCK_ENDPOINTS", endpoints(&cluster))
         .env(SUBREAPER, ["run", "l", "--", "sh", "-c", &script].join("\n"));

@@ -1,18 +1,15 @@
 //! `lockctl` as people and scripts call it: without a cluster, and with a small one in memory.
 
-#[path = "../../lock-client/tests/fake/mod.rs"]
-mod fake;
-mod member;
-mod program;
-
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 
-use fake::Cluster;
 use lock_client::Mode;
-use program::{Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, lockctl, output, until};
 use serde_json::Value;
+
+use crate::fake::Cluster;
+use crate::member;
+use crate::program::{Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, lockctl, output, until};
 
 #[test]
 fn an_error_in_the_command_line_is_one_line_and_exit_2() {

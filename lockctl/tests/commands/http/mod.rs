@@ -4,20 +4,9 @@ mod answers;
 mod browser;
 mod caller;
 mod examples;
-#[path = "../../../lock-client/tests/fake/mod.rs"]
-mod fake;
 mod faults;
 mod page;
-#[path = "../program/mod.rs"]
-mod program;
-#[path = "../server/mod.rs"]
-mod server;
 mod sockets;
-
-#[test]
-fn the_server_of_the_other_tests() {
-    server::run();
-}
 
 /// Whether a program exists. If not, reports that a test is skipped.
 fn has(program: &str) -> bool {

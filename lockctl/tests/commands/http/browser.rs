@@ -4,8 +4,8 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::caller::Process;
-use crate::has;
+use super::caller::Process;
+use super::has;
 use crate::program::{Lines, until};
 
 /// An open page.

@@ -1,7 +1,5 @@
 //! `lockctl snapshot`: where a backup is written, and what stays as it was.
 
-mod member;
-
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
@@ -9,8 +7,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use lock_protocol::BackupHeader;
-use member::{STATE, backup_header};
 use rustix::fs::{CWD, Mode, mkfifoat};
+
+use crate::member;
+use crate::member::{STATE, backup_header};
 
 /// Exit status and all that is printed.
 fn lockctl(endpoints: &str, arguments: &[&str]) -> (Option<i32>, String) {

@@ -1,5 +1,4 @@
 //! Starts `lockctl` as a child of a test, and looks at processes.
-#![allow(dead_code, reason = "each test program uses a part of it")]
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

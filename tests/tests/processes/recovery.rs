@@ -11,7 +11,6 @@
     reason = "these tests run real processes in real time; the bans are for the simulator"
 )]
 
-#[path = "recovery/volume.rs"]
 mod volume;
 
 use std::path::Path;

@@ -1,12 +1,11 @@
 //! Output at a terminal: it fits, has colour, and a watch ends with a key.
 
-mod member;
-
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use member::Members;
+use crate::member;
+use crate::member::Members;
 
 /// Longest wait on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 
-use crate::caller::Process;
-use crate::has;
+use super::caller::Process;
+use super::has;
 use crate::program::{Lines, NO_SERVER, lockctl, output};
 use crate::server::is_member;
 

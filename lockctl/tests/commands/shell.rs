@@ -1,21 +1,19 @@
 //! `lockctl acquire` and `release` in scripts: for whom a lock is held, until when, and who can
 //! release it.
 
-#[path = "../../lock-client/tests/fake/mod.rs"]
-mod fake;
-mod program;
-
 use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fake::Cluster;
 use lock_client::{Mode, blocking};
-use program::{endpoints, exit_of, held_elsewhere, output, pid_in, signal, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::fake::Cluster;
+use crate::program;
+use crate::program::{endpoints, exit_of, held_elsewhere, output, pid_in, signal, until};
 
 /// A script that calls `lockctl`, in a directory of its own.
 fn script(cluster: &Cluster, dir: &TempDir, text: &str) -> Command {

@@ -1,12 +1,10 @@
 //! The web page in a real browser.
 
-#[path = "../member/mod.rs"]
-mod member;
-
 use lock_client::Mode;
 
-use crate::browser::Browser;
-use crate::caller::Service;
+use super::browser::Browser;
+use super::caller::Service;
+use crate::member;
 use crate::program::NO_SERVER;
 use crate::server::{Server, is_member};
 

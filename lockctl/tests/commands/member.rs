@@ -1,6 +1,5 @@
 //! Members in memory: they report their status, list many locks and give backups, but grant
 //! nothing.
-#![allow(dead_code, reason = "each test program uses a part of it")]
 
 use futures::StreamExt;
 use lock_protocol::{

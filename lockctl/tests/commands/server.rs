@@ -1,5 +1,4 @@
 //! A real lock server for tests: this test program, started again.
-#![allow(dead_code, reason = "each test program uses a part of it")]
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

@@ -1,22 +1,14 @@
 //! `lockctl` with a real lock server, for what the test cluster in memory does not implement.
 
-#[path = "../../lock-client/tests/fake/mod.rs"]
-mod fake;
-mod program;
-mod server;
-
 use lock_client::{LockClient, Mode, blocking};
-use program::{exit_of, lockctl, output, until};
 use serde_json::Value;
-use server::Server;
+
+use crate::program;
+use crate::program::{exit_of, lockctl, output, until};
+use crate::server::Server;
 
 fn waiters(client: &blocking::LockClient, name: &str) -> usize {
     client.inspect(name).expect("an answer").waiters.len()
-}
-
-#[test]
-fn the_server_of_the_other_tests() {
-    server::run();
 }
 
 #[test]

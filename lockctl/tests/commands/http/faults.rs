@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use crate::caller::{Process, Service, agent, ask};
+use super::caller::{Process, Service, agent, ask};
 use crate::program::signal;
 use crate::server::Server;
 

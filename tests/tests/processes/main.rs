@@ -1,0 +1,14 @@
+//! Tests with real server processes. They are one program, because they mostly wait and cargo runs
+//! only one program at a time.
+
+mod backup;
+mod campaign;
+mod features;
+mod kill_loops;
+mod lab;
+mod recovery;
+mod ring;
+mod rolling_upgrade;
+mod scale;
+mod security;
+mod watches;
