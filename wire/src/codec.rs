@@ -3,6 +3,7 @@
 use std::io;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::task::{Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
@@ -14,6 +15,12 @@ use crate::Connection;
 /// Largest frame that a service sends or accepts, in bytes. tarpc ends the connection at a larger
 /// one, so services split their answers into pages well below it.
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
+/// Capacity of a connection's read buffer, in bytes. It grows for a larger frame.
+const READ_BYTES: usize = 8 << 10;
+/// First capacity for an encoded message, in bytes. A request for one lock fits into it.
+const MESSAGE_BYTES: usize = 256;
+/// Number of messages after which [`messages`] asks the system again to delay acknowledgements.
+const DELAY_EVERY_MESSAGES: u64 = 32;
 
 /// [`postcard`] as a codec for tokio-serde.
 #[derive(Debug)]
@@ -29,7 +36,7 @@ impl<In, Out: Serialize> tokio_serde::Serializer<Out> for Postcard<In, Out> {
     type Error = io::Error;
 
     fn serialize(self: Pin<&mut Self>, item: &Out) -> io::Result<Bytes> {
-        postcard::to_stdvec(item).map(Bytes::from).map_err(io::Error::other)
+        postcard::to_extend(item, Vec::with_capacity(MESSAGE_BYTES)).map(Bytes::from).map_err(io::Error::other)
     }
 }
 
@@ -70,7 +77,10 @@ where
     Out: Serialize,
 {
     let mut parts = FramedParts::new::<Bytes>(connection, framing());
-    parts.read_buf = read.into();
+    // When the buffer is used up, its successor gets the capacity with which it was made. With a
+    // small one, each frame would take three reads.
+    parts.read_buf = BytesMut::with_capacity(READ_BYTES);
+    parts.read_buf.extend_from_slice(read);
     tarpc::serde_transport::new(Framed::from_parts(parts), Postcard::default())
 }
 
@@ -95,12 +105,20 @@ pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<
     result
 }
 
-/// Reads a message from each frame until the connection ends.
+/// Reads a message from each frame until the connection ends. This side sends nothing.
 pub fn messages<Message: for<'a> Deserialize<'a>>(
     connection: Connection,
 ) -> impl Stream<Item = io::Result<Message>> + Unpin {
     let decode = |frame: io::Result<BytesMut>| postcard::from_bytes(&frame?).map_err(io::Error::other);
-    FramedRead::new(connection, framing()).map(decode)
+    let (mut frames, mut count) = (FramedRead::new(connection, framing()), 0_u64);
+    futures::stream::poll_fn(move |cx| {
+        let frame = ready!(frames.poll_next_unpin(cx));
+        count += 1;
+        if count.is_multiple_of(DELAY_EVERY_MESSAGES) {
+            frames.get_ref().delay_acknowledgements();
+        }
+        Poll::Ready(frame.map(decode))
+    })
 }
 
 fn framing() -> LengthDelimitedCodec {

@@ -90,7 +90,8 @@ async fn dial_found(
         let mut connection = match tls {
             None => Connection::plain(socket),
             Some((tls, expected)) => {
-                Connection::secure(handshake::connect(tls, expected, socket).await.map_err(DialError::Tls)?)
+                // Boxed, because the handshake is many times as large as the rest of this future.
+                Connection::secure(Box::pin(handshake::connect(tls, expected, socket)).await.map_err(DialError::Tls)?)
             }
         };
         hello.write(&mut connection).await.map_err(|error| hello_error(error.into()))?;

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tarpc::ChannelError;
 use tarpc::server::{BaseChannel, Channel, Config, InFlightRequest};
@@ -94,11 +94,9 @@ where
     while let Some(request) = requests.next().await {
         let large = LargePlace { places: Arc::clone(&places), taken: Arc::default() };
         let execution = execute(request?, Call { large: large.clone(), connection: Arc::downgrade(&open) });
-        drop(tokio::spawn(async move {
-            execution.await;
-            // Kept until the answer is sent, so that the next large answer is not made earlier.
-            drop(large);
-        }));
+        // Boxed, because it is large and would be copied several times. The place is kept until the
+        // answer is sent, so that the next large answer is not made earlier.
+        drop(tokio::spawn(Box::pin(execution).map(move |()| drop(large))));
     }
     Ok(())
 }

@@ -133,14 +133,15 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>) {
     let peer = connection.peer();
     let mut connection = match &edge.tls {
         None => connection,
-        Some(tls) => match connection.secured(tls).await {
+        // Boxed, so that the task does not keep the memory of the handshake.
+        Some(tls) => match Box::pin(connection.secured(tls)).await {
             Ok(connection) => connection,
             Err(problem) => return edge.refused_by_tls(&peer, &problem),
         },
     };
     let (reason, refused) = match connection.read_hello().await {
         Ok(hello) => match hello.role {
-            Role::Peer => return edge.serve_member(connection, hello).await,
+            Role::Peer => return Box::pin(edge.serve_member(connection, hello)).await,
             Role::Client | Role::Callback => match edge.check(&connection, &hello).await {
                 Ok(()) => return edge.serve_client(connection, hello).await,
                 Err(turned_away) => turned_away,
