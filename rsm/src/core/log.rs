@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::core::limits::WINDOW_ENTRIES;
 use crate::{Entry, Viewstamp};
 
 /// The entries after the base.
@@ -59,7 +60,12 @@ impl Log {
 
     /// The number of entries up to an op.
     fn count_to(&self, op: u64) -> usize {
-        self.entries.partition_point(|held| held.entry.viewstamp.op <= op)
+        let is_counted = |held: &Held| held.entry.viewstamp.op <= op;
+        // Nearly all searches end at one of the last entries.
+        match self.entries.iter().rev().take(WINDOW_ENTRIES + 1).position(is_counted) {
+            Some(later) => self.entries.len() - later,
+            None => self.entries.partition_point(is_counted),
+        }
     }
 
     /// The size of the entries after one op up to another, in bytes.
@@ -70,11 +76,8 @@ impl Log {
 
     /// Whether the log holds this viewstamp. The base counts.
     pub(crate) fn contains(&self, viewstamp: Viewstamp) -> bool {
-        viewstamp == self.base
-            || self
-                .entries
-                .binary_search_by_key(&viewstamp.op, |held| held.entry.viewstamp.op)
-                .is_ok_and(|at| self.entries[at].entry.viewstamp == viewstamp)
+        let last = self.count_to(viewstamp.op).checked_sub(1);
+        viewstamp == last.map_or(self.base, |at| self.entries[at].entry.viewstamp)
     }
 
     /// The highest viewstamp of the log whose view and op are not above the given ones. `None` if

@@ -164,7 +164,7 @@ pub(super) fn writer<S: RecordStore>(
             inbox.fail("the log writer failed an assertion: this is a bug".into());
         }
     })?;
-    Ok((Writer::Thread(groups), Some(thread)))
+    Ok((Writer::Thread(groups, thread.thread().clone()), Some(thread)))
 }
 
 /// The parts of the replica thread except the replica and the store.

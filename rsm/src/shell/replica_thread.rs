@@ -286,7 +286,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             }
             // If this thread writes the store itself, records may have become durable. The loop
             // ends, because each turn needs new durable records or a new bound from the ring.
-            let has_progressed = !matches!(self.writer, Writer::Thread(_)) && self.inbox.durable() != durable;
+            let has_progressed = !matches!(self.writer, Writer::Thread(..)) && self.inbox.durable() != durable;
             if has_progressed {
                 self.take_durable();
             } else if !self.tend_ring() {

@@ -4,6 +4,7 @@
 //! result is unknown.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use tokio::sync::oneshot;
 
@@ -59,20 +60,17 @@ impl Waiters {
     pub(super) fn answer(&mut self, tag: Tag, answer: Answered) {
         let number = tag >> PLACE_BITS;
         let place = (tag & (SUBMIT_ALL_MAX_COMMANDS as u64 - 1)) as usize;
-        let finished = match self.waiters.get_mut(&number) {
-            None => return,
-            Some(Waiter::One(_)) => true,
-            Some(Waiter::All { missing, answers, .. }) => {
-                answers[place] = answer.clone();
-                *missing -= 1;
-                *missing == 0
-            }
-        };
-        if finished {
-            match self.waiters.remove(&number) {
-                Some(Waiter::One(reply)) => drop(reply.send(answer)),
-                Some(Waiter::All { answers, reply, .. }) => drop(reply.send(answers)),
-                None => {}
+        let Entry::Occupied(mut waiter) = self.waiters.entry(number) else { return };
+        if let Waiter::All { missing: missing @ 2.., answers, .. } = waiter.get_mut() {
+            *missing -= 1;
+            answers[place] = answer;
+            return;
+        }
+        match waiter.remove() {
+            Waiter::One(reply) => drop(reply.send(answer)),
+            Waiter::All { mut answers, reply, .. } => {
+                answers[place] = answer;
+                drop(reply.send(answers));
             }
         }
     }

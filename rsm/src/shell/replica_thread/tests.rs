@@ -103,7 +103,7 @@ fn bench() -> Bench {
         tick: Timing::default().tick,
         requests,
         inbox,
-        writer: Writer::Thread(writer),
+        writer: Writer::Thread(writer, std::thread::current()),
         links,
         break_points,
         catch_up: CatchUpReport::new(Instant::now(), 0),

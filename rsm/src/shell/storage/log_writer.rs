@@ -6,9 +6,10 @@
 //! data again, because it has it in memory.
 
 use std::sync::Arc;
+use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use nvm_log::Finding;
 
 use crate::shell::inbox::{Ending, Inbox};
@@ -28,8 +29,8 @@ const SCRUB_EVERY: Duration = Duration::from_millis(100);
 
 /// Where the replica thread sends its records.
 pub(crate) enum Writer<S> {
-    /// To the log writer's thread.
-    Thread(Sender<Vec<Record>>),
+    /// To the log writer's thread, which must be unparked for each group.
+    Thread(Sender<Vec<Record>>, Thread),
     /// Directly to the store, for memory.
     Inline(RecordWriter<S>, ScrubClock),
 }
@@ -53,7 +54,11 @@ impl<S: RecordStore> Writer<S> {
     /// Takes the records out of the vector. Returns `false` if the log writer has ended.
     pub(crate) fn take(&mut self, records: &mut Vec<Record>, inbox: &Inbox) -> bool {
         match self {
-            Writer::Thread(groups) => groups.send(std::mem::take(records)).is_ok(),
+            Writer::Thread(groups, thread) => {
+                let is_sent = groups.send(std::mem::take(records)).is_ok();
+                thread.unpark();
+                is_sent
+            }
             Writer::Inline(writer, _) => {
                 let result = writer.carry_out(records, |told| inbox.note_told(told));
                 records.clear();
@@ -65,7 +70,7 @@ impl<S: RecordStore> Writer<S> {
     /// Whether the log writer keeps up. If not, [`Self::take`] may wait for it.
     pub(crate) fn has_room(&self) -> bool {
         match self {
-            Writer::Thread(groups) => groups.len() < QUEUE_MAX_GROUPS / 2,
+            Writer::Thread(groups, _) => groups.len() < QUEUE_MAX_GROUPS / 2,
             Writer::Inline(..) => true,
         }
     }
@@ -73,7 +78,7 @@ impl<S: RecordStore> Writer<S> {
     /// Makes the mirror record durable. Returns `false` if that failed.
     pub(crate) fn set_mirror(&mut self, mirror: Option<Mirror>, inbox: &Inbox) -> bool {
         match self {
-            Writer::Thread(_) => false,
+            Writer::Thread(..) => false,
             Writer::Inline(writer, _) => {
                 writer.set_mirror(mirror).map_err(|error| inbox.fail(fault_line(&error))).is_ok()
             }
@@ -98,8 +103,12 @@ impl<S: RecordStore> Writer<S> {
 
     /// Ends the writer. The thread first writes what waits.
     pub(crate) fn end(self, inbox: &Inbox) {
-        if let Writer::Inline(writer, _) = self {
-            finish(writer, inbox);
+        match self {
+            Writer::Thread(groups, thread) => {
+                drop(groups);
+                thread.unpark();
+            }
+            Writer::Inline(writer, _) => finish(writer, inbox),
         }
     }
 }
@@ -113,10 +122,17 @@ pub(crate) fn queue() -> (Sender<Vec<Record>>, Receiver<Vec<Record>>) {
 pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver<Vec<Record>>, inbox: &Arc<Inbox>) {
     let mut clock = ScrubClock::default();
     loop {
-        let mut records = match groups.recv_timeout(SCRUB_EVERY) {
+        // A blocking receive would first spin and yield, on a core that the acknowledgement needs.
+        let next = groups.try_recv().or_else(|error| {
+            if error.is_empty() {
+                std::thread::park_timeout(SCRUB_EVERY);
+            }
+            groups.try_recv()
+        });
+        let mut records = match next {
             Ok(records) => records,
-            Err(RecvTimeoutError::Timeout) => Vec::new(),
-            Err(RecvTimeoutError::Disconnected) => break,
+            Err(TryRecvError::Empty) => Vec::new(),
+            Err(TryRecvError::Disconnected) => break,
         };
         while records.len() < GROUP_MAX_RECORDS {
             match groups.try_recv() {
