@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use crate::core::error::is_full;
-use crate::core::layout::Geometry;
+use crate::core::layout::{Geometry, PAGE};
 use crate::core::superblock::Superblock;
 use crate::medium::Media;
 use crate::shell::dax::DaxMedium;
@@ -110,7 +110,10 @@ fn write_zeros(file: &File, size: u64) -> io::Result<()> {
     let zeros = vec![0; 1 << 20];
     let mut offset = 0;
     while offset < size {
-        let len = (size - offset).min(zeros.len() as u64);
+        // Linux caches a large write as one unit, and examines the whole unit when a part of it is
+        // flushed. Each flush writes a mark into the first MiB, so that part gets small units.
+        let step = if offset < zeros.len() as u64 { PAGE } else { zeros.len() as u64 };
+        let len = (size - offset).min(step);
         file.write_all_at(&zeros[..len as usize], offset)?;
         offset += len;
     }
