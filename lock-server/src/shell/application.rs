@@ -6,10 +6,8 @@
 //! which cannot be lost.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
 use lock_protocol::{LocksPage, ReadLocks, Refusal};
 use rsm::{Application, SnapshotPart, StateMachine};
 use tokio::sync::watch;
@@ -17,12 +15,8 @@ use tokio::sync::watch;
 use crate::core::machine::Machine;
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::metrics::Counters;
+use crate::shell::outlet::Outlet;
 use crate::shell::watches::Watches;
-
-/// Capacity of the queues to the revoker and the retryer, events.
-const EVENTS_MAX: usize = 16 << 10;
-/// Most notices in one event. This limits the memory of a full queue to about 100 MB.
-const EVENT_MAX_NOTICES: usize = 64;
 
 /// The lock machine, and where its effects go.
 #[derive(Debug)]
@@ -61,94 +55,6 @@ pub(crate) struct Outlets {
     pub(crate) retryer: Outlet<RetryerEvent>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) watches: Arc<Watches>,
-}
-
-/// The sending end of a bounded queue to a thread. Sending never waits.
-#[derive(Debug)]
-pub(crate) struct Outlet<E> {
-    /// `None` only wakes the thread.
-    events: Sender<Option<E>>,
-    flags: Arc<Flags>,
-}
-
-/// The receiving end of such a queue.
-#[derive(Debug)]
-pub(crate) struct Inlet<E> {
-    events: Receiver<Option<E>>,
-    flags: Arc<Flags>,
-}
-
-#[derive(Debug, Default)]
-struct Flags {
-    lost: AtomicBool,
-    ending: AtomicBool,
-}
-
-/// Makes a queue.
-pub(crate) fn outlet<E>() -> (Outlet<E>, Inlet<E>) {
-    let (sender, events) = bounded(EVENTS_MAX);
-    let flags = Arc::new(Flags::default());
-    (Outlet { events: sender, flags: Arc::clone(&flags) }, Inlet { events, flags })
-}
-
-impl<E> Clone for Outlet<E> {
-    fn clone(&self) -> Self {
-        Outlet { events: self.events.clone(), flags: Arc::clone(&self.flags) }
-    }
-}
-
-impl<E> Outlet<E> {
-    /// Sends an event. If the queue is full, the event is lost and the thread is told so.
-    pub(crate) fn give(&self, event: E) {
-        if self.events.try_send(Some(event)).is_err() {
-            self.flags.lost.store(true, Ordering::Release);
-        }
-    }
-
-    /// Sends these items in events of limited size.
-    fn give_all<T>(&self, all: Vec<T>, event: impl Fn(Vec<T>) -> E) {
-        let mut all = all.into_iter();
-        while all.len() > 0 {
-            self.give(event(all.by_ref().take(EVENT_MAX_NOTICES).collect()));
-        }
-    }
-
-    /// Tells the thread that events were lost.
-    fn lose(&self) {
-        self.flags.lost.store(true, Ordering::Release);
-        drop(self.events.try_send(None));
-    }
-
-    /// Sends an event. If the queue is full, the event is lost and the thread is not told.
-    pub(crate) fn nudge(&self, event: E) {
-        drop(self.events.try_send(Some(event)));
-    }
-
-    /// Tells the thread to end.
-    pub(crate) fn end(&self) {
-        self.flags.ending.store(true, Ordering::Release);
-        drop(self.events.try_send(None));
-    }
-}
-
-impl<E> Inlet<E> {
-    /// Waits at most `wait` for an event. Returns it with the events behind it, at most `limit`
-    /// together.
-    pub(crate) fn take(&self, wait: Duration, limit: usize) -> Vec<E> {
-        let Ok(first) = self.events.recv_timeout(wait) else { return Vec::new() };
-        let rest = self.events.try_iter().take(limit.saturating_sub(1));
-        std::iter::once(first).chain(rest).flatten().collect()
-    }
-
-    /// Whether events were lost since the last call.
-    pub(crate) fn has_lost(&self) -> bool {
-        self.flags.lost.swap(false, Ordering::AcqRel)
-    }
-
-    /// Whether the thread has to end.
-    pub(crate) fn is_ending(&self) -> bool {
-        self.flags.ending.load(Ordering::Acquire)
-    }
 }
 
 impl LockApplication {
@@ -254,23 +160,5 @@ impl Application for LockApplication {
         }
         self.outlets.watches.collect(&mut self.machine);
         self.beat(|serving| serving);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_full_queue_drops_events_and_tells_the_thread_that_some_were_lost() {
-        let (outlet, inlet) = outlet();
-        outlet.give_all((0..100).collect::<Vec<u8>>(), |some| some);
-        assert_eq!(inlet.take(Duration::ZERO, 9).iter().map(Vec::len).collect::<Vec<_>>(), [64, 36]);
-        assert!(!inlet.has_lost());
-        outlet.give_all(vec![0; EVENT_MAX_NOTICES * EVENTS_MAX + 1], |some| some);
-        assert_eq!(inlet.take(Duration::ZERO, usize::MAX).concat().len(), EVENT_MAX_NOTICES * EVENTS_MAX);
-        assert!(inlet.has_lost() && !inlet.has_lost());
-        outlet.lose();
-        assert!(inlet.take(Duration::ZERO, 9).is_empty() && inlet.has_lost(), "the thread wakes up without an event");
     }
 }

@@ -1,50 +1,54 @@
-//! The thread around [`primary::Retryer`](crate::core::primary::Retryer): passes events and time to
-//! it, and makes its calls.
+//! The shell of [`Retryer`]: passes events to it, and makes its calls.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::core::primary::{Call, Retryer, RetryerEvent};
-use crate::shell::application::{Inlet, Outlet};
 use crate::shell::callbacks::Callbacks;
+use crate::shell::duty::{Duty, SMALL_MAX_NOTICES};
+use crate::shell::outlet::Outlet;
 
-/// The longest sleep.
-const IDLE: Duration = Duration::from_secs(1);
-/// Most events that are taken before the next call.
-const EVENTS_AT_ONCE: usize = 256;
-
-/// What the thread owns.
-pub(crate) struct RetryerThread {
+/// The retryer, and what it needs to call clients.
+pub(crate) struct RetryerDuty {
+    pub(crate) core: Retryer,
     pub(crate) callbacks: Arc<Callbacks>,
-    pub(crate) inlet: Inlet<RetryerEvent>,
     /// Receives the ends of calls.
     pub(crate) outlet: Outlet<RetryerEvent>,
 }
 
-impl RetryerThread {
-    /// Runs until told to end.
-    pub(crate) fn run(self) {
-        let start = Instant::now();
-        let mut core = Retryer::default();
-        while !self.inlet.is_ending() {
-            let wait = core.due().map_or(IDLE, |at| at.saturating_sub(start.elapsed()).min(IDLE));
-            let events = self.inlet.take(wait, EVENTS_AT_ONCE);
-            let now = start.elapsed();
-            events.into_iter().for_each(|event| core.on_event(now, event));
-            // Lost events need no action, because clients ask for their grants by themselves.
-            self.inlet.has_lost();
-            while let Some(call) = core.next_call(now) {
-                self.call(&mut core, now, call);
-            }
+impl Duty for RetryerDuty {
+    type Event = RetryerEvent;
+
+    fn is_small(event: &RetryerEvent) -> bool {
+        match event {
+            RetryerEvent::Granted(notices) => notices.len() <= SMALL_MAX_NOTICES,
+            RetryerEvent::Connected(_) | RetryerEvent::Ended { .. } => true,
+            RetryerEvent::Stopped => false,
         }
     }
 
-    fn call(&self, core: &mut Retryer, now: Duration, call: Call) {
+    fn on_event(&mut self, now: Duration, event: RetryerEvent) {
+        self.core.on_event(now, event);
+    }
+
+    /// Needs no action, because clients ask for their grants by themselves.
+    fn on_lost(&mut self, _: Duration) {}
+
+    fn begin_calls(&mut self, now: Duration) {
+        while self.act(now) {}
+    }
+
+    fn act(&mut self, now: Duration) -> bool {
+        let Some(Call { session, number, notices }) = self.core.next_call(now) else { return false };
         let outlet = self.outlet.clone();
-        let Call { session, number, notices } = call;
         let ended = move |acknowledged| outlet.nudge(RetryerEvent::Ended { session, number, acknowledged });
         if !self.callbacks.notify(session, notices, ended) {
-            core.not_connected(now, session);
+            self.core.not_connected(now, session);
         }
+        true
+    }
+
+    fn due(&self) -> Option<Duration> {
+        self.core.due()
     }
 }

@@ -10,15 +10,18 @@ use tokio::runtime;
 use tokio::sync::{Semaphore, watch};
 use wire::Endpoint;
 
-use crate::shell::application::{LockApplication, Outlets, Pulse, outlet};
+use crate::core::primary::{Retryer, Revoker};
+use crate::shell::application::{LockApplication, Outlets, Pulse};
 use crate::shell::backup::Backups;
 use crate::shell::callbacks::Callbacks;
+use crate::shell::duty::DutyThread;
 use crate::shell::edge::{Edge, QUERIES_MAX};
 use crate::shell::metrics::{Counters, LockFamilies};
 use crate::shell::options::access::Access;
+use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
-use crate::shell::retryer::RetryerThread;
-use crate::shell::revoker::RevokerThread;
+use crate::shell::retryer::RetryerDuty;
+use crate::shell::revoker::RevokerDuty;
 use crate::shell::tick::{KeepAlives, TickerTask, sweep};
 use crate::shell::watches::Watches;
 
@@ -84,17 +87,18 @@ pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> R
         let callbacks = Arc::new(Callbacks::new(runtime.clone(), Arc::clone(&counters)));
         let keep_alives = Arc::new(KeepAlives::default());
 
-        let revoker_thread = RevokerThread {
+        let duty = RevokerDuty {
+            core: Revoker::default(),
             handle: handle.clone(),
             runtime,
             callbacks: Arc::clone(&callbacks),
-            inlet: revoker_inlet,
             outlet: revoker.clone(),
         };
-        spawn("revoker", move || revoker_thread.run())?;
-        let retryer_thread =
-            RetryerThread { callbacks: Arc::clone(&callbacks), inlet: retryer_inlet, outlet: retryer.clone() };
-        spawn("retryer", move || retryer_thread.run())?;
+        let thread = DutyThread::new(duty, revoker.clone(), revoker_inlet);
+        spawn("revoker", move || thread.run())?;
+        let duty = RetryerDuty { core: Retryer::default(), callbacks: Arc::clone(&callbacks), outlet: retryer.clone() };
+        let thread = DutyThread::new(duty, retryer.clone(), retryer_inlet);
+        spawn("retryer", move || thread.run())?;
 
         if let Some(own) = own {
             member.spawn(warn_if_moved(handle.clone(), own));

@@ -174,10 +174,8 @@ impl Revoker {
         if let Some(after) = &self.deriving {
             return Some(Action::Derive { after: after.clone(), limit: DERIVE_MAX });
         }
-        while let Some(session) = self.touched.pop_first() {
-            if let Some(call) = self.fresh(now, session) {
-                return Some(Action::Call(call));
-            }
+        if let Some(call) = self.next_fresh_call(now) {
+            return Some(Action::Call(call));
         }
         if let Some((name, last)) = self.widely_held.first_key_value() {
             return Some(Action::Derive { after: Some((*last, name.clone())), limit: DERIVE_MAX });
@@ -189,6 +187,17 @@ impl Revoker {
         });
         let wanted: Vec<_> = wanted.collect();
         (!wanted.is_empty()).then_some(Action::Look(wanted))
+    }
+
+    /// The next [`Action::Call`] with notices that were not sent yet. It needs no look at the
+    /// machine.
+    pub(crate) fn next_fresh_call(&mut self, now: Duration) -> Option<Call> {
+        while let Some(session) = self.touched.pop_first() {
+            if let Some(call) = self.fresh(now, session) {
+                return Some(call);
+            }
+        }
+        None
     }
 
     /// When to call [`Revoker::next_action`] even if there is no event.

@@ -16,13 +16,14 @@ use tracing::Instrument;
 use wire::{Connection, Hello, Role};
 
 use crate::core::primary::{RetryerEvent, RevokerEvent};
-use crate::shell::application::{LockApplication, Outlet, Pulse};
+use crate::shell::application::{LockApplication, Pulse};
 use crate::shell::backup::Backups;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::edge::owners::{CertificateNames, Owners};
 use crate::shell::edge::service::Service;
 use crate::shell::metrics::Counters;
 use crate::shell::options::access::{Access, Caller};
+use crate::shell::outlet::Outlet;
 use crate::shell::tick::{KeepAlives, not_serving};
 use crate::shell::watches::Watches;
 

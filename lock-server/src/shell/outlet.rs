@@ -1,0 +1,153 @@
+//! The queues to the revoker and the retryer. A sender never waits: if the queue is full, the event
+//! is dropped and a flag is set.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Select, Sender, bounded};
+
+/// Capacity of the queues to the revoker and the retryer, events.
+const EVENTS_MAX: usize = 16 << 10;
+/// Most notices in one event. This limits the memory of a full queue to about 100 MB.
+const EVENT_MAX_NOTICES: usize = 64;
+
+/// The sending end of a bounded queue to a thread. Sending never waits.
+#[derive(Debug)]
+pub(crate) struct Outlet<E> {
+    /// `None` only wakes the thread.
+    events: Sender<Option<E>>,
+    shared: Arc<Shared<E>>,
+}
+
+/// The receiving end of such a queue.
+#[derive(Debug)]
+pub(crate) struct Inlet<E> {
+    events: Receiver<Option<E>>,
+    shared: Arc<Shared<E>>,
+}
+
+#[derive(Debug)]
+struct Shared<E> {
+    lost: AtomicBool,
+    ending: AtomicBool,
+    receiver: OnceLock<Weak<dyn AtOnce<E>>>,
+}
+
+/// A receiver that can handle an event on the sender's thread.
+pub(crate) trait AtOnce<E>: Send + Sync {
+    /// Handles the event without waiting, or returns it for the queue.
+    fn at_once(&self, event: E) -> Option<E>;
+}
+
+/// Makes a queue.
+pub(crate) fn outlet<E>() -> (Outlet<E>, Inlet<E>) {
+    let (sender, events) = bounded(EVENTS_MAX);
+    let shared = Arc::new(Shared { lost: false.into(), ending: false.into(), receiver: OnceLock::new() });
+    (Outlet { events: sender, shared: Arc::clone(&shared) }, Inlet { events, shared })
+}
+
+impl<E> Clone for Outlet<E> {
+    fn clone(&self) -> Self {
+        Outlet { events: self.events.clone(), shared: Arc::clone(&self.shared) }
+    }
+}
+
+impl<E> Outlet<E> {
+    /// Sends an event. If the queue is full, the event is lost and the thread is told so.
+    pub(crate) fn give(&self, event: E) {
+        if !self.send(event) {
+            self.shared.lost.store(true, Ordering::Release);
+        }
+    }
+
+    /// Sends these items in events of limited size.
+    pub(crate) fn give_all<T>(&self, all: Vec<T>, event: impl Fn(Vec<T>) -> E) {
+        let mut all = all.into_iter();
+        while all.len() > 0 {
+            self.give(event(all.by_ref().take(EVENT_MAX_NOTICES).collect()));
+        }
+    }
+
+    /// Tells the thread that events were lost.
+    pub(crate) fn lose(&self) {
+        self.shared.lost.store(true, Ordering::Release);
+        self.wake();
+    }
+
+    /// Sends an event. If the queue is full, the event is lost and the thread is not told.
+    pub(crate) fn nudge(&self, event: E) {
+        self.send(event);
+    }
+
+    /// Returns `false` if the event is lost.
+    fn send(&self, event: E) -> bool {
+        let waiting = match self.shared.receiver.get().and_then(Weak::upgrade) {
+            Some(receiver) => receiver.at_once(event),
+            None => Some(event),
+        };
+        waiting.is_none() || self.events.try_send(waiting).is_ok()
+    }
+
+    /// Wakes the thread. If the queue is full, the thread is awake.
+    pub(crate) fn wake(&self) {
+        drop(self.events.try_send(None));
+    }
+
+    /// Tells the thread to end.
+    pub(crate) fn end(&self) {
+        self.shared.ending.store(true, Ordering::Release);
+        self.wake();
+    }
+}
+
+impl<E> Inlet<E> {
+    /// From now on, senders first offer each event to this receiver.
+    pub(crate) fn set_receiver(&self, receiver: Weak<dyn AtOnce<E>>) {
+        drop(self.shared.receiver.set(receiver));
+    }
+
+    /// Waits at most `limit` until the queue is not empty.
+    pub(crate) fn wait(&self, limit: Duration) {
+        let mut ready = Select::new();
+        ready.recv(&self.events);
+        let _is_empty = ready.ready_timeout(limit).is_err();
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.events.is_empty()
+    }
+
+    /// Takes at most `limit` events.
+    pub(crate) fn take(&self, limit: usize) -> Vec<E> {
+        self.events.try_iter().take(limit).flatten().collect()
+    }
+
+    /// Whether events were lost since the last call.
+    pub(crate) fn has_lost(&self) -> bool {
+        self.shared.lost.swap(false, Ordering::AcqRel)
+    }
+
+    /// Whether the thread has to end.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.shared.ending.load(Ordering::Acquire)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_drops_events_and_tells_the_thread_that_some_were_lost() {
+        let (outlet, inlet) = outlet();
+        outlet.give_all((0..100).collect::<Vec<u8>>(), |some| some);
+        assert_eq!(inlet.take(9).iter().map(Vec::len).collect::<Vec<_>>(), [64, 36]);
+        assert!(!inlet.has_lost());
+        outlet.give_all(vec![0; EVENT_MAX_NOTICES * EVENTS_MAX + 1], |some| some);
+        assert_eq!(inlet.take(usize::MAX).concat().len(), EVENT_MAX_NOTICES * EVENTS_MAX);
+        assert!(inlet.has_lost() && !inlet.has_lost());
+        outlet.lose();
+        assert!(inlet.take(9).is_empty() && inlet.has_lost(), "the thread wakes up without an event");
+    }
+}
