@@ -22,7 +22,7 @@ use crate::core::session::{Session, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::shell::clerk::{Clerk, called};
 use crate::shell::clock::{Clock, Clocks};
-use crate::shell::dial::{Ends, context, dial_service};
+use crate::shell::dial::{Ends, context, dial_service, pause_for};
 use crate::shell::drop_wait::mark_clerk;
 use crate::shell::platform::host_name;
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
@@ -287,7 +287,7 @@ impl Search {
                 let waited = self.started.elapsed();
                 return Err(ConnectError::NoPrimary { waited, tried: route.tried().to_vec() });
             }
-            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            pause_for(pause.mul_f64(rand::random_range(0.5..1.0))).await;
             let (service, ends) = match dial_service(&endpoint, self.tls.as_ref(), DIAL_TIMEOUT_MAX).await {
                 Ok(dialled) => dialled,
                 Err(error) => {

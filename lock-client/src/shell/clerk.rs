@@ -4,21 +4,22 @@
 //! It is one task on a runtime of its own. So the client works under any executor or none, and no
 //! task of the program can keep the lease from being renewed.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt, ready};
+use futures::future::{BoxFuture, Either, FutureExt, ready, select};
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt, empty, once};
 use lock_protocol::{KeepAlive, LockServiceClient, RecoveryReport, Refusal, SessionEnd, SessionId, Submission};
 use tarpc::client::RpcError;
 use tokio::time::error::Elapsed;
-use tokio::time::timeout;
-use wire::{DialError, Endpoint, Tls};
+use tokio::time::{Instant, timeout};
+use wire::{Connection, DialError, Endpoint, Tls};
 
 use crate::core::clerk::{Clerk as Core, ClerkEffect, ClerkEvent, Failure};
 use crate::core::exchange::SUBMIT_TIMEOUT;
 use crate::core::outbox::BatchId;
-use crate::shell::dial::{Ends, Server, context, dial_callback, dial_service};
+use crate::shell::dial::{Ends, Server, context, dial_callback, dial_service, pause_for, serve_callback};
 use crate::shell::other_member::OtherMember;
 use crate::shell::shared::Shared;
 use wire::route::Route;
@@ -26,10 +27,11 @@ use wire::route::Route;
 /// Result of a call or a dial.
 enum Done {
     Event(ClerkEvent),
-    Connected(LockServiceClient, Ends),
+    Connected(LockServiceClient, Ends, CallbackDial),
 }
 
 type Calls = FuturesUnordered<BoxFuture<'static, Done>>;
+type CallbackDial = BoxFuture<'static, Result<Connection, DialError>>;
 
 /// The clerk of one session.
 pub(crate) struct Clerk {
@@ -52,23 +54,29 @@ impl Clerk {
         let callback = empty().boxed();
         let other = OtherMember::default();
         let server = Some(Server { service, revision });
-        let mut line = Line { shared: &shared, nonce, tls, server, calls, callback, other };
+        let mut line = Line { shared: &shared, nonce, tls, server, calls, begun: None, callback, other };
+        // `shared` owns the sender, so this resolves only when the session is over.
+        let mut over = pin!(over.wait_for(|over| *over).map(drop));
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             for effect in core.act(&*shared, shared.lease.clock.now()) {
                 line.carry_out(effect);
             }
             shared.recoverer.carry_out(shared.weak());
-            let pause = until_next(&core, &shared);
+            // A timer that ends too early costs one turn. Moving it for each request costs more.
+            let next = Instant::now() + until_next(&core, &shared);
+            if timer.is_elapsed() || next < timer.deadline() {
+                timer.as_mut().reset(next);
+            }
             let event = tokio::select! {
                 biased;
-                // `shared` owns the sender, so this resolves only when the session is over.
-                _ = over.wait_for(|over| *over) => return,
+                () = &mut over => return,
                 Some(event) = line.callback.next() => Some(event),
                 Some(done) = line.calls.next() => Some(line.event_of(done)),
                 view = line.other.view() => Some(ClerkEvent::OtherView(view)),
                 () = shared.callback_heard.notified() => Some(ClerkEvent::CallbackHeard),
                 () = shared.work.notified() => None,
-                () = tokio::time::sleep(pause) => None,
+                () = &mut timer => None,
             };
             if let Some(event) = event {
                 if matches!(event, ClerkEvent::CallbackConnected) {
@@ -97,6 +105,9 @@ struct Line<'a> {
     tls: Option<Tls>,
     server: Option<Server>,
     calls: Calls,
+    /// Dial of the callback connection that began together with that for requests. If it began
+    /// later, it would wait behind all other clients that reconnect after a fail-over.
+    begun: Option<CallbackDial>,
     /// Dials the callback connection, and reports its end.
     callback: BoxStream<'static, ClerkEvent>,
     other: OtherMember,
@@ -109,16 +120,18 @@ impl Line<'_> {
                 tracing::debug!(%endpoint, %answer, "looking for the primary");
                 self.shared.server.send_replace(None);
                 (self.server, self.calls, self.callback) = (None, Calls::new(), empty().boxed());
-                self.other = OtherMember::default();
+                (self.begun, self.other) = (None, OtherMember::default());
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
-                self.calls.push(dial(endpoint, self.tls.clone(), pause, timeout));
+                let callback = self.dial_callback(endpoint.clone(), Duration::ZERO, timeout);
+                self.calls.push(dial(endpoint, self.tls.clone(), pause, timeout, callback));
             }
             ClerkEffect::DialCallback { endpoint, pause, timeout } => {
                 if self.shared.server.borrow().is_some() {
                     tracing::warn!(%endpoint, "the callback connection is silent or broken: dialling it again");
                 }
-                self.callback = self.dial_callback(endpoint, pause, timeout);
+                let dial = self.begun.take().unwrap_or_else(|| self.dial_callback(endpoint, pause, timeout));
+                self.callback = self.callback_events(dial);
             }
             ClerkEffect::Submit { batch, submission } => self.call(|service| submit(service, batch, submission)),
             ClerkEffect::KeepAlive(keep_alive) => self.call(|service| renew(service, keep_alive)),
@@ -148,7 +161,8 @@ impl Line<'_> {
     fn event_of(&mut self, done: Done) -> ClerkEvent {
         match done {
             Done::Event(event) => event,
-            Done::Connected(service, ends) => {
+            Done::Connected(service, ends, callback) => {
+                self.begun = Some(callback);
                 self.server = Some(Server { service, revision: ends.revision });
                 self.calls.push(broken(ends));
                 ClerkEvent::Connected
@@ -156,13 +170,21 @@ impl Line<'_> {
         }
     }
 
-    fn dial_callback(&self, endpoint: Endpoint, pause: Duration, timeout: Duration) -> BoxStream<'static, ClerkEvent> {
+    fn dial_callback(&self, endpoint: Endpoint, pause: Duration, timeout: Duration) -> CallbackDial {
         let (session, nonce, tls) = (self.shared.session_id(), self.nonce, self.tls.clone());
-        let shared = self.shared.weak().clone();
         let dial = async move {
-            tokio::time::sleep(pause).await;
-            match dial_callback(&endpoint, tls.as_ref(), timeout, session, nonce, shared).await {
-                Ok(mut ends) => {
+            pause_for(pause).await;
+            dial_callback(&endpoint, tls.as_ref(), timeout, session, nonce).await
+        };
+        dial.boxed()
+    }
+
+    fn callback_events(&self, dial: CallbackDial) -> BoxStream<'static, ClerkEvent> {
+        let shared = self.shared.weak().clone();
+        let events = async move {
+            match dial.await {
+                Ok(connection) => {
+                    let mut ends = serve_callback(connection, shared);
                     let ended = async move {
                         ends.ended().await;
                         ClerkEvent::CallbackDisconnected(Failure::broken("the callback connection broke"))
@@ -172,7 +194,7 @@ impl Line<'_> {
                 Err(error) => once(ready(ClerkEvent::CallbackDisconnected(failure(&error)))).boxed(),
             }
         };
-        dial.flatten_stream().boxed()
+        events.flatten_stream().boxed()
     }
 }
 
@@ -180,11 +202,22 @@ fn failure(error: &DialError) -> Failure {
     Failure { answer: error.to_string(), is_timeout: matches!(error, DialError::Timeout(_)) }
 }
 
-fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Duration, timeout: Duration) -> BoxFuture<'static, Done> {
+/// Dials the connection for requests, and lets `callback` run meanwhile.
+fn dial(
+    endpoint: Endpoint,
+    tls: Option<Tls>,
+    pause: Duration,
+    timeout: Duration,
+    callback: CallbackDial,
+) -> BoxFuture<'static, Done> {
     let dial = async move {
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-        match dial_service(&endpoint, tls.as_ref(), timeout).await {
-            Ok((service, ends)) => Done::Connected(service, ends),
+        pause_for(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+        let (service, callback) = match select(pin!(dial_service(&endpoint, tls.as_ref(), timeout)), callback).await {
+            Either::Left(both) => both,
+            Either::Right((callback, service)) => (service.await, ready(callback).boxed()),
+        };
+        match service {
+            Ok((service, ends)) => Done::Connected(service, ends, callback),
             Err(error) => Done::Event(ClerkEvent::Disconnected(failure(&error))),
         }
     };

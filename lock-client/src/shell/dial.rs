@@ -9,7 +9,7 @@ use lock_protocol::{LockCallback, LockServiceClient, Notice, SessionId};
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
 use tokio::task::JoinHandle;
-use wire::{Endpoint, Expected, Hello, Role, Tls};
+use wire::{Connection, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::session_events;
 use crate::shell::shared::Shared;
@@ -76,6 +76,13 @@ pub(crate) async fn dial_service(
     Ok((new.client, Ends { task, revision }))
 }
 
+/// Sleeps for this time. A timer of zero would wait for the runtime's next millisecond.
+pub(crate) async fn pause_for(pause: Duration) {
+    if !pause.is_zero() {
+        tokio::time::sleep(pause).await;
+    }
+}
+
 /// Opens a connection for notices. Waits at most `timeout` for the connection and its welcome.
 pub(crate) async fn dial_callback(
     endpoint: &Endpoint,
@@ -83,18 +90,22 @@ pub(crate) async fn dial_callback(
     timeout: Duration,
     session: SessionId,
     nonce: u128,
-    shared: Weak<Shared>,
-) -> Result<Ends, wire::DialError> {
+) -> Result<Connection, wire::DialError> {
     let hello = Hello { role: Role::Callback, cluster: 0, sender: session.0, secret: nonce };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
     let (connection, _, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
+    Ok(connection)
+}
+
+/// Passes the notices of a callback connection to the locks.
+pub(crate) fn serve_callback(connection: Connection, shared: Weak<Shared>) -> Ends {
     let revision = connection.revision();
     let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(NOTICES_AT_ONCE);
     let serve = Callback { shared }.serve();
     let work = channel.execute(serve).for_each(|handler| async move {
         drop(tokio::spawn(handler));
     });
-    Ok(Ends { task: tokio::spawn(work), revision })
+    Ends { task: tokio::spawn(work), revision }
 }
 
 /// Receives the server's notices. The locks have processed them when a call returns.
