@@ -36,6 +36,9 @@ struct Arguments {
     /// Damage most media at once in every run.
     #[arg(long)]
     damage_many: bool,
+    /// Let the primary hang, without other faults, while this many clients use locks.
+    #[arg(long, value_name = "CLIENTS", conflicts_with_all = ["members", "workload", "durability", "damage_many"])]
+    hung_primary: Option<std::num::NonZeroUsize>,
     /// Run only this seed and print its trace.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
@@ -89,6 +92,7 @@ fn main() -> ExitCode {
         workload: arguments.workload.or(known.and_then(|known| known.workload)),
         durability: arguments.durability.or(known.and_then(|known| known.durability)),
         damage_many: arguments.damage_many,
+        hung_primary: arguments.hung_primary.map(usize::from),
         mutant: arguments.mutant.clone(),
         trace_lines: 0,
     };

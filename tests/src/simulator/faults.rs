@@ -33,6 +33,10 @@ impl World {
                 self.pause(index);
                 Ok(())
             }
+            Fault::HangPrimary => {
+                self.hang_primary();
+                Ok(())
+            }
             Fault::Isolate | Fault::OneWay | Fault::Split | Fault::Chain | Fault::Flap => {
                 self.network.cut(&mut self.dice, fault);
                 Ok(())

@@ -25,6 +25,7 @@ mod counters;
 mod damage;
 pub(crate) mod dice;
 mod faults;
+mod hung_primary;
 mod image;
 mod invariants;
 mod ledger;
@@ -72,6 +73,8 @@ pub struct Options {
     pub durability: Option<Durability>,
     /// Damages most media at once in every run.
     pub damage_many: bool,
+    /// Number of lock clients for a run whose only fault is a primary that hangs.
+    pub hung_primary: Option<usize>,
     /// Name of a known bug to put back. See [`mutants`].
     pub mutant: Option<String>,
     /// Number of trace lines to keep.
@@ -142,9 +145,10 @@ pub fn report(outcome: &Outcome, options: &Options) -> String {
     let workload = options.workload.map(|workload| format!(" --workload {workload}")).unwrap_or_default();
     let durability = options.durability.map(|mode| format!(" --durability {mode}")).unwrap_or_default();
     let damage_many = if options.damage_many { " --damage-many" } else { "" };
+    let hung = options.hung_primary.map(|clients| format!(" --hung-primary {clients}")).unwrap_or_default();
     let mutant = options.mutant.as_ref().map(|mutant| format!(" --mutant {mutant}")).unwrap_or_default();
     format!(
-        "VIOLATED: {rule}: {detail}\nrepeat: cargo run -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{mutant}\n{}",
+        "VIOLATED: {rule}: {detail}\nrepeat: cargo run -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{mutant}\n{}",
         outcome.seed,
         repeated.trace.join("\n")
     )

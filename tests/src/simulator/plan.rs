@@ -101,6 +101,8 @@ pub(crate) enum Fault {
     Remove,
     /// A member loses its store, and an operator replaces it.
     Replace,
+    /// The process of the primary pauses until all faults end.
+    HangPrimary,
 }
 
 const ALL_FAULTS: [Fault; 14] = [

@@ -133,7 +133,10 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, options: &Options) -> World {
         let mut dice = Dice::new(seed);
-        let plan = Plan::draw(&mut dice, seed, options);
+        let plan = match options.hung_primary {
+            Some(clients) => Plan::with_hung_primary(&mut dice, seed, clients),
+            None => Plan::draw(&mut dice, seed, options),
+        };
         let mutation = Mutation::named(options.mutant.as_deref());
         let mut media_dice = MediumPlan::dice(!seed);
         let members = (0..plan.machines()).map(|index| {

@@ -14,6 +14,8 @@ pub(crate) struct LockPlan {
     /// Local users of each client.
     pub(crate) users: usize,
     pub(crate) names: u64,
+    /// Most locks that each client acquires at the end, to show that they can be acquired.
+    pub(crate) probed_max: usize,
     pub(crate) lease_ms: u64,
     /// Range of the clock rates of clients.
     pub(crate) clock_rate: (u64, u64),
@@ -106,6 +108,7 @@ impl LockPlan {
             clients,
             users: if has_many_clients { 1 } else { dice.between((1, 4)) as usize },
             names: dice.between((1, 4)),
+            probed_max: usize::MAX,
             lease_ms,
             clock_rate: (MILLION - wrong_by, MILLION + wrong_by),
             delay_us: (fast, fast * dice.spread((1, 16)) + 1),

@@ -44,7 +44,7 @@ impl World {
             self.schedule(wait, Event::Lock(LockEvent::Start(client)));
         }
         self.poke_users();
-        let names = self.locks.names.len();
+        let names = self.locks.names.len().min(self.plan.locks.probed_max);
         self.expect_rest("every lock can be had again", |world| {
             world.locks.clients.iter().all(|client| client.probed >= names)
         })?;

@@ -266,7 +266,10 @@ impl World {
                 }
                 self.dial(client, true, endpoint, pause.as_micros() as u64, timeout);
             }
-            ClerkEffect::Disconnect { .. } => {
+            ClerkEffect::Disconnect { answer, .. } => {
+                if answer.contains("another member has become the primary") {
+                    self.invariants.counters.hit("silent primaries left for a later view");
+                }
                 opened.other.leave();
                 opened.conduct.callback_is_alive();
                 let connections = [opened.service.take(), opened.callback.take()];

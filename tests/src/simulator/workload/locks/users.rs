@@ -128,7 +128,7 @@ impl World {
     fn draw_locks(&mut self, client: usize, user: usize) -> Option<LockSet> {
         if self.locks.probing {
             let probed = self.locks.clients[client].probed;
-            let name = self.locks.names.get(probed).filter(|_| user == 0)?;
+            let name = self.locks.names.get(probed).filter(|_| user == 0 && probed < self.plan.locks.probed_max)?;
             return Some(set_of_one(name, Mode::Exclusive));
         }
         if self.feature_dice.chance(self.plan.locks.features.sets) {
