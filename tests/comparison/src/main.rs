@@ -18,6 +18,7 @@
 
 #[path = "../../src/lab/address.rs"]
 mod address;
+mod alone;
 mod cached;
 mod cluster;
 mod growth;
@@ -39,6 +40,7 @@ use clap::{Parser, Subcommand};
 use rustix::process::Signal;
 use serde::Serialize;
 
+use crate::alone::Alone;
 use crate::cached::cached;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
@@ -78,6 +80,8 @@ enum Part {
     /// One process of the lower bound.
     #[command(hide = true)]
     Storing(Storing),
+    /// Runs one workload on Plumeria alone, for a profiler.
+    Alone(Alone),
 }
 
 /// Place, time and extent of a run.
@@ -96,6 +100,7 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match &arguments.part {
         Some(Part::Storing(storing)) => store(storing),
+        Some(Part::Alone(alone)) => alone.run(&plumeria()?),
         None => measure(&arguments),
     }
 }
@@ -121,7 +126,7 @@ fn measure(arguments: &Arguments) -> Result<()> {
         println!("SKIPPED: measurements in memory (no {})", arguments.memory.display());
     }
     let plan = Plan {
-        plumeria: Plumeria { server: std::env::current_exe()?.with_file_name("compared-lock-server") },
+        plumeria: plumeria()?,
         etcd: etcd(&arguments.peers),
         zookeeper: zookeeper(&arguments.peers),
         disk: arguments.data.canonicalize().with_context(|| arguments.data.display().to_string())?,
@@ -195,6 +200,10 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+fn plumeria() -> Result<Plumeria> {
+    Ok(Plumeria { server: std::env::current_exe()?.with_file_name("compared-lock-server") })
 }
 
 fn etcd(peers: &Path) -> Option<Etcd> {
