@@ -59,6 +59,7 @@ pub fn ended(program: &str, outcome: Result<(), impl Display>) -> ExitCode {
 /// # Panics
 /// The program did not start, or it failed.
 pub fn expect_success(command: &mut Command) -> String {
+    let _turn = crate::lab::Turn::wait();
     let output = command.output().expect("the program starts");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     // `println` output is shown only for failed tests, but skipped parts and seeds must always be

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate, and the crates of this workspace that it may use.
-const ALLOWED: [(&str, &[&str]); 12] = [
+const ALLOWED: [(&str, &[&str]); 13] = [
+    ("test-size", &[]),
     ("bug-switch", &[]),
     ("wire", &[]),
     ("nvm-log", &["bug-switch"]),

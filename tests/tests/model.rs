@@ -9,10 +9,14 @@ mod mutants;
 
 use plumeria_tests::model::search::{Bounds, Report, explore};
 use plumeria_tests::model::{Grain, PaxosBounds, PaxosModel, Scene, ViewBounds, ViewModel, Without, check_quorums};
+use test_size::short_or_long;
 
 const WITHOUT_BOUND: Bounds = Bounds { depth: usize::MAX, states: usize::MAX };
+
 /// Number of visited states of models that are too large for a test.
-const SOME_STATES: usize = 20_000;
+fn some_states() -> usize {
+    short_or_long(2_000, 20_000)
+}
 
 fn print(name: &str, report: &Report) {
     let Report { states, transitions, depth, locals, items, seconds, is_exhaustive, .. } = report;
@@ -66,7 +70,7 @@ fn paxos_decides_once_although_writes_are_late_and_nodes_crash() {
 #[test]
 fn paxos_decides_each_of_two_instances_once_although_a_store_is_lost_and_replaced() {
     let bounds = PaxosBounds { instances: 2, losses: 1, crashes: 0, holds: 0, ..PaxosBounds::default() };
-    let report = explore(&PaxosModel { bounds }, Bounds { depth: usize::MAX, states: 5 * SOME_STATES });
+    let report = explore(&PaxosModel { bounds }, Bounds { depth: usize::MAX, states: 5 * some_states() });
     expect_whole("two instances, a lost store", &report);
 }
 
@@ -90,7 +94,7 @@ fn no_schedule_of_one_view_change_with_one_fault_loses_a_committed_entry() {
         ("a learner", ViewBounds { scene: Scene::Growing, views: 4, ..one }),
         ("every report and fetch by itself", ViewBounds { grain: Grain::Election, ..one }),
     ];
-    for (name, bounds) in all {
+    for (name, bounds) in all.into_iter().take(short_or_long(2, usize::MAX)) {
         let report = explore(&ViewModel::new(bounds), WITHOUT_BOUND);
         expect_whole(name, &report);
         assert!(report.is_exhaustive && report.states > 5_000, "{name}: {} states", report.states);
@@ -125,9 +129,9 @@ fn the_first_states_of_larger_models_lose_no_committed_entry() {
         ),
     ];
     for (name, bounds) in larger {
-        let report = explore(&ViewModel::new(bounds), Bounds { depth: usize::MAX, states: SOME_STATES });
+        let report = explore(&ViewModel::new(bounds), Bounds { depth: usize::MAX, states: some_states() });
         expect_whole(name, &report);
-        assert!(report.states >= SOME_STATES, "{name} has {} states only: to be visited to the last", report.states);
+        assert!(report.states >= some_states(), "{name} has {} states only: to be visited to the last", report.states);
     }
 }
 
@@ -141,6 +145,6 @@ fn volatile_members_that_restart_in_turn_lose_no_committed_entry() {
     expect_whole("two restarts that forget, one fail-over", &report);
     assert!(report.is_exhaustive);
     let two = ViewBounds { views: 3, ..one };
-    let report = explore(&ViewModel::new(two), Bounds { depth: usize::MAX, states: 10 * SOME_STATES });
+    let report = explore(&ViewModel::new(two), Bounds { depth: usize::MAX, states: 10 * some_states() });
     expect_whole("two restarts that forget, two fail-overs", &report);
 }

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use plumeria_tests::simulator::{Counters, Durability, Options, Outcome, report, run};
+use test_size::short_or_long;
 
 /// Seeds that together reach every rare branch, found by a search over `BRANCH_RANGE`.
 const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
@@ -10,21 +11,11 @@ const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
 /// Largest share of runs whose history is too long to decide: one in this many.
 const UNDECIDED_ONE_IN: u64 = 100;
-/// Number of new seeds in each run.
-const FRESH_SEEDS: u64 = 60;
 /// Seeds for stores that do not survive everything. Rolling restarts rarely finish with such
 /// stores, but they do in some of these runs.
 const VOLATILE_SEEDS: std::ops::RangeInclusive<u64> = 1..=60;
 /// Seeds in which most media are damaged at once.
 const DAMAGED_SEEDS: std::ops::RangeInclusive<u64> = 1..=150;
-/// Number of seeds of a range that always run, even if all expected branches are reached earlier.
-const RANGE_MIN: u64 = 12;
-/// Number of new seeds with damaged media in each run.
-const FRESH_DAMAGED_SEEDS: u64 = 15;
-/// Seeds whose complete traces are compared.
-const TRACED_SEEDS: std::ops::RangeInclusive<u64> = 1..=2;
-/// Seeds that are run twice.
-const TWICE_SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
 /// For each known bug, the seed that caught it when the list was written. The search starts with
 /// it.
 #[cfg(feature = "mutants")]
@@ -58,12 +49,12 @@ fn a_fixed_set_of_seeds_violates_no_invariant_and_reaches_every_rare_branch() {
     assert!(undecided <= 1 + runs / UNDECIDED_ONE_IN, "{undecided} of {runs} histories were too long to judge");
 }
 
-/// Runs seeds of a range until all these branches are reached, and at least [`RANGE_MIN`].
+/// Runs seeds of a range until all these branches are reached. The long run takes at least 12.
 fn expect_branches(seeds: std::ops::RangeInclusive<u64>, options: &Options, names: &[&str]) {
     let first = *seeds.start();
     let mut counters = Counters::default();
     for seed in seeds {
-        if seed - first >= RANGE_MIN && names.iter().all(|name| counters.get(name) > 0) {
+        if seed - first >= short_or_long(1, 12) && names.iter().all(|name| counters.get(name) > 0) {
             return;
         }
         counters.merge(&expect_whole_with(seed, options.clone()).counters);
@@ -85,15 +76,17 @@ fn fresh_seed(seeds: u64, options: &str) -> u64 {
 
 #[test]
 fn new_seeds_violate_no_invariant() {
-    let first = fresh_seed(FRESH_SEEDS, "");
-    for seed in first..first + FRESH_SEEDS {
+    let seeds = short_or_long(8, 60);
+    let first = fresh_seed(seeds, "");
+    for seed in first..first + seeds {
         expect_whole(seed);
     }
 }
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in TWICE_SEEDS {
+    let seeds = 1..=short_or_long(2, 6);
+    for seed in seeds.clone() {
         let (one, other) = (run(seed, &Options::default()), run(seed, &Options::default()));
         assert_eq!(one.trace_hash, other.trace_hash, "seed {seed}");
         assert_eq!((one.events, one.simulated_us, &one.counters), (other.events, other.simulated_us, &other.counters));
@@ -101,12 +94,12 @@ fn the_same_seed_is_the_same_run() {
         assert_eq!(traced.trace_hash, one.trace_hash, "seed {seed}: a requested trace does not change the run");
     }
     let trace = |seed| run(seed, &Options { trace_lines: usize::MAX, ..Options::default() }).trace;
-    for seed in TRACED_SEEDS {
+    for seed in 1..=short_or_long(1, 2) {
         assert!(trace(seed) == trace(seed), "the complete traces of seed {seed} differ");
     }
-    let hashes = TWICE_SEEDS.map(|seed| run(seed, &Options::default()).trace_hash);
+    let hashes = seeds.clone().map(|seed| run(seed, &Options::default()).trace_hash);
     let distinct: std::collections::BTreeSet<u64> = hashes.collect();
-    assert_eq!(distinct.len(), TWICE_SEEDS.count(), "another seed is another run");
+    assert_eq!(distinct.len(), seeds.count(), "another seed is another run");
 }
 
 #[test]
@@ -130,10 +123,21 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     let options = Options { damage_many: true, ..Options::default() };
     let names = ["logs damaged at once", "entries given by a log that is damaged itself", "logs repaired by others"];
     expect_branches(DAMAGED_SEEDS, &options, &names);
-    let first = fresh_seed(FRESH_DAMAGED_SEEDS, " --damage-many");
-    for seed in first..first + FRESH_DAMAGED_SEEDS {
+    let seeds = short_or_long(2, 15);
+    let first = fresh_seed(seeds, " --damage-many");
+    for seed in first..first + seeds {
         expect_whole_with(seed, options.clone());
     }
+}
+
+#[test]
+fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
+    let clients = short_or_long(50, 1_000);
+    let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;
+    assert_eq!(["hung primaries", "leases suspended", "sessions lost"].map(|name| counters.get(name)), [1, 0, 0]);
+    // A client that uses only cached locks during the hang stays where it is.
+    let left = counters.get("silent primaries left for a later view");
+    assert!(left >= clients as u64 * 9 / 10, "{left} of {clients} clients left the primary");
 }
 
 /// A member that forgets its promise and votes again under its old incarnation is caught.

@@ -149,12 +149,12 @@ fn locks_and_inspect_show_holders_and_waiters() {
 }
 
 #[test]
-fn a_list_of_more_than_a_million_locks_is_complete() {
+fn a_very_long_list_of_locks_is_complete() {
     let members = member::start(&[1, 2]);
     let mut locks = lockctl(&members.addresses[0], &["locks"]);
     let mut locks = locks.stdout(Stdio::piped()).spawn().expect("it starts");
     let lines = BufReader::new(locks.stdout.take().expect("it is piped")).lines();
-    assert_eq!(lines.count(), member::LOCKS + 1, "a header and all locks");
+    assert_eq!(lines.count(), member::locks() + 1, "a header and all locks");
     assert_eq!(exit_of(&mut locks), Some(0));
 }
 

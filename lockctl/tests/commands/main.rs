@@ -13,8 +13,3 @@ mod service;
 mod shell;
 mod snapshot;
 mod terminal;
-
-#[test]
-fn the_server_of_the_other_tests() {
-    server::run();
-}

@@ -10,10 +10,9 @@ use lock_protocol::{
 };
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
+use test_size::short_or_long;
 use wire::{Endpoint, Listener, Welcome};
 
-/// Locks that the primary lists: more than fit into any fixed limit.
-pub(crate) const LOCKS: usize = 1_000_500;
 /// Locks in one answer.
 const PAGE: usize = 1000;
 /// State in the backup of every member.
@@ -92,8 +91,8 @@ struct Member {
 /// The names of the locks on a page, and whether there are more.
 fn page(after: Option<LockName>, limit: usize) -> (impl Iterator<Item = LockName>, bool) {
     let first = after.map_or(0, |after| after.as_str().parse::<usize>().expect("a listed name") + 1);
-    let end = LOCKS.min(first + limit);
-    ((first..end).map(|number| LockName::new(format!("{number:07}")).expect("a name")), end < LOCKS)
+    let end = locks().min(first + limit);
+    ((first..end).map(|number| LockName::new(format!("{number:07}")).expect("a name")), end < locks())
 }
 
 impl LockService for Member {
@@ -206,4 +205,9 @@ impl LockService for Member {
             pid: std::process::id(),
         }
     }
+}
+
+/// Number of locks that the primary lists. In the long run, they exceed any fixed limit.
+pub(crate) fn locks() -> usize {
+    short_or_long(100_500, 1_000_500)
 }

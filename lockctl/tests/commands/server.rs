@@ -27,7 +27,7 @@ impl Drop for Server {
 
 impl Server {
     /// Starts a cluster of one member.
-    pub(crate) fn start() -> Option<Server> {
+    pub(crate) fn start() -> Server {
         Server::start_members(1)
     }
 
@@ -42,12 +42,8 @@ impl Server {
         self.members[member] = start_member(&self.dir, member + 1);
     }
 
-    /// Starts this test program again as each of the members. In these processes, this function
-    /// returns `None`, and only the test that calls [`run`] has work to do.
-    pub(crate) fn start_members(count: usize) -> Option<Server> {
-        if is_member() {
-            return None;
-        }
+    /// Starts this test program again as each of the members.
+    pub(crate) fn start_members(count: usize) -> Server {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let file = |name: String| dir.path().join(name).display().to_string();
         let endpoints: Vec<String> = (1..=count).map(|id| format!("unix:{}", file(format!("socket-{id}")))).collect();
@@ -58,7 +54,7 @@ impl Server {
             std::fs::write(&config, text).expect("written");
             start_member(&dir, id)
         });
-        Some(Server { endpoint: endpoints.join(","), members: members.collect(), dir })
+        Server { endpoint: endpoints.join(","), members: members.collect(), dir }
     }
 
     pub(crate) fn connect(&self) -> blocking::LockClient {
@@ -71,20 +67,17 @@ impl Server {
 
 fn start_member(dir: &TempDir, id: usize) -> Child {
     let mut process = Command::new(std::env::current_exe().expect("it runs"));
-    process.env(CONFIG, dir.path().join(format!("config-{id}")));
+    process.args(["--exact", "server::a_member_serves"]).env(CONFIG, dir.path().join(format!("config-{id}")));
     process.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts")
 }
 
-/// Becomes the server, if this process was started as one. Each test program calls this in a test
-/// of its own.
-pub(crate) fn run() {
-    if is_member() {
-        lock_server::command_line();
+/// In a process that [`start_member`] has started, this test is the member.
+#[test]
+fn a_member_serves() {
+    if std::env::var_os(CONFIG).is_some() {
+        lock_server::command_line_with(vec!["lock-server".into()]);
+        return;
     }
-}
-
-/// Whether this process is a member. A member runs all tests of its program. So a test that starts
-/// anything but a [`Server`] must return at once in a member.
-pub(crate) fn is_member() -> bool {
-    std::env::var_os(CONFIG).is_some()
+    let server = Server::start();
+    assert!(server.connect().inspect("free").expect("an answer").holders.is_empty());
 }

@@ -13,7 +13,7 @@ fn waiters(client: &blocking::LockClient, name: &str) -> usize {
 
 #[test]
 fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_other() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let (client, other) = (server.connect(), server.connect());
     let first = client.acquire("a", Mode::Exclusive).expect("it is free");
     let mut run = lockctl(&server.endpoint, &["run", "a", "b", "--", "true"]).spawn().expect("it starts");
@@ -31,7 +31,7 @@ fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_othe
 
 #[test]
 fn names_are_shown_as_they_are_and_no_client_can_drive_the_terminal() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let builder = LockClient::builder([&server.endpoint]).name("\u{1b}[31m\u{9b}2Jevil\u{202e}");
     let client = blocking::LockClient::connect(builder.connect_timeout(program::PATIENCE)).expect("a session");
     let held = ["a b", "a  b", "注文/倉庫"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
@@ -52,7 +52,7 @@ fn names_are_shown_as_they_are_and_no_client_can_drive_the_terminal() {
 
 #[test]
 fn a_command_gets_names_and_tokens_in_the_order_typed() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     drop(server.connect());
     let script = "echo \"$LOCK_NAME\"; echo \"$LOCK_NAMES\"; echo \"$LOCK_TOKEN\"; echo \"$LOCK_TOKENS\"";
     let (exit, stdout, stderr) = output(&server.endpoint, &["run", "--json", "b", "a", "--", "sh", "-c", script]);
@@ -68,7 +68,7 @@ fn a_command_gets_names_and_tokens_in_the_order_typed() {
 
 #[test]
 fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_cached() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let client = server.connect();
     let (used, cached) = (client.acquire("b", Mode::Exclusive), client.acquire("a", Mode::Exclusive));
     let (used, cached) = (used.expect("it is free"), cached.expect("it is free"));

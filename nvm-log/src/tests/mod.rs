@@ -22,6 +22,8 @@ mod workloads;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
+use test_size::short_or_long;
+
 use crate::mutant;
 use crate::{Identity, Options};
 use choices::Choices;
@@ -30,8 +32,8 @@ use run::{Step, Tearing};
 use workloads::again;
 
 const LOG_BYTES: u64 = 16 << 10;
-/// Least number of crash images that the search for unknown bugs opens. `NVM_LOG_CRASH_IMAGES` sets
-/// another number. Ten million images take about 100 s on one core.
+/// Least number of crash images that the search for unknown bugs opens in the long run.
+/// `NVM_LOG_CRASH_IMAGES` sets another number. Ten million images take about 100 s on one core.
 const IMAGES: u64 = 2_000_000;
 
 fn identity() -> Identity {
@@ -87,7 +89,10 @@ fn every_known_bug_is_caught() {
 /// then random ones.
 #[test]
 fn every_crash_leaves_a_valid_store() {
-    let wanted = std::env::var("NVM_LOG_CRASH_IMAGES").ok().and_then(|number| number.parse().ok()).unwrap_or(IMAGES);
+    let wanted = std::env::var("NVM_LOG_CRASH_IMAGES")
+        .ok()
+        .and_then(|number| number.parse().ok())
+        .unwrap_or(short_or_long(1, IMAGES));
     let media = [Tearing::Words, Tearing::Lines, Tearing::Sectors(512), Tearing::Sectors(4096)];
     let workloads: [(Vec<Step>, bool); 9] = [
         (workloads::everything_together(), true),
@@ -107,7 +112,11 @@ fn every_crash_leaves_a_valid_store() {
         for tearing in media {
             let before = total.images;
             for (workload, has_second_life) in &workloads {
-                let choices = if round == 0 { Choices::MANY } else { Choices::only_random(1500, round) };
+                let choices = if round == 0 {
+                    short_or_long(Choices::FEW, Choices::MANY)
+                } else {
+                    Choices::only_random(1500, round)
+                };
                 let search = Search { tearing, choices, deep_every: if round == 0 { 499 } else { 4999 } };
                 let then = if *has_second_life { again() } else { Vec::new() };
                 total += crash_everywhere(search, workload, &then).expect("a crash leaves a legal store");

@@ -25,6 +25,7 @@ pub type Checked<T> = Result<T, Failure>;
 /// # Panics
 /// The test failed. The message contains the ends of the members' logs.
 pub fn run_test<T>(test: impl Future<Output = Checked<T>>) -> T {
+    let _turn = super::Turn::wait();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(test).unwrap_or_else(|failure| panic!("{failure}\n{}", last_words()))
 }

@@ -40,6 +40,7 @@ mod stage;
 mod start_report;
 mod storm;
 mod suite;
+mod turn;
 
 pub use agreement::{Agreed, Expected, view, views};
 pub use beyond::monotonic;
@@ -55,3 +56,4 @@ pub(crate) use start_report::outlives_process;
 pub use start_report::{CaughtUp, Found, Return};
 pub use storm::{Storm, StormReport, StormSettings};
 pub use suite::{SCENARIOS, Scenario, Verdict};
+pub use turn::Turn;

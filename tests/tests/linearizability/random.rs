@@ -4,9 +4,9 @@
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check};
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
+use test_size::short_or_long;
 
 const SMALL_HISTORIES: u64 = 4_000;
-const LONG_HISTORIES: u64 = 30;
 /// Operations in each long history.
 const OPERATIONS: u64 = 2_000;
 const CLIENTS: usize = 6;
@@ -142,7 +142,7 @@ fn collect(operations: &[(u64, Operation<u64>)]) -> History<u64, u64> {
 
 #[test]
 fn long_valid_histories_are_accepted_and_refused_after_one_read_is_changed() {
-    for seed in 0..LONG_HISTORIES {
+    for seed in 0..short_or_long(5, 30) {
         let mut operations = long(seed);
         assert!(operations.len() as u64 > OPERATIONS / 2, "{} operations", operations.len());
         assert_eq!(check(&collect(&operations)), Ok(()), "seed {seed}");

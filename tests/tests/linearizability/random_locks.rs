@@ -9,11 +9,11 @@ use plumeria_tests::linearizability::locks::{
 };
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::SeedableRng;
+use test_size::short_or_long;
 
 use super::lock_truth::{Truth, below};
 
 const SMALL_HISTORIES: u64 = 6_000;
-const LONG_HISTORIES: u64 = 25;
 const LONG_STEPS: u64 = 4_000;
 /// Largest number of operations for brute force.
 const SMALL_OPERATIONS: usize = 7;
@@ -227,7 +227,7 @@ fn small_histories_are_judged_as_by_brute_force() {
 #[test]
 fn long_valid_histories_are_accepted() {
     for view in [View::Service, View::Users] {
-        for seed in 0..LONG_HISTORIES {
+        for seed in 0..short_or_long(5, 25) {
             let truth = Truth::run(seed, view, LONG_STEPS, 20);
             assert!(truth.operations.len() as u64 > LONG_STEPS / 5, "{} operations", truth.operations.len());
             check(&truth.history(), view).unwrap_or_else(|violation| panic!("{view:?} seed {seed}: {violation}"));
@@ -296,7 +296,7 @@ fn long_histories_are_refused_after_one_invalid_change() {
     for view in [View::Service, View::Users] {
         for (name, spoil) in SPOILS {
             let mut spoiled = 0;
-            for seed in 0..LONG_HISTORIES / 5 {
+            for seed in 0..short_or_long(1, 5) {
                 let mut operations = flat(&Truth::run(seed, view, LONG_STEPS, 20));
                 if spoil(&mut operations).is_some() {
                     spoiled += 1;
@@ -312,10 +312,10 @@ fn long_histories_are_refused_after_one_invalid_change() {
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the test prints its duration")]
-fn a_history_of_a_hundred_thousand_operations_is_judged() {
-    let truth = Truth::run(1, View::Users, 480_000, 50);
+fn a_very_long_history_is_judged() {
+    let truth = Truth::run(1, View::Users, short_or_long(60_000, 480_000), 50);
     let history = truth.history();
-    assert!(history.len() >= 100_000, "{} operations", history.len());
+    assert!(history.len() >= short_or_long(10_000, 100_000), "{} operations", history.len());
     let begin = Instant::now();
     assert_eq!(check_certain(&history, View::Users), Ok(()));
     let first_pass = begin.elapsed();

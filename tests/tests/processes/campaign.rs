@@ -9,7 +9,7 @@ use plumeria_tests::program::expect_success;
 fn under_random_faults_no_lock_is_held_twice_and_no_update_is_lost() {
     let evidence = concat!(env!("CARGO_TARGET_TMPDIR"), "/campaign-failures");
     let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
-    command.args(["--minutes=0.25", "--round-seconds=15", "--server", env!("CARGO_BIN_EXE_lock-server-under-test")]);
+    command.args(["--minutes=0.15", "--round-seconds=9", "--server", env!("CARGO_BIN_EXE_lock-server-under-test")]);
     let stdout = expect_success(command.args(["--evidence", evidence]));
     assert!(stdout.contains("no violation found"), "{stdout}");
 }

@@ -2,13 +2,12 @@
 //! only one program at a time.
 
 mod backup;
+mod benchmark;
 mod campaign;
 mod features;
 mod kill_loops;
-mod lab;
 mod recovery;
 mod ring;
 mod rolling_upgrade;
-mod scale;
 mod security;
 mod watches;

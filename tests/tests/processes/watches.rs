@@ -2,14 +2,8 @@
 
 use std::path::Path;
 
-use plumeria_tests::lab::{Checked, Cluster, last_words, views};
-use plumeria_tests::program;
+use plumeria_tests::lab::{Checked, Cluster, run_test, views};
 use plumeria_tests::watch_bench::{End, leaders, stream};
-
-fn run(test: impl Future<Output = Checked<()>>) {
-    let done = program::runtime().expect("a runtime").block_on(test);
-    assert!(done.is_ok(), "{done:?}\n{}", last_words());
-}
 
 async fn start() -> Checked<Cluster> {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 3)?;
@@ -19,7 +13,7 @@ async fn start() -> Checked<Cluster> {
 
 #[test]
 fn followers_see_each_new_leader_with_its_value() {
-    run(async {
+    run_test(async {
         let cluster = start().await?;
         for end in [End::Resigns, End::Dies] {
             let seen = leaders(&cluster.endpoints(), 3, 3, end).await?;
@@ -31,7 +25,7 @@ fn followers_see_each_new_leader_with_its_value() {
 
 #[test]
 fn l26_a_watcher_receives_all_changes_in_order_while_the_primary_is_killed() {
-    run(async {
+    run_test(async {
         let mut cluster = start().await?;
         let streamed = stream(&mut cluster, 20_000, 2).await?;
         assert!(streamed.changes >= 20_000 && streamed.states >= 3, "{streamed:?}");

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use test_size::short_or_long;
 
 use crate::cluster::{Cluster, can_mount};
 
@@ -80,7 +81,7 @@ fn each_call_sees_everything_that_another_mount_has_finished() {
     with_mounts("sequence", |mounts| {
         let local = tempfile::tempdir().expect("a directory");
         let mut random = Pcg64Mcg::seed_from_u64(1);
-        for number in 0..3000 {
+        for number in 0..short_or_long(400, 3000) {
             let mount = &mounts[(random.next_u64() % 2) as usize];
             let seed = random.next_u64();
             let result = |dir: &Path| {
@@ -97,7 +98,7 @@ fn the_attributes_of_an_open_file_are_those_that_another_mount_has_just_set() {
     with_mounts("attributes", |mounts| {
         let file = File::create(mounts[0].join("file")).expect("created");
         let open = File::open(mounts[1].join("file")).expect("opened");
-        for length in 0..200 {
+        for length in 0..short_or_long(50, 200) {
             file.set_len(length).expect("changed");
             assert_eq!(open.metadata().expect("it exists").len(), length);
             // The kernel gets the attributes with the name, and keeps them for a moment.
@@ -109,7 +110,7 @@ fn the_attributes_of_an_open_file_are_those_that_another_mount_has_just_set() {
 #[test]
 fn only_one_mount_can_create_a_lock_file() {
     with_mounts("lock-files", |mounts| {
-        for round in 0..100 {
+        for round in 0..short_or_long(30, 100) {
             let name = format!("lock-{round}");
             let created = at_once(&mounts, |mount| File::create_new(mount.join(&name)).is_ok());
             assert_eq!(created.iter().filter(|created| **created).count(), 1, "round {round}: {created:?}");
@@ -119,20 +120,20 @@ fn only_one_mount_can_create_a_lock_file() {
 
 #[test]
 fn links_that_both_mounts_create_are_all_counted() {
-    const ROUNDS: usize = 50;
+    let rounds: usize = short_or_long(15, 50);
     with_mounts("links", |mounts| {
         fs::write(mounts[0].join("file"), "").expect("written");
         let linked = at_once(&mounts, |mount| {
             let own = mount.display().to_string().replace('/', "-");
             let link = |name: String| fs::hard_link(mount.join("file"), mount.join(name));
-            (0..ROUNDS).for_each(|round| link(format!("{own}-{round}")).expect("no other mount uses this name"));
-            (0..ROUNDS).filter(|round| link(format!("lock-{round}")).is_ok()).count()
+            (0..rounds).for_each(|round| link(format!("{own}-{round}")).expect("no other mount uses this name"));
+            (0..rounds).filter(|round| link(format!("lock-{round}")).is_ok()).count()
         });
-        assert_eq!(linked[0] + linked[1], ROUNDS, "only one mount can create each lock file: {linked:?}");
+        assert_eq!(linked[0] + linked[1], rounds, "only one mount can create each lock file: {linked:?}");
         for mount in &mounts {
             let names = fs::read_dir(mount).expect("read").count();
             let links = fs::metadata(mount.join("file")).expect("it exists").nlink();
-            assert_eq!((names, links), (1 + 3 * ROUNDS, 1 + 3 * ROUNDS as u64));
+            assert_eq!((names, links), (1 + 3 * rounds, 1 + 3 * rounds as u64));
         }
     });
 }
@@ -140,8 +141,11 @@ fn links_that_both_mounts_create_are_all_counted() {
 #[test]
 fn lines_that_both_mounts_append_are_complete() {
     with_mounts("appends", |mounts| {
-        let lines =
-            |name: &str| (0..200).map(move |line| format!("{name} {line} {}\n", "x".repeat(line))).collect::<Vec<_>>();
+        let lines = |name: &str| {
+            (0..short_or_long(50, 200))
+                .map(move |line| format!("{name} {line} {}\n", "x".repeat(line)))
+                .collect::<Vec<_>>()
+        };
         at_once(&mounts, |mount| {
             let mut file = OpenOptions::new().create(true).append(true).open(mount.join("log")).expect("opened");
             let name = mount.display().to_string();
@@ -159,12 +163,12 @@ fn lines_that_both_mounts_append_are_complete() {
 
 #[test]
 fn a_counter_that_both_mounts_replace_by_rename_loses_nothing() {
-    const ROUNDS: u32 = 100;
+    let rounds: u32 = short_or_long(15, 100);
     with_mounts("counter", |mounts| {
         fs::write(mounts[0].join("counter"), "0").expect("written");
         at_once(&mounts, |mount| {
             let (lock, counter, new) = (mount.join("lock"), mount.join("counter"), mount.join("new"));
-            for _ in 0..ROUNDS {
+            for _ in 0..rounds {
                 while let Err(error) = fs::create_dir(&lock) {
                     assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
                     std::thread::yield_now();
@@ -177,13 +181,13 @@ fn a_counter_that_both_mounts_replace_by_rename_loses_nothing() {
             }
         });
         let end = fs::read_to_string(mounts[1].join("counter")).expect("read");
-        assert_eq!(end, (2 * ROUNDS).to_string());
+        assert_eq!(end, (2 * rounds).to_string());
     });
 }
 
 #[test]
 fn locks_on_files_exclude_other_mounts() {
-    const ROUNDS: u32 = 50;
+    let rounds: u32 = short_or_long(20, 50);
     with_mounts("file-locks", |mounts| {
         let operations: [fn(&File); 2] = [
             |file| flock(file, FlockOperation::LockExclusive).expect("locked"),
@@ -193,7 +197,7 @@ fn locks_on_files_exclude_other_mounts() {
             let name = format!("counter-{number}");
             fs::write(mounts[0].join(&name), "0").expect("written");
             at_once(&mounts, |mount| {
-                for _ in 0..ROUNDS {
+                for _ in 0..rounds {
                     let mut file = File::options().read(true).write(true).open(mount.join(&name)).expect("opened");
                     lock(&file);
                     let mut text = String::new();
@@ -203,7 +207,7 @@ fn locks_on_files_exclude_other_mounts() {
                 }
             });
             let end = fs::read_to_string(mounts[1].join(&name)).expect("read");
-            assert_eq!(end, (2 * ROUNDS).to_string(), "lock {number}");
+            assert_eq!(end, (2 * rounds).to_string(), "lock {number}");
         }
     });
 }

@@ -69,7 +69,12 @@ fn mount_reports_a_second_mount_and_replaces_one_whose_process_was_killed() {
     std::fs::create_dir(&dir).expect("created");
     let mount = || {
         let mut helper = Command::new(env!("CARGO_BIN_EXE_yfs"));
-        helper.arg0("mount.yfs").arg(&source).arg(&dir).arg("-o").arg(format!("log={}/log", cluster.dir().display()));
+        helper
+            .arg0("mount.yfs")
+            .arg(&source)
+            .arg(&dir)
+            .arg("-o")
+            .arg(format!("lease=5,log={}/log", cluster.dir().display()));
         helper.stdin(Stdio::null()).output().expect("the helper runs")
     };
     let first = mount();

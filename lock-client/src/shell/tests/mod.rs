@@ -25,6 +25,7 @@ use lock_protocol::{ClientIdentity, DeadSession, GroupName, LockName, Notice, Op
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::thread;
 use shuttle::{Config, Runner};
+use test_size::short_or_long;
 
 use crate::api::error::AcquireError;
 use crate::core::session::Session;
@@ -37,7 +38,7 @@ use clerk::Clerk;
 use oracle::Oracle;
 use users::{Bench, release, user, yields};
 
-/// Schedules of each test and scheduler. `PLUMERIA_SCHEDULES` sets another number.
+/// Schedules of each test and scheduler in the long run. `PLUMERIA_SCHEDULES` sets another number.
 const SCHEDULES: usize = 400;
 /// Depth of the bugs that PCT looks for: the number of preemptions that must occur at the right
 /// moment.
@@ -93,7 +94,10 @@ fn check(test: impl Fn() + Send + Sync + Clone + 'static) {
     if let Ok(schedule) = std::env::var("PLUMERIA_REPLAY") {
         return shuttle::replay(test, &schedule);
     }
-    let schedules = std::env::var("PLUMERIA_SCHEDULES").ok().and_then(|text| text.parse().ok()).unwrap_or(SCHEDULES);
+    let schedules = std::env::var("PLUMERIA_SCHEDULES")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(short_or_long(SCHEDULES / 4, SCHEDULES));
     check_with("random", RandomScheduler::new(schedules), test.clone());
     check_with("PCT", PctScheduler::new(DEPTH, schedules), test);
 }

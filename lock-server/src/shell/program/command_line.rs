@@ -2,6 +2,7 @@
 //!
 //! This is part of the library so that tests can build the same program with break points.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -14,7 +15,12 @@ use crate::shell::server;
 
 /// Runs the program `lock-server` with the arguments of this process. Call it from `main`.
 pub fn command_line() -> ExitCode {
-    let flags: Flags = match PROGRAM.parse(std::env::args_os()) {
+    command_line_with(std::env::args_os().collect())
+}
+
+/// Like [`command_line`], with other arguments. The first one is the name of the program.
+pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
+    let flags: Flags = match PROGRAM.parse(arguments.into_iter()) {
         Ok(flags) => flags,
         Err(exit) => return exit,
     };

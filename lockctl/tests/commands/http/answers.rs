@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::caller::{Service, agent};
 use crate::program::{NO_SERVER, until};
-use crate::server::{Server, is_member};
+use crate::server::Server;
 
 /// Events about locks. They end after a minute.
 struct Events(Box<dyn Iterator<Item = String>>);
@@ -100,7 +100,7 @@ impl Description {
 
 #[test]
 fn every_answer_is_as_its_description_says() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let service = Service::start(&server.endpoint);
     let mut api = Description::of(&service);
     let (one, other) = (service.open("job-1", 60_000), service.open("job-2", 60_000));
@@ -174,7 +174,7 @@ fn every_answer_is_as_its_description_says() {
 
 #[test]
 fn a_dead_caller_loses_its_lock_and_the_next_one_has_a_greater_token() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let service = Service::start(&server.endpoint);
     let dead = service.open("dead", 500);
     let token = service.acquire(&dead, "a");
@@ -187,7 +187,7 @@ fn a_dead_caller_loses_its_lock_and_the_next_one_has_a_greater_token() {
 
 #[test]
 fn a_lock_that_another_program_only_has_cached_is_free() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let client = server.connect();
     drop(client.acquire("a", lock_client::Mode::Exclusive).expect("it is free"));
     let service = Service::start(&server.endpoint);
@@ -199,7 +199,7 @@ fn a_lock_that_another_program_only_has_cached_is_free() {
 
 #[test]
 fn a_request_that_waits_gets_the_lock_when_it_is_released() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let service = Service::start(&server.endpoint);
     let (one, other) = (service.open("one", 10_000), service.open("other", 10_000));
     let token = service.acquire(&one, "a");
@@ -216,7 +216,7 @@ fn a_request_that_waits_gets_the_lock_when_it_is_released() {
 
 #[test]
 fn events_tell_the_state_and_then_each_change() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let service = Service::start(&server.endpoint);
     let session = service.open("web-1", 10_000);
     service.acquire(&session, "other");
@@ -231,7 +231,7 @@ fn events_tell_the_state_and_then_each_change() {
 
 #[test]
 fn events_name_the_callers_that_hold_a_lock() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let service = Service::start(&server.endpoint);
     let (one, other) = (service.open("web-1", 60_000), service.open("web-2", 60_000));
     let mut events = Events::follow(&service, "");
@@ -249,7 +249,7 @@ fn events_name_the_callers_that_hold_a_lock() {
 
 #[test]
 fn callers_keep_their_locks_when_the_service_is_stopped() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let mut service = Service::start(&server.endpoint);
     for number in 0..20 {
         let opened = service.open("job", 60_000);
@@ -267,9 +267,6 @@ fn callers_keep_their_locks_when_the_service_is_stopped() {
 
 #[test]
 fn a_request_whose_body_does_not_arrive_ends() {
-    if is_member() {
-        return;
-    }
     let service = Service::start(NO_SERVER);
     let address = service.url.strip_prefix("http://").expect("an address");
     let mut connection = TcpStream::connect(address).expect("it listens");
@@ -283,9 +280,6 @@ fn a_request_whose_body_does_not_arrive_ends() {
 
 #[test]
 fn a_web_page_of_another_site_is_refused() {
-    if is_member() {
-        return;
-    }
     let service = Service::start(NO_SERVER);
     for (header, value) in [("Origin", "https://evil.example"), ("Host", "evil.example")] {
         let (status, answer) = service.ask("POST", "/v1/session", &[(header, value)], "");

@@ -8,7 +8,6 @@ use ureq::Agent;
 use ureq::http::Request;
 
 use crate::program::{Lines, lockctl};
-use crate::server::is_member;
 
 /// An HTTP client.
 pub(crate) fn agent() -> Agent {
@@ -67,7 +66,6 @@ impl Service {
     }
 
     pub(crate) fn start_with(endpoint: &str, address: &str, arguments: &[&str]) -> Service {
-        assert!(!is_member(), "a member would run the tests again");
         let mut process = lockctl(endpoint, &[&["serve", "--listen", address], arguments].concat());
         let mut process = process.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
         let line = Lines::of(process.stdout.take()).next().expect("it serves");

@@ -22,7 +22,7 @@ fn run(heading: &str, file: &str, command: &[&str]) {
     if !has(command[0]) {
         return;
     }
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let service = Service::start(&server.endpoint);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     fs::write(dir.path().join(file), example(heading)).expect("written");

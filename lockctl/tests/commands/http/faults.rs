@@ -112,7 +112,7 @@ fn reliances(folder: &Path) -> BTreeMap<u64, Reliance> {
 
 fn caller(service: &Service, folder: &Path, number: usize) -> Process {
     let mut program = Command::new(std::env::current_exe().expect("it runs"));
-    program.args(["--exact", "faults::the_caller_of_the_other_test"]);
+    program.args(["--exact", "http::faults::the_caller_of_the_other_test"]);
     program.env(URL, &service.url).env(FILE, folder.join(number.to_string()));
     Process(program.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts"))
 }
@@ -122,7 +122,7 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
     if std::env::var_os(URL).is_some() {
         return;
     }
-    let Some(mut server) = Server::start_members(3) else { return };
+    let mut server = Server::start_members(3);
     let seconds = std::env::var(SECONDS).map_or(10, |seconds| seconds.parse().expect("seconds"));
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let lease = ["--lease", "2s"];

@@ -6,14 +6,14 @@ use super::browser::Browser;
 use super::caller::Service;
 use crate::member;
 use crate::program::NO_SERVER;
-use crate::server::{Server, is_member};
+use crate::server::Server;
 
 const ROWS: &str = "document.querySelectorAll('#rows tr')";
 const HEALTH: &str = "document.getElementById('health').textContent";
 
 #[test]
 fn the_page_shows_a_fail_over_and_the_end_of_the_service() {
-    let Some(mut server) = Server::start_members(3) else { return };
+    let mut server = Server::start_members(3);
     let mut service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{HEALTH} === 'Healthy'"));
@@ -30,7 +30,7 @@ fn the_page_shows_a_fail_over_and_the_end_of_the_service() {
 
 #[test]
 fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let client = server.connect();
     let guard = client.acquire("<b>&\"", Mode::Exclusive).expect("it is free");
     let service = Service::start(&server.endpoint);
@@ -63,7 +63,7 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
 
 #[test]
 fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let (one, other) = (server.connect(), server.connect());
     let guards = [&one, &other].map(|client| client.acquire("shared", Mode::Shared).expect("it is free"));
     let service = Service::start(&server.endpoint);
@@ -80,9 +80,6 @@ fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
 
 #[test]
 fn a_refusal_is_shown_with_its_reason() {
-    if is_member() {
-        return;
-    }
     let service = Service::start(NO_SERVER);
     // Browsers resolve this name to the loopback address.
     let url = service.url.replace("127.0.0.1", "plumeria.localhost");
@@ -92,9 +89,6 @@ fn a_refusal_is_shown_with_its_reason() {
 
 #[test]
 fn a_hundred_thousand_locks_need_few_rows() {
-    if is_member() {
-        return;
-    }
     let members = member::start(&[1, 2]);
     let service = Service::start(&members.addresses.join(","));
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };

@@ -9,7 +9,6 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 use super::caller::Process;
 use super::has;
 use crate::program::{Lines, NO_SERVER, lockctl, output};
-use crate::server::is_member;
 
 /// Starts a service and returns its address.
 fn start(arguments: &[&str]) -> (Process, String) {
@@ -27,7 +26,7 @@ fn ask(arguments: &[&str]) -> String {
 
 #[test]
 fn only_the_same_user_can_use_a_local_socket() {
-    if is_member() || !has("curl") {
+    if !has("curl") {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory with a short name");
@@ -43,7 +42,7 @@ fn only_the_same_user_can_use_a_local_socket() {
 
 #[test]
 fn with_a_certificate_the_service_speaks_https() {
-    if is_member() || !has("curl") {
+    if !has("curl") {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
@@ -63,9 +62,6 @@ fn with_a_certificate_the_service_speaks_https() {
 
 #[test]
 fn an_address_that_other_hosts_reach_needs_https_and_a_token() {
-    if is_member() {
-        return;
-    }
     // The service refuses the address before it binds it, so the address need not exist.
     let (exit, _, stderr) = output(NO_SERVER, &["serve", "--listen", "192.0.2.1:7180"]);
     assert_eq!(exit, 2);

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
+use test_size::short_or_long;
 
 use super::*;
 use crate::mutant::{self, Mutant};
@@ -233,7 +234,7 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn no_line_is_lost_or_overwritten() {
-    (0..2000).for_each(|seed| run(seed).expect("the files are right"));
+    (0..short_or_long(200, 2000)).for_each(|seed| run(seed).expect("the files are right"));
 }
 
 #[test]

@@ -9,13 +9,13 @@ mod run;
 
 use lock_protocol::Mode;
 use rsm::StateMachine;
+use test_size::short_or_long;
 
 use super::super::{Limits, Machine, Op, Reply};
 use run::Run;
 
 const LIMITS: Limits =
     Limits { sessions: 6, locks_per_session: 4, waiters_per_session: 3, request_window: 12, entries: 60 };
-const RUNS: u64 = 60;
 const OPS_PER_RUN: u64 = 1_500;
 
 /// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014). The seed determines a run.
@@ -45,7 +45,7 @@ impl Random {
 
 #[test]
 fn the_machine_does_the_same_as_the_model_over_random_ops() {
-    for seed in 0..RUNS {
+    for seed in 0..short_or_long(10, 60) {
         let mut run = Run::new(seed);
         for _ in 0..OPS_PER_RUN {
             run.step();

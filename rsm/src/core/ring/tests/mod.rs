@@ -5,6 +5,7 @@ mod world;
 
 use super::*;
 use script::{Script, ids, stamp};
+use test_size::short_or_long;
 
 #[test]
 fn a_new_cluster_forms_one_ring() {
@@ -293,7 +294,7 @@ fn after_random_failures_the_members_form_one_ring() {
 #[test]
 fn s14_no_answered_command_is_lost_when_hosts_lose_their_memory() {
     let (mut restored, mut renewed) = (0, 0);
-    for seed in 0..24 {
+    for seed in 0..short_or_long(6, 24) {
         let mut world = world::World::new([3, 3, 5][seed as usize % 3], seed);
         world.run_ms(2000);
         for _ in 0..3 {
@@ -303,5 +304,8 @@ fn s14_no_answered_command_is_lost_when_hosts_lose_their_memory() {
         restored += world.restored;
         renewed += world.renewed;
     }
-    assert!(restored > 100 && renewed > 30, "{restored} restored, {renewed} new incarnations");
+    assert!(
+        restored > short_or_long(20, 100) && renewed > short_or_long(5, 30),
+        "{restored} restored, {renewed} new incarnations"
+    );
 }

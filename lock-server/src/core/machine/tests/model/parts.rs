@@ -1,10 +1,10 @@
 //! Compares snapshots in parts with whole snapshots, and executes entries twice, over random ops.
 
 use rsm::{SnapshotPart, StateMachine};
+use test_size::short_or_long;
 
 use super::{LIMITS, Machine, Op, Reply, Run};
 
-const RUNS: u64 = 40;
 const SNAPSHOTS_PER_RUN: u64 = 25;
 /// Much larger than any record of these runs.
 const RECORD_MAX_BYTES: usize = 4 << 10;
@@ -12,7 +12,7 @@ const RECORD_MAX_BYTES: usize = 4 << 10;
 #[test]
 fn a_snapshot_in_parts_shows_the_state_at_its_beginning_whatever_is_executed_between_them() {
     let mut overtaken = 0;
-    for seed in 0..RUNS {
+    for seed in 0..short_or_long(8, 40) {
         let mut run = Run::new(seed);
         for _ in 0..SNAPSHOTS_PER_RUN {
             for _ in 0..run.random.below(60) {
@@ -42,14 +42,14 @@ fn a_snapshot_in_parts_shows_the_state_at_its_beginning_whatever_is_executed_bet
             }
         }
     }
-    assert!(overtaken > 1_000, "the state changed between only {overtaken} parts");
+    assert!(overtaken > short_or_long(200, 1_000), "the state changed between only {overtaken} parts");
 }
 
 /// An entry has an effect only if it is newer than the state. So a replica can replay its log from
 /// any entry before its snapshot, even from the middle of a batch, and several times.
 #[test]
 fn entries_executed_again_change_nothing_and_are_answered_as_replayed() {
-    for seed in 0..RUNS {
+    for seed in 0..short_or_long(8, 40) {
         let mut run = Run::new(seed);
         let mut commands: Vec<Vec<u8>> = Vec::new();
         let mut snapshots = vec![(0, Machine::new(LIMITS).snapshot())];

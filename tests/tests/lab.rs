@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use plumeria_tests::lab::{Cluster, LockTestSettings, Programs, SCENARIOS, run_lock_test, run_test};
+use plumeria_tests::lab::{Cluster, LockTestSettings, Programs, SCENARIOS, Turn, run_lock_test, run_test};
+use test_size::short_or_long;
 
 fn programs() -> Programs {
     Programs {
@@ -14,7 +15,10 @@ fn programs() -> Programs {
 
 fn expect_scenario(number: u32) {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.number == number).expect("there is one of that number");
-    for way in scenario.ways {
+    let _turn = Turn::wait();
+    // In the short run, scenarios take turns with the variants.
+    let one = number as usize % scenario.ways.len();
+    for way in short_or_long(&scenario.ways[one..=one], scenario.ways) {
         let verdict = scenario.run(&programs(), *way);
         if let Some(failure) = verdict.failure {
             panic!("scenario {number}, {} ({way}): {failure}\n{}", scenario.name, verdict.last_words);
