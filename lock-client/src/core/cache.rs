@@ -159,7 +159,8 @@ impl<W> CachedLock<W> {
             users: 0,
             exclusive: false,
             term,
-            waiters: VecDeque::new(),
+            // Most locks never have two waiters, and an empty queue would grow to four places.
+            waiters: VecDeque::with_capacity(1),
             next_waiter: 0,
             assembling: None,
             upgrader: None,

@@ -10,10 +10,11 @@
 //! locks that it finds.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeSet, BinaryHeap};
 use std::hash::{BuildHasher, DefaultHasher, RandomState};
 use std::sync::{Arc, Weak};
 
+use hashbrown::HashTable;
 use lock_protocol::{LockName, NameError};
 
 use crate::core::session_events::CacheLimits;
@@ -80,7 +81,7 @@ pub(crate) struct Table {
 
 #[derive(Debug)]
 struct Shard {
-    locals: HashMap<LockName, Entry, NameHasher>,
+    locals: HashTable<Entry>,
     /// Boot time of the last known use of each lock, ns.
     by_use: BTreeSet<(u64, LockName)>,
 }
@@ -88,6 +89,8 @@ struct Shard {
 #[derive(Debug)]
 struct Entry {
     local: Arc<LocalLock>,
+    /// Hash of the name. It is stored, so that the shard can grow without reading all names.
+    hash: u64,
     /// Time of the lock in `by_use`.
     used_ns: u64,
 }
@@ -121,29 +124,31 @@ impl Overdue {
 
 impl Table {
     pub(crate) fn new(lease: Arc<Lease>, hasher: NameHasher) -> Self {
-        let shard = || Shard { locals: HashMap::with_hasher(hasher.clone()), by_use: BTreeSet::new() };
+        let shard = || Shard { locals: HashTable::new(), by_use: BTreeSet::new() };
         let shards = (0..SHARDS).map(|_| Mutex::new(shard())).collect();
         Table { hasher, shards, count: AtomicUsize::new(0), lease }
     }
 
     /// Returns the lock with this name, and adds it if the table does not contain it.
     pub(crate) fn local(&self, name: &str, shared: &Weak<Shared>) -> Result<Arc<LocalLock>, NameError> {
-        let mut shard = self.shard(name).lock();
-        if let Some(entry) = shard.locals.get(name) {
+        let hash = self.hasher.hash_one(name);
+        let mut shard = self.shard(hash).lock();
+        if let Some(entry) = shard.locals.find(hash, is_named(hash, name)) {
             return Ok(Arc::clone(&entry.local));
         }
         let name = LockName::new(name)?;
         let local = Arc::new(LocalLock::new(name.clone(), Arc::clone(&self.lease), Weak::clone(shared)));
         let used_ns = self.lease.clock.boot_ns();
-        shard.by_use.insert((used_ns, name.clone()));
-        shard.locals.insert(name, Entry { local: Arc::clone(&local), used_ns });
+        shard.by_use.insert((used_ns, name));
+        shard.locals.insert_unique(hash, Entry { local: Arc::clone(&local), hash, used_ns }, |entry| entry.hash);
         self.count.fetch_add(1, Ordering::Relaxed);
         Ok(local)
     }
 
     /// Returns the lock with this name if the table contains it.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<LocalLock>> {
-        self.shard(name).lock().locals.get(name).map(|entry| Arc::clone(&entry.local))
+        let hash = self.hasher.hash_one(name);
+        self.shard(hash).lock().locals.find(hash, is_named(hash, name)).map(|entry| Arc::clone(&entry.local))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -161,7 +166,7 @@ impl Table {
     /// Returns the locks of one shard, or `None` after the last shard.
     pub(crate) fn shard_cells(&self, shard: usize) -> Option<Vec<Arc<LocalLock>>> {
         let shard = self.shards.get(shard)?.lock();
-        Some(shard.locals.values().map(|entry| Arc::clone(&entry.local)).collect())
+        Some(shard.locals.iter().map(|entry| Arc::clone(&entry.local)).collect())
     }
 
     /// Removes a lock that the session neither holds nor asks for, if this is the last handle to it.
@@ -172,14 +177,14 @@ impl Table {
             return;
         }
         let name = local.name().clone();
-        let mut shard = self.shard(name.as_str()).lock();
+        let hash = self.hasher.hash_one(name.as_str());
+        let mut shard = self.shard(hash).lock();
         drop(local);
-        if let Some(entry) = shard.locals.get(&name)
-            && entry.is_unknown()
+        if let Ok(entry) = shard.locals.find_entry(hash, is_named(hash, name.as_str()))
+            && entry.get().is_unknown()
         {
-            let used_ns = entry.used_ns;
-            shard.by_use.remove(&(used_ns, name.clone()));
-            shard.locals.remove(&name);
+            let used_ns = entry.remove().0.used_ns;
+            shard.by_use.remove(&(used_ns, name));
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -201,7 +206,7 @@ impl Table {
             if (excess == 0 && !is_idle_too_long) || futile >= FUTILE_LOOKS_MAX {
                 return Overdue { locals, looks };
             }
-            let oldest = self.shards[index].lock().take_oldest(now_ns);
+            let oldest = self.shards[index].lock().take_oldest(&self.hasher, now_ns);
             match oldest {
                 Oldest::Moved => {}
                 Oldest::InUse => futile += 1,
@@ -219,10 +224,15 @@ impl Table {
         Overdue { locals, looks: looks_max }
     }
 
-    fn shard(&self, name: &str) -> &Mutex<Shard> {
+    fn shard(&self, hash: u64) -> &Mutex<Shard> {
         // The length of `shards` is SHARDS, so the remainder is an index.
-        &self.shards[usize::try_from(self.hasher.hash_one(name) >> 32).unwrap_or(0) % SHARDS]
+        &self.shards[usize::try_from(hash >> 32).unwrap_or(0) % SHARDS]
     }
+}
+
+/// Selects the entry of the name with this hash.
+fn is_named(hash: u64, name: &str) -> impl Fn(&Entry) -> bool {
+    move |entry| entry.hash == hash && entry.local.name().as_str() == name
 }
 
 impl Entry {
@@ -235,14 +245,17 @@ impl Entry {
 
 impl Shard {
     /// Examines the first lock in the order, and moves or removes it.
-    fn take_oldest(&mut self, now_ns: u64) -> Oldest {
+    fn take_oldest(&mut self, hasher: &NameHasher, now_ns: u64) -> Oldest {
         // Another thread may have removed the lock after the search chose this shard.
         let Some((listed_ns, name)) = self.by_use.pop_first() else { return Oldest::Moved };
-        let entry = self.locals.get_mut(&name).expect("every listed lock has an entry");
-        if entry.is_unknown() {
-            self.locals.remove(&name);
+        let hash = hasher.hash_one(name.as_str());
+        let entry =
+            self.locals.find_entry(hash, is_named(hash, name.as_str())).expect("every listed lock has an entry");
+        if entry.get().is_unknown() {
+            entry.remove();
             return Oldest::Removed;
         }
+        let entry = entry.into_mut();
         let idle_since_ns = entry.local.look(|cache| cache.is_idle().then(|| cache.last_used_ns()));
         let (used_ns, oldest) = match idle_since_ns {
             Some(idle_since_ns) if idle_since_ns > listed_ns => (idle_since_ns, Oldest::Moved),
