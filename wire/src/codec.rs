@@ -3,7 +3,6 @@
 use std::io;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
@@ -19,8 +18,6 @@ pub const MAX_FRAME_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 8 << 10;
 /// First capacity for an encoded message, in bytes. A request for one lock fits into it.
 const MESSAGE_BYTES: usize = 256;
-/// Number of messages after which [`messages`] asks the system again to delay acknowledgements.
-const DELAY_EVERY_MESSAGES: u64 = 32;
 
 /// [`postcard`] as a codec for tokio-serde.
 #[derive(Debug)]
@@ -105,20 +102,12 @@ pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<
     result
 }
 
-/// Reads a message from each frame until the connection ends. This side sends nothing.
+/// Reads a message from each frame until the connection ends.
 pub fn messages<Message: for<'a> Deserialize<'a>>(
     connection: Connection,
 ) -> impl Stream<Item = io::Result<Message>> + Unpin {
     let decode = |frame: io::Result<BytesMut>| postcard::from_bytes(&frame?).map_err(io::Error::other);
-    let (mut frames, mut count) = (FramedRead::new(connection, framing()), 0_u64);
-    futures::stream::poll_fn(move |cx| {
-        let frame = ready!(frames.poll_next_unpin(cx));
-        count += 1;
-        if count.is_multiple_of(DELAY_EVERY_MESSAGES) {
-            frames.get_ref().delay_acknowledgements();
-        }
-        Poll::Ready(frame.map(decode))
-    })
+    FramedRead::new(connection, framing()).map(decode)
 }
 
 fn framing() -> LengthDelimitedCodec {

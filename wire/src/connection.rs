@@ -129,16 +129,6 @@ impl Connection {
         }
     }
 
-    /// Lets TCP acknowledge several packets with one. If this side sends nothing, Linux otherwise
-    /// answers each packet with one of its own. It returns to that after a pause of 40 ms.
-    pub(crate) fn delay_acknowledgements(&self) {
-        #[cfg(target_os = "linux")]
-        if let Socket::Tcp(stream) = self.socket() {
-            // A failure costs only time.
-            drop(socket2::SockRef::from(stream).set_tcp_quickack(false));
-        }
-    }
-
     /// Gives this connection a high file descriptor. If this process is killed, the system then
     /// closes the connection before those of clients: Linux closes the files of a killed process in
     /// descending order of their numbers, and closing thousands of clients takes a part of a
