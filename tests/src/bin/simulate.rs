@@ -38,7 +38,8 @@ struct Arguments {
     damage_many: bool,
     /// Let the primary hang, without other faults, while this many clients use locks.
     #[arg(long, value_name = "CLIENTS", conflicts_with_all = ["members", "workload", "durability", "damage_many"])]
-    hung_primary: Option<std::num::NonZeroUsize>,
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
+    hung_primary: Option<u16>,
     /// Run only this seed and print its trace.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,

@@ -1,4 +1,4 @@
-//! A run with any number of lock clients, whose only fault is a primary that hangs.
+//! A run with up to a thousand lock clients, whose only fault is a primary that hangs.
 //!
 //! The hang is shorter than all time limits of a client. So clients find the next primary during
 //! the hang only if they ask another member for its view.
@@ -14,6 +14,8 @@ use super::{Durability, Options, Workload};
 const HALF_US: u64 = 2_000_000;
 /// Delay of a message and duration of a flush, in µs.
 const QUICK_US: (u64, u64) = (100, 500);
+/// Number of locks. After each op, the invariants read all of them as one page.
+const NAMES: u64 = 100;
 
 impl Plan {
     /// The plan of such a run. Leases and the timers of members have their default values.
@@ -31,12 +33,13 @@ impl Plan {
         (plan.store.crash_at_flush, plan.store.crash_in_output, plan.medium.crash_in_flush) = (0, 0, 0);
 
         let locks = &mut plan.locks;
-        (locks.clients, locks.users, locks.names, locks.lease_ms) = (clients, 1, 4 * clients as u64, 15_000);
+        (locks.clients, locks.users, locks.names, locks.lease_ms) = (clients, 1, NAMES, 15_000);
         (locks.delay_us, locks.late, locks.breaks, locks.faults) = (QUICK_US, 0, 0, Vec::new());
         (locks.think_us, locks.hold_us, locks.flush_us) = ((HALF_US / 4, HALF_US / 2), QUICK_US, QUICK_US);
         (locks.others.operators_every_us, locks.others.strangers, locks.others.limits) = (None, 0, Default::default());
         (locks.features.options, locks.features.meddles) = (vec![Default::default(); clients], 0);
         (locks.probed_max, locks.flush_fails, locks.gives_up) = (1, 0, 0);
+        (locks.shared, locks.features.sets, locks.watches.watchers) = (0, 0, 0);
         plan
     }
 }
