@@ -7,15 +7,16 @@ use std::pin::Pin;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
-use tokio_util::codec::{Framed, FramedParts, FramedRead, LengthDelimitedCodec};
+use tokio_util::codec::{Framed, FramedRead, LengthDelimitedCodec};
 
 use crate::Connection;
 
 /// Largest frame that a service sends or accepts, in bytes. tarpc ends the connection at a larger
 /// one, so services split their answers into pages well below it.
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
-/// Capacity of a connection's read buffer, in bytes. It grows for a larger frame.
-const READ_BYTES: usize = 8 << 10;
+/// First capacity of a connection's two buffers, in bytes. They grow for a larger frame. It is small,
+/// because a primary has thousands of connections.
+const BUFFER_BYTES: usize = 2 << 10;
 /// First capacity for an encoded message, in bytes. A request for one lock fits into it.
 const MESSAGE_BYTES: usize = 256;
 
@@ -68,17 +69,17 @@ where
 }
 
 /// Like [`transport`], for a connection whose first bytes after the hello were already read.
+/// They must be less than a frame.
 pub fn transport_after<In, Out>(connection: Connection, read: &[u8]) -> Transport<In, Out>
 where
     In: for<'a> Deserialize<'a>,
     Out: Serialize,
 {
-    let mut parts = FramedParts::new::<Bytes>(connection, framing());
-    // When the buffer is used up, its successor gets the capacity with which it was made. With a
-    // small one, each frame would take three reads.
-    parts.read_buf = BytesMut::with_capacity(READ_BYTES);
-    parts.read_buf.extend_from_slice(read);
-    tarpc::serde_transport::new(Framed::from_parts(parts), Postcard::default())
+    // A used-up read buffer is replaced by one with its first capacity. `Framed::from_parts` can
+    // leave that at zero, and then each frame takes three reads.
+    let mut framed = Framed::with_capacity(connection, framing(), BUFFER_BYTES);
+    framed.read_buffer_mut().extend_from_slice(read);
+    tarpc::serde_transport::new(framed, Postcard::default())
 }
 
 /// Appends a frame with this message. [`messages`] reads such frames. This allocates nothing if
