@@ -5,13 +5,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
 use tokio_rustls::TlsStream;
 
+use crate::descriptors::great_copy;
 use crate::tls::{Tls, is_valid_for, list, names};
 use crate::{HELLO_TIMEOUT, Hello, HelloError, Welcome, handshake};
 
@@ -24,14 +24,6 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// probes then, and would retransmit for a quarter of an hour.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = KEEPALIVE.saturating_mul(1 + KEEPALIVE_PROBES);
-
-/// Number of file descriptors for connections to members. They are the highest ones below the limit
-/// of the process or [`NUMBERS_MAX`].
-const GREAT_NUMBERS: u64 = 64;
-/// End of the file descriptors that are used, if the process has a higher limit. The kernel's
-/// memory for a process grows with its greatest file descriptor. A member has fewer clients than
-/// this.
-const NUMBERS_MAX: u64 = 16 << 10;
 
 /// One open stream.
 #[derive(Debug)]
@@ -78,10 +70,7 @@ impl Socket {
 
     fn take_great_number(&mut self) -> io::Result<()> {
         let Socket::Tcp(stream) = self else { return Ok(()) };
-        let end = getrlimit(Resource::Nofile).current.map_or(NUMBERS_MAX, |limit| limit.min(NUMBERS_MAX));
-        let first = i32::try_from(end.saturating_sub(GREAT_NUMBERS)).unwrap_or_default();
-        let copy = rustix::io::fcntl_dupfd_cloexec(&*stream, first)?;
-        *stream = TcpStream::from_std(copy.into())?;
+        *stream = TcpStream::from_std(great_copy(&*stream)?.into())?;
         Ok(())
     }
 }
@@ -130,9 +119,8 @@ impl Connection {
     }
 
     /// Gives this connection a high file descriptor. If this process is killed, the system then
-    /// closes the connection before those of clients: Linux closes the files of a killed process in
-    /// descending order of their numbers, and closing thousands of clients takes a part of a
-    /// second. The connection stays as it is if no high number is free.
+    /// closes the connection before those of clients. The connection stays as it is if no high
+    /// number is free.
     pub fn close_first(&mut self) {
         let socket = match &mut self.stream {
             Stream::Plain(socket) => socket,

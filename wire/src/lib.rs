@@ -35,6 +35,7 @@
 mod codec;
 mod connection;
 mod core;
+mod descriptors;
 mod dial;
 mod handshake;
 mod hello;

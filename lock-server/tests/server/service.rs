@@ -338,6 +338,21 @@ fn connections_to_the_wrong_cluster_session_or_member_are_refused_with_a_reason(
 }
 
 #[test]
+fn a_backup_waits_for_a_next_view_before_it_sends_a_session_back_to_its_primary() {
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let client = Client::open(&cluster, LONG).await;
+        // In the first second of a view, the backup answers at once.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        let primary = cluster.primary().await;
+        let began = Instant::now();
+        let refusal = client.connect_callback(&cluster.endpoints[primary % 3]).await.expect_err("it is a backup");
+        assert!(began.elapsed() >= Duration::from_millis(100), "refused after {:?}", began.elapsed());
+        assert!(refusal.to_string().contains(&cluster.endpoints[primary - 1].to_string()), "{refusal}");
+    });
+}
+
+#[test]
 fn a_caller_with_another_protocol_version_is_told_both_versions() {
     use std::io::{Read, Write};
     run(async {

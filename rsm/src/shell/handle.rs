@@ -189,6 +189,12 @@ impl Handle {
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.round_at()))
     }
 
+    /// Time since this member entered its view, or since its start if that was later.
+    pub fn view_age(&self) -> Duration {
+        let now = self.shared.clock.now();
+        Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_at()))
+    }
+
     /// [`wire::REVISION`] of another member's release. 0 if that is the first release, or if this
     /// member is not connected to the other one.
     pub fn revision_of(&self, member: MemberId) -> u32 {

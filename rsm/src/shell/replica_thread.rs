@@ -340,6 +340,9 @@ impl<S: RecordStore> ReplicaThread<S> {
                     if let Some(config) = &control.config {
                         self.links.follow(&config.last);
                     }
+                    if view != self.state.view {
+                        self.inbox.counts.enter_view(now);
+                    }
                     self.state.view = view;
                     self.state.watch.entering.push((self.state.given, view));
                 }

@@ -40,11 +40,21 @@ pub struct Snapshots {
 pub(super) struct Counts {
     /// When the replica thread started its last round.
     round_at: AtomicU64,
+    /// When the member entered its view, in µs of its clock.
+    view_at: AtomicU64,
     store: Mutex<nvm_log::Statistics>,
     snapshots: Mutex<Snapshots>,
 }
 
 impl Counts {
+    pub(super) fn enter_view(&self, now: Micros) {
+        self.view_at.store(now, Ordering::Relaxed);
+    }
+
+    pub(super) fn view_at(&self) -> Micros {
+        self.view_at.load(Ordering::Relaxed)
+    }
+
     /// Notes the time at which the replica thread starts a round.
     pub(super) fn begin_round(&self, now: Micros) {
         self.round_at.store(now, Ordering::Relaxed);

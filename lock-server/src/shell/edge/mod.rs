@@ -1,14 +1,14 @@
 //! The connections of clients: their requests, and the calls of this member to them.
 
+mod next_primary;
 mod owners;
 mod service;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use lock_protocol::{LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
 use parking_lot::Mutex;
-use rsm::{Handle, Identity, Status};
+use rsm::Handle;
 use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_calls};
 use tarpc::server::InFlightRequest;
 use tokio::sync::{Semaphore, watch};
@@ -29,13 +29,6 @@ use crate::shell::watches::Watches;
 
 /// Most queries that are under way in the log, over all connections.
 pub(crate) const QUERIES_MAX: usize = 16;
-
-/// Longest time for which a request waits for the next primary. It is shorter than the time after
-/// which most clients give up a dial: one second, or a fifth of the lease. A client that knows many
-/// servers gives up earlier.
-const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
-/// The wait is at most the shortest lease divided by this number.
-const NEXT_PRIMARY_PART: u32 = 10;
 
 /// What all connections share.
 pub(crate) struct Edge {
@@ -116,6 +109,7 @@ impl Edge {
         session: SessionId,
         nonce: u128,
     ) -> Result<(), (TurnedAway, String)> {
+        self.wait_for_news().await;
         self.wait_for_primary().await;
         if self.pulse.borrow().serving.is_none() {
             return Err((TurnedAway::NotServing, not_serving(&self.handle).to_string()));
@@ -222,27 +216,6 @@ impl Edge {
                  or is not connected"
             ))),
         }
-    }
-
-    /// Waits while the primary has failed and the next one does not serve yet. Otherwise each client
-    /// would ask all members again and again, and would find the next primary late.
-    async fn wait_for_primary(&self) {
-        let pulse = *self.pulse.borrow();
-        if pulse.serving.is_none() {
-            let mut changes = self.handle.status_changes();
-            let known = changes.wait_for(|status| status.serving || self.has_other_primary(status));
-            let part = pulse.shortest_lease.map_or(NEXT_PRIMARY_MAX, |lease| lease / NEXT_PRIMARY_PART);
-            drop(tokio::time::timeout(part.min(NEXT_PRIMARY_MAX), known).await);
-        }
-    }
-
-    /// Whether another member is primary, and its process is connected to this one.
-    fn has_other_primary(&self, status: &Status) -> bool {
-        let primary = status.view.as_ref().and_then(|view| view.slot(view.primary));
-        primary.is_some_and(|primary| {
-            let store = Identity { member: primary.member, incarnation: primary.incarnation };
-            store != status.identity && self.handle.is_connected(store)
-        })
     }
 
     /// The refusal for a request that needs a serving primary; `None` if this member is one.

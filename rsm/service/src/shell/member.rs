@@ -141,7 +141,8 @@ impl Member {
         let is_open = settings.is_open();
         let MemberSettings { node: node_settings, listen, metrics_listen, .. } = settings;
         let tls = node_settings.tls.clone();
-        let listener = bind(&listen, is_open).await?;
+        let mut listener = bind(&listen, is_open).await?;
+        listener.close_first();
         let metrics_listener = match &metrics_listen {
             Some(endpoint) => Some(bind(endpoint, true).await?),
             None => None,

@@ -237,7 +237,8 @@ impl Link {
                     format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to);
                 Err((endpoint, problem))
             }
-            Ok((connection, _, _)) => {
+            Ok((mut connection, _, _)) => {
+                connection.close_first();
                 tracing::info!(to = %self.to, %endpoint, "connected");
                 self.refused = 0;
                 self.last_problem.clear();

@@ -1,0 +1,58 @@
+//! Lets clients wait at a member while the primary changes. These waits only save time: afterwards,
+//! the member answers as it would without them.
+
+use std::time::Duration;
+
+use rsm::{Identity, Status};
+
+use super::Edge;
+
+/// Longest time for which a request waits for the next primary. It is shorter than the time after
+/// which most clients give up a dial: one second, or a fifth of the lease. A client that knows many
+/// servers gives up earlier.
+const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
+/// The wait is at most the shortest lease divided by this number.
+const NEXT_PRIMARY_PART: u32 = 10;
+/// Longest wait for the next view while the primary seems to work. It is at most half of the wait
+/// for the next primary, so that both together are shorter than a dial.
+const NEWS_MAX: Duration = Duration::from_millis(100);
+/// Age up to which a view explains why clients look for the primary.
+const NEW_VIEW: Duration = Duration::from_secs(1);
+
+impl Edge {
+    /// Waits briefly for the next view, for a session that has left its server. A client often
+    /// notices the end of a primary before this member does, and would be sent back to it.
+    pub(super) async fn wait_for_news(&self) {
+        let (view, is_serving) = (self.view(), self.pulse.borrow().serving.is_some());
+        if !is_serving && self.handle.view_age() >= NEW_VIEW && self.has_other_primary(&self.handle.status()) {
+            let mut changes = self.handle.status_changes();
+            let next = changes.wait_for(|status| status.view.as_ref().is_some_and(|next| next.number > view));
+            drop(tokio::time::timeout(NEWS_MAX.min(self.wait_limit() / 2), next).await);
+        }
+    }
+
+    /// Waits while the primary has failed and the next one does not serve yet. Otherwise each client
+    /// would ask all members again and again, and would find the next primary late.
+    pub(super) async fn wait_for_primary(&self) {
+        if self.pulse.borrow().serving.is_none() {
+            let mut changes = self.handle.status_changes();
+            let known = changes.wait_for(|status| status.serving || self.has_other_primary(status));
+            drop(tokio::time::timeout(self.wait_limit(), known).await);
+        }
+    }
+
+    /// Whether another member is primary, and its process is connected to this one.
+    fn has_other_primary(&self, status: &Status) -> bool {
+        let primary = status.view.as_ref().and_then(|view| view.slot(view.primary));
+        primary.is_some_and(|primary| {
+            let store = Identity { member: primary.member, incarnation: primary.incarnation };
+            store != status.identity && self.handle.is_connected(store)
+        })
+    }
+
+    /// Longest wait for the next primary.
+    fn wait_limit(&self) -> Duration {
+        let lease = self.pulse.borrow().shortest_lease;
+        lease.map_or(NEXT_PRIMARY_MAX, |lease| NEXT_PRIMARY_MAX.min(lease / NEXT_PRIMARY_PART))
+    }
+}
