@@ -21,6 +21,8 @@ const LOAD: u64 = 16;
 /// Cache size of that load.
 const LOAD_KEPT: usize = 512;
 const LOAD_LEASE: Duration = Duration::from_secs(60);
+/// Longest time for which that load continues without a snapshot.
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Size of the benchmark.
 #[derive(Clone, Debug)]
@@ -37,7 +39,7 @@ pub struct Scale {
     pub lease: Duration,
     /// Log size in MiB.
     pub log_mib: u64,
-    /// Duration of each CPU measurement and of the acquires beside snapshots.
+    /// Duration of each CPU measurement, and shortest duration of the acquires beside snapshots.
     pub watch: Duration,
     /// Number of hand-overs and of clean restarts, each with one client and with all.
     pub hand_overs: u64,
@@ -138,19 +140,27 @@ async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>>
     let builder = LockClient::builder(cluster.endpoints()).name("load").lease(LOAD_LEASE);
     let load = builder.cache(LOAD_KEPT, LOAD_LEASE).connect().await?;
     let probe = Probe::start(&cluster.endpoints())?;
-    let (mark, until) = (probe.mark(), Instant::now() + scale.watch);
+    let (mark, started) = (probe.mark(), Instant::now());
     let acquire = async |number: u64| {
         let guard = load.acquire(format!("load/{number}"), Mode::Exclusive).await;
         guard.map(drop).map_err(Failure::from)
     };
-    let numbers = (0..).take_while(|_| Instant::now() < until);
-    stream::iter(numbers).map(acquire).buffer_unordered(LOAD as usize).try_collect::<()>().await?;
+    let mut numbers = 0..;
+    // A slow machine needs several periods to fill the log.
+    loop {
+        let until = Instant::now() + scale.watch;
+        let period = numbers.by_ref().take_while(|_| Instant::now() < until);
+        stream::iter(period).map(&acquire).buffer_unordered(LOAD as usize).try_collect::<()>().await?;
+        if snapshots(cluster, primary)?.0 > before || started.elapsed() >= SNAPSHOT_WAIT_MAX {
+            break;
+        }
+    }
     let latencies = probe.since(mark).await?;
     probe.stop()?;
     load.close().await?;
     let (after, seconds) = snapshots(cluster, primary)?;
     if after == before {
-        eprintln!("not measured: acquires beside snapshots, because none was taken; use a longer --watch-seconds");
+        eprintln!("not measured: acquires beside snapshots, because none was taken; use a smaller --log-mib");
         return Ok(Vec::new());
     }
     Ok(vec![Row::new(
