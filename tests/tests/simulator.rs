@@ -152,16 +152,16 @@ fn a_volatile_member_that_loses_its_memory_and_keeps_its_incarnation_is_caught()
     println!("caught by seed {seed}: {}", violation.rule);
 }
 
-/// Puts back each known bug. Some seed must catch it.
+/// Puts back each known bug. Some seed must catch it. The short run takes every fourth bug.
 #[cfg(feature = "mutants")]
 #[test]
-fn every_known_bug_is_caught() {
+fn known_bugs_are_caught() {
     use std::sync::Mutex;
 
     use plumeria_tests::simulator::{Known, mutants};
 
     const SEEDS_MAX: u64 = 3_000;
-    let known = Mutex::new(mutants().into_iter());
+    let known = Mutex::new(mutants().into_iter().step_by(short_or_long(4, 1)));
     let escaped = Mutex::new(Vec::new());
     // A known bug affects only the cores of one thread.
     std::thread::scope(|threads| {

@@ -85,7 +85,7 @@ fn random_bytes_are_answered_and_do_not_change_the_state() {
 fn a_snapshot_with_changed_bytes_is_refused_or_gives_a_consistent_state() {
     let mut random = Random(3);
     let mut accepted = 0;
-    for seed in 0..40 {
+    for seed in 0..short_or_long(8, 40) {
         let mut run = Run::new(seed);
         for _ in 0..150 {
             run.step();
