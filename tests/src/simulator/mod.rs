@@ -148,7 +148,7 @@ pub fn report(outcome: &Outcome, options: &Options) -> String {
     let hung = options.hung_primary.map(|clients| format!(" --hung-primary {clients}")).unwrap_or_default();
     let mutant = options.mutant.as_ref().map(|mutant| format!(" --mutant {mutant}")).unwrap_or_default();
     format!(
-        "VIOLATED: {rule}: {detail}\nrepeat: cargo run -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{mutant}\n{}",
+        "VIOLATED: {rule}: {detail}\nrepeat: cargo run --profile soak -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{mutant}\n{}",
         outcome.seed,
         repeated.trace.join("\n")
     )
