@@ -55,7 +55,7 @@ pub struct Retryer {
 /// The notices of a session; never empty.
 #[derive(Debug)]
 struct Granted {
-    /// Each notice, and when it is dropped.
+    /// Each notice, and when it is dropped. The oldest is first.
     notices: VecDeque<(Notice, Duration)>,
     flight: Option<Flight>,
     /// The session's time in `schedule`.
@@ -169,9 +169,9 @@ impl Retryer {
             return None;
         }
         if granted.flight.is_none() {
-            let before = granted.notices.len();
-            granted.notices.retain(|(_, until)| *until > now);
-            self.waiting -= before - granted.notices.len();
+            let expired = granted.notices.iter().take_while(|(_, until)| *until <= now).count();
+            granted.notices.drain(..expired);
+            self.waiting -= expired;
             if self.forget_if_empty(session) {
                 return None;
             }
