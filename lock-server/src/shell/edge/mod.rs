@@ -109,8 +109,7 @@ impl Edge {
         session: SessionId,
         nonce: u128,
     ) -> Result<(), (TurnedAway, String)> {
-        self.wait_for_news().await;
-        self.wait_for_primary().await;
+        self.wait_for_next_primary().await;
         if self.pulse.borrow().serving.is_none() {
             return Err((TurnedAway::NotServing, not_serving(&self.handle).to_string()));
         }

@@ -13,21 +13,29 @@ use super::Edge;
 const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
 /// The wait is at most the shortest lease divided by this number.
 const NEXT_PRIMARY_PART: u32 = 10;
-/// Longest wait for the next view while the primary seems to work. It is at most half of the wait
-/// for the next primary, so that both together are shorter than a dial.
-const NEWS_MAX: Duration = Duration::from_millis(100);
-/// Age up to which a view explains why clients look for the primary.
+/// Longest wait for the next view while the primary seems to work.
+const NEXT_VIEW_MAX: Duration = Duration::from_millis(100);
+/// A backup does not wait for the next view if its view is younger than this.
 const NEW_VIEW: Duration = Duration::from_secs(1);
 
 impl Edge {
-    /// Waits briefly for the next view, for a session that has left its server. A client often
-    /// notices the end of a primary before this member does, and would be sent back to it.
-    pub(super) async fn wait_for_news(&self) {
+    /// Like [`Edge::wait_for_primary`] and within the same limit, for a session that has left its
+    /// server. It first waits briefly for the next view. A client often notices the end of a primary
+    /// before this member does, and would be sent back to it.
+    pub(super) async fn wait_for_next_primary(&self) {
+        let both = async {
+            self.wait_for_next_view().await;
+            self.wait_for_primary().await;
+        };
+        drop(tokio::time::timeout(self.wait_limit(), both).await);
+    }
+
+    async fn wait_for_next_view(&self) {
         let (view, is_serving) = (self.view(), self.pulse.borrow().serving.is_some());
         if !is_serving && self.handle.view_age() >= NEW_VIEW && self.has_other_primary(&self.handle.status()) {
             let mut changes = self.handle.status_changes();
             let next = changes.wait_for(|status| status.view.as_ref().is_some_and(|next| next.number > view));
-            drop(tokio::time::timeout(NEWS_MAX.min(self.wait_limit() / 2), next).await);
+            drop(tokio::time::timeout(NEXT_VIEW_MAX.min(self.wait_limit() / 2), next).await);
         }
     }
 
