@@ -107,7 +107,8 @@ pub enum ClerkEffect {
         /// Why, for the log.
         answer: String,
     },
-    /// Dial the connection for requests.
+    /// Dial the connection for requests. The shell may begin to dial the callback connection, too.
+    /// It reports that result only after [`ClerkEffect::DialCallback`].
     Dial {
         /// The server.
         endpoint: Endpoint,
@@ -116,7 +117,7 @@ pub enum ClerkEffect {
         /// Longest time for the connection and its welcome.
         timeout: Duration,
     },
-    /// Drop the callback connection if there is one, and dial it.
+    /// Drop the callback connection if there is one, and dial it unless that dial has begun.
     DialCallback {
         /// The server.
         endpoint: Endpoint,

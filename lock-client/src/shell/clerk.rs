@@ -105,8 +105,8 @@ struct Line<'a> {
     tls: Option<Tls>,
     server: Option<Server>,
     calls: Calls,
-    /// Dial of the callback connection that began together with that for requests. If it began
-    /// later, it would wait behind all other clients that reconnect after a fail-over.
+    /// Dial of the callback connection that began with [`ClerkEffect::Dial`]. If it began later, it
+    /// would wait behind all other clients that reconnect after a fail-over.
     begun: Option<CallbackDial>,
     /// Dials the callback connection, and reports its end.
     callback: BoxStream<'static, ClerkEvent>,

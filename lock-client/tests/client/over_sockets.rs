@@ -499,3 +499,19 @@ fn the_blocking_client_works_within_a_task() {
     });
     result.recv_timeout(Duration::from_secs(20)).expect("it ends");
 }
+
+#[tokio::test]
+async fn a_client_uses_a_callback_connection_that_opens_before_the_connection_for_requests() {
+    let cluster = Cluster::start(2);
+    // With this lease, no keep-alive brings the revoke in time.
+    let holder = connect(&cluster, 600_000).await;
+    drop(holder.acquire("cached", Exclusive).await.expect("the lock"));
+    let opened = cluster.control.callbacks_opened.load(Ordering::SeqCst);
+    cluster.control.callbacks_before_welcome.store(opened + 1, Ordering::SeqCst);
+    cluster.control.set_primary(1);
+    cluster.control.kill(0);
+    drop(soon("a lock from the next primary", holder.acquire("new", Exclusive)).await.expect("the lock"));
+    assert_eq!(cluster.control.callbacks_opened.load(Ordering::SeqCst), opened + 1, "it is not dialled again");
+    let other = connect(&cluster, 10_000).await;
+    drop(soon("the revoked lock", other.acquire("cached", Exclusive)).await.expect("the lock"));
+}

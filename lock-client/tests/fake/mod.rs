@@ -49,6 +49,8 @@ pub(crate) struct Control {
     pub(crate) freeze: AtomicBool,
     /// The members have the first release, which has no values and no watches.
     pub(crate) is_first_release: AtomicBool,
+    /// A connection for requests gets its welcome only after this number of callback connections.
+    pub(crate) callbacks_before_welcome: AtomicUsize,
     /// Delay of every submission, ms.
     pub(crate) way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
@@ -187,6 +189,10 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     if hello.role == wire::Role::Callback && control.table.lock().gone.contains(&session) {
         drop(connection.welcome(&Welcome::Refused(format!("session {session} has ended"))).await);
         return;
+    }
+    if hello.role == wire::Role::Client {
+        let wanted = control.callbacks_before_welcome.load(Ordering::SeqCst);
+        until("the callback connection", || control.callbacks_opened.load(Ordering::SeqCst) >= wanted).await;
     }
     let welcomed = match control.is_first_release.load(Ordering::SeqCst) {
         true => connection.write_all(&first_welcome(cluster, member as u64)).await,
