@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lock_client::{AcquireError, FencedStore, ForceRelease, LockClient, Mode, StaleToken, UpgradeError};
-use plumeria_tests::lab::Cluster;
+use plumeria_tests::lab::{Cluster, Turn};
 
 const LEASE: Duration = Duration::from_secs(10);
 
 /// Runs a test on a serving cluster.
 fn on_a_cluster<F: Future<Output = ()>>(test: impl FnOnce(Vec<String>) -> F) {
+    let _turn = Turn::wait();
     let runtime = plumeria_tests::program::runtime().expect("a runtime");
     runtime.block_on(async {
         let server = Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"));

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use lock_client::{Builder, DeadSession, LockClient, Mode, RecoveryError, RetainedLocks};
 use lock_protocol::{LockServiceClient, RecoveryAnswer, RecoveryReport, RecoveryStep, Refusal};
-use plumeria_tests::lab::{Blow, Cluster, views};
+use plumeria_tests::lab::{Blow, Cluster, Turn, views};
 use tokio::sync::Semaphore;
 use volume::Volume;
 
@@ -111,6 +111,7 @@ async fn kept(client: &LockClient) -> Vec<RetainedLocks> {
 }
 
 fn run(test: impl Future<Output = ()>) {
+    let _turn = Turn::wait();
     let runtime = plumeria_tests::program::runtime().expect("a runtime");
     runtime.block_on(async { tokio::time::timeout(3 * DEADLINE, test).await.expect("in time") });
 }

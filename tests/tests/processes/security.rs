@@ -12,7 +12,7 @@ use lock_client::{
     member_status,
 };
 use lock_server::certificates::{Authority, Holder, Issued};
-use plumeria_tests::lab::Cluster;
+use plumeria_tests::lab::{Cluster, Turn};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -122,6 +122,7 @@ async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> 
 }
 
 fn run(test: impl Future<Output = ()>) {
+    let _turn = Turn::wait();
     plumeria_tests::program::runtime().expect("a runtime").block_on(test);
 }
 
