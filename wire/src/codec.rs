@@ -69,7 +69,7 @@ where
 }
 
 /// Like [`transport`], for a connection whose first bytes after the hello were already read.
-/// They must be less than a frame.
+/// `read` must not contain a complete frame.
 pub fn transport_after<In, Out>(connection: Connection, read: &[u8]) -> Transport<In, Out>
 where
     In: for<'a> Deserialize<'a>,

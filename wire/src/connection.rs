@@ -11,7 +11,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
 use tokio_rustls::TlsStream;
 
-use crate::descriptors::great_copy;
+use crate::descriptors::high_copy;
 use crate::tls::{Tls, is_valid_for, list, names};
 use crate::{HELLO_TIMEOUT, Hello, HelloError, Welcome, handshake};
 
@@ -68,9 +68,9 @@ impl Socket {
         Ok(Socket::Tcp(stream))
     }
 
-    fn take_great_number(&mut self) -> io::Result<()> {
+    fn take_high_number(&mut self) -> io::Result<()> {
         let Socket::Tcp(stream) = self else { return Ok(()) };
-        *stream = TcpStream::from_std(great_copy(&*stream)?.into())?;
+        *stream = TcpStream::from_std(high_copy(&*stream)?.into())?;
         Ok(())
     }
 }
@@ -126,7 +126,7 @@ impl Connection {
             Stream::Plain(socket) => socket,
             Stream::Tls(stream) => stream.get_mut().0,
         };
-        if let Err(error) = socket.take_great_number() {
+        if let Err(error) = socket.take_high_number() {
             tracing::debug!(%error, "a connection keeps its small number");
         }
     }
@@ -315,7 +315,7 @@ mod tests {
     use crate::{Endpoint, Listener};
 
     #[tokio::test]
-    async fn a_connection_that_is_closed_first_has_a_great_number_and_still_works() {
+    async fn a_connection_that_is_closed_first_has_a_high_number_and_still_works() {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let endpoint = Endpoint::Tcp(listener.address().expect("a port").to_string());
         let mut dialled = TcpStream::connect(endpoint.to_string()).await.expect("connected");

@@ -10,7 +10,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 
 use crate::connection::Socket;
-use crate::descriptors::great_copy;
+use crate::descriptors::high_copy;
 use crate::{Connection, Endpoint};
 
 /// Most connections that wait to be accepted. The system may have a lower limit. When a primary
@@ -57,7 +57,7 @@ impl Listener {
     /// while the system closes those of its clients.
     pub fn close_first(&mut self) {
         let Bound::Tcp(listener) = &mut self.socket else { return };
-        match great_copy(&*listener).and_then(|copy| TcpListener::from_std(copy.into())) {
+        match high_copy(&*listener).and_then(|copy| TcpListener::from_std(copy.into())) {
             Ok(copy) => *listener = copy,
             Err(error) => tracing::debug!(%error, "a listener keeps its small number"),
         }

@@ -2,7 +2,7 @@
 //!
 //! Waking a thread takes longer than beginning one call to a client. So while the thread sleeps, the
 //! sender of a small event handles it. The thread handles large events, repeats calls, and does all
-//! that waits for the replica.
+//! work that waits for the replica thread.
 //!
 //! **Events of one sender keep their order.** Only the owner of the mutex takes events from the
 //! queue, and a sender handles its event only if it has the mutex and the queue is empty.

@@ -36,8 +36,8 @@ impl Handle {
         let next = changes.wait_for(|status| status.view.as_ref().is_some_and(is_later));
         let Ok(next) = tokio::time::timeout(PROMOTION_MAX, next).await else {
             return Err(ChangeError::Refused(format!(
-                "member {member} did not become primary within {PROMOTION_MAX:?}: it does not answer or is too far behind, \
-                 or the members are still deciding; check the status"
+                "member {member} did not become primary within {PROMOTION_MAX:?}: it does not answer, \
+                 it is too far behind, or the members are still deciding. Check the status"
             )));
         };
         match next.ok().and_then(|status| status.view.clone()) {
