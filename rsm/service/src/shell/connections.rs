@@ -28,6 +28,9 @@ const CONNECTIONS_ABOVE: usize = 256;
 /// File descriptors that are not accepted connections: store, listener, runtime, links to other
 /// members.
 const DESCRIPTORS_RESERVED: usize = 64;
+/// Most connections that are accepted before other tasks run. When all clients reconnect, the
+/// requests of a group can share one flush. A larger group would delay the messages of members.
+const ACCEPTS_AT_ONCE: u64 = 8;
 /// Pause after the system refused to accept a connection, for example because no file descriptor is
 /// left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -99,7 +102,7 @@ pub(crate) async fn accept_all<C: Clients>(listener: Listener, edge: Arc<Edge<C>
     let members = edge.watch.follow(&edge.handle);
     let accept = async {
         let mut connections = JoinSet::new();
-        loop {
+        for number in 1_u64.. {
             match listener.accept().await {
                 Ok(connection) => {
                     while connections.try_join_next().is_some() {}
@@ -110,8 +113,9 @@ pub(crate) async fn accept_all<C: Clients>(listener: Listener, edge: Arc<Edge<C>
                     } else {
                         edge.counters.turned_away(TurnedAway::Full);
                     }
-                    // When all clients reconnect, messages of members must not wait for them.
-                    tokio::task::yield_now().await;
+                    if number.is_multiple_of(ACCEPTS_AT_ONCE) {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(%error, "no connection can be accepted");
