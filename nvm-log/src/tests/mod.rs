@@ -70,10 +70,11 @@ fn all_checks() -> Result<Count, String> {
     Ok(count)
 }
 
+/// The short run takes every fourth bug.
 #[test]
-fn every_known_bug_is_caught() {
+fn known_bugs_are_caught() {
     let mut missed = Vec::new();
-    for bug in mutant::ALL {
+    for bug in mutant::ALL.into_iter().step_by(short_or_long(4, 1)) {
         let result = mutant::with(bug, || catch_unwind(AssertUnwindSafe(all_checks)));
         match result {
             Ok(Ok(count)) => missed.push((bug, count)),

@@ -52,7 +52,7 @@ mod present {
         ),
         // Needs a coincidence. The tests of `nvm-log` produce it directly, but the simulator needs hundreds
         // of seeds.
-        ("log-believe-unflushed", "nvm-log/src/tests/mod.rs", "every_known_bug_is_caught"),
+        ("log-believe-unflushed", "nvm-log/src/tests/mod.rs", "known_bugs_are_caught"),
         // In the simulator, watchers publish values instead of the holders.
         (
             "caches-value",

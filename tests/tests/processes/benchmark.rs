@@ -5,6 +5,7 @@ use std::process::Command;
 use plumeria_tests::program::expect_success;
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
     let dir = tempfile::tempdir().expect("a directory");
     let page = dir.path().join("page.md");
