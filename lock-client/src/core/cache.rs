@@ -43,6 +43,7 @@
 //!   for the remaining waiters.
 
 mod answers;
+mod cached_use;
 mod effect;
 mod forced;
 mod give_back;
@@ -171,35 +172,6 @@ impl<W> CachedLock<W> {
             last_used_ns: 0,
             closed: false,
         }
-    }
-
-    /// The fast path of an acquire: if the lock is cached and free, gives it to a new user and
-    /// returns the fencing token. Otherwise returns `None`.
-    #[inline]
-    pub fn start_cached(&mut self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
-        let free = self.is_free_for(mode);
-        let State::Held { grant, yielding: None } = &mut self.state else { return None };
-        if !free || self.closed || !self.waiters.is_empty() || term != self.term || !grant.mode.covers(mode) {
-            return None;
-        }
-        grant.used = true;
-        self.users += 1;
-        self.exclusive = mode == Mode::Exclusive;
-        self.last_used_ns = now_ns;
-        Some(grant.token)
-    }
-
-    /// The fast path of a dropped guard. Returns false if the caller must call
-    /// [`CachedLock::settle`].
-    #[inline]
-    pub fn end_cached(&mut self, term: u64, token: FencingToken) -> bool {
-        if term == self.term && token > self.uncounted {
-            self.users -= 1;
-            self.exclusive = false;
-        }
-        self.waiters.is_empty()
-            && matches!(self.state, State::Held { yielding: None, .. })
-            && (self.users > 0 || !self.has_value())
     }
 
     /// The program publishes a value with this grant.

@@ -1,9 +1,10 @@
 //! A lock with its mutex, as the threads of a program use it.
 //!
 //! [`LocalLock::start`] and [`LocalLock::end`] are the fast path for a lock that is cached and
-//! free. They take one mutex, read one clock and allocate nothing. Everything else is a *step*: the
-//! core decides while the mutex is held, and its effects are carried out after that. So no waker
-//! and no hook runs while a mutex is held.
+//! free. They read one clock and allocate nothing. If the lock has one user at a time, they use its
+//! [`Loan`] instead of its mutex. Everything else is a *step*: the core decides while the mutex is
+//! held, and its effects are carried out after that. So no waker and no hook runs while a mutex is
+//! held.
 //!
 //! Mutexes are taken in this order: locks by name, then the outbox.
 
@@ -19,6 +20,7 @@ use crate::api::guard::LockGuard;
 use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, Step, Upgrade, WaiterId};
 use crate::core::outbox::Outbox;
 use crate::shell::lease::Lease;
+use crate::shell::loan::Loan;
 use crate::shell::releaser::Flush;
 use crate::shell::sets;
 use crate::shell::shared::Shared;
@@ -46,13 +48,14 @@ pub(crate) struct LocalLock {
     shared: Weak<Shared>,
     /// A copy of [`CachedLock::forced`] for the guards.
     forced: AtomicU64,
+    loan: Loan,
     cache: Mutex<CachedLock<Reply>>,
 }
 
 impl LocalLock {
     pub(crate) fn new(name: LockName, lease: Arc<Lease>, shared: Weak<Shared>) -> Self {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
-        LocalLock { name, lease, shared, forced: AtomicU64::new(0), cache }
+        LocalLock { name, lease, shared, forced: AtomicU64::new(0), loan: Loan::default(), cache }
     }
 
     pub(crate) fn name(&self) -> &LockName {
@@ -83,18 +86,30 @@ impl LocalLock {
     #[inline]
     pub(crate) fn start(self: &Arc<Self>, mode: Mode) -> Option<LockGuard> {
         let (term, now_ns) = self.lease.live_term()?;
-        let token = self.lock().start_cached(mode, term, now_ns)?;
+        let token = self.loan.take(mode, term, now_ns).or_else(|| self.lock().start_cached(mode, term, now_ns))?;
         Some(LockGuard::new(Arc::clone(self), GuardKey { token, mode, term }))
     }
 
     /// A guard was dropped.
     #[inline]
     pub(crate) fn end(self: &Arc<Self>, guard: GuardKey) {
-        let done = self.lock().end_cached(guard.term, guard.token);
+        // The core must learn of a user whose lease term has ended (L10).
+        if guard.term < self.lease.lock_term() || !self.loan.give_back(guard) {
+            self.end_in_core(guard);
+        }
+        self.after_use();
+    }
+
+    fn end_in_core(self: &Arc<Self>, guard: GuardKey) {
+        let mut cache = self.lock();
+        let done = cache.end_cached(guard.term, guard.token);
+        if let Some(grant) = cache.lendable() {
+            self.loan.lend(grant);
+        }
+        drop(cache);
         if !done && let Some(shared) = self.shared.upgrade() {
             self.step(&shared, CachedLock::settle);
         }
-        self.after_use();
     }
 
     /// A guard was released.
@@ -227,12 +242,15 @@ impl LocalLock {
         }
     }
 
-    /// Locks the mutex of the core. If the lease term has ended, this first tells the core. So the
-    /// client need not visit every lock when the lease ends. To prevent deadlocks, a caller that
-    /// locks several cores locks them in the order of their names.
+    /// Locks the mutex of the core, and recalls the loan. If the lease term has ended, this then tells
+    /// the core. So the client need not visit every lock when the lease ends. To prevent deadlocks, a
+    /// caller that locks several cores locks them in the order of their names.
     #[inline]
     pub(crate) fn lock(&self) -> MutexGuard<'_, CachedLock<Reply>> {
         let mut cache = self.cache.lock();
+        if let Some((user, used_ns)) = self.loan.recall() {
+            cache.on_recalled(user, used_ns);
+        }
         let term = self.lease.lock_term();
         if cache.term() < term {
             cache.suspend(term);

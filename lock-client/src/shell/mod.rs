@@ -6,6 +6,7 @@ pub(crate) mod closing;
 pub(crate) mod dial;
 pub(crate) mod drop_wait;
 pub(crate) mod lease;
+pub(crate) mod loan;
 pub(crate) mod local_lock;
 pub(crate) mod other_member;
 pub(crate) mod platform;

@@ -293,6 +293,35 @@ pub(crate) fn l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_re
 }
 
 #[test]
+fn l10_a_cached_lock_that_was_in_use_when_the_lease_ran_out_is_given_back() {
+    script(|mut script| {
+        script.use_lock(5);
+        script.drop_guards('a');
+        script.acquire(Exclusive, 'b');
+        script.advance(9_000);
+        script.settle();
+        script.drop_guards('b');
+        script.disconnect();
+        script.connect();
+        script.renew_newest(Vec::new());
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn a_revoke_waits_for_the_user_of_a_cached_lock() {
+    script(|mut script| {
+        script.use_lock(5);
+        script.drop_guards('a');
+        script.acquire(Exclusive, 'b');
+        script.notices(revoke(5));
+        assert!(script.has('b') && !script.is_flushing());
+        script.drop_guards('b');
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
 fn l10_a_suspended_session_serves_no_user_and_flushes_nothing() {
     script(|mut script| {
         script.use_lock(5);

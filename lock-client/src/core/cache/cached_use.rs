@@ -1,0 +1,51 @@
+//! Uses of a lock that is cached and free. They need no request and no effect.
+
+use lock_protocol::{FencingToken, Mode};
+
+use super::{CachedLock, GuardKey, State};
+
+impl<W> CachedLock<W> {
+    /// The fast path of an acquire: if the lock is cached and free, gives it to a new user and
+    /// returns the fencing token. Otherwise returns `None`.
+    #[inline]
+    pub fn start_cached(&mut self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
+        let free = self.is_free_for(mode);
+        let State::Held { grant, yielding: None } = &mut self.state else { return None };
+        if !free || self.closed || !self.waiters.is_empty() || term != self.term || !grant.mode.covers(mode) {
+            return None;
+        }
+        grant.used = true;
+        self.users += 1;
+        self.exclusive = mode == Mode::Exclusive;
+        self.last_used_ns = now_ns;
+        Some(grant.token)
+    }
+
+    /// The fast path of a dropped guard. Returns false if the caller must call
+    /// [`CachedLock::settle`].
+    #[inline]
+    pub fn end_cached(&mut self, term: u64, token: FencingToken) -> bool {
+        if term == self.term && token > self.uncounted {
+            self.users -= 1;
+            self.exclusive = false;
+        }
+        self.waiters.is_empty()
+            && matches!(self.state, State::Held { yielding: None, .. })
+            && (self.users > 0 || !self.has_value())
+    }
+
+    /// The grant, if the shell may give it to one user after the other without telling the lock. The
+    /// shell must call [`CachedLock::on_recalled`] before any other method.
+    pub(crate) fn lendable(&self) -> Option<GuardKey> {
+        let State::Held { grant, .. } = self.state else { return None };
+        let is_lendable = grant.used && self.is_idle() && !self.closed && !self.has_value();
+        is_lendable.then_some(GuardKey { token: grant.token, mode: grant.mode, term: self.term })
+    }
+
+    /// The shell has stopped lending the grant. `user` is the mode of a user that still has it.
+    pub(crate) fn on_recalled(&mut self, user: Option<Mode>, last_used_ns: u64) {
+        self.users = u32::from(user.is_some());
+        self.exclusive = user == Some(Mode::Exclusive);
+        self.last_used_ns = self.last_used_ns.max(last_used_ns);
+    }
+}
