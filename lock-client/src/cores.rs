@@ -12,6 +12,7 @@ pub use crate::core::outbox::BatchId;
 pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
+pub use crate::core::standby::StandbyEvent;
 pub use crate::core::watch::{WatchQuestion, Watching};
 pub use crate::shell::simulated::{ClientEffect, HookCall, SimulatedClient};
 pub use wire::route::Route;

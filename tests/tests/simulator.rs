@@ -135,9 +135,10 @@ fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
     let clients = short_or_long(50, 1_000);
     let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;
     assert_eq!(["hung primaries", "leases suspended", "sessions lost"].map(|name| counters.get(name)), [1, 0, 0]);
-    // A client that uses only cached locks during the hang stays where it is.
+    // A client without standby connections stays where it is if it uses only cached locks.
     let left = counters.get("silent primaries left for a later view");
     assert!(left >= clients as u64 * 9 / 10, "{left} of {clients} clients left the primary");
+    assert!(counters.get("standby members that became the primary") > 0);
 }
 
 /// A member that forgets its promise and votes again under its old incarnation is caught.

@@ -23,7 +23,8 @@ pub const VERSION: u16 = 1;
 ///
 /// - 1: watches and values of locks
 /// - 2: messages between members without answers
-pub const REVISION: u32 = 2;
+/// - 3: standby connections of clients
+pub const REVISION: u32 = 3;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
 /// socket.
@@ -58,10 +59,10 @@ pub struct Hello {
     pub role: Role,
     /// Cluster that the dialler belongs to or expects, or 0 if it knows none.
     pub cluster: u128,
-    /// Member id (`Peer`) or session (`Callback`) of the dialler, or 0.
+    /// Member id (`Peer`) or session (`Callback`, [`Hello::standby`]) of the dialler, or 0.
     pub sender: u64,
-    /// Incarnation of the dialler (`Peer`), nonce with which its session was opened (`Callback`),
-    /// or 0.
+    /// Incarnation of the dialler (`Peer`), nonce with which its session was opened (`Callback`,
+    /// [`Hello::standby`]), or 0.
     pub secret: u128,
 }
 

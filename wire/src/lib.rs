@@ -9,7 +9,7 @@
 //! - messages from another member of the cluster,
 //! - requests of a client,
 //! - calls from the server to a client. The client dials this connection too, so that a firewall or
-//!   NAT cannot block a revoke.
+//!   NAT cannot block a revoke. It can also dial it in advance, see [`Connection::stand_by`].
 //!
 //! The hello comes before tarpc gets the socket, because tarpc closes a connection silently at the
 //! first frame that it cannot decode. Version, cluster and member are compared in the hello, so
@@ -42,6 +42,7 @@ mod hello;
 pub mod input;
 mod listener;
 mod look_up;
+mod standby;
 mod tls;
 
 pub use crate::core::endpoint::{Endpoint, EndpointError};
@@ -51,4 +52,5 @@ pub use connection::Connection;
 pub use dial::{DialError, dial, dial_with};
 pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welcome};
 pub use listener::Listener;
+pub use standby::STANDBY_REVISION;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name};

@@ -11,13 +11,12 @@
 //! the primary, and the primary reports that an expired session is gone. It also dials the callback
 //! connection again, because the server may have become the primary at this moment.
 
+mod messages;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{
-    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionEnd, SessionId, Submission,
-    ViewSummary,
-};
+use lock_protocol::{Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission};
 use wire::Endpoint;
 
 use crate::core::clock::Clocks;
@@ -26,6 +25,7 @@ use crate::core::outbox::BatchId;
 use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Locks, Stage};
 use crate::core::view_check::ViewQuestion;
+pub use messages::{ClerkEffect, ClerkEvent, Failure};
 use wire::route::{DIAL_TIMEOUT_MAX, Route};
 
 /// Pause before a refused callback connection is dialled again: longer than a server takes to
@@ -40,120 +40,6 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 const ANSWER_PAUSES: u32 = 4;
 /// If a repaired callback connection breaks within this time, the client leaves the server.
 const REPAIR_HOLDS: Duration = Duration::from_secs(1);
-
-/// Why a connection was not made, or ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The reason, for logs and error messages.
-    pub answer: String,
-    /// The server did not answer the dial in time.
-    pub is_timeout: bool,
-}
-
-impl Failure {
-    /// The failure of a connection that had been open.
-    pub fn broken(answer: impl Into<String>) -> Self {
-        Failure { answer: answer.into(), is_timeout: false }
-    }
-}
-
-/// What the shell reports. After [`ClerkEffect::Disconnect`] it reports nothing about the
-/// connections before it.
-#[derive(Debug)]
-pub enum ClerkEvent {
-    /// The connection for requests is open.
-    Connected,
-    /// The connection for requests was not made, or has ended.
-    Disconnected(Failure),
-    /// The callback connection is open.
-    CallbackConnected,
-    /// The callback connection was not made, or has ended.
-    CallbackDisconnected(Failure),
-    /// Notices came on the callback connection. The locks have taken them in.
-    CallbackHeard,
-    /// The answer to a submission.
-    Submitted {
-        /// The batch of the [`ClerkEffect::Submit`].
-        batch: BatchId,
-        /// One outcome for each request.
-        answer: Result<Vec<Outcome>, Refusal>,
-    },
-    /// The answer to a keep-alive.
-    KeptAlive(Result<Renewed, Refusal>),
-    /// The answer to a report about a recovery.
-    Reported {
-        /// The report of the [`ClerkEffect::Report`].
-        report: RecoveryReport,
-        /// Whether this session still has the right to recover.
-        answer: Result<RecoveryAnswer, Refusal>,
-    },
-    /// The answer to [`ClerkEffect::Close`].
-    Closed(Result<(), Refusal>),
-    /// The answer to [`ClerkEffect::AskMembers`]: the server's member id and its view, if it knows
-    /// one.
-    Members(Option<(u64, ViewSummary)>),
-    /// The answer to [`ClerkEffect::AskOther`]. `None` if the member could not be asked in time or
-    /// knows no view.
-    OtherView(Option<ViewSummary>),
-}
-
-/// What the shell has to do, in this order.
-#[derive(Debug)]
-pub enum ClerkEffect {
-    /// Drop all connections, and every request under way on them.
-    Disconnect {
-        /// The server that the client leaves.
-        endpoint: Endpoint,
-        /// Why, for the log.
-        answer: String,
-    },
-    /// Dial the connection for requests. The shell may begin to dial the callback connection, too.
-    /// It reports that result only after [`ClerkEffect::DialCallback`].
-    Dial {
-        /// The server.
-        endpoint: Endpoint,
-        /// Pause before the dial. The shell shortens it at random, by up to a half.
-        pause: Duration,
-        /// Longest time for the connection and its welcome.
-        timeout: Duration,
-    },
-    /// Drop the callback connection if there is one, and dial it unless that dial has begun.
-    DialCallback {
-        /// The server.
-        endpoint: Endpoint,
-        /// Pause before the dial.
-        pause: Duration,
-        /// Longest time for the connection and its welcome.
-        timeout: Duration,
-    },
-    /// Send these requests.
-    Submit {
-        /// Identifies the answer.
-        batch: BatchId,
-        /// The message.
-        submission: Submission,
-    },
-    /// Send this keep-alive.
-    KeepAlive(KeepAlive),
-    /// Send this report.
-    Report(RecoveryReport),
-    /// Ask the server to end the session. With a message, send the request `end`, which also says
-    /// whether everything is flushed. Without one, send the request `close`.
-    Close(Option<SessionEnd>),
-    /// Ask the server who the members are.
-    AskMembers,
-    /// Ask another member for its view, on a connection that is kept for further questions.
-    AskOther {
-        /// The member.
-        endpoint: Endpoint,
-        /// Pause before the question. The shell shortens it at random, by up to a half.
-        pause: Duration,
-        /// Longest time until the answer. It includes the time to connect.
-        timeout: Duration,
-    },
-    /// Drop the connection of [`ClerkEffect::AskOther`], and the question under way.
-    LeaveOther,
-}
 
 #[derive(Debug)]
 enum Callback {
@@ -238,19 +124,12 @@ impl Clerk {
                     self.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
                 }
                 if let Some(exchange) = &mut self.exchange {
-                    exchange.on_members(answer);
+                    exchange.on_members(&self.endpoint, answer);
                 }
                 Ok(())
             }
-            ClerkEvent::OtherView(view) => {
-                let seen = self.exchange.as_mut().map_or(Ok(()), |exchange| exchange.on_other_view(view));
-                if seen.is_err()
-                    && let Some(own) = self.exchange.as_ref().and_then(Exchange::own_address)
-                {
-                    self.route.avoid(own);
-                }
-                seen
-            }
+            ClerkEvent::OtherView(view) => self.on_other_member(|exchange| exchange.on_other_view(view)),
+            ClerkEvent::Standby(event) => self.on_other_member(|exchange| exchange.on_standby(event)),
         };
         if let Err(departure) = taken {
             self.depart(locks, departure);
@@ -301,6 +180,12 @@ impl Clerk {
         if failure.is_timeout {
             self.route.on_silence();
         }
+    }
+
+    /// Takes in news from another member. If it has replaced the server, that server may hang.
+    fn on_other_member(&mut self, news: impl FnOnce(&mut Exchange) -> Result<(), Departure>) -> Result<(), Departure> {
+        let Some(exchange) = &mut self.exchange else { return Ok(()) };
+        news(exchange).inspect_err(|_| exchange.own_address().into_iter().for_each(|own| self.route.avoid(own)))
     }
 
     fn on_callback_connected(&mut self, locks: &impl Locks, now: Clocks) {
@@ -455,6 +340,8 @@ impl Clerk {
             exchange.on_close_sent(now.boot_ns);
             self.effects.push(ClerkEffect::Close(locks.close_message()));
         }
+        self.effects
+            .extend(exchange.standby_dial().map(|(endpoint, pause)| ClerkEffect::DialStandby { endpoint, pause }));
         if due.members {
             self.effects.push(ClerkEffect::AskMembers);
         }

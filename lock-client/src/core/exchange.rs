@@ -20,6 +20,7 @@ use lock_protocol::{KeepAlive, Outcome, Refusal, RequestNumber, ViewSummary};
 use crate::core::clock::Clocks;
 use crate::core::outbox::{Batch, BatchId, Outbox};
 use crate::core::session::{Session, nanoseconds};
+use crate::core::standby::{Standby, StandbyEvent};
 use crate::core::view_check::{ViewCheck, ViewQuestion};
 use crate::mutant::{self, Mutant};
 use wire::Endpoint;
@@ -47,6 +48,8 @@ const ASK_MEMBERS: Duration = Duration::from_secs(60);
 const SWEEP: Duration = Duration::from_secs(60);
 /// Shortest interval between two searches of a cache that is too large.
 const SWEEP_FULL: Duration = Duration::from_millis(500);
+/// Why the client leaves a server that another member has replaced.
+const REPLACED: &str = "another member has become the primary";
 
 /// Why the client leaves a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +115,7 @@ pub(crate) struct Exchange {
     /// Boot time of the request to end the session that the server has not answered, ns.
     close_ns: Option<u64>,
     view_check: ViewCheck,
+    standby: Standby,
 }
 
 impl Exchange {
@@ -131,6 +135,7 @@ impl Exchange {
             members_ns: None,
             close_ns: None,
             view_check: ViewCheck::default(),
+            standby: Standby::default(),
         }
     }
 
@@ -165,6 +170,7 @@ impl Exchange {
             self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS));
             self.members_ns = Some(now_ns);
         }
+        self.view_check.set_standby(self.standby.open().is_some());
         let view = self.view_check.due(now_ns, self.waiting_since_ns());
         Ok(Due { ask_again, sweep, callback, members, view })
     }
@@ -272,11 +278,12 @@ impl Exchange {
         self.on_refusal(refusal, now_ns)
     }
 
-    /// The server reported its member id and its view, or could not be asked.
-    pub(crate) fn on_members(&mut self, answer: Option<(u64, ViewSummary)>) {
+    /// The server at `endpoint` reported its member id and its view, or could not be asked.
+    pub(crate) fn on_members(&mut self, endpoint: &Endpoint, answer: Option<(u64, ViewSummary)>) {
         self.members_ns = None;
         if let Some((member, view)) = answer {
             self.view_check.on_own_view(member, view);
+            self.standby.on_successor(self.successor_of(endpoint).and_then(|address| address.parse().ok()));
         }
     }
 
@@ -300,11 +307,29 @@ impl Exchange {
     pub(crate) fn on_other_view(&mut self, view: Option<ViewSummary>) -> Result<(), Departure> {
         match self.view_check.on_other_view(view) {
             None => Ok(()),
-            hint => {
-                let answer = "it does not answer, and another member has become the primary".to_owned();
-                Err(Departure::Elsewhere { answer, hint })
+            hint => Err(Departure::Elsewhere { answer: format!("it does not answer, and {REPLACED}"), hint }),
+        }
+    }
+
+    /// The member to which to dial standby connections now, and the pause before that.
+    pub(crate) fn standby_dial(&mut self) -> Option<(Endpoint, Duration)> {
+        self.standby.due()
+    }
+
+    /// Something happened on the standby connections.
+    ///
+    /// # Errors
+    /// Their member has become the primary, so the client must leave the server.
+    pub(crate) fn on_standby(&mut self, event: StandbyEvent) -> Result<(), Departure> {
+        match event {
+            StandbyEvent::Opened => self.standby.on_opened(),
+            StandbyEvent::Closed => self.standby.on_closed(),
+            StandbyEvent::IsPrimary => {
+                let hint = self.standby.open().map(Endpoint::to_string);
+                return Err(Departure::Elsewhere { answer: REPLACED.to_owned(), hint });
             }
         }
+        Ok(())
     }
 
     /// The answer to a keep-alive contained a revoke that the client did not know. If the callback

@@ -9,5 +9,6 @@ pub(crate) mod outbox;
 pub(crate) mod recovery;
 pub(crate) mod session;
 pub(crate) mod session_events;
+pub(crate) mod standby;
 pub(crate) mod view_check;
 pub(crate) mod watch;

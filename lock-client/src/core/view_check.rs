@@ -6,6 +6,9 @@
 //! server only if another member has become the primary in a later view. It keeps asking until the
 //! server answers or the client leaves it.
 //!
+//! With [standby connections](crate::core::standby), the other member reports a new primary by itself.
+//! The client then asks later, in case that member hangs too.
+//!
 //! A server that hangs right after the client has connected has not reported its view. Then the
 //! client assumes that the server has the first view that another member reports. This member
 //! cannot know a later view yet, because the members wait longer than the client before they
@@ -19,6 +22,8 @@ use crate::core::session::nanoseconds;
 
 /// Shortest time without an answer after which the client asks another member.
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
+/// The same with standby connections. It is longer than the members need to replace a silent primary.
+const STANDBY_PATIENCE_MIN: Duration = Duration::from_millis(500);
 /// The client waits for at least this many times the usual time of an answer.
 const PATIENCE_FACTOR: u64 = 4;
 /// The usual time of an answer is a moving average. Each new answer has a weight of one divided by
@@ -54,6 +59,7 @@ pub(crate) struct ViewCheck {
     answer_time_ns: u64,
     asked: u32,
     is_asking: bool,
+    has_standby: bool,
 }
 
 impl ViewCheck {
@@ -73,12 +79,17 @@ impl ViewCheck {
         address_in(view, *member)
     }
 
-    /// Address of the member that usually becomes the primary if the server fails. The members try
-    /// the backups in this order.
+    /// Address of the member that usually becomes the primary if the server fails: the backup with the
+    /// next greater id, or else the first one.
     pub(crate) fn successor_address(&self) -> Option<&str> {
         let (member, view) = self.own.as_ref()?;
-        let mut backups = view.members.iter().filter(|other| other.id != *member && other.role == Role::Backup);
-        backups.next().map(|backup| backup.address.as_str())
+        let backups = view.members.iter().filter(|other| other.id != *member && other.role == Role::Backup);
+        backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
+    }
+
+    /// Whether the client has standby connections to a member that will report a new primary.
+    pub(crate) fn set_standby(&mut self, is_open: bool) {
+        self.has_standby = is_open;
     }
 
     /// Boot time from which [`ViewCheck::due`] has something to do, ns. The oldest request without
@@ -114,7 +125,8 @@ impl ViewCheck {
     }
 
     fn patience_ns(&self) -> u64 {
-        nanoseconds(PATIENCE_MIN).max(self.answer_time_ns.saturating_mul(PATIENCE_FACTOR))
+        let least = if self.has_standby { STANDBY_PATIENCE_MIN } else { PATIENCE_MIN };
+        nanoseconds(least).max(self.answer_time_ns.saturating_mul(PATIENCE_FACTOR))
     }
 }
 

@@ -14,14 +14,15 @@ use lock_protocol::{KeepAlive, LockServiceClient, RecoveryReport, Refusal, Sessi
 use tarpc::client::RpcError;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
-use wire::{Connection, DialError, Endpoint, Tls};
+use wire::{DialError, Endpoint, Hello, Tls};
 
 use crate::core::clerk::{Clerk as Core, ClerkEffect, ClerkEvent, Failure};
 use crate::core::exchange::SUBMIT_TIMEOUT;
 use crate::core::outbox::BatchId;
-use crate::shell::dial::{Ends, Server, context, dial_callback, dial_service, pause_for, serve_callback};
+use crate::shell::dial::{CallbackDial, Ends, Server, context, dial_callback, dial_service, pause_for, serve_callback};
 use crate::shell::other_member::OtherMember;
 use crate::shell::shared::Shared;
+use crate::shell::standby::Standby;
 use wire::route::Route;
 
 /// Result of a call or a dial.
@@ -31,7 +32,6 @@ enum Done {
 }
 
 type Calls = FuturesUnordered<BoxFuture<'static, Done>>;
-type CallbackDial = BoxFuture<'static, Result<Connection, DialError>>;
 
 /// The clerk of one session.
 pub(crate) struct Clerk {
@@ -54,7 +54,8 @@ impl Clerk {
         let callback = empty().boxed();
         let other = OtherMember::default();
         let server = Some(Server { service, revision });
-        let mut line = Line { shared: &shared, nonce, tls, server, calls, begun: None, callback, other };
+        let mut line =
+            Line { shared: &shared, nonce, tls, server, calls, begun: None, callback, other, standby: Standby::None };
         // `shared` owns the sender, so this resolves only when the session is over.
         let mut over = pin!(over.wait_for(|over| *over).map(drop));
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -74,6 +75,7 @@ impl Clerk {
                 Some(event) = line.callback.next() => Some(event),
                 Some(done) = line.calls.next() => Some(line.event_of(done)),
                 view = line.other.view() => Some(ClerkEvent::OtherView(view)),
+                event = line.standby.event() => Some(ClerkEvent::Standby(event)),
                 () = shared.callback_heard.notified() => Some(ClerkEvent::CallbackHeard),
                 () = shared.work.notified() => None,
                 () = &mut timer => None,
@@ -111,6 +113,7 @@ struct Line<'a> {
     /// Dials the callback connection, and reports its end.
     callback: BoxStream<'static, ClerkEvent>,
     other: OtherMember,
+    standby: Standby,
 }
 
 impl Line<'_> {
@@ -123,8 +126,14 @@ impl Line<'_> {
                 (self.begun, self.other) = (None, OtherMember::default());
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
-                let callback = self.dial_callback(endpoint.clone(), Duration::ZERO, timeout);
-                self.calls.push(dial(endpoint, self.tls.clone(), pause, timeout, callback));
+                let dial = match std::mem::take(&mut self.standby).activate(&endpoint, timeout) {
+                    Some((service, ends, callback)) => ready(Done::Connected(service, ends, callback)).boxed(),
+                    None => {
+                        let callback = self.dial_callback(endpoint.clone(), Duration::ZERO, timeout);
+                        dial(endpoint, self.tls.clone(), pause, timeout, callback)
+                    }
+                };
+                self.calls.push(dial);
             }
             ClerkEffect::DialCallback { endpoint, pause, timeout } => {
                 if self.shared.server.borrow().is_some() {
@@ -145,6 +154,10 @@ impl Line<'_> {
                 self.other.ask(endpoint, self.tls.clone(), pause, timeout);
             }
             ClerkEffect::LeaveOther => self.other = OtherMember::default(),
+            ClerkEffect::DialStandby { endpoint, pause } => {
+                let hello = Hello::standby(self.shared.session_id().0, self.nonce);
+                self.standby = Standby::dial(endpoint, self.tls.clone(), hello, pause);
+            }
         }
     }
 

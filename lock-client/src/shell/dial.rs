@@ -5,6 +5,7 @@ use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use lock_protocol::{LockCallback, LockServiceClient, Notice, SessionId};
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -18,6 +19,9 @@ use crate::shell::shared::Shared;
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
 /// Notices that one connection processes at the same time. Others wait in the socket.
 const NOTICES_AT_ONCE: usize = 16;
+
+/// A dial of the callback connection.
+pub(crate) type CallbackDial = BoxFuture<'static, Result<Connection, wire::DialError>>;
 
 /// The task of a connection. The task ends when the connection is closed, and dropping this value
 /// closes the connection.

@@ -15,6 +15,7 @@ pub(crate) mod releaser;
 pub(crate) mod sets;
 pub(crate) mod shared;
 pub(crate) mod simulated;
+pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod table;
 #[cfg(test)]

@@ -515,3 +515,15 @@ async fn a_client_uses_a_callback_connection_that_opens_before_the_connection_fo
     let other = connect(&cluster, 10_000).await;
     drop(soon("the revoked lock", other.acquire("cached", Exclusive)).await.expect("the lock"));
 }
+
+#[tokio::test]
+async fn a_client_goes_to_the_successor_of_its_primary_without_a_new_connection() {
+    let cluster = Cluster::start(3);
+    let (client, control) = (connect(&cluster, 60_000).await, &cluster.control);
+    until("standby connections", || control.standbys.load(Ordering::SeqCst) == 1).await;
+    let hellos = control.hellos.load(Ordering::SeqCst);
+    control.set_primary(1);
+    until("the second callback connection", || control.callbacks_opened.load(Ordering::SeqCst) == 2).await;
+    drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
+    assert_eq!(control.hellos.load(Ordering::SeqCst), hellos);
+}

@@ -59,6 +59,8 @@ pub(crate) struct Control {
     pub(crate) fetched: Mutex<BTreeSet<String>>,
     pub(crate) submissions: AtomicUsize,
     pub(crate) statuses: AtomicUsize,
+    pub(crate) hellos: AtomicUsize,
+    pub(crate) standbys: AtomicUsize,
     pub(crate) callbacks_opened: AtomicUsize,
     pub(crate) closes: AtomicUsize,
 }
@@ -183,7 +185,8 @@ async fn listen(control: Arc<Control>, member: usize, address: &str) -> String {
 }
 
 async fn serve(control: Arc<Control>, member: usize, mut connection: Connection) {
-    let Ok(hello) = connection.read_hello().await else { return };
+    let Ok(mut hello) = connection.read_hello().await else { return };
+    control.hellos.fetch_add(1, Ordering::SeqCst);
     let cluster = 7;
     let session = SessionId(hello.sender);
     if hello.role == wire::Role::Callback && control.table.lock().gone.contains(&session) {
@@ -200,6 +203,12 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     };
     if welcomed.is_err() {
         return;
+    }
+    if let Some(callback) = hello.callback_of_standby() {
+        if stand_by(&control, member, &mut connection).await.is_err() {
+            return;
+        }
+        hello = callback;
     }
     match hello.role {
         wire::Role::Client => {
@@ -220,6 +229,18 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
         }
         wire::Role::Peer => {}
     }
+}
+
+/// Waits until a standby connection becomes a callback connection.
+async fn stand_by(control: &Control, member: usize, connection: &mut Connection) -> std::io::Result<()> {
+    control.standbys.fetch_add(1, Ordering::SeqCst);
+    let mut is_activated = false;
+    while !is_activated && control.primary.load(Ordering::SeqCst) != member {
+        let activation = tokio::time::timeout(Duration::from_millis(2), connection.activation()).await;
+        is_activated = activation.ok().transpose()?.is_some();
+    }
+    connection.welcome(&Welcome::Accepted { cluster: 7, member: member as u64 }).await?;
+    if is_activated { Ok(()) } else { connection.activation().await }
 }
 
 /// The welcome of the first release. It has no revision.

@@ -15,3 +15,4 @@ mod probes;
 mod promql;
 mod service;
 mod session_owner;
+mod standby;

@@ -127,6 +127,13 @@ impl View {
         self.slots.iter().filter(|slot| slot.standing != SlotState::Learner)
     }
 
+    /// The key by which members are ordered as successors of the primary: first those with a greater
+    /// number, then the others. So a primary that was replaced is usually the last successor of the
+    /// next one, and clients can connect to the first one in advance.
+    pub(crate) fn succession(&self, member: MemberId) -> (bool, MemberId) {
+        (member <= self.primary, member)
+    }
+
     /// Whether the view is valid by itself: each member once, a majority in sync, a replica among
     /// them as primary, and witnesses in the minority.
     pub fn is_well_formed(&self) -> bool {

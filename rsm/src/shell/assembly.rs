@@ -175,6 +175,7 @@ pub(super) struct Parts {
     pub(super) inbox: Arc<Inbox>,
     pub(super) links: Links,
     pub(super) status: watch::Sender<Arc<Status>>,
+    pub(super) last_primary: watch::Sender<Option<MemberId>>,
     pub(super) break_points: Arc<BreakPoints>,
     pub(super) began: Instant,
 }
@@ -186,7 +187,7 @@ impl Parts {
         writer: Writer<S>,
         found: &Found,
     ) -> ReplicaThread<S> {
-        let Parts { clock, tick, requests, inbox, links, status, break_points, began } = self;
+        let Parts { clock, tick, requests, inbox, links, status, last_primary, break_points, began } = self;
         let catch_up = CatchUpReport::new(began, found.last.op);
         let state = ThreadState::new(found.entered, found.last);
         let ring = None;
@@ -199,6 +200,7 @@ impl Parts {
             writer,
             links,
             status,
+            last_primary,
             break_points,
             catch_up,
             ring,

@@ -51,6 +51,7 @@ pub(super) struct Shared {
     pub(super) is_volatile: bool,
     pub(super) inbox: Arc<Inbox>,
     pub(super) status: watch::Receiver<Arc<Status>>,
+    pub(super) last_primary: watch::Receiver<Option<MemberId>>,
     pub(super) mirror: watch::Receiver<Option<MemberId>>,
     pub(super) ended: watch::Receiver<Ended>,
     pub(super) incoming: Incoming,
@@ -134,6 +135,12 @@ impl Handle {
     /// A receiver that is notified when the status changes.
     pub fn status_changes(&self) -> watch::Receiver<Arc<Status>> {
         self.shared.status.clone()
+    }
+
+    /// The last member that this one has known to serve as primary. Unlike the status, this changes
+    /// rarely, so any number of tasks can wait for it.
+    pub fn last_serving_primary(&self) -> watch::Receiver<Option<MemberId>> {
+        self.shared.last_primary.clone()
     }
 
     /// The member's number.

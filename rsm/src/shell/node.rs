@@ -269,6 +269,7 @@ impl Node {
             tls: settings.tls.clone(),
         });
         let (status_sender, status) = watch::channel(Arc::new(core.status()));
+        let (primary_sender, last_primary) = watch::channel(None);
         let (ended_sender, ended) = watch::channel(None);
         let links = links(&settings, core.status().view.as_ref(), &context, runtime, ended.clone());
         let shared = Shared {
@@ -279,6 +280,7 @@ impl Node {
             is_volatile,
             inbox: Arc::clone(&inbox),
             status,
+            last_primary,
             mirror,
             ended: ended.clone(),
             incoming: Incoming::new(Arc::clone(&context)),
@@ -290,6 +292,7 @@ impl Node {
             inbox: Arc::clone(&inbox),
             links,
             status: status_sender,
+            last_primary: primary_sender,
             break_points,
             began,
         };

@@ -64,6 +64,7 @@ pub(super) struct ReplicaThread<S> {
     pub(super) writer: Writer<S>,
     pub(super) links: Links,
     pub(super) status: watch::Sender<Arc<Status>>,
+    pub(super) last_primary: watch::Sender<Option<MemberId>>,
     pub(super) break_points: Arc<BreakPoints>,
     pub(super) catch_up: CatchUpReport,
     /// Only in the mode `ring`.
@@ -383,7 +384,11 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.state.status_at = now;
             self.writer.report(&self.inbox);
             self.status.send_if_modified(|published| self.replica.update_status(Arc::make_mut(published)));
-            self.catch_up.look(&self.status.borrow());
+            let status = self.status.borrow();
+            self.catch_up.look(&status);
+            if let Some(view) = status.view.as_ref().filter(|_| status.serving) {
+                self.last_primary.send_if_modified(|last| last.replace(view.primary) != Some(view.primary));
+            }
         }
     }
 

@@ -38,6 +38,9 @@ struct Arguments {
     /// Number of times that the primary is killed, and that it is stopped, with all clients.
     #[arg(long, default_value_t = 5)]
     kills: u64,
+    /// Pause before each change of the primary, in seconds.
+    #[arg(long, default_value_t = 3)]
+    pause_seconds: u64,
     /// Page whose table is replaced.
     #[arg(long)]
     page: Option<PathBuf>,
@@ -62,6 +65,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         watch: Duration::from_secs(arguments.watch_seconds),
         hand_overs: arguments.hand_overs,
         kills: arguments.kills,
+        pause: Duration::from_secs(arguments.pause_seconds),
     };
     let machine = Machine::look();
     let runtime = program::runtime()?;

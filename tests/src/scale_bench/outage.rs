@@ -3,21 +3,19 @@
 //! The gap is the longest acquire of a client that does nothing else. The measurement begins before
 //! the change is requested and ends after it. Other delays can only make the gap longer.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lock_client::{MemberChange, change_members};
 use rustix::process::Signal;
 
 use super::probe::{Latencies, Probe};
-use super::run::REPLICAS;
+use super::run::{REPLICAS, Scale};
 use super::sessions::Sessions;
 use super::table::Row;
 use crate::lab::{Blow, Checked, Cluster, Expected, views, wrong};
 
 /// Largest number of refused requests. A change is refused if another view came first.
 const REFUSED_MAX: u64 = 10;
-/// Time between two changes. A member that has just started takes no part in replacing a primary.
-const QUIET: Duration = Duration::from_secs(1);
 
 /// Kind of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,15 +52,16 @@ pub(super) async fn outages(
     cluster: &mut Cluster,
     mut sessions: Option<&mut Sessions>,
     change: Change,
-    times: u64,
+    scale: &Scale,
     who: &str,
 ) -> Checked<Vec<Row>> {
+    let times = scale.times(change);
     let probe = Probe::start(&cluster.endpoints())?;
     let (mut gaps, mut all_served) = (Vec::new(), Vec::new());
     let mut refused = 0;
     while (gaps.len() as u64) < times {
         cluster.agree(&anywhere()).await?;
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(scale.pause).await;
         let primary = cluster.agree(&anywhere()).await?.primary;
         let mark = probe.mark();
         let began = Instant::now();

@@ -45,10 +45,13 @@ pub struct Scale {
     pub hand_overs: u64,
     /// Number of times that the primary is killed, and that it is stopped, with all clients.
     pub kills: u64,
+    /// Pause before each change of the primary. A member that has just started takes no part in
+    /// replacing a primary, and a client opens its standby connections within 2 s.
+    pub pause: Duration,
 }
 
 impl Scale {
-    fn times(&self, change: Change) -> u64 {
+    pub(super) fn times(&self, change: Change) -> u64 {
         match change {
             Change::Promote | Change::Restart => self.hand_overs,
             Change::Kill | Change::Hang => self.kills,
@@ -76,7 +79,7 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     // With one client, only planned changes are measured here. The comparison with other lock
     // services measures failures of the primary.
     for change in [Change::Promote, Change::Restart] {
-        add(outages(&mut cluster, None, change, scale.times(change), "one client").await?);
+        add(outages(&mut cluster, None, change, scale, "one client").await?);
     }
     let mut sessions = fill(scale, &cluster, &mut add).await?;
     add(beside_snapshots(scale, &cluster).await?);
@@ -84,7 +87,7 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     add(expiry(scale, &cluster, primary).await?);
     let who = format!("{} sessions", sessions.len());
     for change in [Change::Promote, Change::Restart, Change::Kill, Change::Hang] {
-        add(outages(&mut cluster, Some(&mut sessions), change, scale.times(change), &who).await?);
+        add(outages(&mut cluster, Some(&mut sessions), change, scale, &who).await?);
     }
     all_is_held(scale, &cluster, &sessions).await?;
     sessions.abandon();

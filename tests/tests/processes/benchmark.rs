@@ -12,7 +12,7 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
     std::fs::write(&page, "above\n<!-- scale -->\n<!-- end of scale -->\nbelow\n").expect("a page");
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
     command.args(["--sessions=8", "--locks-each=100", "--doomed-locks=2000", "--lease-seconds=60", "--log-mib=4"]);
-    command.args(["--watch-seconds=1", "--hand-overs=1", "--kills=1", "--page"]).arg(&page);
+    command.args(["--watch-seconds=1", "--hand-overs=1", "--kills=1", "--pause-seconds=1", "--page"]).arg(&page);
     expect_success(command.args(["--server", env!("CARGO_BIN_EXE_lock-server-under-test")]));
     let page = std::fs::read_to_string(&page).expect("the page");
     assert!(page.starts_with("above\n<!-- scale -->\n") && page.ends_with("<!-- end of scale -->\nbelow\n"), "{page}");

@@ -17,6 +17,7 @@ use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
+use crate::core::standby::StandbyEvent;
 use crate::shell::simulated::{ClientEffect, SimulatedClient};
 use crate::shell::table::VISITS_TO_ALL;
 use Mode::{Exclusive, Shared};
@@ -529,6 +530,51 @@ fn a_client_whose_primary_fails_first_tries_the_member_that_usually_succeeds_it(
         let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint, .. } if endpoint.to_string() == "h:3");
         assert!(script.any_clerk(dials));
     });
+}
+
+#[test]
+fn a_client_stands_by_at_the_backup_after_its_primary() {
+    for (view, expected) in
+        [(view(1, 1, [1, 2, 3]), "h:2"), (view(1, 1, [0, 1, 3]), "h:3"), (view(1, 1, [0, 1]), "h:0")]
+    {
+        script(move |mut script| {
+            script.event(ClerkEvent::Members(Some((1, view.clone()))));
+            assert!(script.any_clerk(
+                |effect| matches!(effect, ClerkEffect::DialStandby { endpoint, .. } if endpoint.to_string() == expected)
+            ));
+        });
+    }
+}
+
+#[test]
+fn an_idle_client_goes_to_its_standby_member_when_that_becomes_the_primary() {
+    script(|mut script| {
+        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 3])))));
+        script.event(ClerkEvent::Standby(StandbyEvent::Opened));
+        assert!(!script.has_left_server());
+        script.event(ClerkEvent::Standby(StandbyEvent::IsPrimary));
+        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint, .. } if endpoint.to_string() == "h:3");
+        assert!(script.has_left_server() && script.any_clerk(dials));
+    });
+}
+
+#[test]
+fn a_client_with_standby_connections_asks_for_the_view_late_or_when_they_end() {
+    for (ends, wait_ms) in [(false, 101), (true, 0)] {
+        script(move |mut script| {
+            script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
+            script.event(ClerkEvent::Standby(StandbyEvent::Opened));
+            script.acquire(Exclusive, 'a');
+            let is_question = |effect: &ClerkEffect| matches!(effect, ClerkEffect::AskOther { .. });
+            script.run(400);
+            assert!(!script.any_clerk(is_question));
+            if ends {
+                script.event(ClerkEvent::Standby(StandbyEvent::Closed));
+            }
+            script.run(wait_ms);
+            assert!(script.any_clerk(is_question));
+        });
+    }
 }
 
 #[test]

@@ -315,10 +315,15 @@ impl Client {
     pub(crate) async fn connect_callback(&self, endpoint: &Endpoint) -> Result<(), wire::DialError> {
         let hello = Hello { role: wire::Role::Callback, cluster: 0, sender: self.session.0, secret: self.nonce };
         let (connection, _, _) = wire::dial(endpoint, &hello, CALL).await?;
+        self.serve_callback(connection);
+        Ok(())
+    }
+
+    /// Takes the notices that come on this connection.
+    pub(crate) fn serve_callback(&self, connection: wire::Connection) {
         let channel = BaseChannel::with_defaults(wire::transport(connection));
         let serve = Callback(Arc::clone(&self.heard)).serve();
         tokio::spawn(channel.execute(serve).for_each(|handler| async { drop(tokio::spawn(handler)) }));
-        Ok(())
     }
 
     /// Connects to the current primary, if there is one.

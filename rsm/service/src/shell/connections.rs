@@ -1,12 +1,13 @@
 //! The listening socket: reads the hello of each connection, and accepts or refuses it.
 //!
 //! Why it is right: the number of connections is limited from the moment they are accepted. A
-//! connection has to say what it is for within [`wire::HELLO_TIMEOUT`], or twice that with TLS.
+//! connection has to say what it is for within [`HELLO_TIMEOUT`], or twice that with TLS.
 //! With TLS, nothing is read before the certificate is checked. Some connections are reserved for
 //! members, so clients cannot use up all of them. If the task of a connection panics, it ends only
 //! that connection: tarpc, for example, panics at a deadline that is years ahead. All connections
 //! end with the replica.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -15,13 +16,15 @@ use parking_lot::Mutex;
 use rsm::{Handle, PeerError};
 use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinSet;
-use wire::{Connection, Hello, HelloError, Listener, Role, Tls, Welcome};
+use wire::{Connection, HELLO_TIMEOUT, Hello, HelloError, Listener, Role, Tls, Welcome};
 
+use crate::shell::standby::{Turns, new_primary};
 use crate::shell::status::MemberWatch;
 use crate::shell::telemetry::metrics::{Connected, Peer};
 use crate::{ConnectionCounters, Member, TurnedAway};
 
-/// Client connections, for requests and for callbacks together. A client may have two.
+/// Client connections, for requests and for callbacks together. A client has two to the primary, and
+/// two to its likely successor.
 const CLIENT_CONNECTIONS_MAX: usize = 10_000;
 /// Connections beyond that limit: for members, and for telling clients that the member is full.
 const CONNECTIONS_ABOVE: usize = 256;
@@ -76,6 +79,7 @@ pub(crate) struct Edge<C> {
     last_refusal: Mutex<Option<Instant>>,
     /// See [`clients_max`].
     clients_max: usize,
+    standby_turns: Turns,
 }
 
 /// One of the open connections.
@@ -146,8 +150,9 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>) {
     let (reason, refused) = match connection.read_hello().await {
         Ok(hello) => match hello.role {
             Role::Peer => return Box::pin(edge.serve_member(connection, hello)).await,
-            Role::Client | Role::Callback => match edge.check(&connection, &hello).await {
-                Ok(()) => return edge.serve_client(connection, hello).await,
+            Role::Client | Role::Callback => match edge.admit(&mut connection, hello).await {
+                Ok(Some(hello)) => return edge.serve_client(connection, hello).await,
+                Ok(None) => return,
                 Err(turned_away) => turned_away,
             },
         },
@@ -185,6 +190,7 @@ impl<C: Clients> Edge<C> {
             open: AtomicUsize::new(0),
             last_refusal: Mutex::new(None),
             clients_max: clients_max(getrlimit(Resource::Nofile).current),
+            standby_turns: Turns::new(),
         }
     }
 
@@ -232,11 +238,37 @@ impl<C: Clients> Edge<C> {
         self.clients.check(connection, hello).await
     }
 
-    async fn serve_client(&self, mut connection: Connection, hello: Hello) {
-        let welcome = Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 };
-        if connection.welcome(&welcome).await.is_err() {
-            return;
+    /// Checks and welcomes a client's connection. Returns the hello for which to serve it, or `None` if
+    /// it has ended. A standby connection waits here until it becomes a callback connection.
+    async fn admit(&self, connection: &mut Connection, hello: Hello) -> Result<Option<Hello>, (TurnedAway, String)> {
+        self.check(connection, &hello).await?;
+        if self.welcome(connection).await.is_err() {
+            return Ok(None);
         }
+        let Some(callback) = hello.callback_of_standby() else { return Ok(Some(hello)) };
+        let _connected = Connected::new(&self.counters, Peer::Standby);
+        let is_activated = tokio::select! {
+            activation = connection.activation() => match activation {
+                Ok(()) => true,
+                Err(_) => return Ok(None),
+            },
+            () = new_primary(&self.handle) => false,
+        };
+        let checked = self.check(connection, &callback).await;
+        self.standby_turns.wait().await;
+        checked?;
+        let activated = async {
+            self.welcome(connection).await?;
+            if is_activated { Ok(()) } else { connection.activation().await }
+        };
+        Ok(matches!(tokio::time::timeout(HELLO_TIMEOUT, activated).await, Ok(Ok(()))).then_some(callback))
+    }
+
+    async fn welcome(&self, connection: &mut Connection) -> io::Result<()> {
+        connection.welcome(&Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 }).await
+    }
+
+    async fn serve_client(&self, connection: Connection, hello: Hello) {
         let kind = if hello.role == Role::Callback { Peer::Callback } else { Peer::Client };
         let _connected = Connected::new(&self.counters, kind);
         self.clients.serve(connection, hello).await;

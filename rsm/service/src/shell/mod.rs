@@ -18,5 +18,6 @@ pub(crate) mod program;
 pub(crate) mod serve;
 pub(crate) mod service_manager;
 pub(crate) mod signals;
+pub(crate) mod standby;
 pub(crate) mod status;
 pub(crate) mod telemetry;

@@ -318,7 +318,7 @@ impl<M: StateMachine> Replica<M> {
         let me = self.identity.member;
         let rank = self.view().map_or(0, |view| {
             let candidates = view.voters().filter(|slot| slot.member != view.primary && slot.kind == Kind::Replica);
-            candidates.take_while(|slot| slot.member != me).count() as u64
+            candidates.filter(|slot| view.succession(slot.member) < view.succession(me)).count() as u64
         });
         let rank = if matches!(self.role, Role::Retired { .. }) { 0 } else { rank };
         let backoff = if failures == 0 { 0 } else { timing.rank_delay << failures.min(BACKOFF_MAX_DOUBLINGS) };

@@ -285,7 +285,7 @@ impl<M: StateMachine> Replica<M> {
             .filter(able)
             .filter_map(|slot| primary.progress.get(&slot.member).map(|progress| (progress, slot.member)))
             .filter(|(progress, _)| progress.was_heard(now, suspect))
-            .max_by_key(|(progress, member)| (progress.acked, std::cmp::Reverse(*member)));
+            .max_by_key(|(progress, member)| (progress.acked, std::cmp::Reverse(view.succession(*member))));
         if let Some((_, member)) = successor {
             self.propose(now, member, &promotable, &[], out);
         }

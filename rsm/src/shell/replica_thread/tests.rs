@@ -98,6 +98,7 @@ fn bench() -> Bench {
     let (writer, groups) = log_writer::queue();
     let thread = ReplicaThread {
         status: watch::channel(Arc::new(replica.status())).0,
+        last_primary: watch::channel(None).0,
         replica,
         clock: Clock::start(),
         tick: Timing::default().tick,

@@ -11,6 +11,7 @@ use super::line::{LineId, Packet};
 use super::other_member::OtherMember;
 use super::pending::Pending;
 use super::plan::LockPlan;
+use super::standby::Standby;
 use super::users::User;
 use super::{ClientRun, LockEvent};
 use crate::simulator::dice::Dice;
@@ -65,6 +66,7 @@ pub(crate) struct Opened {
     /// The connection on which the member calls the client.
     pub(super) callback: Option<Connection>,
     pub(super) other: OtherMember,
+    pub(super) standby: Standby,
     /// Number of the last connection that was dialled.
     pub(super) attempts: u64,
     pub(super) suspended: bool,
@@ -343,6 +345,7 @@ impl World {
             service: Some(service),
             callback: None,
             other: OtherMember::default(),
+            standby: Standby::default(),
             attempts: attempt,
             suspended: false,
             closing: None,

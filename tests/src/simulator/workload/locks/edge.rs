@@ -103,6 +103,9 @@ impl World {
             // The index makes the number unique, even if two members begin at the same moment.
             edge.changes.begin(now << 8 | index as u64);
         }
+        if serving == Some(true) {
+            self.standbys_after_takeover(index);
+        }
         if !refused.is_empty() {
             let refusal = self.not_serving(index);
             for line in refused {

@@ -213,6 +213,7 @@ impl World {
         for id in self.locks.lines.open_of(|line| line.member == index && line.member_open) {
             self.close_at_member(id);
         }
+        self.standbys_of_dead_member(index);
     }
 
     /// Heals all links of a client. The packets that were held back arrive.

@@ -26,6 +26,7 @@ mod rest;
 mod session;
 
 mod feature_plan;
+mod standby;
 mod strangers;
 pub(crate) mod users;
 mod vault;
@@ -33,7 +34,7 @@ mod watchers;
 
 use std::collections::BTreeMap;
 
-use lock_client::cores::HookCall;
+use lock_client::cores::{HookCall, StandbyEvent};
 use lock_protocol::{LockName, RecoveryToken, Refusal, SessionId, ViewSummary};
 
 use super::super::invariants::{Check, Run};
@@ -85,6 +86,8 @@ pub(crate) enum LockEvent {
     AskOther { client: usize, run: ClientRun, question: u64, member: usize, timeout_us: u64 },
     /// The answer to that question, or the end of the time for it.
     OtherView { client: usize, run: ClientRun, question: u64, view: Option<ViewSummary> },
+    /// Something happens on the standby connections with this number.
+    Standby { client: usize, run: ClientRun, number: u64, event: StandbyEvent },
     /// A local user takes its next step.
     User { client: usize, run: ClientRun, user: usize, attempt: u64 },
     /// A local user gives up waiting.
@@ -177,6 +180,7 @@ impl World {
             LockEvent::OtherView { client, run, question, view } => {
                 return self.on_other_view((client, run, question), view);
             }
+            LockEvent::Standby { client, run, number, event } => return self.on_standby((client, run, number), event),
             LockEvent::User { client, run, user, attempt } => return self.on_user(client, run, user, attempt),
             LockEvent::GiveUp { client, run, user, attempt } => return self.on_give_up(client, run, user, attempt),
             LockEvent::Flushed { client, run, call } => return self.on_hook_returned(client, run, call),
@@ -218,6 +222,7 @@ impl World {
             | LockEvent::Time { client, .. }
             | LockEvent::AskOther { client, .. }
             | LockEvent::OtherView { client, .. }
+            | LockEvent::Standby { client, .. }
             | LockEvent::User { client, .. }
             | LockEvent::GiveUp { client, .. }
             | LockEvent::Flushed { client, .. }

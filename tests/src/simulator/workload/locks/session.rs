@@ -271,6 +271,7 @@ impl World {
                     self.invariants.counters.hit("silent primaries left for a later view");
                 }
                 opened.other.leave();
+                opened.standby.leave();
                 opened.conduct.callback_is_alive();
                 let connections = [opened.service.take(), opened.callback.take()];
                 let lines = connections.into_iter().flatten().filter_map(|connection| connection.line);
@@ -290,6 +291,10 @@ impl World {
                 self.ask_other(client, &endpoint, pause, timeout);
             }
             ClerkEffect::LeaveOther => opened.other.leave(),
+            ClerkEffect::DialStandby { endpoint, pause } => {
+                let pause = self.shorten(pause);
+                self.dial_standby(client, &endpoint, pause);
+            }
         }
         Ok(())
     }

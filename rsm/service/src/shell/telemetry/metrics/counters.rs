@@ -23,6 +23,7 @@ label! {
         Member = "member",
         Client = "client",
         Callback = "callback",
+        Standby = "standby",
     }
 }
 
@@ -124,7 +125,10 @@ mod tests {
     fn open_connections_are_counted_until_they_close() {
         let counters = Arc::new(ConnectionCounters::default());
         let (first, second) = (Connected::new(&counters, Peer::Client), Connected::new(&counters, Peer::Client));
-        assert_eq!(counters.connections.iter().collect::<Vec<_>>(), [("member", 0), ("client", 2), ("callback", 0)]);
+        assert_eq!(
+            counters.connections.iter().collect::<Vec<_>>(),
+            [("member", 0), ("client", 2), ("callback", 0), ("standby", 0)]
+        );
         drop((first, second));
         assert!(counters.connections.iter().all(|(_, count)| count == 0));
     }

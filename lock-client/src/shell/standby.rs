@@ -1,0 +1,86 @@
+//! The two connections that the client keeps to the likely next primary, see
+//! [`core::standby`](crate::core::standby).
+
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt, pending, ready};
+use lock_protocol::LockServiceClient;
+use tokio::sync::oneshot;
+use wire::route::DIAL_TIMEOUT_MAX;
+use wire::{DialError, Endpoint, Expected, Hello, STANDBY_REVISION, Tls};
+
+use crate::core::standby::StandbyEvent;
+use crate::shell::dial::{CallbackDial, Ends, dial_service};
+
+/// The standby connections. A drop closes them.
+#[derive(Default)]
+pub(crate) enum Standby {
+    #[default]
+    None,
+    Dialling(BoxFuture<'static, Option<Open>>),
+    Open(Open),
+}
+
+/// Open standby connections.
+pub(crate) struct Open {
+    endpoint: Endpoint,
+    service: LockServiceClient,
+    ends: Ends,
+    /// Resolves when the member has made the second connection a callback connection.
+    callback: CallbackDial,
+    /// A drop asks the member to do that now.
+    is_wanted: oneshot::Sender<()>,
+}
+
+impl Standby {
+    /// Dials the member after the pause, which is shortened at random.
+    pub(crate) fn dial(endpoint: Endpoint, tls: Option<Tls>, hello: Hello, pause: Duration) -> Self {
+        let dial = async move {
+            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            let (service, ends) = dial_service(&endpoint, tls.as_ref(), DIAL_TIMEOUT_MAX).await.ok()?;
+            if ends.revision < STANDBY_REVISION {
+                return None;
+            }
+            let tls = tls.as_ref().map(|tls| (tls, Expected::AnyMember));
+            let (connection, _, _) = wire::dial_with(tls, &endpoint, &hello, DIAL_TIMEOUT_MAX).await.ok()?;
+            let (is_wanted, wanted) = oneshot::channel();
+            Some(Open { endpoint, service, ends, callback: connection.stand_by(wanted).boxed(), is_wanted })
+        };
+        Standby::Dialling(dial.boxed())
+    }
+
+    /// Waits for the next event. The caller may drop this future and wait again.
+    pub(crate) async fn event(&mut self) -> StandbyEvent {
+        match self {
+            Standby::None => return pending().await,
+            Standby::Dialling(dial) => {
+                if let Some(open) = dial.await {
+                    *self = Standby::Open(open);
+                    return StandbyEvent::Opened;
+                }
+            }
+            Standby::Open(open) => {
+                if let Ok(connection) = (&mut open.callback).await {
+                    open.callback = ready(Ok(connection)).boxed();
+                    return StandbyEvent::IsPrimary;
+                }
+            }
+        }
+        *self = Standby::None;
+        StandbyEvent::Closed
+    }
+
+    /// The connections, if they are open and lead to this member. The dial of the callback connection
+    /// takes at most `timeout`.
+    pub(crate) fn activate(
+        self,
+        endpoint: &Endpoint,
+        timeout: Duration,
+    ) -> Option<(LockServiceClient, Ends, CallbackDial)> {
+        let Standby::Open(Open { endpoint: member, service, ends, callback, is_wanted }) = self else { return None };
+        drop(is_wanted);
+        let limited = tokio::time::timeout(timeout, callback);
+        let callback = limited.map(move |answer| answer.unwrap_or(Err(DialError::Timeout(timeout))));
+        (member == *endpoint).then(|| (service, ends, callback.boxed()))
+    }
+}
