@@ -51,7 +51,7 @@ Exit status: that of the command, 128 + N if signal N ended it, or
   69   the cluster or its majority does not answer
   71   an operation of this host failed
   75   the lock was in use for too long
-  76   the lock was lost, and the command was ended
+  76   the lock was lost or about to be lost, and the command was ended
   77   the access rules of the cluster do not allow it
   126  the command is not executable
   127  the command does not exist

@@ -8,9 +8,9 @@
 //! The local deadline lies before the moment from which the server may grant the lock to another
 //! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
 //! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
-//! SIGTERM back. SIGKILL then follows only if the lease is about to end again or the lock is lost.
+//! SIGTERM back, and SIGKILL follows after the grace.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_client::lease_margin;
 
@@ -105,10 +105,10 @@ pub(crate) enum Step {
 }
 
 /// The last step that was taken to end a command. A step is never taken back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Running,
-    Terminated,
+    Terminated { at: Instant },
     Killed,
 }
 
@@ -126,31 +126,44 @@ impl Countdown {
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
     /// certainly still held.
-    pub(crate) fn on_time(&mut self, valid_for: Duration) -> Option<Step> {
-        if valid_for <= KILL_MARGIN {
-            return self.on_lost();
+    pub(crate) fn on_time(&mut self, now: Instant, valid_for: Duration) -> Option<Step> {
+        if self.until_kill(now, valid_for).is_zero() {
+            return self.kill();
         }
-        if valid_for <= KILL_MARGIN + self.schedule.grace && self.stage < Stage::Terminated {
-            self.stage = Stage::Terminated;
+        if valid_for <= KILL_MARGIN + self.schedule.grace && self.stage == Stage::Running {
+            self.stage = Stage::Terminated { at: now };
             return Some(Step::Terminate);
         }
         None
     }
 
+    /// Time until SIGKILL is due, if no renewal comes.
+    fn until_kill(&self, now: Instant, valid_for: Duration) -> Duration {
+        let by_lease = valid_for.saturating_sub(KILL_MARGIN);
+        match self.stage {
+            Stage::Terminated { at } => by_lease.min(self.schedule.grace.saturating_sub(now - at)),
+            Stage::Running | Stage::Killed => by_lease,
+        }
+    }
+
     /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a
     /// grace.
     pub(crate) fn on_lost(&mut self) -> Option<Step> {
-        (self.stage < Stage::Killed).then(|| {
+        self.kill()
+    }
+
+    fn kill(&mut self) -> Option<Step> {
+        (self.stage != Stage::Killed).then(|| {
             self.stage = Stage::Killed;
             Step::Kill
         })
     }
 
     /// Time until the next call of [`Countdown::on_time`].
-    pub(crate) fn look_again(&self, valid_for: Duration) -> Duration {
+    pub(crate) fn look_again(&self, now: Instant, valid_for: Duration) -> Duration {
         let next = match self.stage {
             Stage::Running => valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace),
-            Stage::Terminated => valid_for.saturating_sub(KILL_MARGIN),
+            Stage::Terminated { .. } => self.until_kill(now, valid_for),
             Stage::Killed => LOOK_MAX,
         };
         next.clamp(LOOK_MIN, LOOK_MAX)
@@ -158,7 +171,7 @@ impl Countdown {
 
     /// Whether a step was taken to end the command because of its lock.
     pub(crate) fn has_begun(&self) -> bool {
-        self.stage > Stage::Running
+        self.stage != Stage::Running
     }
 
     /// Whether SIGKILL, the last step, was taken.
@@ -211,33 +224,42 @@ mod tests {
 
     #[test]
     fn l22_term_comes_a_grace_before_the_kill_and_the_kill_before_the_deadline() {
-        let mut countdown = countdown(ms(15_000));
-        assert_eq!(countdown.on_time(ms(13_500)), None);
-        assert_eq!(countdown.on_time(ms(3251)), None);
-        assert_eq!(countdown.look_again(ms(3251)), LOOK_MIN);
-        assert_eq!(countdown.on_time(ms(3250)), Some(Step::Terminate));
-        assert_eq!(countdown.on_time(ms(2000)), None, "once");
-        assert_eq!(countdown.look_again(ms(1000)), ms(750));
-        assert_eq!(countdown.on_time(ms(251)), None);
-        assert_eq!(countdown.on_time(ms(250)), Some(Step::Kill));
-        assert_eq!(countdown.on_time(ms(0)), None, "once");
+        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        assert_eq!(countdown.on_time(now, ms(13_500)), None);
+        assert_eq!(countdown.on_time(now, ms(3251)), None);
+        assert_eq!(countdown.look_again(now, ms(3251)), LOOK_MIN);
+        assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(2000)), None, "once");
+        assert_eq!(countdown.look_again(now, ms(1000)), ms(750));
+        assert_eq!(countdown.on_time(now, ms(251)), None);
+        assert_eq!(countdown.on_time(now, ms(250)), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now, ms(0)), None, "once");
     }
 
     #[test]
     fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
-        let mut countdown = countdown(ms(15_000));
-        assert_eq!(countdown.on_time(Duration::ZERO), Some(Step::Kill));
+        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        assert_eq!(countdown.on_time(now, Duration::ZERO), Some(Step::Kill));
         assert!(countdown.has_begun() && countdown.is_over());
     }
 
     #[test]
     fn a_renewal_after_the_term_does_not_take_it_back() {
-        let mut countdown = countdown(ms(15_000));
-        assert_eq!(countdown.on_time(ms(3000)), Some(Step::Terminate));
-        assert_eq!(countdown.on_time(ms(13_000)), None);
+        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        assert_eq!(countdown.on_time(now, ms(3000)), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(13_000)), None);
         assert!(countdown.has_begun());
         assert_eq!(countdown.on_lost(), Some(Step::Kill));
         assert_eq!(countdown.on_lost(), None);
+    }
+
+    #[test]
+    fn a_renewal_after_the_term_does_not_extend_the_grace() {
+        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now + ms(2900), ms(13_000)), None);
+        assert_eq!(countdown.look_again(now + ms(2900), ms(13_000)), ms(100));
+        assert_eq!(countdown.on_time(now + ms(3000), ms(13_000)), Some(Step::Kill));
     }
 
     #[test]
@@ -269,6 +291,6 @@ mod tests {
 
     #[test]
     fn the_deadline_is_checked_at_least_once_a_second() {
-        assert_eq!(countdown(ms(3_600_000)).look_again(ms(3_000_000)), LOOK_MAX);
+        assert_eq!(countdown(ms(3_600_000)).look_again(Instant::now(), ms(3_000_000)), LOOK_MAX);
     }
 }

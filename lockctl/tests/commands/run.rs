@@ -185,6 +185,21 @@ fn l22_a_command_that_takes_no_sigterm_is_dead_before_the_lease_is_over() {
 }
 
 #[test]
+fn a_command_that_takes_no_sigterm_is_killed_after_the_grace_although_the_lease_is_renewed() {
+    let cluster = Cluster::start(1);
+    let script = "trap 'echo terminated' TERM; echo started; while :; do sleep 0.02; done";
+    let arguments = ["run", "--lease", "3s", "--grace", "1s", "l", "--", "sh", "-c", script];
+    let mut command = lockctl(&endpoints(&cluster), &arguments);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
+    let lines = Lines::of(child.stdout.take());
+    assert_eq!(lines.next().as_deref(), Some("started"));
+    cluster.control.freeze.store(true, Ordering::SeqCst);
+    assert_eq!(lines.next().as_deref(), Some("terminated"));
+    cluster.control.freeze.store(false, Ordering::SeqCst);
+    assert_eq!(exit_of(&mut child), Some(76));
+}
+
+#[test]
 fn l22_a_command_ends_in_time_although_stderr_is_blocked() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");

@@ -77,6 +77,7 @@ pub(crate) async fn supervise(
         return Ok((exit.unwrap_or(exit::SYSTEM), false));
     }
     say(match countdown.has_begun() && !reported.other_user {
+        true if held.valid_for() > KILL_MARGIN => "the lease was not renewed in time, so lockctl ended the command",
         true => "the lock was lost, so lockctl ended the command",
         false => "the lease ended before the command did: another client may have held the lock during its last work",
     });
@@ -119,13 +120,13 @@ impl Supervisor<'_> {
             if self.gives_up(valid_for) {
                 return Ok(false);
             }
-            if let Some(step) = self.countdown.on_time(valid_for) {
+            if let Some(step) = self.countdown.on_time(Instant::now(), valid_for) {
                 self.take(step);
             }
             if self.wants_terminal {
                 self.offer_terminal();
             }
-            let mut pause = self.countdown.look_again(valid_for);
+            let mut pause = self.countdown.look_again(Instant::now(), valid_for);
             if self.wants_terminal {
                 pause = pause.min(TERMINAL_POLL);
             }
@@ -153,7 +154,11 @@ impl Supervisor<'_> {
             }
             Step::Kill => {
                 self.killed_at = Some(Instant::now());
-                (self.command.kill(), "the lock is lost: sent SIGKILL to the command")
+                let is_ours = self.command.kill();
+                match self.held.valid_for() > KILL_MARGIN {
+                    true => (is_ours, "the grace is over: sent SIGKILL to the command"),
+                    false => (is_ours, "the lock is lost: sent SIGKILL to the command"),
+                }
             }
         };
         if is_ours {
