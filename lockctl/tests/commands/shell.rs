@@ -173,6 +173,13 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
 }
 
 #[test]
+fn an_acquire_does_not_consume_a_script_that_comes_through_a_pipe() {
+    let (cluster, dir) = (Cluster::start(1), directory());
+    let text = "printf 'lockctl acquire l > token\\necho the rest\\n' | bash /dev/stdin";
+    assert_eq!(said(script(&cluster, &dir, text)), (Some(0), "the rest\n".to_owned()));
+}
+
+#[test]
 fn make_holds_a_lock_from_one_line_of_a_recipe_to_another() {
     let (cluster, dir) = (Cluster::start(1), directory());
     let recipe =

@@ -38,7 +38,9 @@ impl Processes for RunningProcesses {
 
     fn file(&self, pid: Pid, path: &str) -> Option<String> {
         let folder = if path.starts_with('/') { "root" } else { "cwd" };
-        fs::read_to_string(format!("/proc/{pid}/{folder}/{path}")).ok()
+        let file = std::path::PathBuf::from(format!("/proc/{pid}/{folder}/{path}"));
+        // Reading a pipe would take the rest of the script away from the shell.
+        file.is_file().then(|| fs::read_to_string(file).ok())?
     }
 }
 
