@@ -1,5 +1,6 @@
 //! Other processes: what they execute, and when they end.
 
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use rustix::event::{PollFd, PollFlags, poll};
@@ -38,10 +39,18 @@ impl Processes for RunningProcesses {
 
     fn file(&self, pid: Pid, path: &str) -> Option<String> {
         let folder = if path.starts_with('/') { "root" } else { "cwd" };
-        let file = std::path::PathBuf::from(format!("/proc/{pid}/{folder}/{path}"));
+        let file = open_file(pid, path).unwrap_or_else(|| format!("/proc/{pid}/{folder}/{path}").into());
         // Reading a pipe would take the rest of the script away from the shell.
         file.is_file().then(|| fs::read_to_string(file).ok())?
     }
+}
+
+/// Finds a file that the process has open by the last part of its path. This finds the script of a
+/// shell even after `cd`.
+fn open_file(pid: Pid, path: &str) -> Option<PathBuf> {
+    let name = Path::new(path).file_name()?;
+    let mut open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path());
+    open.find(|link| fs::read_link(link).is_ok_and(|file| file.file_name() == Some(name)))
 }
 
 /// Reads `PID (NAME) STATE PARENT GROUP SESSION TERMINAL FOREGROUND FLAGS ...`. The name can
