@@ -23,6 +23,8 @@ const WRAPPERS: [&str; 16] = [
 ];
 /// Services that start a new process for each command. This process ends with the command.
 const SERVICES: [&str; 5] = ["atd", "cron", "crond", "sshd", "sshd-session"];
+/// Words with which a script passes on its arguments.
+const ALL_ARGUMENTS: [&str; 3] = ["$@", "${@}", "$*"];
 
 /// Reads the number of a process.
 pub(crate) fn pid(text: &str) -> Option<Pid> {
@@ -74,6 +76,15 @@ struct Script {
     /// `None` for the text after `-c`.
     file: Option<String>,
     text: String,
+    /// One of its arguments is "acquire", as for a script that adds options to `lockctl "$@"`.
+    forwards_call: bool,
+}
+
+impl Script {
+    fn ends_after_call(&self, marks: &[String]) -> bool {
+        let forwarded = ALL_ARGUMENTS.iter().filter(|_| self.forwards_call).map(ToString::to_string);
+        ends_after_call(&self.text, &marks.iter().cloned().chain(forwarded).collect::<Vec<_>>())
+    }
 }
 
 impl Program {
@@ -95,9 +106,11 @@ impl Program {
     }
 
     /// Adds the name of the script file, if there is one. A shell that calls the script has this
-    /// name in its own text.
+    /// name in its own text. If that text has "acquire", the name would only add other calls of the
+    /// script, such as the release.
     fn mark(&self, marks: &mut Vec<String>) {
-        let file = self.script.as_ref().and_then(|script| script.file.as_deref());
+        let file =
+            self.script.as_ref().filter(|script| !script.forwards_call).and_then(|script| script.file.as_deref());
         marks.extend(file.and_then(|file| file.rsplit('/').next()).map(str::to_owned));
     }
 }
@@ -116,7 +129,7 @@ pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Vec<Pid
         if SERVICES.contains(&program.name.as_str()) {
             return Err(NoCaller::Service(program.name));
         }
-        let ends = program.script.as_ref().is_some_and(|script| ends_after_call(&script.text, &marks));
+        let ends = program.script.as_ref().is_some_and(|script| script.ends_after_call(&marks));
         if !ends && !program.is_wrapper() {
             return Ok(program.processes);
         }
@@ -169,9 +182,10 @@ fn script(arguments: &[String], read: impl Fn(&str) -> Option<String>) -> Option
         }
     }
     let first = rest.next()?;
+    let forwards_call = rest.any(|argument| argument == "acquire");
     match is_text {
-        true => Some(Script { file: None, text: first.to_owned() }),
-        false => Some(Script { file: Some(first.to_owned()), text: read(first)? }),
+        true => Some(Script { file: None, text: first.to_owned(), forwards_call }),
+        false => Some(Script { file: Some(first.to_owned()), text: read(first)?, forwards_call }),
     }
 }
 

@@ -160,6 +160,7 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
         ("timeout 20 lockctl acquire l", "timeout 20 lockctl release l"),
         ("echo 'lockctl acquire l' > lock.sh; sh ./lock.sh", "sh -c 'true; lockctl release l'"),
         ("echo 'cd /; lockctl acquire l' > lock.sh; sh ./lock.sh", "lockctl release l"),
+        ("echo 'lockctl \"$@\"' > with-tls; sh ./with-tls acquire l", "sh ./with-tls release l"),
     ] {
         let (cluster, dir) = (Cluster::start(1), directory());
         let mut caller = calls_through_shells(&cluster, &dir, acquire, release);
