@@ -12,6 +12,7 @@ use crate::core::failure::{Failure, exit};
 
 /// The kernel reads this much of the first line of a script.
 const FIRST_LINE_MAX_BYTES: u64 = 256;
+const WINDOWS_LINE_ENDS: &str = "its lines end with CR LF, as on Windows: save it with LF";
 
 /// Fails unless the kernel and `execvp` will find the command.
 pub(crate) fn check(command: &OsStr) -> Result<(), Failure> {
@@ -22,7 +23,7 @@ pub(crate) fn check(command: &OsStr) -> Result<(), Failure> {
 fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     if command.as_bytes().contains(&b'/') {
         return match state(Path::new(command)) {
-            FileState::Executable => Ok(()),
+            FileState::Executable => check_line_end(command, Path::new(command)),
             FileState::NotExecutable => Err(not_executable(command)),
             FileState::Absent => Err(not_found(command, "there is no such file")),
         };
@@ -32,12 +33,26 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     let states: Vec<FileState> = candidates(command, path).map(|file| state(&file)).collect();
     if command.is_empty() {
         Err(not_found(command, "its name is empty"))
-    } else if states.contains(&FileState::Executable) {
-        Ok(())
+    } else if let Some((file, _)) =
+        candidates(command, path).zip(&states).find(|(_, state)| **state == FileState::Executable)
+    {
+        check_line_end(command, &file)
     } else if states.contains(&FileState::NotExecutable) {
         Err(not_executable(command))
     } else {
         Err(not_found(command, "no directory of PATH contains it"))
+    }
+}
+
+/// Refuses a script that begins with `#!/usr/bin/env NAME` and CR LF. `env` would report only that
+/// it cannot find NAME.
+fn check_line_end(command: &OsStr, file: &Path) -> Result<(), Failure> {
+    let line = interpreter_line(file).unwrap_or_default();
+    match line.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
+        [env, name] if env.ends_with("/env") && !name.starts_with('-') && name.ends_with('\r') => {
+            Err(Failure::new(exit::NOT_FOUND, format!("{}: {WINDOWS_LINE_ENDS}", command.display())))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -90,14 +105,19 @@ pub(crate) fn exec_failed(command: &OsStr, error: &std::io::Error) -> Failure {
 
 /// Says why the interpreter of a script cannot be found. `None` if the file is not a script.
 fn missing_interpreter(file: &Path) -> Option<String> {
+    let line = interpreter_line(file)?;
+    if line.ends_with('\r') {
+        return Some(WINDOWS_LINE_ENDS.into());
+    }
+    Some(format!("its interpreter {} does not exist", line.split_whitespace().next()?))
+}
+
+/// The first line of a script after `#!`. `None` if the file is not a script.
+fn interpreter_line(file: &Path) -> Option<String> {
     let mut start = Vec::new();
     File::open(file).ok()?.take(FIRST_LINE_MAX_BYTES).read_to_end(&mut start).ok()?;
     let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-    if line.ends_with(b"\r") {
-        return Some("its lines end with CR LF, as on Windows: save it with LF".into());
-    }
-    let line = String::from_utf8_lossy(line);
-    Some(format!("its interpreter {} does not exist", line.split_whitespace().next()?))
+    Some(String::from_utf8_lossy(line).into_owned())
 }
 
 #[cfg(test)]
@@ -124,6 +144,26 @@ mod tests {
         assert_eq!(exit_of(directory.path().join("bad").as_ref()), Some(126));
         assert_eq!(exit_of(directory.path().join("none").as_ref()), Some(127));
         assert_eq!(exit_of(path), Some(126), "a directory");
+    }
+
+    #[test]
+    fn a_script_with_windows_line_ends_is_refused_if_env_cannot_find_its_interpreter() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let script = directory.path().join("script");
+        for (text, is_refused) in [
+            ("#!/usr/bin/env bash\r\n", true),
+            ("#!/usr/bin/env bash\n\r\n", false),
+            ("#!/usr/bin/env -S perl -w \r\n", false),
+            ("#!/usr/bin/perl -w\r\n", false),
+        ] {
+            std::fs::write(&script, text).expect("a file in it");
+            std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("a file in it");
+            for command in [script.as_os_str(), "script".as_ref()] {
+                let failure = check_in(command, Some(directory.path().as_os_str())).err();
+                let is_explained = |failure: Failure| failure.exit == 127 && failure.line.contains("CR LF");
+                assert_eq!(failure.map(is_explained), is_refused.then_some(true), "{text:?}");
+            }
+        }
     }
 
     #[test]
