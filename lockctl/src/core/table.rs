@@ -11,6 +11,8 @@ use crate::core::text::{cut, one_line, width, wrap};
 const GAP: usize = 2;
 /// A column is not cut to fewer terminal columns than this.
 const CUT_MIN: usize = 8;
+/// A column of at most this width is never cut. The word "exclusive" fits.
+const WHOLE_MAX: usize = 9;
 
 /// How text is laid out for its reader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,7 +123,9 @@ impl Table {
         let Some(limit) = limit else { return widths };
         let name = self.columns.iter().position(|(_, align)| *align == Align::Left);
         while widths.iter().sum::<usize>() + GAP * (widths.len() - 1) > limit {
-            let can_shrink = |at: &usize| self.columns[*at].1 == Align::Left && widths[*at] > CUT_MIN;
+            let can_shrink = |at: &usize| {
+                self.columns[*at].1 == Align::Left && widths[*at] > CUT_MIN && self.widths[*at] > WHOLE_MAX
+            };
             let widest = (0..widths.len()).filter(can_shrink).max_by_key(|at| (Some(*at) != name, widths[*at]));
             match widest {
                 Some(widest) => widths[widest] -= 1,
@@ -166,6 +170,14 @@ mod tests {
         table.row(["n".repeat(300), String::new(), String::new()]);
         let text = table.render(Layout { columns: Some(40), has_colour: false });
         assert!(text.lines().all(|line| width(line) <= 40), "{text}");
+    }
+
+    #[test]
+    fn a_long_name_does_not_cut_the_mode_of_a_lock() {
+        let mut table = Table::new(&[("NAME", Align::Left), ("MODE", Align::Left)]);
+        table.row(["n".repeat(100), "exclusive".into()]);
+        let text = table.render(Layout { columns: Some(80), has_colour: false });
+        assert!(text.ends_with("n…  exclusive\n"), "{text}");
     }
 
     #[test]
