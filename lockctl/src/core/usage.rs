@@ -40,7 +40,9 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
             Some(format!("for a lock of that name write: lockctl run {} -- COMMAND", shell_argument(name)))
         }
         Some(name) if TAKE_A_NAME.contains(&command) => {
-            Some(format!("for a lock of that name write: lockctl {command} {}", shell_argument(name)))
+            // No option can follow `--`.
+            let options = if command == "force-release" { " --token TOKEN" } else { "" };
+            Some(format!("for a lock of that name write: lockctl {command}{options} {}", shell_argument(name)))
         }
         _ => None,
     };
@@ -85,6 +87,7 @@ mod tests {
             (&["run", "--shard", "a", "--", "true"], "unknown option '--shard'; did you mean '--shared'?"),
             (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),
             (&["inspect", "-x"], "lockctl inspect -- -x; see 'lockctl inspect --help'"),
+            (&["force-release", "-x", "--token", "3"], "write: lockctl force-release --token TOKEN -- -x;"),
             (&["snapshot", "save"], "missing argument: <FILE>; see 'lockctl snapshot save --help'"),
             (&["inspect", "a", "b"], "unexpected argument 'b'; see 'lockctl inspect --help'"),
             (&["--nonsense"], "'--nonsense'"),
