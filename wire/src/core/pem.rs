@@ -4,12 +4,15 @@
 //! that were joined without a line end between them. It never skips a damaged section. Otherwise
 //! the server would refuse all clients of the missing CA, and no error would name the file.
 
+use std::ops::Range;
+
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::input::{check_is_text, find_character, line_of};
 
 const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
 /// A part of a file between a BEGIN line and its END line.
@@ -82,12 +85,13 @@ fn sections(bytes: Vec<u8>) -> Result<Vec<Section>, String> {
     let mut sections = Vec::new();
     let mut from = 0;
     while let Some(begin) = text[from..].find(BEGIN).map(|at| from + at) {
+        check_outside(&text, from..begin)?;
         let line = line_of(text.as_bytes(), begin);
         let rest = &text[begin + BEGIN.len()..];
         let label = rest.split_once(DASHES).map(|(label, _)| label).filter(|label| !label.contains('\n'));
         let label = label.ok_or_else(|| format!("line {line}: the BEGIN line does not end with '{DASHES}'"))?;
         let rest = &rest[label.len() + DASHES.len()..];
-        let end = format!("-----END {label}{DASHES}");
+        let end = format!("{END}{label}{DASHES}");
         let body = rest.split_once(&*end).map(|(body, _)| body).filter(|body| !body.contains(BEGIN));
         let body = body.ok_or_else(|| {
             format!("line {line}: the {} that begins here has no END line; copy the whole file", label.to_lowercase())
@@ -96,7 +100,15 @@ fn sections(bytes: Vec<u8>) -> Result<Vec<Section>, String> {
         let body = body.chars().filter(|c| !c.is_whitespace() && *c != '\u{feff}').collect();
         sections.push(Section { label: label.to_owned(), line, body });
     }
+    check_outside(&text, from..text.len())?;
     Ok(sections)
+}
+
+/// Refuses an END line in a part of the text that belongs to no section.
+fn check_outside(text: &str, part: Range<usize>) -> Result<(), String> {
+    let Some(at) = text[part.clone()].find(END) else { return Ok(()) };
+    let line = line_of(text.as_bytes(), part.start + at);
+    Err(format!("line {line}: this END line has no BEGIN line with five dashes before it; copy the whole file"))
 }
 
 /// Describes the content of a file that lacks the expected section, for an error.
@@ -155,6 +167,11 @@ mod tests {
                 CERTIFICATE.replace("AgME", "Ag*E"),
                 "line 1: the certificate that begins here is damaged: it contains '*'",
             ),
+            (
+                CERTIFICATE.repeat(2).replacen("-----BEGIN CERTIFICATE-----\n", "", 1),
+                "line 3: this END line has no BEGIN",
+            ),
+            (format!("{CERTIFICATE}{}", &CERTIFICATE[1..]), "line 8: this END line has no BEGIN"),
             (CERTIFICATE.replace("AgME", "AgMEA"), "is damaged: its base64 text is incomplete"),
             (CERTIFICATE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "line 1: the BEGIN line does not end"),
             (CERTIFICATE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "a format of OpenSSL"),
