@@ -73,6 +73,9 @@ impl TlsFiles {
                 webpki::Error::UnsupportedCertVersion => {
                     "this certificate has version 1, which has no DNS names; make one with subjectAltName".into()
                 }
+                webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
+                    "this certificate is damaged; copy the whole file".into()
+                }
                 error => format!("this certificate cannot be used: {error}"),
             };
             content(&self.certificate, problem)

@@ -238,11 +238,14 @@ fn wrong_files_are_refused_with_the_cause() {
     let dir = tempfile::tempdir().expect("a directory");
     let late = ca.issue(&["member-1.plumeria", "member.plumeria"], true, 2020);
     let mixed = (ca.member(1).0, ca.member(1).1);
+    let mut without_line: Vec<String> = mixed.0.lines().map(str::to_owned).collect();
+    without_line.remove(2);
     for (pair, expected) in [
         (other.member(1), "is not from an accepted CA (the CA is"),
         (late, "this certificate has expired"),
         (mixed, "is it the certificate's key?"),
         ((VERSION_1.into(), ca.member(1).1), "it.crt: this certificate has version 1"),
+        ((without_line.join("\n"), ca.member(1).1), "it.crt: this certificate is damaged; copy the whole file"),
         (ca.member(2), "the certificate is for member-2.plumeria, member.plumeria, not for member-1.plumeria"),
         (ca.issue(&["member-1.plumeria"], true, 3000), "not for member.plumeria"),
         // A wildcard needs two labels after it.
