@@ -101,13 +101,13 @@ impl Drop for Spans {
 
 /// Returns the sampler that the variables describe.
 fn sampler(variable: impl Fn(&str) -> Option<String>) -> Result<Sampler, String> {
-    let Some(name) = variable("OTEL_TRACES_SAMPLER") else { return Ok(Sampler::AlwaysOn) };
     let ratio = || match variable("OTEL_TRACES_SAMPLER_ARG") {
         None => Ok(1.0),
         Some(text) => text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio)).ok_or_else(|| {
             format!("the variable OTEL_TRACES_SAMPLER_ARG: {} is not a number from 0 to 1", quoted(&text))
         }),
     };
+    let Some(name) = variable("OTEL_TRACES_SAMPLER") else { return ratio().map(|_| Sampler::AlwaysOn) };
     let by_parent = |sampler| Sampler::ParentBased(Box::new(sampler));
     match &*name {
         "always_on" => Ok(Sampler::AlwaysOn),
@@ -209,6 +209,7 @@ mod tests {
         for (name, argument, expected) in [
             ("traceidratio", "1%", "OTEL_TRACES_SAMPLER_ARG: '1%' is not a number from 0 to 1"),
             ("parentbased_traceidratio", "50", "OTEL_TRACES_SAMPLER_ARG: '50' is not a number from 0 to 1"),
+            ("", "1%", "OTEL_TRACES_SAMPLER_ARG: '1%' is not a number from 0 to 1"),
             ("on", "", "OTEL_TRACES_SAMPLER: 'on' is not supported"),
         ] {
             let line = sampler(name, argument).expect_err("refused");
