@@ -214,6 +214,16 @@ fn compression_is_a_variable_and_an_empty_one_does_no_harm() {
 }
 
 #[test]
+fn a_queue_for_spans_that_does_not_fit_into_memory_is_reported_and_the_member_serves() {
+    run(async {
+        let (address, _bodies) = collector(&["200 OK"]);
+        let cluster = exporting(&address, &[("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999999")]).await;
+        let log = cluster.logged(1);
+        assert!(log.contains("no spans are sent: the variable OTEL_BSP_MAX_QUEUE_SIZE: "), "{log}");
+    });
+}
+
+#[test]
 fn wrong_variables_for_spans_and_logs_are_reported_and_the_member_serves() {
     run(async {
         let (address, _bodies) = collector(&["200 OK"]);

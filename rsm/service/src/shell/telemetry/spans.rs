@@ -43,6 +43,8 @@ const NUMBERS: [&str; 7] = [
     "OTEL_SPAN_EVENT_COUNT_LIMIT",
     "OTEL_SPAN_LINK_COUNT_LIMIT",
 ];
+/// Longest queue of spans. Its memory, about 400 bytes for each span, is allocated at the start.
+const QUEUE_MAX_SPANS: usize = 1 << 20;
 const COMPRESSION: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "OTEL_EXPORTER_OTLP_COMPRESSION"];
 
 /// Receives the spans of this process.
@@ -64,6 +66,7 @@ impl Spans {
         cluster: &str,
     ) -> Result<(Spans, SpanLayer), String> {
         let sampler = sampler(|name| input::variable(name).map(|value| value.to_string_lossy().into_owned()))?;
+        check_queue_size()?;
         let builder = SpanExporter::builder().with_http();
         let builder = builder.with_http_client(Client::new(collector.clone())).with_endpoint(collector.to_string());
         // If one of these variables is set, gzip is used, whatever the value. Each collector
@@ -121,6 +124,15 @@ fn sampler(variable: impl Fn(&str) -> Option<String>) -> Result<Sampler, String>
              also after parentbased_",
             quoted(&name)
         )),
+    }
+}
+
+/// Refuses a size of the queue with which OpenTelemetry would drop all spans or abort the process.
+fn check_queue_size() -> Result<(), String> {
+    const NAME: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
+    match std::env::var(NAME).ok().and_then(|text| text.parse::<usize>().ok()) {
+        None | Some(1..=QUEUE_MAX_SPANS) => Ok(()),
+        Some(size) => Err(format!("the variable {NAME}: {size} is not a number from 1 to {QUEUE_MAX_SPANS}")),
     }
 }
 
