@@ -120,6 +120,26 @@ fn an_empty_variable_counts_as_unset_and_a_flag_takes_precedence() {
 }
 
 #[test]
+fn check_config_refuses_a_prefix_with_a_star() {
+    let dir = directory();
+    let check = |prefix: &str| {
+        let rule = format!("[[rule]]\nclient = \"*\"\nprefix = \"{prefix}\"\nmay = [\"list\"]\n");
+        std::fs::write(dir.path().join("access.toml"), rule).expect("written");
+        lock_server().current_dir(dir.path()).args(["check-config", "plumeria.toml"]).output().expect("it runs")
+    };
+    let certs = lock_server().current_dir(dir.path()).args(["certs", "tls", "--member", "1"]).output();
+    assert!(certs.expect("it runs").status.success());
+    let text = "id = 1\ncluster = '1=127.0.0.1:1'\ndata-dir = 'data'\nallow-volatile = true\naccess-rules = 'access.toml'\n\
+                tls-cert = 'tls/member-1.crt'\ntls-key = 'tls/member-1.key'\ntls-ca = 'tls/ca.crt'\n";
+    std::fs::write(dir.path().join("plumeria.toml"), text).expect("written");
+    assert!(check("backup/").status.success());
+    for prefix in ["backup/*", "*", "a/*/b"] {
+        let line = complaint(&check(prefix));
+        assert!(line.contains("access.toml: rule 1: ") && line.contains("a prefix takes no '*'"), "{line}");
+    }
+}
+
+#[test]
 fn a_data_directory_that_exists_is_used_whatever_its_name_is() {
     let dir = directory();
     let data = dir.path().join("$NAME of \u{201c}data\u{201d} ");

@@ -99,6 +99,22 @@ impl Access {
         self.0.rules.read().warnings()
     }
 
+    /// Refuses a prefix with `*`, which its author almost certainly meant as a wildcard. A member
+    /// only warns about it, so that it still starts with a file that is in use.
+    pub(crate) fn check_prefixes(&self) -> Result<(), String> {
+        for (number, Rule { prefix, .. }) in (1..).zip(&self.0.rules.read().rule) {
+            if prefix.contains('*') {
+                return Err(format!(
+                    "{}: rule {number}: a prefix takes no '*', but it is {}; write only the beginning of the names, \
+                     or leave out prefix for all locks",
+                    self.0.path.display(),
+                    quoted(prefix)
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Logs the warnings.
     pub(crate) fn log_warnings(&self) {
         for warning in self.warnings() {

@@ -88,10 +88,10 @@ mod tests {
     fn the_description_has_the_warnings_about_access_rules() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("access.toml");
-        std::fs::write(&path, "[[rule]]\nclient = \"a\"\nprefix = \"b/*\"\nmay = [\"list\"]\n").expect("written");
+        std::fs::write(&path, "[[rule]]\nclient = \"*.a\"\nmay = [\"list\"]\n").expect("written");
         let settings = with_file(PLAIN.as_bytes()).expect("right");
         let text = describe(&settings, Some(&Access::read(&path).expect("valid")));
-        assert!(text.contains("warning     access rule 1: the prefix 'b/*' has '*'"), "{text}");
+        assert!(text.contains("warning     access rule 1: the client '*.a' has '*'"), "{text}");
     }
 
     #[test]

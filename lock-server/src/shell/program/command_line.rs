@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use rsm_service::{EXIT_FAULT, ServeFlags};
 
+use crate::shell::options::access::Access;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
 use crate::shell::program::{PROGRAM, dev, help_files, restore};
@@ -52,8 +53,12 @@ async fn serve(flags: ServeFlags, file: Option<PathBuf>) -> ExitCode {
 
 /// Checks a configuration file. Variables take precedence over it, as they do when a member starts.
 fn check_config(flags: ServeFlags, file: PathBuf) -> ExitCode {
-    match settings::resolve(flags, Some(file)) {
-        Ok((settings, access)) => PROGRAM.print(&settings::describe(&settings, access.as_ref())),
+    let description = settings::resolve(flags, Some(file)).and_then(|(settings, access)| {
+        access.iter().try_for_each(Access::check_prefixes)?;
+        Ok(settings::describe(&settings, access.as_ref()))
+    });
+    match description {
+        Ok(description) => PROGRAM.print(&description),
         Err(line) => PROGRAM.complain(&line),
     }
 }
