@@ -249,8 +249,9 @@ fn the_background_process_keeps_no_file_and_no_directory_of_its_caller() {
 #[test]
 fn an_acquire_has_its_own_exit_status_although_the_caller_ignores_sigchld() {
     let (cluster, dir) = (Cluster::start(1), directory());
-    let _held = held_elsewhere(&cluster, "l");
-    let text = "trap '' CHLD; exec lockctl acquire --try l";
+    // The owner is the process of all tests, so no other test uses this name.
+    let _held = held_elsewhere(&cluster, "own-status");
+    let text = "trap '' CHLD; exec lockctl acquire --try own-status";
     assert_eq!(said(script(&cluster, &dir, text)).0, Some(75));
     let text = "trap '' CHLD; exec lockctl run m -- sh -c 'exit 5'";
     assert_eq!(said(script(&cluster, &dir, text)).0, Some(5));
