@@ -10,7 +10,7 @@
 //! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
 //! SIGTERM back, and SIGKILL follows after the grace.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lock_client::lease_margin;
 
@@ -82,10 +82,12 @@ impl Schedule {
     pub(crate) fn warning(&self) -> Option<String> {
         let spare = self.spare().unwrap_or_default();
         (spare < FAIL_OVER).then(|| {
-            format!(
-                "with a lease of {}, a fail-over of the cluster can end the command; a lease of 8 s or more avoids this",
-                seconds(self.lease)
-            )
+            let remedy = match self.grace > self.lease / 5 {
+                true => "a longer lease or a shorter grace",
+                false => "a lease of 8 s or more",
+            };
+            let lease = seconds(self.lease);
+            format!("with a lease of {lease}, a fail-over of the cluster can end the command; {remedy} avoids this")
         })
     }
 
@@ -108,11 +110,11 @@ pub(crate) enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Running,
-    Terminated { at: Instant },
+    Terminated { at: Duration },
     Killed,
 }
 
-/// Decides when to take which step to end a command.
+/// Decides when to take which step to end a command. Times count from the start of the command.
 #[derive(Debug)]
 pub(crate) struct Countdown {
     schedule: Schedule,
@@ -126,7 +128,7 @@ impl Countdown {
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
     /// certainly still held.
-    pub(crate) fn on_time(&mut self, now: Instant, valid_for: Duration) -> Option<Step> {
+    pub(crate) fn on_time(&mut self, now: Duration, valid_for: Duration) -> Option<Step> {
         if self.until_kill(now, valid_for).is_zero() {
             return self.kill();
         }
@@ -138,10 +140,10 @@ impl Countdown {
     }
 
     /// Time until SIGKILL is due, if no renewal comes.
-    fn until_kill(&self, now: Instant, valid_for: Duration) -> Duration {
+    fn until_kill(&self, now: Duration, valid_for: Duration) -> Duration {
         let by_lease = valid_for.saturating_sub(KILL_MARGIN);
         match self.stage {
-            Stage::Terminated { at } => by_lease.min(self.schedule.grace.saturating_sub(now - at)),
+            Stage::Terminated { at } => by_lease.min(self.schedule.grace.saturating_sub(now.saturating_sub(at))),
             Stage::Running | Stage::Killed => by_lease,
         }
     }
@@ -160,7 +162,7 @@ impl Countdown {
     }
 
     /// Time until the next call of [`Countdown::on_time`].
-    pub(crate) fn look_again(&self, now: Instant, valid_for: Duration) -> Duration {
+    pub(crate) fn look_again(&self, now: Duration, valid_for: Duration) -> Duration {
         let next = match self.stage {
             Stage::Running => valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace),
             Stage::Terminated { .. } => self.until_kill(now, valid_for),
@@ -224,7 +226,7 @@ mod tests {
 
     #[test]
     fn l22_term_comes_a_grace_before_the_kill_and_the_kill_before_the_deadline() {
-        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
         assert_eq!(countdown.on_time(now, ms(13_500)), None);
         assert_eq!(countdown.on_time(now, ms(3251)), None);
         assert_eq!(countdown.look_again(now, ms(3251)), LOOK_MIN);
@@ -238,14 +240,14 @@ mod tests {
 
     #[test]
     fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
-        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
         assert_eq!(countdown.on_time(now, Duration::ZERO), Some(Step::Kill));
         assert!(countdown.has_begun() && countdown.is_over());
     }
 
     #[test]
     fn a_renewal_after_the_term_does_not_take_it_back() {
-        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
         assert_eq!(countdown.on_time(now, ms(3000)), Some(Step::Terminate));
         assert_eq!(countdown.on_time(now, ms(13_000)), None);
         assert!(countdown.has_begun());
@@ -255,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_renewal_after_the_term_does_not_extend_the_grace() {
-        let (mut countdown, now) = (countdown(ms(15_000)), Instant::now());
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
         assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
         assert_eq!(countdown.on_time(now + ms(2900), ms(13_000)), None);
         assert_eq!(countdown.look_again(now + ms(2900), ms(13_000)), ms(100));
@@ -287,10 +289,12 @@ mod tests {
         assert!(Schedule::new(ms(7_400), None).expect("long enough").warning().is_some());
         assert_eq!(Schedule::new(ms(8_000), None).expect("long enough").warning(), None);
         assert_eq!(Schedule::new(ms(15_000), None).expect("long enough").warning(), None);
+        let warning = Schedule::new(ms(8_000), Some(ms(3_000))).expect("long enough").warning();
+        assert!(warning.is_some_and(|line| line.contains("a shorter grace")));
     }
 
     #[test]
     fn the_deadline_is_checked_at_least_once_a_second() {
-        assert_eq!(countdown(ms(3_600_000)).look_again(Instant::now(), ms(3_000_000)), LOOK_MAX);
+        assert_eq!(countdown(ms(3_600_000)).look_again(ms(7), ms(3_000_000)), LOOK_MAX);
     }
 }

@@ -55,6 +55,7 @@ pub(crate) async fn supervise(
         countdown: Countdown::new(schedule),
         survivors: Survivors::default(),
         wants_terminal: false,
+        started: Instant::now(),
         killed_at: None,
         reported: Reported::default(),
     };
@@ -100,6 +101,7 @@ struct Supervisor<'a> {
     survivors: Survivors,
     /// The command is stopped until it has the terminal.
     wants_terminal: bool,
+    started: Instant,
     killed_at: Option<Instant>,
     reported: Reported,
 }
@@ -120,13 +122,13 @@ impl Supervisor<'_> {
             if self.gives_up(valid_for) {
                 return Ok(false);
             }
-            if let Some(step) = self.countdown.on_time(Instant::now(), valid_for) {
+            if let Some(step) = self.countdown.on_time(self.started.elapsed(), valid_for) {
                 self.take(step);
             }
             if self.wants_terminal {
                 self.offer_terminal();
             }
-            let mut pause = self.countdown.look_again(Instant::now(), valid_for);
+            let mut pause = self.countdown.look_again(self.started.elapsed(), valid_for);
             if self.wants_terminal {
                 pause = pause.min(TERMINAL_POLL);
             }
