@@ -204,9 +204,9 @@ fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
 #[test]
 fn only_sigterm_to_the_background_process_releases_a_lock_while_its_owner_works() {
     let (cluster, dir) = (Cluster::start(1), directory());
-    let text =
-        "lockctl acquire own-signal > token; while [ -e token ]; do sleep 0.02; done; lockctl release own-signal";
+    let text = "lockctl acquire own-signal > new; mv new token; while [ -e token ]; do sleep 0.02; done; lockctl release own-signal";
     let mut shell = started(script(&cluster, &dir, text));
+    // Until then, the process in the foreground has the same arguments.
     pid_in(&dir.path().join("token"));
     let holder = background_process("own-signal");
     for signal in [Signal::HUP, Signal::INT, Signal::USR1, Signal::ALARM, Signal::PIPE] {
