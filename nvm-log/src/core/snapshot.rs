@@ -94,8 +94,8 @@ impl Unfinished {
         let size = self.bytes.saturating_add(data.len() as u64);
         let end = sums_offset(size).filter(|&end| end <= u64::MAX / 2);
         let too_large = Error::TooLarge { what: "snapshot", bytes: size, limit_bytes: u64::MAX / 2 };
-        self.reserve(area, end.ok_or(too_large)?)?;
-        write_over(area, DATA + self.bytes, data).map_err(|source| self.failed(source))?;
+        Self::reserve(area, end.ok_or(too_large)?).map_err(|source| failed(size, source))?;
+        write_over(area, DATA + self.bytes, data).map_err(|source| failed(size, source))?;
         self.sum(data);
         self.flush(area)
     }
@@ -108,7 +108,7 @@ impl Unfinished {
         put(&mut manifest, 4, &manifest_sum.to_le_bytes());
         let at = DATA + self.bytes.next_multiple_of(PAGE);
         let sums = &manifest[HEADER..];
-        self.reserve(area, at + sums.len() as u64)?;
+        Self::reserve(area, at + sums.len() as u64).map_err(|source| self.failed(source))?;
         write_over(area, at, sums).map_err(|source| self.failed(source))?;
         write_over(area, 0, &manifest[..HEADER]).map_err(|source| self.failed(source))?;
         self.flush(area)?;
@@ -130,13 +130,12 @@ impl Unfinished {
 
     /// Grows the area by half its size, so that the size seldom changes. If there is no room for
     /// that, it grows by the necessary amount.
-    fn reserve(&self, area: &mut impl Medium, end: u64) -> Result<(), Error> {
+    fn reserve(area: &mut impl Medium, end: u64) -> io::Result<()> {
         let size = area.size();
         if size >= end {
             return Ok(());
         }
-        let resized = area.resize(end.max(size + size / 2)).or_else(|_| area.resize(end));
-        resized.map_err(|source| self.failed(source))
+        area.resize(end.max(size + size / 2)).or_else(|_| area.resize(end))
     }
 
     fn flush(&self, area: &mut impl Medium) -> Result<(), Error> {
