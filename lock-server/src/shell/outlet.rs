@@ -3,9 +3,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::thread::Thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Select, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 
 /// Capacity of the queues to the revoker and the retryer, events.
 const EVENTS_MAX: usize = 16 << 10;
@@ -32,6 +33,8 @@ struct Shared<E> {
     lost: AtomicBool,
     ending: AtomicBool,
     receiver: OnceLock<Weak<dyn AtOnce<E>>>,
+    /// The receiving thread, from its first wait on.
+    thread: OnceLock<Thread>,
 }
 
 /// A receiver that can handle an event on the sender's thread.
@@ -43,7 +46,12 @@ pub(crate) trait AtOnce<E>: Send + Sync {
 /// Makes a queue.
 pub(crate) fn outlet<E>() -> (Outlet<E>, Inlet<E>) {
     let (sender, events) = bounded(EVENTS_MAX);
-    let shared = Arc::new(Shared { lost: false.into(), ending: false.into(), receiver: OnceLock::new() });
+    let shared = Arc::new(Shared {
+        lost: false.into(),
+        ending: false.into(),
+        receiver: OnceLock::new(),
+        thread: OnceLock::new(),
+    });
     (Outlet { events: sender, shared: Arc::clone(&shared) }, Inlet { events, shared })
 }
 
@@ -86,12 +94,20 @@ impl<E> Outlet<E> {
             Some(receiver) => receiver.at_once(event),
             None => Some(event),
         };
-        waiting.is_none() || self.events.try_send(waiting).is_ok()
+        waiting.is_none() || self.enqueue(waiting)
+    }
+
+    fn enqueue(&self, event: Option<E>) -> bool {
+        let is_sent = self.events.try_send(event).is_ok();
+        if let Some(thread) = self.shared.thread.get() {
+            thread.unpark();
+        }
+        is_sent
     }
 
     /// Wakes the thread. If the queue is full, the thread is awake.
     pub(crate) fn wake(&self) {
-        drop(self.events.try_send(None));
+        self.enqueue(None);
     }
 
     /// Tells the thread to end.
@@ -107,11 +123,15 @@ impl<E> Inlet<E> {
         drop(self.shared.receiver.set(receiver));
     }
 
-    /// Waits at most `limit` until the queue is not empty.
+    /// Waits at most `limit` until the queue is not empty. It may return earlier. Only one thread may
+    /// call it.
     pub(crate) fn wait(&self, limit: Duration) {
-        let mut ready = Select::new();
-        ready.recv(&self.events);
-        let _is_empty = ready.ready_timeout(limit).is_err();
+        self.shared.thread.get_or_init(std::thread::current);
+        // A blocking receive would first yield. On a busy machine, all other threads would then run
+        // before this one.
+        if self.is_empty() {
+            std::thread::park_timeout(limit);
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -8,6 +8,7 @@
 use std::any::Any;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::thread::Thread;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use parking_lot::Mutex;
@@ -89,7 +90,8 @@ pub(super) enum Ending {
 /// The queue as other threads see it.
 pub(super) struct Inbox {
     requests: Sender<Request>,
-    replica: OnceLock<Weak<dyn AtOnce>>,
+    /// The replica, and its thread, which must be unparked for each request in the queue.
+    replica: OnceLock<(Weak<dyn AtOnce>, Thread)>,
     waiting_commands: AtomicUsize,
     message_bytes: AtomicUsize,
     durable: AtomicU64,
@@ -120,23 +122,30 @@ impl Inbox {
         (inbox, receiver)
     }
 
-    /// From now on, this replica handles requests at once if it can.
+    /// From now on, this replica handles requests at once if it can. Call it on the replica thread.
     pub(super) fn set_replica(&self, replica: Weak<dyn AtOnce>) {
-        drop(self.replica.set(replica));
+        drop(self.replica.set((replica, std::thread::current())));
+    }
+
+    /// Adds a request to the queue, and wakes the replica thread.
+    fn enqueue(&self, request: Request) -> Result<(), Rejection> {
+        self.requests.try_send(request).map_err(|error| match error {
+            TrySendError::Full(_) => Rejection::Busy,
+            TrySendError::Disconnected(_) => Rejection::NotPrimary { hint: None },
+        })?;
+        if let Some((_, thread)) = self.replica.get() {
+            thread.unpark();
+        }
+        Ok(())
     }
 
     /// Handles a request at once, or adds it to the queue.
     fn hand_over(&self, request: Request) -> Result<(), Rejection> {
-        let waiting = match self.replica.get().and_then(Weak::upgrade) {
+        let waiting = match self.replica.get().and_then(|(replica, _)| replica.upgrade()) {
             Some(replica) => replica.at_once(request),
             None => Some(request),
         };
-        waiting.map_or(Ok(()), |request| {
-            self.requests.try_send(request).map_err(|error| match error {
-                TrySendError::Full(_) => Rejection::Busy,
-                TrySendError::Disconnected(_) => Rejection::NotPrimary { hint: None },
-            })
-        })
+        waiting.map_or(Ok(()), |request| self.enqueue(request))
     }
 
     /// Adds a message of another member, or drops it if there is no room.
@@ -146,8 +155,7 @@ impl Inbox {
         let room = before + size_bytes <= MESSAGES_MAX_BYTES;
         let is_quick = matches!(message, Message::Append { .. } | Message::Ack { .. } | Message::Heartbeat { .. });
         let request = Request::Message { cluster, from, message, size_bytes };
-        let is_sent =
-            room && if is_quick { self.hand_over(request).is_ok() } else { self.requests.try_send(request).is_ok() };
+        let is_sent = room && if is_quick { self.hand_over(request).is_ok() } else { self.enqueue(request).is_ok() };
         if !is_sent {
             self.message_bytes.fetch_sub(size_bytes, Ordering::Relaxed);
             self.dropped_messages.fetch_add(1, Ordering::Relaxed);
@@ -170,7 +178,7 @@ impl Inbox {
     pub(super) fn request(&self, request: Request) -> bool {
         match request {
             Request::Visit(_) => self.requests.len() < QUEUE_MAX - KEPT_FOR_MESSAGES && self.hand_over(request).is_ok(),
-            request => self.requests.try_send(request).is_ok(),
+            request => self.enqueue(request).is_ok(),
         }
     }
 
@@ -259,7 +267,7 @@ impl Inbox {
     /// Wakes the replica thread. If the queue is full, the thread is awake and will read the
     /// values.
     fn wake(&self) {
-        drop(self.requests.try_send(Request::Wake));
+        drop(self.enqueue(Request::Wake));
     }
 }
 

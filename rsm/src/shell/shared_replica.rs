@@ -7,12 +7,14 @@
 //!
 //! **Requests of one thread keep their order.** Only the owner of the lock takes requests from the
 //! queue, and a thread handles its own request only if it has the lock and the queue is empty.
+//!
+//! **The replica thread never yields its core.** On a busy machine, it would get the core back only
+//! after all other threads, and its heartbeats would be late. The blocking calls of crossbeam and
+//! parking_lot yield before they sleep, so this file does not use them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
-
-use crossbeam_channel::Select;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::inbox::{AtOnce, Request};
 use super::replica_thread::ReplicaThread;
@@ -28,24 +30,27 @@ impl<S: RecordStore> SharedReplica<S> {
 
     /// The replica thread. Runs until the member has to stop.
     pub(super) fn run(&self) {
-        let Some(requests) = self.0.lock().as_ref().map(|thread| thread.requests.clone()) else { return };
-        let mut ready = Select::new();
-        ready.recv(&requests);
+        let Some(requests) = self.lock().as_ref().map(|thread| thread.requests.clone()) else { return };
         let mut pause = Some(Duration::ZERO);
         while let Some(wait) = pause {
-            // After a time-out, a tick is due.
-            let _is_tick_due = ready.ready_timeout(wait).is_err();
-            pause = run(&mut self.0.lock(), |thread| thread.round().then(|| thread.pause())).flatten();
+            if requests.is_empty() {
+                std::thread::park_timeout(wait);
+            }
+            pause = run(&mut self.lock(), |thread| thread.round().then(|| thread.pause())).flatten();
         }
-        let thread = self.0.lock().take();
+        let thread = self.lock().take();
         thread.into_iter().for_each(ReplicaThread::end);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<ReplicaThread<S>>> {
+        self.0.lock().expect("`run` catches the panics of rounds")
     }
 }
 
 impl<S: RecordStore> AtOnce for SharedReplica<S> {
     fn at_once(&self, request: Request) -> Option<Request> {
         match self.0.try_lock() {
-            Some(mut thread) if thread.as_ref().is_some_and(ReplicaThread::is_calm) => {
+            Ok(mut thread) if thread.as_ref().is_some_and(ReplicaThread::is_calm) => {
                 run(&mut thread, |thread| thread.round_for(request));
                 None
             }
