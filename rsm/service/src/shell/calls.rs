@@ -10,6 +10,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tarpc::ChannelError;
@@ -91,14 +92,21 @@ where
     let mut requests = std::pin::pin!(channel.requests());
     let places = Arc::new(Semaphore::new(LARGE_MAX));
     let open = Arc::new(());
-    while let Some(request) = requests.next().await {
+    // The calls run in this task. A task for each would add two turns of the runtime to a call.
+    let mut calls = FuturesUnordered::new();
+    loop {
+        let request = tokio::select! {
+            biased;
+            Some(()) = calls.next() => continue,
+            request = requests.next() => request,
+        };
+        let Some(request) = request else { return Ok(()) };
         let large = LargePlace { places: Arc::clone(&places), taken: Arc::default() };
         let execution = execute(request?, Call { large: large.clone(), connection: Arc::downgrade(&open) });
         // Boxed, because it is large and would be copied several times. The place is kept until the
         // answer is sent, so that the next large answer is not made earlier.
-        drop(tokio::spawn(Box::pin(execution).map(move |()| drop(large))));
+        calls.push(Box::pin(execution).map(move |()| drop(large)));
     }
-    Ok(())
 }
 
 /// How the client violated the protocol; `None` if the connection just broke.

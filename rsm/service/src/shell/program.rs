@@ -88,7 +88,10 @@ impl Program {
 
     /// Runs the work of the program on one thread, and returns its exit status.
     pub fn run(&self, work: impl Future<Output = ExitCode>) -> ExitCode {
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        // Tasks that the replica thread wakes have their answers ready. By default, the runtime would
+        // run 30 other tasks for each of them, so answers would wait behind new requests.
+        let runtime = match tokio::runtime::Builder::new_current_thread().global_queue_interval(2).enable_all().build()
+        {
             Ok(runtime) => runtime,
             Err(error) => return self.complain(&format!("the runtime cannot be started: {error}")),
         };
