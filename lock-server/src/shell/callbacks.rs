@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::{FutureExt, maybe_done};
 use lock_protocol::{LockCallbackClient, Notice, SessionId};
 use parking_lot::Mutex;
 use tarpc::context::Context;
 use tokio::runtime::Handle;
+use tracing::Instrument;
 
 use crate::core::primary::CALL_TIMEOUT;
 use crate::shell::metrics::{Callback, Counters};
@@ -76,9 +78,15 @@ impl Callbacks {
             return false;
         };
         let counters = Arc::clone(&self.counters);
+        // The caller may be in the span of a whole view.
+        let span = tracing::debug_span!(parent: None, "notify", %session);
+        let mut call = Box::pin(maybe_done(async move { client.notify(context(), notices).await }.instrument(span)));
+        // The first poll queues the call. So the next holder of a lock is told before the last one is
+        // answered.
+        call.as_mut().now_or_never();
         drop(self.runtime.spawn(async move {
-            let call = tokio::time::timeout(CALL_TIMEOUT, client.notify(context(), notices));
-            let acknowledged = matches!(call.await, Ok(Ok(())));
+            drop(tokio::time::timeout(CALL_TIMEOUT, call.as_mut()).await);
+            let acknowledged = matches!(call.as_mut().take_output(), Some(Ok(())));
             counters.callback(if acknowledged { Callback::Acknowledged } else { Callback::Failed });
             ended(acknowledged);
         }));

@@ -312,11 +312,12 @@ impl<S: RecordStore> ReplicaThread<S> {
         if !output.persist.is_empty() && !self.writer.take(&mut output.persist, &self.inbox) {
             return false;
         }
+        let changed = output.serving.is_some() || entered;
+        // Before the answers, because the application may tell others who have waited longer.
+        self.tell_application(output.serving, output.executed_ops);
         for (tag, answer) in output.answers {
             self.state.waiters.answer(tag, answer);
         }
-        let changed = output.serving.is_some() || entered;
-        self.tell_application(output.serving, output.executed_ops);
         self.publish(changed);
         // After the status, so that the caller finds its change there.
         for (tag, answer) in output.changes {
