@@ -110,7 +110,7 @@ pub(super) async fn voters_restart_after_accept(programs: Programs, way: Way) ->
     voted_value_is_decided(&programs, way, true).await
 }
 
-/// Member 1 hands over while member 2 is down, so it proposes member 3: the lowest of the equally
+/// Member 1 hands over while member 2 is down, so it proposes member 3: the next of the equally
 /// advanced members. A proposal that ignored the accepted value would usually name member 2.
 async fn voted_value_is_decided(programs: &Programs, way: Way, restart_voters: bool) -> Checked<()> {
     let mut stage = Stage::quiet(programs, way, 4).await?;

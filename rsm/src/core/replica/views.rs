@@ -26,6 +26,9 @@ use crate::core::limits::ADDRESS_MAX_BYTES;
 use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachine, View};
 
+/// A member keeps up with the primary if it was heard within a tick, and at most this many entries
+/// are unacknowledged.
+const HAND_OVER_LAG_ENTRIES: usize = 2;
 /// A listed store that was heard within this many suspect times is alive. Another store of the same
 /// member is refused.
 const ALIVE_WITHIN: u64 = 4;
@@ -270,7 +273,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Proposes the next view with another primary: the given member, or the one that has most of
-    /// the log.
+    /// the log. If several keep up with this primary, it is the first in the order of succession.
     pub(super) fn on_hand_over(&mut self, now: Micros, to: Option<MemberId>, out: &mut Output) {
         let Some(view) = self.view().cloned() else { return };
         if self.election.hands_over() {
@@ -279,13 +282,18 @@ impl<M: StateMachine> Replica<M> {
         let promotable = self.promotable(now, SlotState::Syncing);
         let Role::Primary(primary) = &self.role else { return };
         let suspect = self.settings.timing.suspect;
+        let last = self.log.last();
         let able = |slot: &&Slot| slot.kind == Kind::Replica && to.is_none_or(|to| to == slot.member);
         let successor = view
             .in_sync()
             .filter(able)
             .filter_map(|slot| primary.progress.get(&slot.member).map(|progress| (progress, slot.member)))
             .filter(|(progress, _)| progress.was_heard(now, suspect))
-            .max_by_key(|(progress, member)| (progress.acked, std::cmp::Reverse(view.succession(*member))));
+            .max_by_key(|(progress, member)| {
+                let keeps_up = self.log.count_after(progress.acked.op) <= HAND_OVER_LAG_ENTRIES
+                    && progress.was_heard(now, self.settings.timing.tick);
+                (if keeps_up { last } else { progress.acked }, std::cmp::Reverse(view.succession(*member)))
+            });
         if let Some((_, member)) = successor {
             self.propose(now, member, &promotable, &[], out);
         }

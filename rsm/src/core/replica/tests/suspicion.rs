@@ -77,3 +77,40 @@ fn s15_the_end_of_another_process_with_the_primarys_number_is_ignored() {
     script.run(30);
     assert_eq!(script.view(1).number, 1);
 }
+
+/// Member 2 of three is the primary.
+fn with_second_as_primary() -> Script {
+    let mut script = Script::serving(3, None);
+    script.step(1, Input::HandOver { to: Some(MemberId(2)) });
+    script.run_until("member 2 serves", |script| script.primary() == Some(2));
+    script.run(500);
+    script
+}
+
+#[test]
+fn a_failed_primary_is_replaced_by_the_member_with_the_next_number() {
+    let mut script = with_second_as_primary();
+    script.kill(2);
+    script.run_until("a new primary serves", |script| script.primary().is_some());
+    assert_eq!(script.primary(), Some(3));
+}
+
+#[test]
+fn a_primary_hands_over_to_the_member_with_the_next_number_unless_it_is_behind() {
+    for (missed, silent_ms, expected) in [(1, 0, 3), (5, 0, 1), (1, 150, 1)] {
+        let mut script = with_second_as_primary();
+        for number in 0..=missed {
+            script.submit(2, &format!("entry {number}"));
+            script.flush();
+            script.deliver();
+            script.flush();
+            script.deliver();
+            script.pause(3);
+        }
+        script.run(silent_ms);
+        script.step(2, Input::HandOver { to: None });
+        script.resume(3);
+        script.run_until("a new primary serves", |script| script.primary().is_some_and(|primary| primary != 2));
+        assert_eq!(script.primary(), Some(expected), "{missed} entries behind, silent for {silent_ms} ms");
+    }
+}
