@@ -60,6 +60,8 @@ enum Callback {
 pub(crate) struct Clerk {
     route: Route,
     endpoint: Endpoint,
+    /// Whether the client has left the connection on which the session was opened.
+    has_moved: bool,
     callback: Callback,
     /// Boot time of the last repair of the callback connection to this server, ns.
     repaired_ns: Option<u64>,
@@ -79,6 +81,7 @@ impl Clerk {
         let mut clerk = Clerk {
             route,
             endpoint,
+            has_moved: false,
             callback: Callback::Dialling,
             repaired_ns: None,
             exchange: None,
@@ -201,7 +204,8 @@ impl Clerk {
         }
         self.callback = Callback::Open;
         if self.exchange.is_none() {
-            self.exchange = Some(Exchange::new(now.boot_ns, &mut locks.session(), &mut locks.outbox()));
+            self.exchange =
+                Some(Exchange::new(now.boot_ns, !self.has_moved, &mut locks.session(), &mut locks.outbox()));
             self.close_ns = Some(now.boot_ns);
             locks.recoveries().on_connected();
             locks.ask_queued_again();
@@ -382,6 +386,7 @@ impl Clerk {
         let left = std::mem::replace(&mut self.endpoint, endpoint.clone());
         (self.exchange, self.repaired_ns, self.callback) = (None, None, Callback::Dialling);
         self.in_flight.clear();
+        self.has_moved = true;
         locks.outbox().on_disconnected();
         // While the client has no server, each new lock name that a user wants adds an entry to the
         // cache.

@@ -6,8 +6,9 @@
 //! server only if another member has become the primary in a later view. It keeps asking until the
 //! server answers or the client leaves it.
 //!
-//! With [standby connections](crate::core::standby), the other member reports a new primary by itself.
-//! The client then asks later, in case that member hangs too.
+//! In two cases the client is *patient* and asks later. With [standby connections](crate::core::standby),
+//! the other member reports a new primary by itself, unless it hangs too. And right after a
+//! fail-over, the new primary is slow because all clients come at once.
 //!
 //! A server that hangs right after the client has connected has not reported its view. Then the
 //! client assumes that the server has the first view that another member reports. This member
@@ -22,8 +23,8 @@ use crate::core::session::nanoseconds;
 
 /// Shortest time without an answer after which the client asks another member.
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
-/// The same with standby connections. It is longer than the members need to replace a silent primary.
-const STANDBY_PATIENCE_MIN: Duration = Duration::from_millis(500);
+/// The same for a patient client. It is longer than the members need to replace a silent primary.
+pub(crate) const LONG_PATIENCE: Duration = Duration::from_millis(500);
 /// The client waits for at least this many times the usual time of an answer.
 const PATIENCE_FACTOR: u64 = 4;
 /// The usual time of an answer is a moving average. Each new answer has a weight of one divided by
@@ -59,7 +60,7 @@ pub(crate) struct ViewCheck {
     answer_time_ns: u64,
     asked: u32,
     is_asking: bool,
-    has_standby: bool,
+    is_patient: bool,
 }
 
 impl ViewCheck {
@@ -87,9 +88,9 @@ impl ViewCheck {
         backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
     }
 
-    /// Whether the client has standby connections to a member that will report a new primary.
-    pub(crate) fn set_standby(&mut self, is_open: bool) {
-        self.has_standby = is_open;
+    /// Whether the client waits for at least [`LONG_PATIENCE`] before it asks.
+    pub(crate) fn set_patient(&mut self, is_patient: bool) {
+        self.is_patient = is_patient;
     }
 
     /// Boot time from which [`ViewCheck::due`] has something to do, ns. The oldest request without
@@ -125,7 +126,7 @@ impl ViewCheck {
     }
 
     fn patience_ns(&self) -> u64 {
-        let least = if self.has_standby { STANDBY_PATIENCE_MIN } else { PATIENCE_MIN };
+        let least = if self.is_patient { LONG_PATIENCE } else { PATIENCE_MIN };
         nanoseconds(least).max(self.answer_time_ns.saturating_mul(PATIENCE_FACTOR))
     }
 }

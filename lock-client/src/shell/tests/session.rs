@@ -578,6 +578,23 @@ fn a_client_with_standby_connections_asks_for_the_view_late_or_when_they_end() {
 }
 
 #[test]
+fn a_client_that_has_reconnected_leaves_the_new_primary_time_for_the_others() {
+    script(|mut script| {
+        script.renew_newest(Vec::new());
+        script.disconnect();
+        script.effects.clear();
+        script.connect();
+        script.acquire(Exclusive, 'a');
+        script.run(499);
+        assert_eq!((script.submitted().len(), script.stamps().len()), (1, 0));
+        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers | ClerkEffect::AskOther { .. })));
+        script.run(2);
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)));
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskOther { .. })));
+    });
+}
+
+#[test]
 fn members_that_the_server_names_are_tried_after_the_configured_servers() {
     script(|mut script| {
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)), "asked on a new connection");
