@@ -237,10 +237,7 @@ impl Builder {
         // If the caller has dropped the future, this drops the client, which ends the session.
         drop(answer.send(Ok(LockClient::new(Arc::clone(&shared), runtime, self.tls.clone()))));
         let clerk = Clerk { shared, route, nonce: opened.nonce, tls: self.tls };
-        // The runtime asks the system for events before it polls this future again, but not between tasks.
-        if let Err(error) = tokio::spawn(clerk.run((opened.endpoint, opened.service, opened.ends))).await {
-            std::panic::resume_unwind(error.into_panic());
-        }
+        clerk.run((opened.endpoint, opened.service, opened.ends)).await;
     }
 
     fn options(&self) -> SessionOptions {

@@ -16,7 +16,7 @@ mod messages;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, Submission};
+use lock_protocol::{Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission};
 use wire::Endpoint;
 
 use crate::core::clock::Clocks;
@@ -150,13 +150,6 @@ impl Clerk {
             }
         }
         std::mem::take(&mut self.effects)
-    }
-
-    /// Like [`Clerk::act`], but only returns the next [`ClerkEffect::Submit`], and only if no submission
-    /// is under way.
-    pub(crate) fn lone_submission(&mut self, locks: &impl Locks, now_ns: u64) -> Option<(BatchId, Submission)> {
-        let is_idle = self.in_flight.is_empty() && self.effects.is_empty() && !locks.stage().is_over();
-        is_idle.then(|| self.submission(locks, now_ns)).flatten()
     }
 
     /// Boot time at which [`Clerk::act`] has something to do if nothing happens before, ns. It may
@@ -329,10 +322,12 @@ impl Clerk {
         if due.sweep || locks.is_sweeping() {
             locks.sweep();
         }
-        while let Some((batch, submission)) = self.submission(locks, now.boot_ns) {
-            self.effects.push(ClerkEffect::Submit { batch, submission });
+        let session = locks.session().id();
+        while let Some(batch) = exchange.submission(now.boot_ns, &mut locks.outbox()) {
+            let submission = Submission { session, floor: batch.floor, requests: batch.requests.clone() };
+            self.effects.push(ClerkEffect::Submit { batch: batch.id, submission });
+            self.in_flight.insert(batch.id, batch.requests);
         }
-        let Some(exchange) = &mut self.exchange else { return Ok(()) };
         let floor = locks.outbox().floor();
         let keep_alive = exchange.keep_alive(now, &mut locks.session(), floor);
         self.effects.extend(keep_alive.map(ClerkEffect::KeepAlive));
@@ -358,20 +353,11 @@ impl Clerk {
             self.callback = Callback::Dialling;
             self.dial_callback(Duration::ZERO, DIAL_TIMEOUT_MAX);
         }
-        self.report(locks, now);
+        self.report(locks, now, session);
         Ok(())
     }
 
-    fn submission(&mut self, locks: &impl Locks, now_ns: u64) -> Option<(BatchId, Submission)> {
-        let batch = self.exchange.as_mut()?.submission(now_ns, &mut locks.outbox())?;
-        let session = locks.session().id();
-        let submission = Submission { session, floor: batch.floor, requests: batch.requests.clone() };
-        self.in_flight.insert(batch.id, batch.requests);
-        Some((batch.id, submission))
-    }
-
-    fn report(&mut self, locks: &impl Locks, now: Clocks) {
-        let session = locks.session().id();
+    fn report(&mut self, locks: &impl Locks, now: Clocks, session: SessionId) {
         let mut recoveries = locks.recoveries();
         while let Some(report) = recoveries.report(now.boot_ns, session) {
             self.effects.push(ClerkEffect::Report(report));

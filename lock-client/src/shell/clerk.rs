@@ -4,27 +4,22 @@
 //! It is one task on a runtime of its own. So the client works under any executor or none, and no
 //! task of the program can keep the lease from being renewed.
 
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, FutureExt, ready, select};
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt, empty, once};
-use lock_protocol::{KeepAlive, LockServiceClient, RecoveryReport, Refusal, SessionEnd, SessionId};
-use parking_lot::Mutex;
+use lock_protocol::{KeepAlive, LockServiceClient, RecoveryReport, Refusal, SessionEnd, SessionId, Submission};
 use tarpc::client::RpcError;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, Sleep, timeout};
+use tokio::time::{Instant, timeout};
 use wire::{DialError, Endpoint, Hello, Tls};
 
 use crate::core::clerk::{Clerk as Core, ClerkEffect, ClerkEvent, Failure};
 use crate::core::exchange::SUBMIT_TIMEOUT;
-use crate::core::session::nanoseconds;
-use crate::shell::desk::Desk;
-use crate::shell::dial::{
-    CallbackDial, Ends, Server, broke, context, dial_callback, dial_service, pause_for, serve_callback,
-};
+use crate::core::outbox::BatchId;
+use crate::shell::dial::{CallbackDial, Ends, Server, context, dial_callback, dial_service, pause_for, serve_callback};
 use crate::shell::other_member::OtherMember;
 use crate::shell::shared::Shared;
 use crate::shell::standby::Standby;
@@ -52,33 +47,45 @@ impl Clerk {
         let Clerk { shared, route, nonce, tls } = self;
         let (endpoint, service, ends) = opened;
         let mut over = shared.over.subscribe();
-        let core = Core::new(&*shared, endpoint, route);
-        let desk = Arc::new(Mutex::new(Desk::new(core, Server::new(service, &ends))));
-        shared.desk.get_or_init(|| Arc::downgrade(&desk));
+        let mut core = Core::new(&*shared, endpoint, route);
         let calls = Calls::new();
+        let revision = ends.revision;
         calls.push(broken(ends));
-        let (callback, other) = (empty().boxed(), OtherMember::default());
+        let callback = empty().boxed();
+        let other = OtherMember::default();
+        let server = Some(Server { service, revision });
         let mut line =
-            Line { shared: &shared, nonce, tls, calls, begun: None, callback, other, standby: Standby::None };
+            Line { shared: &shared, nonce, tls, server, calls, begun: None, callback, other, standby: Standby::None };
         // `shared` owns the sender, so this resolves only when the session is over.
         let mut over = pin!(over.wait_for(|over| *over).map(drop));
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        let mut done = None;
         loop {
-            line.turn(&mut desk.lock(), done, timer.as_mut());
+            for effect in core.act(&*shared, shared.lease.clock.now()) {
+                line.carry_out(effect);
+            }
             shared.recoverer.carry_out(shared.weak());
-            done = tokio::select! {
+            // A timer that ends too early costs one turn. Moving it for each request costs more.
+            let next = Instant::now() + until_next(&core, &shared);
+            if timer.is_elapsed() || next < timer.deadline() {
+                timer.as_mut().reset(next);
+            }
+            let event = tokio::select! {
                 biased;
                 () = &mut over => return,
-                Some(event) = line.callback.next() => Some(Done::Event(event)),
-                Some(done) = line.calls.next() => Some(done),
-                event = poll_fn(|cx| desk.lock().poll_answer(cx)) => Some(Done::Event(event)),
-                view = line.other.view() => Some(Done::Event(ClerkEvent::OtherView(view))),
-                event = line.standby.event() => Some(Done::Event(ClerkEvent::Standby(event))),
-                () = shared.callback_heard.notified() => Some(Done::Event(ClerkEvent::CallbackHeard)),
+                Some(event) = line.callback.next() => Some(event),
+                Some(done) = line.calls.next() => Some(line.event_of(done)),
+                view = line.other.view() => Some(ClerkEvent::OtherView(view)),
+                event = line.standby.event() => Some(ClerkEvent::Standby(event)),
+                () = shared.callback_heard.notified() => Some(ClerkEvent::CallbackHeard),
                 () = shared.work.notified() => None,
                 () = &mut timer => None,
             };
+            if let Some(event) = event {
+                if matches!(event, ClerkEvent::CallbackConnected) {
+                    shared.server.send_replace(line.server.clone());
+                }
+                core.on_event(&*shared, shared.lease.clock.now(), event);
+            }
         }
     }
 }
@@ -86,7 +93,8 @@ impl Clerk {
 /// How long the clerk sleeps. At least 1 ms, so that the loop does not spin if the next time is
 /// very close. At most a tenth of the lease, because tokio's clock stops while the machine is
 /// suspended.
-fn until_next(core: &Core, shared: &Shared, now_ns: u64) -> Duration {
+fn until_next(core: &Core, shared: &Shared) -> Duration {
+    let now_ns = shared.lease.clock.boot_ns();
     let most = shared.session.lock().lease() / 10;
     let next_ns = core.next_ns(shared, now_ns).unwrap_or(u64::MAX);
     Duration::from_nanos(next_ns.saturating_sub(now_ns)).min(most).max(Duration::from_millis(1))
@@ -97,6 +105,7 @@ struct Line<'a> {
     shared: &'a Shared,
     nonce: u128,
     tls: Option<Tls>,
+    server: Option<Server>,
     calls: Calls,
     /// Dial of the callback connection that began with [`ClerkEffect::Dial`]. If it began later, it
     /// would wait behind all other clients that reconnect after a fail-over.
@@ -108,33 +117,12 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    /// Tells the core what has happened, carries out its effects, and sets the timer.
-    fn turn(&mut self, desk: &mut Desk, done: Option<Done>, timer: Pin<&mut Sleep>) {
-        let (shared, clock) = (self.shared, &self.shared.lease.clock);
-        if let Some(done) = done {
-            let event = self.event_of(desk, done);
-            desk.core.on_event(shared, clock.now(), event);
-        }
-        for effect in desk.core.act(shared, clock.now()) {
-            self.carry_out(desk, effect);
-        }
-        let now_ns = clock.boot_ns();
-        let pause = until_next(&desk.core, shared, now_ns);
-        // A timer that ends too early costs one turn. Moving it for each request costs more.
-        let next = Instant::now() + pause;
-        if timer.is_elapsed() || next < timer.deadline() {
-            timer.reset(next);
-            desk.wakes_at_ns = now_ns.saturating_add(nanoseconds(pause));
-        }
-    }
-
-    fn carry_out(&mut self, desk: &mut Desk, effect: ClerkEffect) {
+    fn carry_out(&mut self, effect: ClerkEffect) {
         match effect {
             ClerkEffect::Disconnect { endpoint, answer } => {
                 tracing::debug!(%endpoint, %answer, "looking for the primary");
                 self.shared.server.send_replace(None);
-                desk.disconnect();
-                (self.calls, self.callback) = (Calls::new(), empty().boxed());
+                (self.server, self.calls, self.callback) = (None, Calls::new(), empty().boxed());
                 (self.begun, self.other) = (None, OtherMember::default());
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
@@ -154,14 +142,14 @@ impl Line<'_> {
                 let dial = self.begun.take().unwrap_or_else(|| self.dial_callback(endpoint, pause, timeout));
                 self.callback = self.callback_events(dial);
             }
-            ClerkEffect::Submit { batch, submission } => desk.submit(batch, submission),
-            ClerkEffect::KeepAlive(keep_alive) => self.call(desk, |service| renew(service, keep_alive)),
-            ClerkEffect::Report(report) => self.call(desk, |service| tell(service, report)),
+            ClerkEffect::Submit { batch, submission } => self.call(|service| submit(service, batch, submission)),
+            ClerkEffect::KeepAlive(keep_alive) => self.call(|service| renew(service, keep_alive)),
+            ClerkEffect::Report(report) => self.call(|service| tell(service, report)),
             ClerkEffect::Close(end) => {
                 let session = self.shared.session_id();
-                self.call(desk, |service| close(service, session, end));
+                self.call(|service| close(service, session, end));
             }
-            ClerkEffect::AskMembers => self.call(desk, ask_members),
+            ClerkEffect::AskMembers => self.call(ask_members),
             ClerkEffect::AskOther { endpoint, pause, timeout } => {
                 self.other.ask(endpoint, self.tls.clone(), pause, timeout);
             }
@@ -173,26 +161,22 @@ impl Line<'_> {
         }
     }
 
-    fn call<Fut>(&self, desk: &Desk, call: impl FnOnce(LockServiceClient) -> Fut)
+    fn call<Fut>(&self, call: impl FnOnce(LockServiceClient) -> Fut)
     where
         Fut: Future<Output = Result<ClerkEvent, String>> + Send + 'static,
     {
-        if let Some(Server { service, .. }) = desk.server.clone() {
+        if let Some(Server { service, .. }) = self.server.clone() {
             let disconnected = |answer| ClerkEvent::Disconnected(Failure::broken(answer));
             self.calls.push(call(service).map(move |event| Done::Event(event.unwrap_or_else(disconnected))).boxed());
         }
     }
 
-    fn event_of(&mut self, desk: &mut Desk, done: Done) -> ClerkEvent {
+    fn event_of(&mut self, done: Done) -> ClerkEvent {
         match done {
-            Done::Event(ClerkEvent::CallbackConnected) => {
-                self.shared.server.send_replace(desk.server.clone());
-                ClerkEvent::CallbackConnected
-            }
             Done::Event(event) => event,
             Done::Connected(service, ends, callback) => {
                 self.begun = Some(callback);
-                desk.server = Some(Server::new(service, &ends));
+                self.server = Some(Server { service, revision: ends.revision });
                 self.calls.push(broken(ends));
                 ClerkEvent::Connected
             }
@@ -261,6 +245,11 @@ fn broken(mut ends: Ends) -> BoxFuture<'static, Done> {
     ended.boxed()
 }
 
+async fn submit(service: LockServiceClient, batch: BatchId, submission: Submission) -> Result<ClerkEvent, String> {
+    let answer = service.submit(context(), submission).await.map_err(broke)?;
+    Ok(ClerkEvent::Submitted { batch, answer })
+}
+
 async fn renew(service: LockServiceClient, keep_alive: KeepAlive) -> Result<ClerkEvent, String> {
     service.keep_alive(context(), keep_alive).await.map(ClerkEvent::KeptAlive).map_err(broke)
 }
@@ -283,6 +272,10 @@ async fn ask_members(service: LockServiceClient) -> Result<ClerkEvent, String> {
     // The clerk ignores a failed call, because it asks again later.
     let status = status.ok().and_then(Result::ok);
     Ok(ClerkEvent::Members(status.and_then(|status| Some((status.id, status.view?)))))
+}
+
+fn broke(error: RpcError) -> String {
+    format!("the connection broke: {error}")
 }
 
 /// Returns the answer to a call, or the reason why the call failed.

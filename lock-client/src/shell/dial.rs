@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use lock_protocol::{LockCallback, LockServiceClient, Notice, SessionId};
-use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
 use tokio::task::JoinHandle;
@@ -15,7 +14,6 @@ use wire::{Connection, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::session_events;
 use crate::shell::shared::Shared;
-use crate::shell::shared_task::SharedTask;
 
 /// Deadline that tarpc gets. It must never expire: each call has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
@@ -29,18 +27,12 @@ pub(crate) type CallbackDial = BoxFuture<'static, Result<Connection, wire::DialE
 /// closes the connection.
 #[derive(Debug)]
 pub(crate) struct Ends {
-    task: JoinHandle<()>,
-    shared_task: SharedTask,
+    pub(crate) task: JoinHandle<()>,
     /// [`wire::REVISION`] of the server.
     pub(crate) revision: u32,
 }
 
 impl Ends {
-    fn spawn(work: impl Future<Output = ()> + Send + 'static, revision: u32) -> Self {
-        let (shared_task, task) = SharedTask::spawn(work);
-        Ends { task, shared_task, revision }
-    }
-
     /// Resolves when the connection is closed.
     pub(crate) async fn ended(&mut self) {
         // An error means that the task panicked or was aborted, so it has ended too.
@@ -58,21 +50,8 @@ impl Drop for Ends {
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
     pub(crate) service: LockServiceClient,
-    /// Writes the requests of `service` and reads their answers.
-    pub(crate) dispatch: SharedTask,
     /// [`wire::REVISION`] of its release.
     pub(crate) revision: u32,
-}
-
-impl Server {
-    pub(crate) fn new(service: LockServiceClient, ends: &Ends) -> Self {
-        Server { service, dispatch: ends.shared_task.clone(), revision: ends.revision }
-    }
-}
-
-/// Why a call failed.
-pub(crate) fn broke(error: RpcError) -> String {
-    format!("the connection broke: {error}")
 }
 
 pub(crate) fn context() -> Context {
@@ -93,12 +72,12 @@ pub(crate) async fn dial_service(
     let revision = connection.revision();
     let new = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
     let dispatch = new.dispatch;
-    let work = async move {
+    let task = tokio::spawn(async move {
         if let Err(error) = dispatch.await {
             tracing::debug!(%error, "the connection to the server broke");
         }
-    };
-    Ok((new.client, Ends::spawn(work, revision)))
+    });
+    Ok((new.client, Ends { task, revision }))
 }
 
 /// Sleeps for this time. A timer of zero would wait for the runtime's next millisecond.
@@ -127,9 +106,10 @@ pub(crate) fn serve_callback(connection: Connection, shared: Weak<Shared>) -> En
     let revision = connection.revision();
     let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(NOTICES_AT_ONCE);
     let serve = Callback { shared }.serve();
-    // A handler waits for nothing, so it needs no task.
-    let work = channel.execute(serve).for_each(|handler| handler);
-    Ends::spawn(work, revision)
+    let work = channel.execute(serve).for_each(|handler| async move {
+        drop(tokio::spawn(handler));
+    });
+    Ends { task: tokio::spawn(work), revision }
 }
 
 /// Receives the server's notices. The locks have processed them when a call returns.

@@ -164,15 +164,10 @@ impl LocalLock {
         let Some(shared) = self.shared.upgrade() else { return Err(AcquireError::Closed) };
         // The stage is read while the mutex is held. The end of a session sets the stage first and
         // then visits every lock, so it finds this waiter, or the waiter sees the stage.
-        let (waiter, done) = self.decide_alone(&shared, |cache, step| match shared.ending() {
+        self.step(&shared, |cache, step| match shared.ending() {
             Some(error) => Err(error),
             None => Ok(cache.wait(mode, reply, step)),
-        });
-        if done.unsent {
-            shared.send();
-        }
-        self.after(&shared, Decided { unsent: false, ..done });
-        waiter
+        })
     }
 
     /// Removes a waiter that has not been answered.
@@ -198,18 +193,12 @@ impl LocalLock {
         shared: &Shared,
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
     ) -> R {
-        let (result, done) = self.decide_alone(shared, decide);
+        let (result, done) = {
+            let mut cache = self.lock();
+            self.decide(&mut cache, &mut shared.outbox.lock(), decide)
+        };
         self.after(shared, done);
         result
-    }
-
-    fn decide_alone<R>(
-        &self,
-        shared: &Shared,
-        decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
-    ) -> (R, Decided) {
-        let mut cache = self.lock();
-        self.decide(&mut cache, &mut shared.outbox.lock(), decide)
     }
 
     /// Lets the core decide. The caller holds both mutexes, and calls [`LocalLock::after`] when it

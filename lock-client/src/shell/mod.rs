@@ -3,7 +3,6 @@
 pub(crate) mod clerk;
 pub(crate) mod clock;
 pub(crate) mod closing;
-pub(crate) mod desk;
 pub(crate) mod dial;
 pub(crate) mod drop_wait;
 pub(crate) mod lease;
@@ -15,7 +14,6 @@ pub(crate) mod recoverer;
 pub(crate) mod releaser;
 pub(crate) mod sets;
 pub(crate) mod shared;
-pub(crate) mod shared_task;
 pub(crate) mod simulated;
 pub(crate) mod standby;
 pub(crate) mod sync;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::DerefMut;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -23,7 +23,6 @@ use crate::core::session::Session;
 use crate::core::session_events::{self, CacheLimits, Locks, SessionEvent, Stage};
 use crate::shell::clock::Clock;
 use crate::shell::closing::Leaving;
-use crate::shell::desk::{Desk, send_at_once};
 use crate::shell::dial::Server;
 use crate::shell::drop_wait::DropWait;
 use crate::shell::lease::Lease;
@@ -64,8 +63,6 @@ pub(crate) struct Shared {
     pub(crate) limits: CacheLimits,
     /// Wakes the clerk: the outbox may have requests.
     pub(crate) work: Notify,
-    /// Empty in a simulation, and until the clerk runs.
-    pub(crate) desk: OnceLock<Weak<parking_lot::Mutex<Desk>>>,
     /// Notified after each step of a lock. The step may have ended a flush, or shown that the lock
     /// is in use.
     pub(crate) stepped: Arc<Notify>,
@@ -118,7 +115,6 @@ impl Shared {
             recoverer,
             limits,
             work: Notify::new(),
-            desk: OnceLock::new(),
             stepped: Arc::new(Notify::new()),
             callback_heard: Notify::new(),
             server: watch::Sender::new(None),
@@ -172,13 +168,6 @@ impl Shared {
     /// A waiter stopped waiting.
     pub(crate) fn leave(&self) {
         self.waiters.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// A user waits for a request in the outbox. Sends it, or wakes the clerk.
-    pub(crate) fn send(&self) {
-        if !self.desk.get().and_then(Weak::upgrade).is_some_and(|desk| send_at_once(&desk, self)) {
-            self.work.notify_one();
-        }
     }
 
     /// The acquire of this lock is queued at the server.

@@ -527,15 +527,3 @@ async fn a_client_goes_to_the_successor_of_its_primary_without_a_new_connection(
     drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
     assert_eq!(control.hellos.load(Ordering::SeqCst), hellos);
 }
-
-#[tokio::test]
-async fn an_idle_client_asks_another_member_if_the_request_of_a_user_is_not_answered() {
-    let cluster = Cluster::start(3);
-    let (client, control) = (connect(&cluster, 60_000).await, &cluster.control);
-    until("the question for the members", || control.statuses.load(Ordering::SeqCst) == 1).await;
-    // After this, the clerk has nothing to do for more than 2 s, except for standby connections.
-    tokio::time::sleep(Duration::from_millis(150)).await;
-    control.way_ms.store(700, Ordering::SeqCst);
-    drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
-    assert!(control.statuses.load(Ordering::SeqCst) > 1);
-}
