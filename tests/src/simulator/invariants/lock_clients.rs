@@ -89,6 +89,10 @@ impl Conduct {
                 let detail = format!("session {}: {:?}", session.id(), request.command);
                 return Err(Violation::new("used locks are flushed before their release", detail));
             }
+            // The client may forget the forced end, and answer a late revoke with another release.
+            if is_forced {
+                self.flushed(name, *token);
+            }
             if is_release {
                 self.wanted.remove(&(name.clone(), *token));
             }
