@@ -28,9 +28,9 @@ pub const STANDBY_REVISION: u32 = 3;
 const ACTIVATE: u8 = 1;
 
 impl Hello {
-    /// The hello of a standby connection for this session.
-    pub fn standby(session: u64, nonce: u128) -> Hello {
-        Hello { role: Role::Client, cluster: 0, sender: session, secret: nonce }
+    /// The hello of a standby connection for this session. A member of another cluster refuses it.
+    pub fn standby(cluster: u128, session: u64, nonce: u128) -> Hello {
+        Hello { role: Role::Client, cluster, sender: session, secret: nonce }
     }
 
     /// If this is the hello of a standby connection, returns that of the callback connection that it

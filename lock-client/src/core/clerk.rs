@@ -16,7 +16,9 @@ mod messages;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission};
+use lock_protocol::{
+    Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission, ViewSummary,
+};
 use wire::Endpoint;
 
 use crate::core::clock::Clocks;
@@ -60,8 +62,8 @@ enum Callback {
 pub(crate) struct Clerk {
     route: Route,
     endpoint: Endpoint,
-    /// Whether the client has left the connection on which the session was opened.
-    has_moved: bool,
+    /// The last view that a server has reported.
+    view: Option<ViewSummary>,
     callback: Callback,
     /// Boot time of the last repair of the callback connection to this server, ns.
     repaired_ns: Option<u64>,
@@ -81,7 +83,7 @@ impl Clerk {
         let mut clerk = Clerk {
             route,
             endpoint,
-            has_moved: false,
+            view: None,
             callback: Callback::Dialling,
             repaired_ns: None,
             exchange: None,
@@ -125,6 +127,7 @@ impl Clerk {
             ClerkEvent::Members(answer) => {
                 if let Some((_, view)) = &answer {
                     self.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
+                    self.view = Some(view.clone());
                 }
                 if let Some(exchange) = &mut self.exchange {
                     exchange.on_members(&self.endpoint, answer);
@@ -185,10 +188,18 @@ impl Clerk {
         }
     }
 
-    /// Takes in news from another member. If it has replaced the server, that server may hang.
+    /// Takes in news from another member. If the server was replaced, it may hang, so the search for the
+    /// primary skips it.
     fn on_other_member(&mut self, news: impl FnOnce(&mut Exchange) -> Result<(), Departure>) -> Result<(), Departure> {
         let Some(exchange) = &mut self.exchange else { return Ok(()) };
         news(exchange).inspect_err(|_| exchange.own_address().into_iter().for_each(|own| self.route.avoid(own)))
+    }
+
+    /// The server's member id and the last view, if that view lists the server's address.
+    fn known_server(&self) -> Option<(u64, ViewSummary)> {
+        let view = self.view.as_ref()?;
+        let listed = view.members.iter().find(|listed| listed.address.parse().ok().as_ref() == Some(&self.endpoint))?;
+        Some((listed.id, view.clone()))
     }
 
     fn on_callback_connected(&mut self, locks: &impl Locks, now: Clocks) {
@@ -198,7 +209,7 @@ impl Clerk {
         self.callback = Callback::Open;
         if self.exchange.is_none() {
             self.exchange =
-                Some(Exchange::new(now.boot_ns, !self.has_moved, &mut locks.session(), &mut locks.outbox()));
+                Some(Exchange::new(now.boot_ns, self.known_server(), &mut locks.session(), &mut locks.outbox()));
             self.close_ns = Some(now.boot_ns);
             locks.recoveries().on_connected();
             locks.ask_queued_again();
@@ -372,7 +383,6 @@ impl Clerk {
         let left = std::mem::replace(&mut self.endpoint, endpoint.clone());
         (self.exchange, self.repaired_ns, self.callback) = (None, None, Callback::Dialling);
         self.in_flight.clear();
-        self.has_moved = true;
         locks.outbox().on_disconnected();
         // While the client has no server, each new lock name that a user wants adds an entry to the
         // cache.

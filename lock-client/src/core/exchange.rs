@@ -41,8 +41,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// If the answer to a keep-alive contains a new revoke, the callback connection must deliver a
 /// notice within this time.
 const CALLBACK_GRACE: Duration = Duration::from_millis(200);
-/// Interval at which the server is asked for the members. The first question comes at once on a
-/// session's first connection, and on a later one when the other clients have reconnected too.
+/// Interval at which the server is asked for the members. The first question on a connection comes
+/// at once, or after [`LONG_PATIENCE`] if the client knows the server from an earlier view.
 const ASK_MEMBERS: Duration = Duration::from_secs(60);
 /// Interval at which the cache is searched for locks that were idle for too long.
 const SWEEP: Duration = Duration::from_secs(60);
@@ -114,20 +114,31 @@ pub(crate) struct Exchange {
     members_ns: Option<u64>,
     /// Boot time of the request to end the session that the server has not answered, ns.
     close_ns: Option<u64>,
-    /// Boot time until which the server may be busy with other clients that reconnect, ns.
-    crowded_until_ns: u64,
+    /// Boot time before which the client asks no member for its view, ns. After a fail-over, the
+    /// members are busy with all clients that reconnect.
+    quiet_until_ns: u64,
     view_check: ViewCheck,
     standby: Standby,
 }
 
 impl Exchange {
     /// A connection that was opened at this boot time, ns. Requests that the last connection left
-    /// unanswered go back to the outbox. The caller repeats all queued acquires. `is_first` says
-    /// that the session was opened on this connection.
-    pub(crate) fn new(now_ns: u64, is_first: bool, session: &mut Session, outbox: &mut Outbox) -> Self {
+    /// unanswered go back to the outbox. The caller repeats all queued acquires. `known` is the
+    /// server's member id and an earlier view, if the client has reconnected to a member of that view.
+    pub(crate) fn new(
+        now_ns: u64,
+        known: Option<(u64, ViewSummary)>,
+        session: &mut Session,
+        outbox: &mut Outbox,
+    ) -> Self {
         session.on_connected();
         outbox.on_disconnected();
-        let crowded_until_ns = if is_first { now_ns } else { now_ns.saturating_add(nanoseconds(LONG_PATIENCE)) };
+        let mut view_check = ViewCheck::default();
+        let mut quiet_until_ns = now_ns;
+        if let Some((member, view)) = known {
+            view_check.on_own_view(member, view);
+            quiet_until_ns = now_ns.saturating_add(nanoseconds(LONG_PATIENCE));
+        }
         Exchange {
             submissions: BTreeMap::new(),
             keep_alives: 0,
@@ -135,11 +146,11 @@ impl Exchange {
             sweep_ns: now_ns.saturating_add(nanoseconds(SWEEP)),
             hold_until_ns: 0,
             callback_dead_ns: None,
-            ask_members_ns: crowded_until_ns,
+            ask_members_ns: quiet_until_ns,
             members_ns: None,
             close_ns: None,
-            crowded_until_ns,
-            view_check: ViewCheck::default(),
+            quiet_until_ns,
+            view_check,
             standby: Standby::default(),
         }
     }
@@ -175,7 +186,7 @@ impl Exchange {
             self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS));
             self.members_ns = Some(now_ns);
         }
-        self.view_check.set_patient(self.standby.open().is_some() || now_ns < self.crowded_until_ns);
+        self.view_check.set_patient(self.standby.open().is_some() || now_ns < self.quiet_until_ns);
         let view = self.view_check.due(now_ns, self.waiting_since_ns());
         Ok(Due { ask_again, sweep, callback, members, view })
     }

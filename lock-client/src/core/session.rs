@@ -149,9 +149,9 @@ impl Session {
         LeaseChange { suspended, resumed: false }
     }
 
-    /// There is a new connection, and keep-alives on the old one will not be answered. If there were
-    /// any, or if the lease is not in force, the next one is due at once. Otherwise it keeps its time,
-    /// so that a new primary does not get the keep-alives of all sessions together.
+    /// There is a new connection, and keep-alives on the old one will not be answered. If one is
+    /// unanswered, or if the lease is not in force, the next one is due at once. Otherwise it keeps its
+    /// time, so that a new primary does not get the keep-alives of all sessions together.
     pub fn on_connected(&mut self) {
         if !self.sent.is_empty() || !self.live {
             self.last_sent_ns = None;

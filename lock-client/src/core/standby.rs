@@ -1,8 +1,8 @@
 //! Decides to which member the client keeps standby connections.
 //!
-//! If all clients dial the next primary at the same moment, it takes long to accept them. So a
-//! client opens its two connections to the likely successor in advance. That member also tells the
-//! client when the primary was replaced, so a thousand clients need not ask for that.
+//! If all clients dial the next primary at the same moment, they wait for each other. So a client
+//! opens its two connections to the likely successor in advance. That member also reports when the
+//! primary was replaced, so a thousand clients need not ask for that.
 //!
 //! Standby connections only save time. Without them, or if another member becomes the primary, the
 //! client searches for the primary as usual.

@@ -11,9 +11,9 @@
 //! fail-over, the new primary is slow because all clients come at once.
 //!
 //! A server that hangs right after the client has connected has not reported its view. Then the
-//! client assumes that the server has the first view that another member reports. This member
-//! cannot know a later view yet, because the members wait longer than the client before they
-//! replace a silent primary.
+//! client uses the view of its previous server. Without one, it is not patient, and assumes that the
+//! server has the first view that another member reports. This member cannot know a later view yet,
+//! because the members wait longer than the client before they replace a silent primary.
 
 use std::time::Duration;
 

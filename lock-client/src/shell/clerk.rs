@@ -22,7 +22,7 @@ use crate::core::outbox::BatchId;
 use crate::shell::dial::{CallbackDial, Ends, Server, context, dial_callback, dial_service, pause_for, serve_callback};
 use crate::shell::other_member::OtherMember;
 use crate::shell::shared::Shared;
-use crate::shell::standby::Standby;
+use crate::shell::standby::{OpenStandby, Standby};
 use wire::route::Route;
 
 /// Result of a call or a dial.
@@ -49,13 +49,23 @@ impl Clerk {
         let mut over = shared.over.subscribe();
         let mut core = Core::new(&*shared, endpoint, route);
         let calls = Calls::new();
-        let revision = ends.revision;
+        let (revision, cluster) = (ends.revision, ends.cluster);
         calls.push(broken(ends));
         let callback = empty().boxed();
         let other = OtherMember::default();
         let server = Some(Server { service, revision });
-        let mut line =
-            Line { shared: &shared, nonce, tls, server, calls, begun: None, callback, other, standby: Standby::None };
+        let mut line = Line {
+            shared: &shared,
+            cluster,
+            nonce,
+            tls,
+            server,
+            calls,
+            begun: None,
+            callback,
+            other,
+            standby: Standby::None,
+        };
         // `shared` owns the sender, so this resolves only when the session is over.
         let mut over = pin!(over.wait_for(|over| *over).map(drop));
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -103,6 +113,8 @@ fn until_next(core: &Core, shared: &Shared) -> Duration {
 /// The connections to one server, and the calls under way on them.
 struct Line<'a> {
     shared: &'a Shared,
+    /// The cluster that opened the session.
+    cluster: u128,
     nonce: u128,
     tls: Option<Tls>,
     server: Option<Server>,
@@ -126,8 +138,8 @@ impl Line<'_> {
                 (self.begun, self.other) = (None, OtherMember::default());
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
-                let dial = match std::mem::take(&mut self.standby).activate(&endpoint, timeout) {
-                    Some((service, ends, callback)) => ready(Done::Connected(service, ends, callback)).boxed(),
+                let dial = match std::mem::take(&mut self.standby).to(&endpoint) {
+                    Some(standby) => activate(standby, timeout).boxed(),
                     None => {
                         let callback = self.dial_callback(endpoint.clone(), Duration::ZERO, timeout);
                         dial(endpoint, self.tls.clone(), pause, timeout, callback)
@@ -155,7 +167,7 @@ impl Line<'_> {
             }
             ClerkEffect::LeaveOther => self.other = OtherMember::default(),
             ClerkEffect::DialStandby { endpoint, pause } => {
-                let hello = Hello::standby(self.shared.session_id().0, self.nonce);
+                let hello = Hello::standby(self.cluster, self.shared.session_id().0, self.nonce);
                 self.standby = Standby::dial(endpoint, self.tls.clone(), hello, pause);
             }
         }
@@ -235,6 +247,16 @@ fn dial(
         }
     };
     dial.boxed()
+}
+
+/// Uses standby connections. They count as connected only when their member has answered, because it
+/// may have failed together with the primary.
+async fn activate(standby: OpenStandby, limit: Duration) -> Done {
+    let (service, ends, callback) = standby.activate();
+    match timeout(limit, callback).await.unwrap_or(Err(DialError::Timeout(limit))) {
+        answer @ (Ok(_) | Err(DialError::Refused(_))) => Done::Connected(service, ends, ready(answer).boxed()),
+        Err(error) => Done::Event(ClerkEvent::Disconnected(failure(&error))),
+    }
 }
 
 fn broken(mut ends: Ends) -> BoxFuture<'static, Done> {

@@ -17,7 +17,7 @@ use crate::shell::shared::Shared;
 
 /// Deadline that tarpc gets. It must never expire: each call has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
-/// Notices that one connection processes at the same time. Others wait in the socket.
+/// Most calls with notices on one connection whose answers are not written yet.
 const NOTICES_AT_ONCE: usize = 16;
 
 /// A dial of the callback connection.
@@ -30,6 +30,8 @@ pub(crate) struct Ends {
     pub(crate) task: JoinHandle<()>,
     /// [`wire::REVISION`] of the server.
     pub(crate) revision: u32,
+    /// Cluster of the server, or 0 if it is not known.
+    pub(crate) cluster: u128,
 }
 
 impl Ends {
@@ -68,7 +70,7 @@ pub(crate) async fn dial_service(
 ) -> Result<(LockServiceClient, Ends), wire::DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    let (connection, _, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
+    let (connection, cluster, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
     let revision = connection.revision();
     let new = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
     let dispatch = new.dispatch;
@@ -77,7 +79,7 @@ pub(crate) async fn dial_service(
             tracing::debug!(%error, "the connection to the server broke");
         }
     });
-    Ok((new.client, Ends { task, revision }))
+    Ok((new.client, Ends { task, revision, cluster }))
 }
 
 /// Sleeps for this time. A timer of zero would wait for the runtime's next millisecond.
@@ -106,10 +108,9 @@ pub(crate) fn serve_callback(connection: Connection, shared: Weak<Shared>) -> En
     let revision = connection.revision();
     let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(NOTICES_AT_ONCE);
     let serve = Callback { shared }.serve();
-    let work = channel.execute(serve).for_each(|handler| async move {
-        drop(tokio::spawn(handler));
-    });
-    Ends { task: tokio::spawn(work), revision }
+    // A handler waits for nothing, so it needs no task.
+    let work = channel.execute(serve).for_each(|handler| handler);
+    Ends { task: tokio::spawn(work), revision, cluster: 0 }
 }
 
 /// Receives the server's notices. The locks have processed them when a call returns.

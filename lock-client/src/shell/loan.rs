@@ -15,11 +15,11 @@ use lock_protocol::{FencingToken, Mode};
 use crate::core::cache::GuardKey;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
 
-/// The word if nothing is lent. No grant has the fencing token 0.
+/// Value of the word while nothing is lent. No grant has the fencing token 0.
 const NONE: u64 = 0;
 /// Bit that says that the session holds the lock exclusively.
 const HELD_EXCLUSIVE: u64 = 1;
-/// Bits of which one is set while a user has taken the loan.
+/// Bits for the mode of the user. Both are 0 while the loan has no user.
 const USED_SHARED: u64 = 2;
 const USED_EXCLUSIVE: u64 = 4;
 const USED: u64 = USED_SHARED | USED_EXCLUSIVE;
@@ -27,7 +27,7 @@ const USED: u64 = USED_SHARED | USED_EXCLUSIVE;
 const TERM_SHIFT: u32 = 3;
 /// Lowest bit of the fencing token. Tokens are below 2^53.
 const TOKEN_SHIFT: u32 = 11;
-/// First lease term that does not fit. After that many lapses of its lease, a session uses the
+/// First lease term that does not fit. After 256 lapses of its lease, a session uses the
 /// mutex for each acquire.
 const TERM_END: u64 = 1 << (TOKEN_SHIFT - TERM_SHIFT);
 

@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, FutureExt, pending, ready};
 use lock_protocol::LockServiceClient;
 use tokio::sync::oneshot;
 use wire::route::DIAL_TIMEOUT_MAX;
-use wire::{DialError, Endpoint, Expected, Hello, STANDBY_REVISION, Tls};
+use wire::{Endpoint, Expected, Hello, STANDBY_REVISION, Tls};
 
 use crate::core::standby::StandbyEvent;
 use crate::shell::dial::{CallbackDial, Ends, dial_service};
@@ -17,12 +17,12 @@ use crate::shell::dial::{CallbackDial, Ends, dial_service};
 pub(crate) enum Standby {
     #[default]
     None,
-    Dialling(BoxFuture<'static, Option<Open>>),
-    Open(Open),
+    Dialling(BoxFuture<'static, Option<OpenStandby>>),
+    Open(OpenStandby),
 }
 
 /// Open standby connections.
-pub(crate) struct Open {
+pub(crate) struct OpenStandby {
     endpoint: Endpoint,
     service: LockServiceClient,
     ends: Ends,
@@ -44,7 +44,7 @@ impl Standby {
             let tls = tls.as_ref().map(|tls| (tls, Expected::AnyMember));
             let (connection, _, _) = wire::dial_with(tls, &endpoint, &hello, DIAL_TIMEOUT_MAX).await.ok()?;
             let (is_wanted, wanted) = oneshot::channel();
-            Some(Open { endpoint, service, ends, callback: connection.stand_by(wanted).boxed(), is_wanted })
+            Some(OpenStandby { endpoint, service, ends, callback: connection.stand_by(wanted).boxed(), is_wanted })
         };
         Standby::Dialling(dial.boxed())
     }
@@ -70,17 +70,19 @@ impl Standby {
         StandbyEvent::Closed
     }
 
-    /// The connections, if they are open and lead to this member. The dial of the callback connection
-    /// takes at most `timeout`.
-    pub(crate) fn activate(
-        self,
-        endpoint: &Endpoint,
-        timeout: Duration,
-    ) -> Option<(LockServiceClient, Ends, CallbackDial)> {
-        let Standby::Open(Open { endpoint: member, service, ends, callback, is_wanted }) = self else { return None };
-        drop(is_wanted);
-        let limited = tokio::time::timeout(timeout, callback);
-        let callback = limited.map(move |answer| answer.unwrap_or(Err(DialError::Timeout(timeout))));
-        (member == *endpoint).then(|| (service, ends, callback.boxed()))
+    /// The connections, if they are open and lead to this member.
+    pub(crate) fn to(self, endpoint: &Endpoint) -> Option<OpenStandby> {
+        match self {
+            Standby::Open(open) if open.endpoint == *endpoint => Some(open),
+            _ => None,
+        }
+    }
+}
+
+impl OpenStandby {
+    /// Asks the member to make the second connection a callback connection.
+    pub(crate) fn activate(self) -> (LockServiceClient, Ends, CallbackDial) {
+        drop(self.is_wanted);
+        (self.service, self.ends, self.callback)
     }
 }

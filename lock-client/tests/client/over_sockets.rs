@@ -527,3 +527,19 @@ async fn a_client_goes_to_the_successor_of_its_primary_without_a_new_connection(
     drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
     assert_eq!(control.hellos.load(Ordering::SeqCst), hellos);
 }
+
+#[tokio::test]
+async fn a_client_sends_nothing_to_a_standby_member_that_does_not_answer() {
+    let cluster = Cluster::start(3);
+    let (addresses, control) = (cluster.addresses(), &cluster.control);
+    let builder = LockClient::builder([0, 2, 1].map(|member| &addresses[member])).lease(Duration::from_secs(3));
+    let client = soon("a session", builder.connect()).await.expect("the cluster runs");
+    control.mute_standbys.store(true, Ordering::SeqCst);
+    until("standby connections", || control.standbys.load(Ordering::SeqCst) == 1).await;
+    // After this answer, the client has also read the earlier welcome.
+    drop(soon("the lock", client.acquire("first", Exclusive)).await.expect("the lock"));
+    control.set_primary(2);
+    control.kill(0);
+    drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
+    assert!(!control.asked_to_renew.lock().contains(&1));
+}

@@ -59,6 +59,10 @@ pub(crate) struct Control {
     pub(crate) fetched: Mutex<BTreeSet<String>>,
     pub(crate) submissions: AtomicUsize,
     pub(crate) statuses: AtomicUsize,
+    /// Standby connections never get their second welcome.
+    pub(crate) mute_standbys: AtomicBool,
+    /// Members that have received a keep-alive.
+    pub(crate) asked_to_renew: Mutex<BTreeSet<usize>>,
     pub(crate) hellos: AtomicUsize,
     pub(crate) standbys: AtomicUsize,
     pub(crate) callbacks_opened: AtomicUsize,
@@ -205,6 +209,7 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
         return;
     }
     if let Some(callback) = hello.callback_of_standby() {
+        assert_eq!(hello.cluster, cluster, "another cluster must be able to refuse a standby connection");
         if stand_by(&control, member, &mut connection).await.is_err() {
             return;
         }
@@ -238,6 +243,9 @@ async fn stand_by(control: &Control, member: usize, connection: &mut Connection)
     while !is_activated && control.primary.load(Ordering::SeqCst) != member {
         let activation = tokio::time::timeout(Duration::from_millis(2), connection.activation()).await;
         is_activated = activation.ok().transpose()?.is_some();
+    }
+    if control.mute_standbys.load(Ordering::SeqCst) {
+        std::future::pending::<()>().await;
     }
     connection.welcome(&Welcome::Accepted { cluster: 7, member: member as u64 }).await?;
     if is_activated { Ok(()) } else { connection.activation().await }
@@ -343,6 +351,7 @@ impl LockService for Server {
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
+        self.control.asked_to_renew.lock().insert(self.member);
         self.check_primary()?;
         if self.control.freeze.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;

@@ -81,8 +81,8 @@ impl Callbacks {
         // The caller may be in the span of a whole view.
         let span = tracing::debug_span!(parent: None, "notify", %session);
         let mut call = Box::pin(maybe_done(async move { client.notify(context(), notices).await }.instrument(span)));
-        // The first poll queues the call. So the next holder of a lock is told before the last one is
-        // answered.
+        // The first poll queues the call. So the next holder of a lock gets its notice before the last
+        // one gets its answer.
         call.as_mut().now_or_never();
         drop(self.runtime.spawn(async move {
             drop(tokio::time::timeout(CALL_TIMEOUT, call.as_mut()).await);

@@ -11,7 +11,7 @@ use crate::cluster::{Client, Cluster, DEADLINE, run, signal, token};
 const LONG: Duration = Duration::from_secs(60);
 
 async fn standby(cluster: &Cluster, member: usize, session: u64, nonce: u128) -> Connection {
-    wire::dial(&cluster.endpoints[member - 1], &Hello::standby(session, nonce), DEADLINE).await.expect("a welcome").0
+    wire::dial(&cluster.endpoints[member - 1], &Hello::standby(0, session, nonce), DEADLINE).await.expect("a welcome").0
 }
 
 async fn second_welcome(standby: Connection, is_wanted: impl Future) -> Result<Connection, String> {

@@ -137,7 +137,7 @@ impl Handle {
         self.shared.status.clone()
     }
 
-    /// The last member that this one has known to serve as primary. Unlike the status, this changes
+    /// The last primary that served, as far as this member knows. Unlike the status, this changes
     /// rarely, so any number of tasks can wait for it.
     pub fn last_serving_primary(&self) -> watch::Receiver<Option<MemberId>> {
         self.shared.last_primary.clone()

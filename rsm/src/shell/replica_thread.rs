@@ -313,7 +313,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             return false;
         }
         let changed = output.serving.is_some() || entered;
-        // Before the answers, because the application may tell others who have waited longer.
+        // Before the answers, because the application may notify clients that have waited longer.
         self.tell_application(output.serving, output.executed_ops);
         for (tag, answer) in output.answers {
             self.state.waiters.answer(tag, answer);

@@ -8,9 +8,9 @@
 //! **Requests of one thread keep their order.** Only the owner of the lock takes requests from the
 //! queue, and a thread handles its own request only if it has the lock and the queue is empty.
 //!
-//! **The replica thread never yields its core.** On a busy machine, it would get the core back only
-//! after all other threads, and its heartbeats would be late. The blocking calls of crossbeam and
-//! parking_lot yield before they sleep, so this file does not use them.
+//! **The replica thread waits for requests and for the replica without yielding its core.** On a busy
+//! machine, it would get the core back only after all other threads, and its heartbeats would be
+//! late. The blocking calls of crossbeam and parking_lot yield first, so this file does not use them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard};

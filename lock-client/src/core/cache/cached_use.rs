@@ -34,7 +34,7 @@ impl<W> CachedLock<W> {
             && (self.users > 0 || !self.has_value())
     }
 
-    /// The grant, if the shell may give it to one user after the other without telling the lock. The
+    /// The grant, if the shell may give it to one user after the other without a call of the core. The
     /// shell must call [`CachedLock::on_recalled`] before any other method.
     pub(crate) fn lendable(&self) -> Option<GuardKey> {
         let State::Held { grant, .. } = self.state else { return None };

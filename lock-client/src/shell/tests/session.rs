@@ -578,9 +578,10 @@ fn a_client_with_standby_connections_asks_for_the_view_late_or_when_they_end() {
 }
 
 #[test]
-fn a_client_that_has_reconnected_leaves_the_new_primary_time_for_the_others() {
+fn a_client_that_has_reconnected_asks_for_the_view_after_half_a_second() {
     script(|mut script| {
         script.renew_newest(Vec::new());
+        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
         script.disconnect();
         script.effects.clear();
         script.connect();
@@ -591,6 +592,9 @@ fn a_client_that_has_reconnected_leaves_the_new_primary_time_for_the_others() {
         script.run(2);
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)));
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskOther { .. })));
+        // The new primary hangs before it has reported its view, and is replaced.
+        script.event(ClerkEvent::OtherView(Some(view(3, 3, [1, 2, 3]))));
+        assert!(script.has_left_server());
     });
 }
 
