@@ -173,6 +173,28 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
 }
 
 #[test]
+fn a_client_with_tls_opens_standby_connections_and_keeps_its_lock_when_the_primary_hangs() {
+    run(async {
+        let secured = Secured::start(&[]);
+        let (cluster, holder) = (&secured.cluster, secured.connect("indexer-7").await);
+        let guard = holder.acquire("a", Mode::Exclusive).await.expect("it is free");
+        let has = |id, kind: &str| {
+            let line = format!("plumeria_connections{{peer=\"{kind}\"}} 1\n");
+            cluster.metrics(id).is_ok_and(|page| page.contains(&line))
+        };
+        until("a standby connection", || async { (1..=3).any(|id| has(id, "standby")) }).await;
+        let primary = (1..=3).find(|id| has(*id, "callback")).expect("the client has a callback connection");
+        cluster.signal(primary, Signal::STOP).expect("it runs");
+
+        takes(&holder, "b").await;
+        assert!(guard.is_valid());
+        drop(guard);
+        let others: Vec<_> = (1..=3).filter(|id| *id != primary).map(|id| cluster.endpoint(id)).collect();
+        takes(&connect(&others, secured.tls(&client("indexer-8"))).await, "a").await;
+    });
+}
+
+#[test]
 fn only_its_own_certificate_speaks_for_a_member() {
     run(async {
         let secured = Secured::start(&[]);
