@@ -30,7 +30,7 @@
 //! | `signals`, `terminal`, `descriptors` | signals, the terminal, open files |
 //! | `platform` | what depends on the operating system, for Linux and for other Unix systems |
 //! | `acquire`, `holder`, `release_socket` | a lock that a background process holds for a script |
-//! | `owner`, `caller`, `shell_text` | the process for which such a lock is held |
+//! | `owner`, `caller`, `shell_text`, `shell_tokens` | the process for which such a lock is held |
 //! | `serve` | the HTTP API and the web page: `core/serve` decides, `shell/serve` has the sockets |
 //! | `commands` | one file for each command |
 //!

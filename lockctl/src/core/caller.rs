@@ -13,7 +13,8 @@
 
 use rustix::process::Pid;
 
-use crate::core::shell_text::{calls, ends_after_call};
+use crate::core::shell_text::{ShellText, Variables};
+use crate::core::shell_tokens::tokens_with_sourced;
 
 const SHELLS: [&str; 10] = ["sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "mksh", "yash", "zsh"];
 /// Programs that run one command and end with it.
@@ -25,6 +26,8 @@ const WRAPPERS: [&str; 16] = [
 const SERVICES: [&str; 5] = ["atd", "cron", "crond", "sshd", "sshd-session"];
 /// Words with which a script passes on its arguments.
 const ALL_ARGUMENTS: [&str; 3] = ["$@", "${@}", "$*"];
+/// The path by which a process names its standard input.
+pub(crate) const STANDARD_INPUT: &str = "/dev/stdin";
 
 /// Reads the number of a process.
 pub(crate) fn pid(text: &str) -> Option<Pid> {
@@ -38,13 +41,33 @@ pub(crate) struct Process {
     /// It has executed no program since it was forked.
     pub(crate) is_fork: bool,
     pub(crate) arguments: Vec<String>,
+    /// Environment with which it has started.
+    pub(crate) variables: Variables,
+}
+
+/// Why a file of a process was not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unread {
+    /// It is a pipe or a socket. Reading would take the text away from the process.
+    Pipe,
+    /// It is a terminal, or it is missing or protected.
+    Other,
 }
 
 /// Access to the running processes.
 pub(crate) trait Processes {
     fn process(&self, pid: Pid) -> Process;
     /// The text of a file that the process names.
-    fn file(&self, pid: Pid, path: &str) -> Option<String>;
+    fn file(&self, pid: Pid, path: &str) -> Result<String, Unread>;
+}
+
+/// The program for which a lock is held.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Owning {
+    /// The lock is held until all of them have ended.
+    pub(crate) processes: Vec<Pid>,
+    /// It is a shell that reads its script from a pipe, so it can end directly after the call.
+    pub(crate) is_piped: bool,
 }
 
 /// Why `lockctl acquire` has no process to hold the lock for.
@@ -66,16 +89,15 @@ struct Program {
     processes: Vec<Pid>,
     parent: Option<Pid>,
     name: String,
-    /// What a shell executes. `None` if the program is not a shell, or if the shell reads its
-    /// commands from a terminal or a pipe.
-    script: Option<Script>,
+    /// What a shell executes. Other programs have [`Unread::Other`].
+    script: Result<Script, Unread>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Script {
-    /// `None` for the text after `-c`.
+    /// `None` for the text after `-c` and for standard input.
     file: Option<String>,
-    text: String,
+    text: ShellText,
     /// One of its arguments is "acquire", as for a script that adds options to `lockctl "$@"`.
     forwards_call: bool,
 }
@@ -83,7 +105,7 @@ struct Script {
 impl Script {
     fn ends_after_call(&self, marks: &[String]) -> bool {
         let forwarded = ALL_ARGUMENTS.iter().filter(|_| self.forwards_call).map(ToString::to_string);
-        ends_after_call(&self.text, &marks.iter().cloned().chain(forwarded).collect::<Vec<_>>())
+        self.text.ends_after_call(&marks.iter().cloned().chain(forwarded).collect::<Vec<_>>())
     }
 }
 
@@ -97,8 +119,9 @@ impl Program {
             process = all.process(parent);
             processes.insert(0, parent);
         }
-        let script = if is_shell { script(&process.arguments, |path| all.file(processes[0], path)) } else { None };
-        Program { processes, parent: process.parent, name, script }
+        let parent = process.parent;
+        let script = if is_shell { script(process, |path| all.file(processes[0], path)) } else { Err(Unread::Other) };
+        Program { processes, parent, name, script }
     }
 
     fn is_wrapper(&self) -> bool {
@@ -109,8 +132,8 @@ impl Program {
     /// name in its own text. If that text has "acquire", the name would only add other calls of the
     /// script, such as the release.
     fn mark(&self, marks: &mut Vec<String>) {
-        let file =
-            self.script.as_ref().filter(|script| !script.forwards_call).and_then(|script| script.file.as_deref());
+        let script = self.script.as_ref().ok().filter(|script| !script.forwards_call);
+        let file = script.and_then(|script| script.file.as_deref());
         marks.extend(file.and_then(|file| file.rsplit('/').next()).map(str::to_owned));
     }
 }
@@ -120,18 +143,17 @@ fn acquire() -> Vec<String> {
     vec!["acquire".to_owned()]
 }
 
-/// Returns the processes for which a lock is held if `caller` calls `lockctl acquire`. The lock is
-/// held until all of them have ended.
-pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Vec<Pid>, NoCaller> {
+/// Returns the program for which a lock is held if `caller` calls `lockctl acquire`.
+pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning, NoCaller> {
     let (mut next, mut marks) = (caller, acquire());
     while let Some(caller) = next {
         let program = Program::of(caller, all);
         if SERVICES.contains(&program.name.as_str()) {
             return Err(NoCaller::Service(program.name));
         }
-        let ends = program.script.as_ref().is_some_and(|script| script.ends_after_call(&marks));
+        let ends = program.script.as_ref().is_ok_and(|script| script.ends_after_call(&marks));
         if !ends && !program.is_wrapper() {
-            return Ok(program.processes);
+            return Ok(Owning { processes: program.processes, is_piped: matches!(program.script, Err(Unread::Pipe)) });
         }
         program.mark(&mut marks);
         next = program.parent;
@@ -147,8 +169,8 @@ pub(crate) fn owners(caller: Option<Pid>, all: &impl Processes) -> Vec<Pid> {
     while let Some(caller) = next {
         let program = Program::of(caller, all);
         owners.push(program.processes[0]);
-        let acquires = |text: &str| calls(text, &acquire()) && !ends_after_call(text, &acquire());
-        let has_own = program.script.as_ref().is_none_or(|script| acquires(&script.text));
+        let acquires = |script: &Script| script.text.works_after_call(&acquire()) == Some(true);
+        let has_own = program.script.as_ref().ok().is_none_or(acquires);
         next = program.parent.filter(|_| program.is_wrapper() || !has_own);
     }
     owners
@@ -162,12 +184,13 @@ fn name(process: &Process) -> String {
     first.rsplit('/').next().unwrap_or_default().trim_start_matches('-').to_ascii_lowercase()
 }
 
-/// What a shell with these arguments executes: the text after `-c`, or a file.
-fn script(arguments: &[String], read: impl Fn(&str) -> Option<String>) -> Option<Script> {
+/// What a shell executes: the text after `-c`, a file, or its standard input.
+fn script(shell: Process, read: impl Fn(&str) -> Result<String, Unread>) -> Result<Script, Unread> {
+    let Process { arguments, mut variables, .. } = shell;
     let mut rest = arguments.iter().skip(1).map(String::as_str).peekable();
     // `busybox sh`
     rest.next_if_eq(&"sh");
-    let mut is_text = false;
+    let (mut is_text, mut is_input) = (false, false);
     while let Some(option) = rest.next_if(|argument| argument.starts_with(['-', '+'])) {
         match option {
             "--" => break,
@@ -175,18 +198,24 @@ fn script(arguments: &[String], read: impl Fn(&str) -> Option<String>) -> Option
             long if long.starts_with("--") => {}
             flags => {
                 is_text |= flags.contains('c');
+                is_input |= flags.contains('s');
                 if flags.ends_with(['o', 'O']) {
                     rest.next();
                 }
             }
         }
     }
-    let first = rest.next()?;
-    let forwards_call = rest.any(|argument| argument == "acquire");
-    match is_text {
-        true => Some(Script { file: None, text: first.to_owned(), forwards_call }),
-        false => Some(Script { file: Some(first.to_owned()), text: read(first)?, forwards_call }),
-    }
+    let (file, text) = match rest.next_if(|_| is_text || !is_input) {
+        Some(text) if is_text => (None, text.to_owned()),
+        Some(file) => (Some(file.to_owned()), read(file)?),
+        None => (None, read(STANDARD_INPUT)?),
+    };
+    let forwards_call = rest.clone().any(|argument| argument == "acquire");
+    // After the text of `-c`, the first argument is `$0`.
+    let numbered = (usize::from(!is_text)..).zip(rest);
+    variables.extend(numbered.map(|(number, argument)| (number.to_string(), argument.to_owned())));
+    let tokens = tokens_with_sourced(&text, |path| read(path).ok());
+    Ok(Script { file, text: ShellText { tokens, variables }, forwards_call })
 }
 
 #[cfg(test)]
@@ -209,7 +238,7 @@ mod tests {
                 all => (false, *all),
             };
             let arguments = arguments.iter().map(ToString::to_string).collect();
-            (number(parent + 1), Process { parent: Pid::from_raw(parent), is_fork, arguments })
+            (number(parent + 1), Process { parent: Pid::from_raw(parent), is_fork, arguments, ..Process::default() })
         };
         let processes: HashMap<Pid, Process> = (0..).zip(processes).map(process).collect();
         (Pid::from_raw(i32::try_from(processes.len()).expect("few")), Chain(processes))
@@ -220,20 +249,26 @@ mod tests {
             self.0[&pid].clone()
         }
 
-        fn file(&self, _: Pid, path: &str) -> Option<String> {
-            Some(if path.ends_with("lock.sh") { "lockctl acquire a" } else { "lockctl acquire a; work" }.to_owned())
+        fn file(&self, _: Pid, path: &str) -> Result<String, Unread> {
+            match path {
+                STANDARD_INPUT => Err(Unread::Other),
+                _ if path.ends_with("lock.sh") => Ok("lockctl acquire a".to_owned()),
+                _ => Ok("lockctl acquire a; work".to_owned()),
+            }
         }
     }
 
     fn owner_of(processes: &[&[&str]]) -> Result<Vec<i32>, NoCaller> {
         let (caller, all) = chain(processes);
-        owner(caller, &all).map(|owner| owner.iter().map(|pid| pid.as_raw_pid()).collect())
+        owner(caller, &all).map(|owner| owner.processes.iter().map(|pid| pid.as_raw_pid()).collect())
     }
 
     #[test]
     fn a_lock_belongs_to_the_shell_that_works_after_it() {
         assert_eq!(owner_of(&[&["bash"], &["sh", "-c", "lockctl acquire a; work"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["bash"], &["/bin/sh", "./work.sh", "x"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["sh", "-c", ". ./work.sh"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["sh", "-c", "lockctl acquire a; tar c . lock.sh"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["sshd: me@pts/0"], &["-bash"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["cron"], &["sh", "-c", "lockctl acquire a && work"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["bash"], &["fork", "bash"], &["fork", "bash"]]), Ok(vec![1, 2, 3]));
@@ -249,6 +284,7 @@ mod tests {
             assert_eq!(owner_of(&[caller, &shell, &["fork", "sh", "-c", shell[2]]]), Ok(vec![1]), "{caller:?}");
         }
         assert_eq!(owner_of(&[&["bash"], &["bash", "-e", "lock.sh"]]), Ok(vec![1]));
+        assert_eq!(owner_of(&[&["bash"], &["bash", "-c", "if true; then source lock.sh; fi"]]), Ok(vec![1]));
         assert_eq!(owner_of(&[&["make"], &["sh", "-c", "./lock.sh > token"], &["bash", "./lock.sh"]]), Ok(vec![1]));
         assert_eq!(owner_of(&[&["make"], &["sh", "-c", "./lock.sh; work"], &["bash", "./lock.sh"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["bash"], &["bash", "-euo", "pipefail", "-c", shell[2]]]), Ok(vec![1]));

@@ -9,6 +9,7 @@ pub(crate) mod lock_json;
 pub(crate) mod schedule;
 pub(crate) mod serve;
 pub(crate) mod shell_text;
+pub(crate) mod shell_tokens;
 pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod usage;

@@ -6,6 +6,10 @@
 //! language as that decision needs. If it is unsure, it assumes that the shell still needs the
 //! lock.
 
+use std::collections::HashMap;
+
+use crate::core::shell_tokens::{Token, tokens};
+
 /// Commands that do not use a lock: they only report, choose what runs next, or end the shell.
 const WITHOUT_WORK: [&str; 17] = [
     ":", "[", "case", "cat", "date", "echo", "exit", "export", "false", "for", "local", "logger", "printf", "return",
@@ -14,52 +18,47 @@ const WITHOUT_WORK: [&str; 17] = [
 /// Commands that do not use a lock if they read the output of the call.
 const FILTERS: [&str; 8] = ["awk", "cut", "grep", "head", "jq", "sed", "tail", "tr"];
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Token {
-    Word(String),
-    /// `;`, `&`, `&&` or a new line.
-    Next,
-    /// `|`.
-    Pipe,
-    /// `||`: the next command runs only after a failure.
-    Or,
-    /// `;;`: the end of a branch of `case`.
-    BranchEnd,
-    /// `(`, `$(` or an opening backtick.
-    Open,
-    /// `)` or a closing backtick.
-    Close,
+/// The values of variables and arguments, by name.
+pub(crate) type Variables = HashMap<String, String>;
+
+/// What a shell executes, and the variables with which it has started.
+#[derive(Debug, Default)]
+pub(crate) struct ShellText {
+    pub(crate) tokens: Vec<Token>,
+    pub(crate) variables: Variables,
 }
 
-/// Whether the text calls a command that acquires a lock. Such a command has a word that contains
-/// one of `marks`: "acquire", or the name of a script that acquires.
-pub(crate) fn calls(text: &str, marks: &[String]) -> bool {
-    works_after_call(text, marks).is_some()
-}
-
-/// Whether the text has a call as in [`calls`], and runs no command after the last such call that
-/// can need the lock.
-pub(crate) fn ends_after_call(text: &str, marks: &[String]) -> bool {
-    works_after_call(text, marks) == Some(false)
-}
-
-/// Returns `None` if the text has no call.
-fn works_after_call(text: &str, marks: &[String]) -> Option<bool> {
-    let tokens = tokens(text);
-    let mut reader = Reader { marks, ..Reader::default() };
-    for (at, token) in tokens.iter().enumerate() {
-        match token {
-            Token::Word(word) => reader.on_word(word, &tokens[..at]),
-            operator => reader.on_operator(operator),
-        }
+impl ShellText {
+    fn of(text: &str) -> Self {
+        ShellText { tokens: tokens(text), ..ShellText::default() }
     }
-    reader.works
+
+    /// Whether the text has a call, and runs no command after the last call that can need the lock.
+    /// A call is a command with a word that contains one of `marks`: "acquire", or the name of a
+    /// script that acquires.
+    pub(crate) fn ends_after_call(&self, marks: &[String]) -> bool {
+        self.works_after_call(marks) == Some(false)
+    }
+
+    /// Whether a command after the last call can need the lock. `None` if the text has no call.
+    pub(crate) fn works_after_call(&self, marks: &[String]) -> Option<bool> {
+        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let mut reader = Reader { marks, variables, ..Reader::default() };
+        for (at, token) in self.tokens.iter().enumerate() {
+            match token {
+                Token::Word(word) => reader.on_word(word, &self.tokens[..at]),
+                operator => reader.on_operator(operator),
+            }
+        }
+        reader.works
+    }
 }
 
 /// Follows the commands of a text, and assumes that each call succeeds.
 #[derive(Default)]
 struct Reader<'a> {
     marks: &'a [String],
+    variables: HashMap<&'a str, &'a str>,
     /// Whether a command can need the lock of the last call. `None` before the first call.
     works: Option<bool>,
     /// Name of the current command.
@@ -127,19 +126,42 @@ impl<'a> Reader<'a> {
         if before.ends_with(&[Token::Open, Token::Close]) {
             self.command = None;
         }
-        let begins = self.command.is_none() && !self.on_keyword(word, before) && !is_assignment(word);
+        let begins = self.command.is_none() && !self.on_keyword(word, before) && assignment(word).is_none();
         if begins {
             self.command = Some(word);
         }
+        if matches!(self.command, None | Some("export" | "local")) {
+            self.variables.extend(assignment(word));
+        }
+        let word = self.call_in_variable(word, begins).unwrap_or(word);
         // A report such as `echo "cannot acquire"` is no call.
         let is_report = self.command.is_some_and(|command| WITHOUT_WORK.contains(&command));
         let is_marked = !is_report && self.marks.iter().any(|mark| word.contains(mark));
         if is_marked || begins && self.functions.contains(&word) {
             // The word can itself be shell text, as for `eval`.
-            self.on_call(is_text(word) && !ends_after_call(word, self.marks));
+            self.on_call(is_text(word) && !ShellText::of(word).ends_after_call(self.marks));
         } else if begins {
             self.on_command(word);
         }
+    }
+
+    /// The value of `word`, if it is a variable that contains a call. Arguments of other commands are
+    /// data, such as a commit message, and do not count.
+    fn call_in_variable(&self, word: &str, begins: bool) -> Option<&'a str> {
+        let value = self.value(word)?;
+        let is_mark = |word: &str| self.marks.iter().any(|mark| file_name(word) == mark);
+        let mut words = value.split_whitespace();
+        let is_call = match self.command? {
+            _ if begins => words.any(is_mark),
+            "eval" => words.any(is_mark),
+            command => file_name(self.value(command).unwrap_or(command)) == "lockctl" && words.take(1).any(is_mark),
+        };
+        is_call.then_some(value)
+    }
+
+    /// The value of a word such as `$NAME` or `${NAME}`.
+    fn value(&self, word: &str) -> Option<&'a str> {
+        self.variables.get(word.strip_prefix('$')?.trim_matches(['{', '}'])).copied()
     }
 
     /// Returns whether `word` is a keyword that a command can follow.
@@ -209,105 +231,23 @@ fn is_text(word: &str) -> bool {
     word.contains([' ', '\n'])
 }
 
-fn is_assignment(word: &str) -> bool {
+fn file_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+/// The name and the value of a word such as `NAME=value`.
+fn assignment(word: &str) -> Option<(&str, &str)> {
     let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    word.split_once('=').is_some_and(|(name, _)| is_name(name))
-}
-
-/// The quotes and substitutions around the current character.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Context {
-    DoubleQuotes,
-    Parentheses,
-    Backticks,
-}
-
-fn tokens(text: &str) -> Vec<Token> {
-    let mut tokens = Vec::new();
-    let mut word: Option<String> = None;
-    let mut contexts: Vec<Context> = Vec::new();
-    let mut rest = text.chars().peekable();
-    while let Some(character) = rest.next() {
-        let context = contexts.last().copied();
-        let is_quoted = context == Some(Context::DoubleQuotes);
-        let operator = match character {
-            '\\' => {
-                word.get_or_insert_default().extend(rest.next().filter(|next| *next != '\n'));
-                continue;
-            }
-            '"' if is_quoted => {
-                contexts.pop();
-                continue;
-            }
-            '$' if rest.next_if_eq(&'(').is_some() => {
-                contexts.push(Context::Parentheses);
-                Token::Open
-            }
-            '`' if contexts.contains(&Context::Backticks) => {
-                while contexts.pop().is_some_and(|context| context != Context::Backticks) {}
-                Token::Close
-            }
-            '`' => {
-                contexts.push(Context::Backticks);
-                Token::Open
-            }
-            _ if is_quoted => {
-                word.get_or_insert_default().push(character);
-                continue;
-            }
-            '"' => {
-                contexts.push(Context::DoubleQuotes);
-                word.get_or_insert_default();
-                continue;
-            }
-            '\'' => {
-                word.get_or_insert_default().extend(rest.by_ref().take_while(|next| *next != '\''));
-                continue;
-            }
-            '#' if word.is_none() => {
-                while rest.next_if(|next| *next != '\n').is_some() {}
-                continue;
-            }
-            // `2>&1`, `>|file` and `&>file` separate no commands.
-            '>' | '<' => {
-                let target = rest.next_if(|next| ['&', '|', '>'].contains(next));
-                word.get_or_insert_default().extend([character].into_iter().chain(target));
-                continue;
-            }
-            '&' if rest.peek() == Some(&'>') => continue,
-            '(' => {
-                contexts.push(Context::Parentheses);
-                Token::Open
-            }
-            ')' => {
-                contexts.pop();
-                Token::Close
-            }
-            '|' if rest.next_if_eq(&'|').is_some() => Token::Or,
-            '|' => Token::Pipe,
-            ';' if rest.next_if_eq(&';').is_some() => Token::BranchEnd,
-            '&' | ';' | '\n' => {
-                rest.next_if_eq(&character);
-                Token::Next
-            }
-            ' ' | '\t' | '\r' => {
-                tokens.extend(word.take().map(Token::Word));
-                continue;
-            }
-            _ => {
-                word.get_or_insert_default().push(character);
-                continue;
-            }
-        };
-        tokens.extend(word.take().map(Token::Word));
-        tokens.push(operator);
-    }
-    tokens.extend(word.map(Token::Word));
-    tokens
+    word.split_once('=').filter(|(name, _)| is_name(name))
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
 
     fn marks() -> Vec<String> {
@@ -344,8 +284,12 @@ mod tests {
             "for name in a b; do lockctl acquire $name; done",
             "case $1 in\n take) lockctl acquire a;;\n give) lockctl release a;;\n esac",
             "main() {\n lockctl acquire a\n}\nmain",
+            "take='lockctl acquire a'; $take",
+            "export take='lockctl acquire a'; eval \"${take}\" > token",
+            "verb=acquire ctl=/bin/lockctl; $ctl $verb a",
+            "take=./lock.sh; $take",
         ] {
-            assert!(ends_after_call(text, &marks()), "{text}");
+            assert!(ShellText::of(text).ends_after_call(&marks()), "{text}");
         }
     }
 
@@ -385,30 +329,70 @@ mod tests {
             "case $1 in a) lockctl acquire a; ./work.sh;; b) lockctl acquire b;; esac",
             "main() { lockctl acquire a; ./work.sh; }; main",
             "take() { lockctl acquire a; }; take; ./work.sh",
+            "take='lockctl acquire a'; $take; ./work.sh",
+            "all='lockctl acquire a; ./work.sh'; eval \"$all\"",
+            "next='lockctl acquire a'; $next; next=./work.sh; $next",
+            "note='use lockctl acquire'; lockctl acquire a; ./work.sh \"$note\"",
+            "note='use lockctl acquire'; lockctl acquire a; lockctl run b -- ./work.sh \"$note\"",
+            "work=/acquire/work.sh; lockctl acquire a; $work",
             "",
             "./work.sh",
         ] {
-            assert!(!ends_after_call(text, &marks()), "{text}");
+            assert!(!ShellText::of(text).ends_after_call(&marks()), "{text}");
         }
     }
 
-    #[test]
-    fn broken_text_has_some_answer() {
-        for text in [
-            "'",
-            "\"",
-            "$(",
-            "`",
-            "))",
-            "\\",
-            "acquire ' ; x",
-            "acquire \" $( ` ) ; x",
-            "&",
-            ">",
-            "fi; done; }",
-            "() { ;;",
-        ] {
-            assert!(ends_after_call(text, &marks()) <= calls(text, &marks()), "{text}");
+    /// Parts of the shell language, from which the property tests build valid and broken texts.
+    const PARTS: [&str; 30] = [
+        "lockctl acquire a",
+        "./work.sh",
+        "x='lockctl acquire $x'",
+        "$x",
+        "eval",
+        "if",
+        "then",
+        "else",
+        "fi",
+        "until",
+        "do",
+        "done",
+        "case",
+        "esac",
+        "f()",
+        "{",
+        "}",
+        "!",
+        ";",
+        ";;",
+        "&",
+        "||",
+        "|",
+        ">",
+        "$(",
+        ")",
+        "`",
+        "'",
+        "\"",
+        "\\",
+    ];
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::with_cases(2000)
+        })]
+
+        #[test]
+        fn only_a_text_with_a_mark_has_a_call(parts in vec(select(&PARTS[..]), 0..16)) {
+            let text = parts.join(" ");
+            prop_assert!(ShellText::of(&text).works_after_call(&marks()).is_none() || text.contains("acquire"));
+        }
+
+        #[test]
+        fn work_after_any_commands_needs_the_lock(commands in vec(select(&PARTS[..4]), 0..8)) {
+            let text = format!("{}\n./work.sh", commands.join("\n"));
+            prop_assert!(!ShellText::of(&text).ends_after_call(&marks()));
         }
     }
 }

@@ -161,6 +161,13 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
         ("echo 'lockctl acquire l' > lock.sh; sh ./lock.sh", "sh -c 'true; lockctl release l'"),
         ("echo 'cd /; lockctl acquire l' > lock.sh; sh ./lock.sh", "lockctl release l"),
         ("echo 'lockctl \"$@\"' > with-tls; sh ./with-tls acquire l", "sh ./with-tls release l"),
+        ("STEP='lockctl acquire l' sh -c '$STEP'", "STEP='lockctl release l' sh -c '$STEP'"),
+        ("STEP='lockctl acquire l' bash -c 'eval \"$STEP\"; exit'", "lockctl release l"),
+        ("sh -c 'eval \"$1\"' step 'lockctl acquire l'", "lockctl release l"),
+        ("echo 'take() { lockctl acquire l; }' > lib; sh -c '. ./lib; take'", "lockctl release l"),
+        ("echo 'lockctl acquire l' > step; sh < step", "echo 'lockctl release l' > step; sh < step"),
+        ("echo 'lockctl $1 l' > step; bash -s acquire < step", "lockctl release l"),
+        ("printf '# f\\374r\\nlockctl acquire l' > latin.sh; sh ./latin.sh", "lockctl release l"),
     ] {
         let (cluster, dir) = (Cluster::start(1), directory());
         let mut caller = calls_through_shells(&cluster, &dir, acquire, release);
@@ -175,10 +182,14 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
 }
 
 #[test]
-fn an_acquire_does_not_consume_a_script_that_comes_through_a_pipe() {
+fn an_acquire_warns_of_a_script_that_comes_through_a_pipe_and_does_not_consume_it() {
     let (cluster, dir) = (Cluster::start(1), directory());
-    let text = "printf 'lockctl acquire l > token\\necho the rest\\n' | bash /dev/stdin";
-    assert_eq!(said(script(&cluster, &dir, text)), (Some(0), "the rest\n".to_owned()));
+    for shell in ["sh", "bash /dev/stdin"] {
+        let piped = |option| format!("printf 'lockctl acquire {option} l > token\\necho the rest\\n' | {shell}");
+        let (exit, text) = said(script(&cluster, &dir, &piped("")));
+        assert!(exit == Some(0) && text.starts_with("the rest\n") && text.contains("through a pipe"), "{text}");
+        assert_eq!(said(script(&cluster, &dir, &piped("--pid $$"))), (Some(0), "the rest\n".to_owned()));
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::core::caller;
 use crate::core::failure::Failure;
+use crate::shell::output::say;
 use crate::shell::platform::{self, RunningProcesses, WatchedProcess};
 
 /// The owner of a lock: a process, and those of its forks that call `lockctl`.
@@ -18,7 +19,12 @@ impl Owner {
     /// The process that was named, or else the one that `lockctl` was called for.
     pub(crate) fn find(named: Option<Pid>) -> Result<Self, Failure> {
         let Some(pid) = named else {
-            return caller::owner(platform::caller(), &RunningProcesses).map(Owner).map_err(Failure::usage);
+            let owning = caller::owner(platform::caller(), &RunningProcesses).map_err(Failure::usage)?;
+            if owning.is_piped {
+                say("the lock is free again when the calling shell ends, because its script comes through a pipe: \
+                     pass --pid $$ to confirm this, or name another process");
+            }
+            return Ok(Owner(owning.processes));
         };
         match WatchedProcess::open(pid) {
             Ok(Some(_)) => Ok(Owner(vec![pid])),

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpgrp, test_kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::core::caller::{Process, Processes};
+use crate::core::caller::{Process, Processes, Unread};
 use crate::core::failure::Failure;
 use crate::shell::process::members::Members;
 
@@ -118,8 +118,8 @@ impl Processes for RunningProcesses {
         Process::default()
     }
 
-    fn file(&self, _: Pid, _: &str) -> Option<String> {
-        None
+    fn file(&self, _: Pid, _: &str) -> Result<String, Unread> {
+        Err(Unread::Other)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Other processes: what they execute, and when they end.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -8,10 +9,12 @@ use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 
-use crate::core::caller::{self, Process, Processes};
+use crate::core::caller::{self, Process, Processes, STANDARD_INPUT, Unread};
 
 /// PF_FORKNOEXEC among the flags of `/proc/PID/stat`.
 const FORKED: u64 = 0x40;
+/// Size of the largest script that is read. A shell can have any file as its standard input.
+const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 /// The process that called `lockctl`.
 pub(crate) fn caller() -> Option<Pid> {
@@ -30,19 +33,37 @@ impl Processes for RunningProcesses {
     /// A process that is gone or invisible has no parent.
     fn process(&self, pid: Pid) -> Process {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let arguments = arguments.strip_suffix(b"\0").unwrap_or(&arguments).split(|byte| *byte == 0);
-        let arguments = arguments.map(|argument| String::from_utf8_lossy(argument).into_owned()).collect();
         let (parent, is_fork) = parent(&stat).unwrap_or_default();
-        Process { parent, is_fork, arguments }
+        let variable = |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let variables = strings(pid, "environ").iter().filter_map(variable).collect();
+        Process { parent, is_fork, arguments: strings(pid, "cmdline"), variables }
     }
 
-    fn file(&self, pid: Pid, path: &str) -> Option<String> {
+    fn file(&self, pid: Pid, path: &str) -> Result<String, Unread> {
         let folder = if path.starts_with('/') { "root" } else { "cwd" };
-        let file = open_file(pid, path).unwrap_or_else(|| format!("/proc/{pid}/{folder}/{path}").into());
-        // Reading a pipe would take the rest of the script away from the shell.
-        file.is_file().then(|| fs::read_to_string(file).ok())?
+        let file = match path {
+            STANDARD_INPUT => format!("/proc/{pid}/fd/0").into(),
+            _ => open_file(pid, path).unwrap_or_else(|| format!("/proc/{pid}/{folder}/{path}").into()),
+        };
+        match fs::metadata(&file).map(|metadata| metadata.file_type()) {
+            Ok(kind) if kind.is_fifo() || kind.is_socket() => Err(Unread::Pipe),
+            Ok(kind) if kind.is_file() => text(&file).ok_or(Unread::Other),
+            _ => Err(Unread::Other),
+        }
     }
+}
+
+/// Reads a file in `/proc/PID` in which a zero byte ends each string.
+fn strings(pid: Pid, file: &str) -> Vec<String> {
+    let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let strings = bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0);
+    strings.map(|string| String::from_utf8_lossy(string).into_owned()).collect()
+}
+
+/// Reads a script of at most [`SCRIPT_BYTES_MAX`] in any encoding that a shell accepts.
+fn text(file: &Path) -> Option<String> {
+    fs::metadata(file).ok().filter(|metadata| metadata.len() <= SCRIPT_BYTES_MAX)?;
+    Some(String::from_utf8_lossy(&fs::read(file).ok()?).into_owned())
 }
 
 /// Finds a file that the process has open by the last part of its path. This finds the script of a

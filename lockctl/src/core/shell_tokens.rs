@@ -1,0 +1,129 @@
+//! Splits the text of a shell script into words and operators.
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Token {
+    Word(String),
+    /// `;`, `&`, `&&` or a new line.
+    Next,
+    /// `|`.
+    Pipe,
+    /// `||`: the next command runs only after a failure.
+    Or,
+    /// `;;`: the end of a branch of `case`.
+    BranchEnd,
+    /// `(`, `$(` or an opening backtick.
+    Open,
+    /// `)` or a closing backtick.
+    Close,
+}
+
+/// The quotes and substitutions around the current character.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Context {
+    DoubleQuotes,
+    Parentheses,
+    Backticks,
+}
+
+/// The words lose their quotes. Variables stay as they are written.
+pub(crate) fn tokens(text: &str) -> Vec<Token> {
+    let mut tokens = Vec::new();
+    let mut word: Option<String> = None;
+    let mut contexts: Vec<Context> = Vec::new();
+    let mut rest = text.chars().peekable();
+    while let Some(character) = rest.next() {
+        let context = contexts.last().copied();
+        let is_quoted = context == Some(Context::DoubleQuotes);
+        let operator = match character {
+            '\\' => {
+                word.get_or_insert_default().extend(rest.next().filter(|next| *next != '\n'));
+                continue;
+            }
+            '"' if is_quoted => {
+                contexts.pop();
+                continue;
+            }
+            '$' if rest.next_if_eq(&'(').is_some() => {
+                contexts.push(Context::Parentheses);
+                Token::Open
+            }
+            '`' if contexts.contains(&Context::Backticks) => {
+                while contexts.pop().is_some_and(|context| context != Context::Backticks) {}
+                Token::Close
+            }
+            '`' => {
+                contexts.push(Context::Backticks);
+                Token::Open
+            }
+            _ if is_quoted => {
+                word.get_or_insert_default().push(character);
+                continue;
+            }
+            '"' => {
+                contexts.push(Context::DoubleQuotes);
+                word.get_or_insert_default();
+                continue;
+            }
+            '\'' => {
+                word.get_or_insert_default().extend(rest.by_ref().take_while(|next| *next != '\''));
+                continue;
+            }
+            '#' if word.is_none() => {
+                while rest.next_if(|next| *next != '\n').is_some() {}
+                continue;
+            }
+            // `2>&1`, `>|file` and `&>file` separate no commands.
+            '>' | '<' => {
+                let target = rest.next_if(|next| ['&', '|', '>'].contains(next));
+                word.get_or_insert_default().extend([character].into_iter().chain(target));
+                continue;
+            }
+            '&' if rest.peek() == Some(&'>') => continue,
+            '(' => {
+                contexts.push(Context::Parentheses);
+                Token::Open
+            }
+            ')' => {
+                contexts.pop();
+                Token::Close
+            }
+            '|' if rest.next_if_eq(&'|').is_some() => Token::Or,
+            '|' => Token::Pipe,
+            ';' if rest.next_if_eq(&';').is_some() => Token::BranchEnd,
+            '&' | ';' | '\n' => {
+                rest.next_if_eq(&character);
+                Token::Next
+            }
+            ' ' | '\t' | '\r' => {
+                tokens.extend(word.take().map(Token::Word));
+                continue;
+            }
+            _ => {
+                word.get_or_insert_default().push(character);
+                continue;
+            }
+        };
+        tokens.extend(word.take().map(Token::Word));
+        tokens.push(operator);
+    }
+    tokens.extend(word.map(Token::Word));
+    tokens
+}
+
+/// Like [`tokens`], but replaces `. FILE` and `source FILE` with the tokens of the file if it
+/// mentions `lockctl`. `read` returns the text of a file.
+pub(crate) fn tokens_with_sourced(text: &str, read: impl Fn(&str) -> Option<String>) -> Vec<Token> {
+    let mut all = Vec::new();
+    for token in tokens(text) {
+        let sourced = match (&all[..], &token) {
+            ([.., Token::Word(before), _], _) if !["then", "else", "do", "{"].contains(&before.as_str()) => None,
+            ([.., Token::Word(command)], Token::Word(file)) if command == "." || command == "source" => read(file),
+            _ => None,
+        };
+        match sourced.filter(|text| text.contains("lockctl")) {
+            Some(text) => drop(all.splice(all.len() - 1.., tokens(&text))),
+            None => all.push(token),
+        }
+    }
+    all
+}
