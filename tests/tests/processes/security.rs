@@ -178,19 +178,21 @@ fn a_client_with_tls_opens_standby_connections_and_keeps_its_lock_when_the_prima
         let secured = Secured::start(&[]);
         let (cluster, holder) = (&secured.cluster, secured.connect("indexer-7").await);
         let guard = holder.acquire("a", Mode::Exclusive).await.expect("it is free");
-        let has = |id, kind: &str| {
-            let line = format!("plumeria_connections{{peer=\"{kind}\"}} 1\n");
-            cluster.metrics(id).is_ok_and(|page| page.contains(&line))
-        };
-        until("a standby connection", || async { (1..=3).any(|id| has(id, "standby")) }).await;
-        let primary = (1..=3).find(|id| has(*id, "callback")).expect("the client has a callback connection");
+        let shows = |id, metric| cluster.metrics(id).is_ok_and(|page| page.lines().any(|line| line == metric));
+        let has_standby = |id| shows(id, r#"plumeria_connections{peer="standby"} 1"#);
+        until("a standby connection", || async { (1..=3).any(has_standby) }).await;
+        let primary = (1..=3).find(|id| shows(*id, r#"plumeria_connections{peer="callback"} 1"#)).expect("a primary");
         cluster.signal(primary, Signal::STOP).expect("it runs");
 
         takes(&holder, "b").await;
         assert!(guard.is_valid());
         drop(guard);
-        let others: Vec<_> = (1..=3).filter(|id| *id != primary).map(|id| cluster.endpoint(id)).collect();
-        takes(&connect(&others, secured.tls(&client("indexer-8"))).await, "a").await;
+        let others = (1..=3).filter(|id| *id != primary);
+        let endpoints: Vec<_> = others.clone().map(|id| cluster.endpoint(id)).collect();
+        takes(&connect(&endpoints, secured.tls(&client("indexer-8"))).await, "a").await;
+        for id in others {
+            assert!(shows(id, r#"plumeria_refusals_total{reason="denied"} 0"#), "the session's owner was not known");
+        }
     });
 }
 
