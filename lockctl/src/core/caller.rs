@@ -45,13 +45,11 @@ pub(crate) struct Process {
     pub(crate) variables: Variables,
 }
 
-/// Why a file of a process was not read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unread {
+/// A file of a process was not read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Unread {
     /// It is a pipe or a socket. Reading would take the text away from the process.
-    Pipe,
-    /// It is a terminal, or it is missing or protected.
-    Other,
+    pub(crate) is_pipe: bool,
 }
 
 /// Access to the running processes.
@@ -89,7 +87,7 @@ struct Program {
     processes: Vec<Pid>,
     parent: Option<Pid>,
     name: String,
-    /// What a shell executes. Other programs have [`Unread::Other`].
+    /// What a shell executes. An error if the program is not a shell.
     script: Result<Script, Unread>,
 }
 
@@ -120,7 +118,8 @@ impl Program {
             processes.insert(0, parent);
         }
         let parent = process.parent;
-        let script = if is_shell { script(process, |path| all.file(processes[0], path)) } else { Err(Unread::Other) };
+        let script =
+            if is_shell { script(process, |path| all.file(processes[0], path)) } else { Err(Unread::default()) };
         Program { processes, parent, name, script }
     }
 
@@ -153,7 +152,10 @@ pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning,
         }
         let ends = program.script.as_ref().is_ok_and(|script| script.ends_after_call(&marks));
         if !ends && !program.is_wrapper() {
-            return Ok(Owning { processes: program.processes, is_piped: matches!(program.script, Err(Unread::Pipe)) });
+            return Ok(Owning {
+                processes: program.processes,
+                is_piped: program.script.is_err_and(|unread| unread.is_pipe),
+            });
         }
         program.mark(&mut marks);
         next = program.parent;
@@ -251,7 +253,7 @@ mod tests {
 
         fn file(&self, _: Pid, path: &str) -> Result<String, Unread> {
             match path {
-                STANDARD_INPUT => Err(Unread::Other),
+                STANDARD_INPUT => Err(Unread::default()),
                 _ if path.ends_with("lock.sh") => Ok("lockctl acquire a".to_owned()),
                 _ => Ok("lockctl acquire a; work".to_owned()),
             }

@@ -119,7 +119,7 @@ impl Processes for RunningProcesses {
     }
 
     fn file(&self, _: Pid, _: &str) -> Result<String, Unread> {
-        Err(Unread::Other)
+        Err(Unread::default())
     }
 }
 

@@ -45,11 +45,12 @@ impl Processes for RunningProcesses {
             STANDARD_INPUT => format!("/proc/{pid}/fd/0").into(),
             _ => open_file(pid, path).unwrap_or_else(|| format!("/proc/{pid}/{folder}/{path}").into()),
         };
-        match fs::metadata(&file).map(|metadata| metadata.file_type()) {
-            Ok(kind) if kind.is_fifo() || kind.is_socket() => Err(Unread::Pipe),
-            Ok(kind) if kind.is_file() => text(&file).ok_or(Unread::Other),
-            _ => Err(Unread::Other),
+        let metadata = fs::metadata(&file).map_err(|_| Unread::default())?;
+        if !metadata.is_file() || metadata.len() > SCRIPT_BYTES_MAX {
+            return Err(Unread { is_pipe: metadata.file_type().is_fifo() || metadata.file_type().is_socket() });
         }
+        // A shell accepts scripts in any encoding.
+        fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(|_| Unread::default())
     }
 }
 
@@ -58,12 +59,6 @@ fn strings(pid: Pid, file: &str) -> Vec<String> {
     let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let strings = bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0);
     strings.map(|string| String::from_utf8_lossy(string).into_owned()).collect()
-}
-
-/// Reads a script of at most [`SCRIPT_BYTES_MAX`] in any encoding that a shell accepts.
-fn text(file: &Path) -> Option<String> {
-    fs::metadata(file).ok().filter(|metadata| metadata.len() <= SCRIPT_BYTES_MAX)?;
-    Some(String::from_utf8_lossy(&fs::read(file).ok()?).into_owned())
 }
 
 /// Finds a file that the process has open by the last part of its path. This finds the script of a
