@@ -6,7 +6,7 @@
 //! language as that decision needs. If it is unsure, it assumes that the shell still needs the
 //! lock.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use crate::core::shell_tokens::{Token, tokens};
 
@@ -19,7 +19,7 @@ const WITHOUT_WORK: [&str; 17] = [
 const FILTERS: [&str; 8] = ["awk", "cut", "grep", "head", "jq", "sed", "tail", "tr"];
 
 /// The values of variables and arguments, by name.
-pub(crate) type Variables = HashMap<String, String>;
+pub(crate) type Variables = BTreeMap<String, String>;
 
 /// What a shell executes, and the variables with which it has started.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ impl ShellText {
 #[derive(Default)]
 struct Reader<'a> {
     marks: &'a [String],
-    variables: HashMap<&'a str, &'a str>,
+    variables: BTreeMap<&'a str, &'a str>,
     /// Whether a command can need the lock of the last call. `None` before the first call.
     works: Option<bool>,
     /// Name of the current command.
