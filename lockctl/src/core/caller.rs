@@ -13,7 +13,7 @@
 
 use rustix::process::Pid;
 
-use crate::core::shell_text::{ShellText, Variables};
+use crate::core::shell_text::{ShellText, Variables, file_name};
 use crate::core::shell_tokens::tokens_with_sourced;
 
 const SHELLS: [&str; 10] = ["sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "mksh", "yash", "zsh"];
@@ -133,7 +133,7 @@ impl Program {
     fn mark(&self, marks: &mut Vec<String>) {
         let script = self.script.as_ref().ok().filter(|script| !script.forwards_call);
         let file = script.and_then(|script| script.file.as_deref());
-        marks.extend(file.and_then(|file| file.rsplit('/').next()).map(str::to_owned));
+        marks.extend(file.map(|file| file_name(file).to_owned()));
     }
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn owners(caller: Option<Pid>, all: &impl Processes) -> Vec<Pid> {
 fn name(process: &Process) -> String {
     let first = process.arguments.first().map(String::as_str).unwrap_or_default();
     let first = first.split([' ', ':']).next().unwrap_or_default();
-    first.rsplit('/').next().unwrap_or_default().trim_start_matches('-').to_ascii_lowercase()
+    file_name(first).trim_start_matches('-').to_ascii_lowercase()
 }
 
 /// What a shell executes: the text after `-c`, a file, or its standard input.

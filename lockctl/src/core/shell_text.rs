@@ -152,8 +152,7 @@ impl<'a> Reader<'a> {
         let is_mark = |word: &str| self.marks.iter().any(|mark| file_name(word) == mark);
         let mut words = value.split_whitespace();
         let is_call = match self.command? {
-            _ if begins => words.any(is_mark),
-            "eval" => words.any(is_mark),
+            command if begins || command == "eval" => words.any(is_mark),
             command => file_name(self.value(command).unwrap_or(command)) == "lockctl" && words.take(1).any(is_mark),
         };
         is_call.then_some(value)
@@ -231,7 +230,8 @@ fn is_text(word: &str) -> bool {
     word.contains([' ', '\n'])
 }
 
-fn file_name(path: &str) -> &str {
+/// The last part of a path.
+pub(crate) fn file_name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
