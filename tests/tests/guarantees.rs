@@ -109,12 +109,13 @@ fn every_link_of_a_page_leads_to_a_file_and_a_heading() {
 
 #[test]
 fn every_source_file_that_a_page_names_exists() {
-    const FOLDERS: [&str; 11] = [
+    const FOLDERS: &[&str] = &[
         "wire/",
         "lock-protocol/",
         "nvm-log/",
         "paxos/",
         "rsm/",
+        "rsm-service/",
         "lock-client/",
         "lock-server/",
         "lockctl/",

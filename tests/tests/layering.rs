@@ -21,17 +21,20 @@ const ALLOWED: [(&str, &[&str]); 13] = [
     ("plumeria-tests", &["wire", "nvm-log", "paxos", "lock-protocol", "rsm", "lock-client", "lock-server", "lockctl"]),
 ];
 
-/// Folders of deciding code.
-const CORES: [&str; 10] = [
+/// Folders and files of deciding code.
+const CORES: &[&str] = &[
     "lock-client/src/core",
     "lock-protocol/src",
     "lock-server/src/core",
     "lockctl/src/core",
     "nvm-log/src/core",
     "paxos/src",
-    "rsm/service/src/core",
+    "rsm-service/src/reachability.rs",
     "rsm/src/core",
-    "wire/src/core",
+    "wire/src/endpoint.rs",
+    "wire/src/pem.rs",
+    "wire/src/route.rs",
+    "wire/src/status.rs",
     "yfs/src/core",
 ];
 

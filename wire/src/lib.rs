@@ -34,22 +34,24 @@
 
 mod codec;
 mod connection;
-mod core;
 mod descriptors;
 mod dial;
+mod endpoint;
 mod handshake;
 mod hello;
 pub mod input;
 mod listener;
 mod look_up;
+mod pem;
+pub mod route;
 mod standby;
+pub mod status;
 mod tls;
 
-pub use crate::core::endpoint::{Endpoint, EndpointError};
-pub use crate::core::{route, status};
 pub use codec::{MAX_FRAME_BYTES, Postcard, Transport, add_frame, innermost, messages, transport, transport_after};
 pub use connection::Connection;
 pub use dial::{DialError, dial, dial_with};
+pub use endpoint::{Endpoint, EndpointError};
 pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welcome};
 pub use listener::Listener;
 pub use standby::STANDBY_REVISION;

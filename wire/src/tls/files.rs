@@ -17,8 +17,8 @@ use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 use webpki::EndEntityCert;
 
 use super::{Sides, TlsError, TlsFiles, any_member_name, member_name};
-use crate::core::pem;
 use crate::handshake::words;
+use crate::pem;
 
 /// Largest file that is read. Certificates need a few KiB.
 const FILE_MAX_BYTES: u64 = 1 << 20;

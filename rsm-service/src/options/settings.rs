@@ -115,7 +115,7 @@ pub fn is_in_memory(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::program::tests::{PROGRAM, flags};
+    use crate::program::tests::{PROGRAM, flags};
 
     const DIR: &str = env!("CARGO_MANIFEST_DIR");
     const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/data");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use wire::input::{self, find_character, line_of, or_variable};
 
-use crate::shell::member::list_warning;
+use crate::member::list_warning;
 use crate::{MemberList, MemberSettings, Program, ServeFlags};
 
 /// Largest file that is read.
@@ -108,7 +108,7 @@ fn without_strings(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::program::tests::{PROGRAM, flags};
+    use crate::program::tests::{PROGRAM, flags};
 
     const PLAIN: &str = "id = 2\ncluster = \"1=a:1,2=b:2\"\ndata-dir = \"/\"\n";
 

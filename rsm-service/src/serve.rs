@@ -16,12 +16,12 @@ use rustix::process::{Resource, Rlimit};
 use wire::Endpoint;
 
 #[cfg(feature = "break-points")]
-use crate::shell::control;
-use crate::shell::private_files::{make_new_files_private, warn_if_public};
-use crate::shell::service_manager::ServiceManager;
-use crate::shell::telemetry::logging::FILTER;
-use crate::shell::telemetry::metrics::status_text;
-use crate::shell::telemetry::spans::Spans;
+use crate::control;
+use crate::private_files::{make_new_files_private, warn_if_public};
+use crate::service_manager::ServiceManager;
+use crate::telemetry::logging::FILTER;
+use crate::telemetry::metrics::status_text;
+use crate::telemetry::spans::Spans;
 use crate::{EXIT_FAULT, Member, MemberSettings, Program, ServeError, StopSignals};
 
 /// Pause before the next attempt to start.

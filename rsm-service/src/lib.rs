@@ -29,27 +29,44 @@
 //!   can delay heartbeats.
 #![forbid(unsafe_code)]
 
-mod core;
-mod shell;
+mod calls;
+mod certificate_files;
+pub mod certificates;
+mod connections;
+#[cfg(feature = "break-points")]
+mod control;
+mod credentials;
+mod data_dir;
+mod member;
+mod options;
+mod output;
+mod ports;
+mod private_files;
+mod processes;
+mod program;
+mod reachability;
+mod serve;
+mod service_manager;
+mod signals;
+mod standby;
+mod status;
+mod telemetry;
 
-pub use crate::shell::calls::{Call, LargePlace, serve_calls};
-pub use crate::shell::certificate_files::CertsFlags;
-pub use crate::shell::certificates;
-pub use crate::shell::connections::Clients;
-pub use crate::shell::data_dir::DataDir;
-pub use crate::shell::member::{Member, MemberSettings, ServeError};
-pub use crate::shell::options::flags::{ServeFlags, path};
-pub use crate::shell::options::member_list::MemberList;
-pub use crate::shell::options::settings::is_in_memory;
-pub use crate::shell::output::{EXIT_FAULT, EXIT_USAGE, say};
-pub use crate::shell::ports::{endpoints, free_ports};
-pub use crate::shell::private_files::make_new_files_private;
-pub use crate::shell::processes::{Processes, own_folder, shell};
-pub use crate::shell::program::Program;
-pub use crate::shell::signals::StopSignals;
-pub use crate::shell::status::MemberWatch;
-pub use crate::shell::telemetry::collector::Collector;
-pub use crate::shell::telemetry::logging::LogFormat;
-pub use crate::shell::telemetry::metrics::{
-    ConnectionCounters, Families, Family, Labelled, MetricKind, Page, TurnedAway,
-};
+pub use crate::calls::{Call, LargePlace, serve_calls};
+pub use crate::certificate_files::CertsFlags;
+pub use crate::connections::Clients;
+pub use crate::data_dir::DataDir;
+pub use crate::member::{Member, MemberSettings, ServeError};
+pub use crate::options::flags::{ServeFlags, path};
+pub use crate::options::member_list::MemberList;
+pub use crate::options::settings::is_in_memory;
+pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
+pub use crate::ports::{endpoints, free_ports};
+pub use crate::private_files::make_new_files_private;
+pub use crate::processes::{Processes, own_folder, shell};
+pub use crate::program::Program;
+pub use crate::signals::StopSignals;
+pub use crate::status::MemberWatch;
+pub use crate::telemetry::collector::Collector;
+pub use crate::telemetry::logging::LogFormat;
+pub use crate::telemetry::metrics::{ConnectionCounters, Families, Family, Labelled, MetricKind, Page, TurnedAway};

@@ -18,9 +18,9 @@ use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinSet;
 use wire::{Connection, HELLO_TIMEOUT, Hello, HelloError, Listener, Role, Tls, Welcome};
 
-use crate::shell::standby::{Turns, new_primary};
-use crate::shell::status::MemberWatch;
-use crate::shell::telemetry::metrics::{Connected, Peer};
+use crate::standby::{Turns, new_primary};
+use crate::status::MemberWatch;
+use crate::telemetry::metrics::{Connected, Peer};
 use crate::{ConnectionCounters, Member, TurnedAway};
 
 /// Client connections, for requests and for callbacks together. A client has two to the primary, and

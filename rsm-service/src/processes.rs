@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use crate::shell::service_manager::SOCKET_VARIABLE;
+use crate::service_manager::SOCKET_VARIABLE;
 use crate::{DataDir, Program, StopSignals, say};
 
 /// Name of the variable with the process id of the parent. The processes must not outlive it.

@@ -66,7 +66,7 @@ impl DataDir {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::program::tests::PROGRAM;
+    use crate::program::tests::PROGRAM;
 
     #[test]
     fn directories_that_are_made_at_the_same_moment_have_different_names() {

@@ -15,10 +15,10 @@ use tokio::runtime;
 use tokio::task::JoinSet;
 use wire::{Endpoint, Listener};
 
-use crate::shell::connections::{Edge, accept_all};
-use crate::shell::credentials::watch_files;
-use crate::shell::status::MemberWatch;
-use crate::shell::telemetry::metrics::{Probe, answer_all};
+use crate::connections::{Edge, accept_all};
+use crate::credentials::watch_files;
+use crate::status::MemberWatch;
+use crate::telemetry::metrics::{Probe, answer_all};
 use crate::{Clients, Collector, ConnectionCounters, Families, LogFormat, Program};
 
 /// Settings of a member.

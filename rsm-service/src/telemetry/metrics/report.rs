@@ -9,7 +9,7 @@ use wire::status::Role;
 use super::counters::ConnectionCounters;
 use super::families::*;
 use super::page::Page;
-use crate::shell::status::{MemberWatch, own_role};
+use crate::status::{MemberWatch, own_role};
 
 /// The replica thread begins a round every few milliseconds. If it has begun none for this long,
 /// the thread or its medium hangs. The longest legitimate round installs a snapshot of a million

@@ -14,11 +14,11 @@ use tracing_subscriber::{EnvFilter, Layer};
 use wire::input::{self, find_character, quoted};
 
 use crate::Program;
-use crate::shell::telemetry::spans::{SpanLayer, warn_about_numbers};
+use crate::telemetry::spans::{SpanLayer, warn_about_numbers};
 
 /// Default filter: warnings, and where the member serves. It leaves out the spans of tarpc, because
 /// one span for each call would cost more than half of the throughput.
-pub(crate) const FILTER: &str = "warn,rsm_service::shell::serve=info";
+pub(crate) const FILTER: &str = "warn,rsm_service::serve=info";
 /// This crate, as `RUST_LOG` names it.
 const OWN_CRATE: &str = "rsm_service";
 /// Crates whose names may stand alone in `RUST_LOG`, beside those of the program.
@@ -133,7 +133,7 @@ impl fmt::Display for LogFormat {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::program::tests::PROGRAM;
+    use crate::program::tests::PROGRAM;
 
     #[test]
     fn a_mistyped_filter_is_refused() {

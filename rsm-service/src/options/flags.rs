@@ -17,9 +17,9 @@ use wire::Endpoint;
 use wire::input::{self, or_variable};
 
 use crate::Program;
-use crate::shell::options::member_list::MemberList;
-use crate::shell::telemetry::collector::Collector;
-use crate::shell::telemetry::logging::LogFormat;
+use crate::options::member_list::MemberList;
+use crate::telemetry::collector::Collector;
+use crate::telemetry::logging::LogFormat;
 
 /// Sizes of the log, in MiB. The smallest one has room for the largest batch, the largest one can
 /// be mapped as a whole.

@@ -9,7 +9,7 @@ use rsm::{Durability, Handle, Incarnation, Kind, MemberId, Slot, SlotState, Stat
 use wire::Hello;
 use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};
 
-use crate::core::reachability::Reachability;
+use crate::reachability::Reachability;
 
 /// Time between two looks at what the other members have acknowledged.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rsm::Handle;
 
-use crate::shell::telemetry::metrics::{SILENT_MAX, status_text};
+use crate::telemetry::metrics::{SILENT_MAX, status_text};
 
 /// Variable with the socket's path, or with @ and a name in the abstract namespace.
 pub(crate) const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
