@@ -40,10 +40,12 @@ pub enum Mutant {
     IgnoresForce,
     /// L27: the client keeps a lock with a value cached, and serves other users with that grant.
     CachesValue,
+    /// L28: the client releases a grant whose guard became invalid before the time that it reported.
+    BreaksPromise,
 }
 
 /// All known bugs, with their names on the command line.
-pub const MUTANTS: [(&str, Mutant); 16] = [
+pub const MUTANTS: [(&str, Mutant); 17] = [
     ("lease-from-answer", Mutant::LeaseFromAnswer),
     ("no-margin", Mutant::NoMargin),
     ("any-stamp", Mutant::AnyStamp),
@@ -60,6 +62,7 @@ pub const MUTANTS: [(&str, Mutant); 16] = [
     ("releases-unflushed", Mutant::ReleasesUnflushed),
     ("ignores-force", Mutant::IgnoresForce),
     ("caches-value", Mutant::CachesValue),
+    ("breaks-promise", Mutant::BreaksPromise),
 ];
 
 #[cfg(any(test, feature = "mutants"))]
@@ -79,7 +82,7 @@ mod tests {
     use super::*;
     use crate::core::cache::tests::scenarios::{self as lock, forced, mode_change, turns};
     use crate::core::session::tests as lease;
-    use crate::shell::tests::session;
+    use crate::shell::tests::session::{self, promises};
 
     /// A test for each bug. It passes without the bug and fails with it.
     const SCENARIOS: [(Mutant, fn()); MUTANTS.len()] = [
@@ -111,6 +114,10 @@ mod tests {
             forced::l23_the_end_of_a_grant_by_force_is_confirmed_without_a_flush_when_its_guard_is_dropped,
         ),
         (Mutant::CachesValue, turns::l27_a_grant_with_a_value_serves_no_user_after_its_last_one),
+        (
+            Mutant::BreaksPromise,
+            promises::l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time,
+        ),
     ];
 
     #[test]

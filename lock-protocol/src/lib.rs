@@ -97,6 +97,8 @@
 //!   (`lock-server/src/core/primary/change_log.rs`)
 //! - **L27, value.** A value belongs to one grant. The client releases such a grant after its last
 //!   use instead of caching it. (`lock-client/src/core/cache.rs`)
+//! - **L28, promise.** The client gives up a grant in use only when its guards are dropped, or the
+//!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
 //!
 //! # Limits
 //!

@@ -153,6 +153,9 @@ impl LockClient {
 
     /// Invalidates all guards, flushes all locks and ends the session. Its locks are then free.
     ///
+    /// Drop the guards first. If a guard has reported a time with [`LockGuard::valid_for`], this
+    /// function waits until the guard is dropped or that time has passed.
+    ///
     /// # Errors
     /// See [`CloseError`]. After `Unflushed` the session still exists, and `close` can be called
     /// again.
@@ -168,7 +171,8 @@ impl LockClient {
 
     /// Like [`LockClient::abandon`], but the server ends the session at once. The lock delay and
     /// the recovery that follow an expiry also begin at once. All guards are invalid before the
-    /// server is asked. Running hooks are not awaited.
+    /// server is asked. This function waits only for guards and running hooks that have reported a time
+    /// with `valid_for`, until they have ended or that time has passed.
     ///
     /// # Errors
     /// No primary confirmed the end. The locks are free when the lease ends.

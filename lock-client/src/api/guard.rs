@@ -60,16 +60,24 @@ impl LockGuard {
     /// The thread, process or machine can stop between this call and your next write, and the lease
     /// can end in that time. [`LockGuard::token`] protects such a write.
     pub fn is_valid(&self) -> bool {
-        !self.valid_for().is_zero()
+        !self.left(LocalLock::valid_for).is_zero()
     }
 
     /// Time for which the guard stays valid even if the lease is not renewed; zero if it is
     /// invalid. Use it as the limit of an I/O timeout.
+    ///
+    /// The result is a promise. If the guard becomes invalid earlier, the client keeps the lock until
+    /// this time has passed or the guard is dropped. [`crate::LockClient::close`] waits for that, too.
+    /// Only an operator who takes the lock by force without waiting can break the promise.
     pub fn valid_for(&self) -> Duration {
+        self.left(LocalLock::promise)
+    }
+
+    fn left(&self, read: fn(&LocalLock, GuardKey) -> Duration) -> Duration {
         if self.dead.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
-        let left = self.local.valid_for(self.key);
+        let left = read(&self.local, self.key);
         if left.is_zero() {
             self.dead.store(true, Ordering::Relaxed);
         }

@@ -15,6 +15,8 @@
 //! - **Downgrading** and **Upgrading**: The server has not answered the change of the mode.
 //! - **Forced**: An operator ended the grant. The client releases it when its last user has
 //!   stopped.
+//! - **Ending**: The session ends without a flush. The grant ends with it, so the client sends no
+//!   release.
 //!
 //! # Why it is correct
 //!
@@ -32,6 +34,8 @@
 //!   it, and its guards are invalid. When all of them are dropped, a release confirms the end.
 //!   Fencing tokens of a name only grow, so it is enough to store the greatest token of a dead
 //!   grant.
+//! - **A reported validity is a promise (L28).** A user whose guard became invalid early still
+//!   counts, until it drops the guard or the reported time has passed.
 //! - **Shared users keep the lock during a downgrade.** The flush before the downgrade writes out
 //!   the changes of an exclusive user, and that user has already stopped.
 //! - **A value ends with its user (L27).** When the last user of a grant with a value stops, the
@@ -49,6 +53,7 @@ mod forced;
 mod give_back;
 mod mode_change;
 mod notices;
+mod promise;
 mod sets;
 
 use std::collections::VecDeque;
@@ -58,6 +63,7 @@ use lock_protocol::{Command, FencingToken, LockName, Mode, RequestNumber};
 use crate::mutant::{self, Mutant};
 pub use effect::GuardKey;
 pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
+use promise::StaleUsers;
 pub(crate) use sets::SetId;
 
 /// Most local users that a lock serves while other sessions wait for it. A greater number would
@@ -100,6 +106,7 @@ enum State {
     Downgrading { number: RequestNumber, grant: Grant, revoked: bool },
     Upgrading { number: RequestNumber, grant: Grant, revoked: bool },
     Forced { token: FencingToken, hook: Option<FencingToken>, valid_until_ns: Option<u64> },
+    Ending { hook: Option<FencingToken> },
 }
 
 #[derive(Debug)]
@@ -129,6 +136,10 @@ pub struct CachedLock<W> {
     exclusive: bool,
     /// The lease term of the users counted above.
     term: u64,
+    /// Boot time until which the current users or the flush hook may rely on the grant, ns. 0 if
+    /// they have no promise.
+    promised_ns: u64,
+    stale: Option<StaleUsers>,
     waiters: VecDeque<LocalWaiter<W>>,
     next_waiter: u64,
     /// The lock set that asked for the grant, until its user is served.
@@ -160,6 +171,8 @@ impl<W> CachedLock<W> {
             users: 0,
             exclusive: false,
             term,
+            promised_ns: 0,
+            stale: None,
             // Most locks never have two waiters, and an empty queue would grow to four places.
             waiters: VecDeque::with_capacity(1),
             next_waiter: 0,
@@ -189,13 +202,13 @@ impl<W> CachedLock<W> {
     /// the value of an earlier user allows no new user.
     fn is_free_for(&self, mode: Mode) -> bool {
         match self.users {
-            0 => !self.has_value(),
+            0 => self.stale.is_none() && !self.has_value(),
             _ => mode == Mode::Shared && !self.exclusive,
         }
     }
 
-    /// A guard was released. If no other user shares the lock, the session gives it back, so the
-    /// next user gets a later grant.
+    /// Ends a use like [`CachedLock::end_cached`], but does not keep the lock cached. If no other user
+    /// shares the lock, the session releases it, so the next user gets a later grant.
     pub fn end_uncached(&mut self, term: u64, token: FencingToken, step: &mut Step<'_, W>) {
         self.end_cached(term, token);
         let given_up = self.given_up();
@@ -236,6 +249,7 @@ impl<W> CachedLock<W> {
 
     /// Does everything that the state allows: serves waiters, asks for the lock, or gives it back.
     pub fn settle(&mut self, step: &mut Step<'_, W>) {
+        self.expire_promise(step.now_ns);
         self.end_assembly(step);
         self.serve(step);
         match &self.state {
@@ -263,13 +277,13 @@ impl<W> CachedLock<W> {
                 let cancel = step.outbox.send(Command::Cancel { name: self.name.clone(), acquire });
                 self.state = State::Cancelling { acquire: (!queued).then_some(acquire), cancel: Some(cancel) };
             }
-            State::Forced { token, hook: None, .. } if self.users == 0 => self.confirm_forced(*token, step),
+            State::Forced { token, hook: None, .. } if !self.has_users() => self.confirm_forced(*token, step),
             State::Held { grant, yielding: Some(Yielding { to: Some(Mode::Shared), .. }) }
                 if self.users > 0 && !self.exclusive && step.live && !self.waits_exclusively() =>
             {
                 self.flush(*grant, Some(Mode::Shared), step);
             }
-            State::Held { grant, yielding } if self.users == 0 && step.live => {
+            State::Held { grant, yielding } if !self.has_users() && step.live => {
                 let (grant, yielding) = (*grant, *yielding);
                 let unserved = self.waiters.front().map(|waiter| waiter.mode);
                 match yielding {
@@ -369,8 +383,8 @@ impl<W> CachedLock<W> {
     }
 
     /// The lease ran out: the guards of earlier terms are dead and do not count. Their users did
-    /// not know when they lost the lock, so a grant that was in use is given back as soon as the
-    /// lease is in force again (L10).
+    /// not know when they lost the lock, so a grant that was in use is given back when the
+    /// lease is in force again (L10) and no user relies on a promise (L28).
     pub fn suspend(&mut self, term: u64) {
         let given_up = self.given_up();
         if self.users > 0 {
@@ -382,9 +396,11 @@ impl<W> CachedLock<W> {
                 _ => {}
             }
         }
+        self.make_stale(self.users);
         self.users = 0;
         self.exclusive = false;
         self.term = term;
+        self.forget_unused_promise();
     }
 
     /// Gives back a cached lock. Returns false if it is in use, if it is not cached, or if the
@@ -401,20 +417,35 @@ impl<W> CachedLock<W> {
     /// `flushes` is true. The client forgets every other grant, because the end of the session
     /// frees it.
     pub fn close(&mut self, term: u64, flushes: bool, step: &mut Step<'_, W>) {
+        let upgrader = self.upgrader.take();
+        if let Some(Upgrader { guard, .. }) = upgrader {
+            self.end_cached(guard.term, guard.token);
+        }
         self.suspend(term);
         self.closed = true;
         let waiters = self.waiters.drain(..).map(|waiter| waiter.waiter);
-        let all = waiters.chain(self.upgrader.take().map(|upgrader| upgrader.waiter));
+        let all = waiters.chain(upgrader.map(|upgrader| upgrader.waiter));
         step.effects.extend(all.map(|waiter| Effect::End { waiter }));
-        match &self.state {
-            State::Held { grant, .. } if grant.used && flushes => self.flush(*grant, None, step),
+        self.assembling = None;
+        self.expire_promise(step.now_ns);
+        match self.state {
+            State::Held { grant, .. } if grant.used && flushes && !self.has_users() => self.flush(grant, None, step),
+            State::Held { grant, .. } if grant.used && flushes => {}
             State::Flushing { .. } if flushes => {}
             State::Forced { .. } if flushes => self.settle(step),
+            // A hook that blocks cannot be stopped, so it counts as a user until it returns.
+            State::Flushing { grant: Grant { token, .. }, .. } | State::Forced { hook: Some(token), .. } => {
+                self.make_stale(1);
+                self.state = State::Ending { hook: (self.promised_ns > 0).then_some(token) };
+            }
+            State::Held { grant: Grant { used: true, .. }, .. } | State::Forced { .. } => {
+                self.state = State::Ending { hook: None };
+            }
+            State::Ending { .. } => {}
             // If these were forgotten, the client would answer a revoke with a second release.
             State::Releasing { .. } | State::Downgrading { .. } | State::Upgrading { .. } => {}
             _ => self.state = State::Unknown,
         }
-        self.assembling = None;
     }
 
     /// The lock's name.
@@ -431,11 +462,16 @@ impl<W> CachedLock<W> {
     /// users, or other sessions that the server has reported.
     pub fn is_in_use(&self) -> bool {
         match self.state {
-            State::Held { .. } => self.users > 0,
+            State::Held { .. } => self.has_users(),
             State::Asking { queued, .. } => queued,
             State::Gathering { .. } | State::Flushing { .. } | State::Forced { .. } => true,
             _ => false,
         }
+    }
+
+    /// Whether a local user has the lock in a mode that conflicts with this one.
+    pub fn is_used_against(&self, mode: Mode) -> bool {
+        self.users > 0 && (self.exclusive || mode == Mode::Exclusive)
     }
 
     /// Whether it is cached: the session holds it, and no user has it or waits for it.
@@ -445,12 +481,12 @@ impl<W> CachedLock<W> {
 
     /// Whether the client can forget this entry.
     pub fn is_unknown(&self) -> bool {
-        self.users == 0 && self.waiters.is_empty() && self.state == State::Unknown
+        !self.is_wanted() && self.state == State::Unknown
     }
 
     /// Whether a local user has it or waits for it.
     pub fn is_wanted(&self) -> bool {
-        self.users > 0 || !self.waiters.is_empty()
+        self.has_users() || !self.waiters.is_empty()
     }
 
     /// Boot time at which a user last got it, ns.

@@ -170,7 +170,7 @@ impl Clerk {
         let session = locks.session();
         let deadline = session.is_live().then(|| session.deadline_ns());
         let exchange = self.exchange.as_ref().map(|exchange| exchange.next_ns(now_ns, &session));
-        [repair, report, close, deadline, exchange].into_iter().flatten().min()
+        [repair, report, close, deadline, exchange, locks.promise_end_ns()].into_iter().flatten().min()
     }
 
     fn dial_timeout(&self, locks: &impl Locks) -> Duration {

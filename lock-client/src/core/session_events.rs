@@ -92,6 +92,9 @@ pub(crate) trait Locks {
     /// Continues [`Locks::settle_all`] if there are locks left.
     fn settle_more(&self);
 
+    /// Earliest boot time at which a lock's promise to its stale users ends, ns.
+    fn promise_end_ns(&self) -> Option<u64>;
+
     /// Releases some of the cached locks that were idle for too long or exceed the cache's limit.
     fn sweep(&self);
 
@@ -153,14 +156,21 @@ pub(crate) trait Locks {
 pub(crate) fn on_time(locks: &impl Locks, now: Clocks) {
     let change = locks.session().on_time(now);
     on_lease_change(locks, change);
+    if locks.promise_end_ns().is_some_and(|end_ns| end_ns <= now.boot_ns) {
+        locks.settle_all();
+    }
 }
 
 /// Takes in the answer to a keep-alive. Returns whether it brought a revoke that the client did not
 /// know.
 pub(crate) fn on_renewed(locks: &impl Locks, now: Clocks, renewed: Renewed) -> bool {
+    // The server does not block a forced lock for the renewed lease. So its guards must be invalid
+    // before they can report the new deadline (L28).
+    let (forced, others) = renewed.notices.into_iter().partition(|notice| matches!(notice, Notice::Forced { .. }));
+    on_notices(locks, forced);
     let change = locks.session().on_renewed(renewed.stamp, now);
     on_lease_change(locks, change);
-    on_notices(locks, renewed.notices)
+    on_notices(locks, others)
 }
 
 fn on_lease_change(locks: &impl Locks, change: LeaseChange) {

@@ -7,7 +7,9 @@ use futures::future::select;
 use lock_protocol::{Refusal, SessionEnd};
 
 use crate::api::error::{AcquireError, CloseError, QueryError};
+use crate::core::cache::CachedLock;
 use crate::core::session_events::{self, Locks, Stage};
+use crate::shell::local_lock::Reply;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 
@@ -17,6 +19,10 @@ pub(crate) struct Leaving {
     pub(super) message: Option<SessionEnd>,
     /// The last answer of a server that did not end the session.
     pub(super) refusal: Option<Refusal>,
+}
+
+fn has_stale_users(cache: &CachedLock<Reply>) -> bool {
+    cache.stale_until_ns().is_some()
 }
 
 impl Shared {
@@ -43,6 +49,7 @@ impl Shared {
             Stage::Open | Stage::Closing | Stage::Leaving => {}
         }
         self.end_locks(|locks| session_events::begin_close(locks, false));
+        self.until_no_lock(has_stale_users).await;
         self.leave_server(Some(SessionEnd::Abandoned)).await
     }
 
@@ -78,8 +85,10 @@ impl Shared {
             Stage::Open | Stage::Closing | Stage::Leaving => {}
         }
         session_events::begin_close(self, self.releaser.has_revoke_hook());
+        // This takes at most one lease, because the guards are invalid and get no new promise.
+        self.until_no_lock(has_stale_users).await;
         let lease = self.session.lock().lease();
-        if self.within(lease, self.all_flushed()).await.is_none() {
+        if self.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
             let unflushed = self.unflushed();
             if let Some(first) = unflushed.first().cloned() {
                 return Err(CloseError::Unflushed { count: unflushed.len(), first });
@@ -88,18 +97,19 @@ impl Shared {
         Ok(self.stage())
     }
 
-    async fn all_flushed(&self) {
-        // Waits for each lock until it is flushed. An unanswered downgrade can lead to another
-        // flush later, so the outer loop checks all locks again.
-        while !self.unflushed().is_empty() {
+    /// Waits until `is_busy` is false for every lock, or the session has ended.
+    async fn until_no_lock(&self, is_busy: fn(&CachedLock<Reply>) -> bool) {
+        // An unanswered downgrade can lead to another flush later, so the outer loop checks all locks
+        // again.
+        while self.table.locals().iter().any(|local| local.look(is_busy)) {
             for local in self.table.locals() {
-                while local.look(|cache| cache.is_flushing()) {
+                while local.look(is_busy) {
                     let mut stepped = std::pin::pin!(Arc::clone(&self.stepped).notified_owned());
                     stepped.as_mut().enable();
                     if self.is_over() {
                         return;
                     }
-                    if local.look(|cache| cache.is_flushing()) {
+                    if local.look(is_busy) {
                         stepped.await;
                     }
                 }

@@ -35,6 +35,9 @@ pub(crate) struct Lease {
     pub(crate) clock: Clock,
     /// Boot time, ns. 0 while the lease is not in force, and [`ENDED_NS`] when the session is over.
     deadline_ns: AtomicU64,
+    /// Deadline that was in force when the lease last ended, in boot time, ns. It lies in the future
+    /// if the lease ended because real time ran ahead.
+    lapsed_deadline_ns: AtomicU64,
     term: AtomicU64,
     /// Lease term that a lock joins at its next use. During a close it stays behind `term`, so that
     /// no lock serves a user in the new term before it is closed.
@@ -85,7 +88,9 @@ impl Lease {
     /// [`Lease::extend`].
     pub(crate) fn end_term(&self) -> u64 {
         // An error means that the lease has ended for good.
-        self.set_deadline(0).ok();
+        if let Ok(deadline_ns) = self.set_deadline(0) {
+            self.lapsed_deadline_ns.fetch_max(deadline_ns, Ordering::SeqCst);
+        }
         let term = self.term.fetch_add(1, Ordering::SeqCst) + 1;
         if !self.closing.load(Ordering::SeqCst) {
             self.lock_term.fetch_max(term, Ordering::SeqCst);
@@ -114,6 +119,10 @@ impl Lease {
         self.term.load(Ordering::Acquire)
     }
 
+    pub(crate) fn lapsed_deadline_ns(&self) -> u64 {
+        self.lapsed_deadline_ns.load(Ordering::SeqCst)
+    }
+
     #[inline]
     pub(crate) fn lock_term(&self) -> u64 {
         self.lock_term.load(Ordering::Acquire)
@@ -137,8 +146,13 @@ impl Lease {
 
     /// How long the lease is in force from now on. Zero if it is not.
     pub(crate) fn left(&self) -> Duration {
+        self.left_and_deadline().0
+    }
+
+    /// [`Lease::left`], and the boot time at which it ends, ns.
+    pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
         let deadline_ns = self.deadline_ns.load(Ordering::Acquire);
-        valid_for(0, 0, deadline_ns, self.lead_max_ns.load(Ordering::Acquire), self.clock.now())
+        (valid_for(0, 0, deadline_ns, self.lead_max_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
     }
 
     /// Waits until the lease is not in force.

@@ -38,6 +38,7 @@ pub(crate) struct Decided {
     unsent: bool,
     wanted: bool,
     queued: bool,
+    stale_until_ns: Option<u64>,
 }
 
 /// A lock that the client knows.
@@ -74,12 +75,21 @@ impl LocalLock {
         self.lease.valid_for(guard.term)
     }
 
+    /// Like [`LocalLock::valid_for`], and the client keeps the grant for that time (L28).
+    pub(crate) fn promise(&self, guard: GuardKey) -> Duration {
+        self.promise_with(|cache, until_ns| guard.term == self.lease.term() && cache.promise(guard, until_ns))
+    }
+
     /// How long the revoke hook may write under this grant from now on. Zero if it must stop.
-    pub(crate) fn to_flush_for(&self, token: FencingToken) -> Duration {
-        match self.look(|cache| cache.is_to_flush(token)) {
-            true => self.lease.left(),
-            false => Duration::ZERO,
-        }
+    pub(crate) fn promise_hook(&self, token: FencingToken) -> Duration {
+        self.promise_with(|cache, until_ns| cache.promise_hook(token, until_ns))
+    }
+
+    /// The core records the promise under its mutex. So it either knows the promise when the guard
+    /// dies, or it refuses the promise.
+    fn promise_with(&self, record: impl FnOnce(&mut CachedLock<Reply>, u64) -> bool) -> Duration {
+        let (left, until_ns) = self.lease.left_and_deadline();
+        if !left.is_zero() && record(&mut self.lock(), until_ns) { left } else { Duration::ZERO }
     }
 
     /// A guard, if the lock is cached and free.
@@ -219,7 +229,7 @@ impl LocalLock {
             self.forced.store(cache.forced().0, Ordering::Release);
         }
         let (unsent, wanted, queued) = (outbox.has_unsent(), cache.is_wanted(), cache.queued().is_some());
-        (result, Decided { effects, forced, unsent, wanted, queued })
+        (result, Decided { effects, forced, unsent, wanted, queued, stale_until_ns: cache.stale_until_ns() })
     }
 
     /// Carries out a decision. The caller holds no mutex.
@@ -232,6 +242,9 @@ impl LocalLock {
         }
         if done.queued {
             shared.on_queued(&self.name);
+        }
+        if let Some(until_ns) = done.stale_until_ns {
+            shared.on_stale(until_ns);
         }
         shared.stepped.notify_waiters();
         if !done.wanted && self.lease.is_orphaned() {
@@ -253,6 +266,8 @@ impl LocalLock {
         }
         let term = self.lease.lock_term();
         if cache.term() < term {
+            // Users that only call `is_valid` also get the time that the lease had left.
+            cache.keep_until(self.lease.lapsed_deadline_ns());
             cache.suspend(term);
         }
         cache

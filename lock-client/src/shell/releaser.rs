@@ -59,7 +59,7 @@ impl Revocation {
     /// another client may get the lock soon. The client drops the future of an async hook in this
     /// case. A hook that blocks must check this value before each write.
     pub fn valid_for(&self) -> Duration {
-        self.local.to_flush_for(self.token)
+        self.local.promise_hook(self.token)
     }
 }
 

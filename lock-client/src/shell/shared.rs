@@ -88,6 +88,9 @@ pub(crate) struct Shared {
     is_sweeping: AtomicBool,
     /// Next shard of the table whose locks have to settle after a renewal of the lease.
     next_shard: AtomicUsize,
+    /// Earliest boot time at which a lock's promise to its stale users ends, ns. `u64::MAX` if there is
+    /// none. [`Locks::settle_all`] computes it again.
+    promise_end_ns: AtomicU64,
     /// The clerk's runtime. Its timers also work for callers without a runtime.
     pub(crate) handle: Handle,
     me: Weak<Shared>,
@@ -129,6 +132,7 @@ impl Shared {
             queued: Mutex::new(BTreeSet::new()),
             is_sweeping: AtomicBool::new(false),
             next_shard: AtomicUsize::new(usize::MAX),
+            promise_end_ns: AtomicU64::new(u64::MAX),
             handle,
             me: Weak::clone(me),
         })
@@ -173,6 +177,13 @@ impl Shared {
     /// The acquire of this lock is queued at the server.
     pub(crate) fn on_queued(&self, name: &LockName) {
         self.queued.lock().insert(name.clone());
+    }
+
+    /// A lock has stale users until this boot time, ns. The clerk lets it settle then.
+    pub(crate) fn on_stale(&self, until_ns: u64) {
+        if self.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
+            self.work.notify_one();
+        }
     }
 
     /// Ends the session on this side, with its guards and waiters. The clerk stops.
@@ -302,8 +313,13 @@ impl Locks for Shared {
     }
 
     fn settle_all(&self) {
+        self.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
         self.next_shard.store(0, Ordering::Relaxed);
         self.settle_more();
+    }
+
+    fn promise_end_ns(&self) -> Option<u64> {
+        Some(self.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
     }
 
     fn settle_more(&self) {

@@ -81,6 +81,11 @@ impl HookCall {
         self.0.is_moot()
     }
 
+    /// As [`crate::Revocation::valid_for`].
+    pub fn valid_for(&self) -> Duration {
+        self.0.local.promise_hook(self.0.token)
+    }
+
     /// The hook succeeded, or was stopped because it is moot.
     pub fn end(self, client: &SimulatedClient, now: Clocks) {
         client.set_clocks(now);
@@ -187,6 +192,12 @@ impl SimulatedClient {
         async move { shared.close().await }.boxed()
     }
 
+    /// As [`crate::LockClient::abandon_now`], without a limit for the time that the server takes.
+    pub fn abandon_now(&self) -> BoxFuture<'static, Result<(), CloseError>> {
+        let shared = Arc::clone(&self.shared);
+        async move { shared.abandon_now().await }.boxed()
+    }
+
     /// As [`crate::LockClient::abandon`].
     pub fn abandon(&self, now: Clocks) {
         self.set_clocks(now);
@@ -194,7 +205,7 @@ impl SimulatedClient {
     }
 
     /// How long this guard is valid from now on. In contrast to
-    /// [`LockGuard::valid_for`], the answer does not depend on earlier answers.
+    /// [`LockGuard::valid_for`], the answer does not depend on earlier answers and promises nothing.
     pub fn valid_for(&self, name: &LockName, guard: GuardKey, now: Clocks) -> Duration {
         self.set_clocks(now);
         self.shared.table.find(name.as_str()).map_or(Duration::ZERO, |lock| lock.valid_for(guard))

@@ -28,6 +28,9 @@ impl<W> CachedLock<W> {
         if term == self.term && token > self.uncounted {
             self.users -= 1;
             self.exclusive = false;
+            self.forget_unused_promise();
+        } else if token > self.uncounted {
+            self.end_stale_guard(term);
         }
         self.waiters.is_empty()
             && matches!(self.state, State::Held { yielding: None, .. })

@@ -30,6 +30,7 @@ impl<W> CachedLock<W> {
             // The answer to the unanswered request will say that the grant is gone.
             State::Downgrading { grant, .. } | State::Upgrading { grant, .. } if grant.token <= token => return,
             State::Releasing { token: released, .. } if *released == token => return,
+            State::Ending { .. } => return,
             State::Unknown => return self.release(token, None, step),
             State::Asking { number, mode, queued } => {
                 if *queued {
@@ -60,7 +61,7 @@ impl<W> CachedLock<W> {
     }
 
     pub(super) fn confirm_forced(&mut self, token: FencingToken, step: &mut Step<'_, W>) {
-        (self.users, self.exclusive) = (0, false);
+        (self.users, self.exclusive, self.stale) = (0, false, None);
         self.uncounted = token;
         self.release(token, self.wanted_mode(), step);
     }

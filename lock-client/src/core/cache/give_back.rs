@@ -25,6 +25,10 @@ impl<W> CachedLock<W> {
             hook.take_if(|running| *running == token);
             return self.settle(step);
         }
+        if self.state == (State::Ending { hook: Some(token) }) {
+            self.state = State::Ending { hook: None };
+            return self.end_stale_user();
+        }
         let State::Flushing { grant, to, revoked } = self.state else { return };
         if grant.token != token {
             return;
@@ -41,6 +45,7 @@ impl<W> CachedLock<W> {
     pub(super) fn release(&mut self, token: FencingToken, requeue: Option<Mode>, step: &mut Step<'_, W>) {
         let number = step.outbox.send(Command::Release { name: self.name.clone(), token, requeue });
         self.state = State::Releasing { number, token, requeue };
+        self.forget_unused_promise();
     }
 
     /// Whether a hook runs for this lock, or has failed and will run again.

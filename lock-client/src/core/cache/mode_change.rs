@@ -75,7 +75,7 @@ impl<W> CachedLock<W> {
     }
 
     /// Whether the guard is valid while the lease is in force.
-    fn is_alive(&self, guard: GuardKey) -> bool {
+    pub(super) fn is_alive(&self, guard: GuardKey) -> bool {
         guard.term == self.term && guard.token > self.forced
     }
 }

@@ -1,5 +1,7 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
+pub(crate) mod promises;
+
 use std::collections::BTreeMap;
 
 use futures::future::{BoxFuture, FutureExt};

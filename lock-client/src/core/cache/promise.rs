@@ -1,0 +1,97 @@
+//! The promise of `valid_for` (L28).
+//!
+//! A user that has read how long its guard is valid may write for that time without another check.
+//! But a guard can become invalid earlier: the time of day steps forward, or the program closes the
+//! client. The user then counts as *stale*. While a lock has stale users, it serves no other user,
+//! and the client neither releases it nor ends the session. A stale user stops counting when it
+//! drops its guard, or when the promised boot time has passed.
+
+use lock_protocol::FencingToken;
+
+use super::{CachedLock, GuardKey, State};
+use crate::mutant::{self, Mutant};
+
+/// Users whose guards are invalid, and who may still rely on a promise. They all belong to one
+/// lease term, because the lock serves no new user before they have stopped.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StaleUsers {
+    count: u32,
+    term: u64,
+    /// Boot time at which the last promise ends, ns.
+    until_ns: u64,
+}
+
+impl<W> CachedLock<W> {
+    /// Promises the user of a guard that the client keeps the grant until this boot time, ns.
+    /// Returns false and promises nothing if the guard is invalid.
+    pub fn promise(&mut self, guard: GuardKey, until_ns: u64) -> bool {
+        let is_alive = self.is_alive(guard);
+        if is_alive {
+            self.keep_until(until_ns);
+        }
+        is_alive
+    }
+
+    /// Like [`CachedLock::promise`], for the flush hook of a grant.
+    pub fn promise_hook(&mut self, token: FencingToken, until_ns: u64) -> bool {
+        let may_write = self.is_to_flush(token);
+        if may_write {
+            self.keep_until(until_ns);
+        }
+        may_write
+    }
+
+    /// The current users may rely on the grant until this boot time, ns.
+    pub fn keep_until(&mut self, until_ns: u64) {
+        if self.users > 0 || self.is_flushing() {
+            self.promised_ns = self.promised_ns.max(until_ns);
+        }
+    }
+
+    /// Boot time until which stale users may rely on the grant, ns. `None` if there are none. The
+    /// caller must call [`CachedLock::settle`] at this time.
+    pub fn stale_until_ns(&self) -> Option<u64> {
+        self.stale.map(|stale| stale.until_ns)
+    }
+
+    /// Counts this number of users of the current lease term as stale, if they have a promise.
+    pub(super) fn make_stale(&mut self, count: u32) {
+        if count > 0 && self.promised_ns > 0 && !mutant::is(Mutant::BreaksPromise) {
+            let stale = self.stale.get_or_insert(StaleUsers { count: 0, term: self.term, until_ns: 0 });
+            stale.count += count;
+            stale.until_ns = stale.until_ns.max(self.promised_ns);
+        }
+    }
+
+    /// A guard of an earlier lease term was dropped.
+    pub(super) fn end_stale_guard(&mut self, term: u64) {
+        if self.stale.is_some_and(|stale| stale.term == term) {
+            self.end_stale_user();
+        }
+    }
+
+    /// One stale user has stopped.
+    pub(super) fn end_stale_user(&mut self) {
+        self.stale =
+            self.stale.filter(|stale| stale.count > 1).map(|stale| StaleUsers { count: stale.count - 1, ..stale });
+    }
+
+    /// Forgets the stale users if their promise has ended.
+    pub(super) fn expire_promise(&mut self, now_ns: u64) {
+        self.stale.take_if(|stale| stale.until_ns <= now_ns);
+    }
+
+    /// Forgets the promise if no user or hook can rely on it.
+    #[inline]
+    pub(super) fn forget_unused_promise(&mut self) {
+        if self.users == 0 && matches!(self.state, State::Held { .. } | State::Releasing { .. }) {
+            self.promised_ns = 0;
+        }
+    }
+
+    /// Whether a local user relies on the grant.
+    #[inline]
+    pub(super) fn has_users(&self) -> bool {
+        self.users > 0 || self.stale.is_some()
+    }
+}

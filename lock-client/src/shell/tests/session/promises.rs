@@ -1,0 +1,152 @@
+//! Every way in which a guard becomes invalid before the time that it reported (L28).
+
+use super::*;
+
+impl Script {
+    /// User 'a' has the lock with token 5, and has read that its guard is valid for 9 s.
+    fn promise(&mut self) {
+        self.use_lock(5);
+        assert_eq!(self.guards[&'a'][0].valid_for().as_millis(), 9_000);
+    }
+
+    /// Lets time pass while the server answers every keep-alive.
+    fn run_renewed(&mut self, ms: u64) {
+        for _ in 0..ms / 100 {
+            self.run(100);
+            for stamp in self.stamps() {
+                self.renew(stamp, Vec::new());
+            }
+        }
+    }
+
+    /// The time of day steps forward, and the session resumes within 3 s.
+    fn step_time_of_day(&mut self) {
+        self.now.real_ns += 5_000 * MS;
+        self.run_renewed(3_000);
+        assert!(self.is_told(SessionEvent::Resumed) && !self.is_valid('a'));
+    }
+
+    fn keeps_lock(&mut self) -> bool {
+        !self.is_flushing() && self.submitted().is_empty() && !self.is_leaving()
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.any_clerk(|effect| matches!(effect, ClerkEffect::Close(_)))
+    }
+
+    fn poll(&mut self, ending: &mut BoxFuture<'static, Result<(), CloseError>>) {
+        assert!(ending.now_or_never().is_none());
+        self.settle();
+    }
+}
+
+#[test]
+pub(crate) fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time() {
+    script(|mut script| {
+        script.promise();
+        script.acquire(Shared, 'b');
+        script.notices(revoke(5));
+        script.step_time_of_day();
+        script.run_renewed(5_900);
+        assert!(script.keeps_lock() && !script.has('b'));
+        script.run_renewed(200);
+        script.flush();
+        assert_eq!(script.submitted()[0].1[0].1, "release 5");
+    });
+}
+
+#[test]
+fn l28_after_a_step_of_the_time_of_day_a_lock_is_released_when_its_last_guard_is_dropped() {
+    script(|mut script| {
+        script.use_lock(5);
+        script.drop_guards('a');
+        script.acquire(Shared, 'a');
+        script.acquire(Shared, 'b');
+        script.step_time_of_day();
+        script.drop_guards('a');
+        assert!(script.keeps_lock());
+        script.drop_guards('b');
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn l28_a_forced_end_after_a_step_of_the_time_of_day_is_confirmed_when_the_guard_is_dropped() {
+    script(|mut script| {
+        script.promise();
+        script.step_time_of_day();
+        script.notices(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
+        assert!(script.keeps_lock());
+        script.drop_guards('a');
+        assert_eq!(script.submitted()[0].1[0].1, "release 5");
+    });
+}
+
+#[test]
+fn l28_a_close_waits_until_the_guard_is_dropped_or_the_reported_time_has_passed() {
+    for drops in [false, true] {
+        script(move |mut script| {
+            script.promise();
+            let mut close = script.client.close();
+            script.poll(&mut close);
+            script.notices(revoke(5));
+            script.run_renewed(8_900);
+            script.poll(&mut close);
+            assert!(!script.is_valid('a') && script.keeps_lock());
+            if drops {
+                script.drop_guards('a')
+            } else {
+                script.run_renewed(200)
+            }
+            script.flush();
+            script.poll(&mut close);
+            assert!(script.is_leaving());
+        });
+    }
+}
+
+#[test]
+fn l28_a_close_does_not_wait_for_the_promise_to_a_user_that_has_stopped() {
+    script(|mut script| {
+        script.promise();
+        script.drop_guards('a');
+        script.acquire(Exclusive, 'b');
+        assert!(script.guards[&'b'][0].is_valid());
+        let mut close = script.client.close();
+        script.poll(&mut close);
+        assert!(script.is_flushing());
+    });
+}
+
+#[test]
+fn l28_abandoning_a_session_waits_for_the_promise_and_releases_nothing() {
+    script(|mut script| {
+        script.promise();
+        let mut abandon = script.client.abandon_now();
+        script.poll(&mut abandon);
+        script.notices(revoke(5));
+        script.notices(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
+        script.poll(&mut abandon);
+        assert!(script.keeps_lock());
+        script.drop_guards('a');
+        script.poll(&mut abandon);
+        assert!(script.is_leaving() && script.submitted().is_empty(), "a release would skip the recovery");
+    });
+}
+
+#[test]
+fn l28_abandoning_a_session_waits_for_a_hook_that_has_read_its_time() {
+    script(|mut script| {
+        script.use_lock(5);
+        script.drop_guards('a');
+        script.notices(revoke(5));
+        let reads = |effect: &_| matches!(effect, ClientEffect::Flush(call) if !call.valid_for().is_zero());
+        assert!(script.any(reads));
+        let mut abandon = script.client.abandon_now();
+        script.poll(&mut abandon);
+        assert!(!script.any(reads) && !script.is_leaving());
+        script.flush();
+        script.poll(&mut abandon);
+        assert!(script.is_leaving() && script.submitted().is_empty());
+    });
+}
