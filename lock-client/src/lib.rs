@@ -141,6 +141,8 @@
 //!
 //! # Limits
 //!
+//! - A child of `fork()` cannot use the clients of its parent. It must connect again: see
+//!   [`LockClient`].
 //! - A program that uses one lock and waits for another can cause a deadlock. Acquire the locks of
 //!   such a program with [`LockClient::acquire_all`], or always in the same order.
 //! - A user that wants a cached shared lock exclusively waits until the client has released and

@@ -99,6 +99,8 @@
 //!   use instead of caching it. (`lock-client/src/core/cache.rs`)
 //! - **L28, promise.** The client gives up a grant in use only when its guards are dropped, or the
 //!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
+//! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
+//!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/shell/fork.rs`)
 //!
 //! # Limits
 //!

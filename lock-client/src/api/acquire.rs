@@ -43,7 +43,7 @@ impl Drop for Waiting<'_> {
 pub(crate) async fn acquire(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
     match local.start(mode) {
         Some(guard) => Ok(guard),
-        None => wait(shared, local, mode).await,
+        None => shared.confine(AcquireError::SessionLost, wait(shared, local, mode)).await,
     }
 }
 
@@ -65,10 +65,18 @@ pub(crate) async fn acquire_timeout(
 ) -> Result<LockGuard, AcquireError> {
     match local.start(mode) {
         Some(guard) => Ok(guard),
-        None => {
-            shared.within(timeout, wait(shared, local, mode)).await.unwrap_or_else(|| Err(timed_out(shared, timeout)))
-        }
+        None => with_timeout(shared, timeout, wait(shared, local, mode)).await,
     }
+}
+
+/// Runs an acquire for at most `timeout`.
+pub(crate) async fn with_timeout<T>(
+    shared: &Shared,
+    timeout: Duration,
+    acquire: impl Future<Output = Result<T, AcquireError>>,
+) -> Result<T, AcquireError> {
+    let limited = async { shared.within(timeout, acquire).await.unwrap_or_else(|| Err(timed_out(shared, timeout))) };
+    shared.confine(AcquireError::SessionLost, limited).await
 }
 
 /// Returns `None` only if a local user has the lock, or if the server reported that the lock is in
@@ -78,9 +86,25 @@ pub(crate) async fn try_acquire(
     local: &Arc<LocalLock>,
     mode: Mode,
 ) -> Result<Option<LockGuard>, AcquireError> {
-    if let Some(guard) = local.start(mode) {
-        return Ok(Some(guard));
+    match local.start(mode) {
+        Some(guard) => Ok(Some(guard)),
+        None => shared.confine(AcquireError::SessionLost, try_uncached(shared, local, mode)).await,
     }
+}
+
+/// Like [`try_acquire`], but does not wait for a local user that has the lock.
+pub(crate) async fn try_acquire_fast(
+    shared: &Shared,
+    local: &Arc<LocalLock>,
+    mode: Mode,
+) -> Result<Option<LockGuard>, AcquireError> {
+    if shared.lease.live_term().is_some() && local.look(|cache| cache.is_used_against(mode)) {
+        return Ok(None);
+    }
+    try_acquire(shared, local, mode).await
+}
+
+async fn try_uncached(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
     let asked = Instant::now();
     let mut acquired = pin!(wait(shared, local, mode));
     let is_reported = {
@@ -115,7 +139,7 @@ async fn in_use(shared: &Shared, local: &LocalLock) {
 }
 
 /// The error of a wait that took too long, with the cause as far as the client knows it.
-pub(crate) fn timed_out(shared: &Shared, waited: Duration) -> AcquireError {
+fn timed_out(shared: &Shared, waited: Duration) -> AcquireError {
     let reason = unserved(shared).unwrap_or("others hold it or were first in its queue");
     AcquireError::Timeout { waited, reason }
 }

@@ -81,6 +81,19 @@ impl LockClient {
         block_on(self.client.try_acquire(name, mode))
     }
 
+    /// See [`crate::LockClient::try_acquire_fast`].
+    ///
+    /// # Errors
+    /// See [`AcquireError`].
+    pub fn try_acquire_fast(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
+        block_on(self.client.try_acquire_fast(name, mode))
+    }
+
+    /// See [`crate::LockClient::acquire_cached`].
+    pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
+        self.client.acquire_cached(name, mode)
+    }
+
     /// Acquires a lock, and waits at most `timeout`.
     ///
     /// # Errors
@@ -170,6 +183,11 @@ impl LockClient {
     /// Lease that the server granted.
     pub fn lease(&self) -> Duration {
         self.client.lease()
+    }
+
+    /// See [`crate::LockClient::is_inherited`].
+    pub fn is_inherited(&self) -> bool {
+        self.client.is_inherited()
     }
 
     /// See [`crate::LockClient::locks`].
@@ -332,6 +350,14 @@ impl Lock {
         block_on(self.lock.try_acquire(mode))
     }
 
+    /// See [`crate::LockClient::try_acquire_fast`].
+    ///
+    /// # Errors
+    /// See [`AcquireError`].
+    pub fn try_acquire_fast(&self, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
+        block_on(self.lock.try_acquire_fast(mode))
+    }
+
     /// Acquires the lock if this client has it cached and free. Never asks the server and never
     /// waits.
     #[inline]
@@ -342,6 +368,11 @@ impl Lock {
     /// Name of the lock.
     pub fn name(&self) -> &LockName {
         self.lock.name()
+    }
+
+    /// See [`crate::LockClient::is_inherited`].
+    pub fn is_inherited(&self) -> bool {
+        self.lock.is_inherited()
     }
 }
 

@@ -14,7 +14,7 @@ use lock_protocol::{LockName, Mode, SessionId};
 use tokio::runtime::Runtime;
 use wire::Tls;
 
-use crate::api::acquire::{acquire, acquire_timeout, try_acquire};
+use crate::api::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
 use crate::api::connect::Builder;
 use crate::api::error::{AcquireError, CloseError};
 use crate::api::guard::LockGuard;
@@ -41,6 +41,13 @@ pub const LOCKS_MAX: usize = 1_000_000;
 /// program calls [`std::process::exit`], keeps the client in a `static`, or exits while another
 /// thread uses a lock. Then the locks stay taken until the lease ends. [`LockClient::close`] waits
 /// longer and reports errors: it gives the flushes and then the server up to one lease each.
+///
+/// # Fork
+///
+/// The session stays with the process that opened it. In a child of `fork()`, inherited guards are
+/// invalid, and calls on an inherited client, lock handle or watch fail at once as if the session
+/// were lost. Dropping them does nothing. [`LockClient::is_inherited`] tells this case apart. The
+/// child can connect a client of its own.
 #[derive(Clone)]
 pub struct LockClient {
     handle: Arc<ClientHandle>,
@@ -50,12 +57,14 @@ struct ClientHandle {
     shared: Arc<Shared>,
     tls: Option<Tls>,
     /// Keeps the timers of waiting users valid.
-    _runtime: Arc<Background>,
+    runtime: Arc<Background>,
 }
 
 impl Drop for ClientHandle {
     fn drop(&mut self) {
-        if !self.shared.is_over() {
+        if self.shared.lease.origin.is_forked() {
+            std::mem::forget((Arc::clone(&self.shared), Arc::clone(&self.runtime)));
+        } else if !self.shared.is_over() {
             self.shared.lease.set_orphaned();
             self.shared.drop_wait.begin();
             let shared = Arc::clone(&self.shared);
@@ -96,7 +105,7 @@ impl LockClient {
     }
 
     pub(crate) fn new(shared: Arc<Shared>, runtime: Arc<Background>, tls: Option<Tls>) -> Self {
-        LockClient { handle: Arc::new(ClientHandle { shared, tls, _runtime: runtime }) }
+        LockClient { handle: Arc::new(ClientHandle { shared, tls, runtime }) }
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -112,6 +121,9 @@ impl LockClient {
     }
 
     fn local(&self, name: &str) -> Result<Arc<LocalLock>, AcquireError> {
+        if self.is_inherited() {
+            return Err(AcquireError::SessionLost);
+        }
         Ok(self.shared().table.local(name, self.shared().weak())?)
     }
 
@@ -137,6 +149,25 @@ impl LockClient {
         try_acquire(self.shared(), &local, mode).await
     }
 
+    /// Like [`LockClient::try_acquire`], but returns `None` at once if another user of this client has
+    /// the lock in a conflicting mode. `try_acquire` gives that user [`crate::TRY_WAIT`] to finish.
+    ///
+    /// # Errors
+    /// See [`LockClient::try_acquire`].
+    pub async fn try_acquire_fast(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
+        let local = self.local(name.as_ref())?;
+        try_acquire_fast(self.shared(), &local, mode).await
+    }
+
+    /// Acquires the lock if this client has it cached and free. Never asks the server and never
+    /// waits.
+    pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
+        if self.is_inherited() {
+            return None;
+        }
+        self.shared().table.find(name.as_ref())?.start(mode)
+    }
+
     /// Acquires a lock, and waits at most `timeout`.
     ///
     /// # Errors
@@ -160,13 +191,15 @@ impl LockClient {
     /// See [`CloseError`]. After `Unflushed` the session still exists, and `close` can be called
     /// again.
     pub async fn close(&self) -> Result<(), CloseError> {
-        self.shared().close().await
+        self.shared().confine(CloseError::SessionLost, self.shared().close()).await
     }
 
     /// Ends the session like a crash: nothing is flushed, and the locks are free when the lease
     /// ends.
     pub fn abandon(&self) {
-        self.shared().end(Stage::Closed);
+        if !self.is_inherited() {
+            self.shared().end(Stage::Closed);
+        }
     }
 
     /// Like [`LockClient::abandon`], but the server ends the session at once. The lock delay and
@@ -177,7 +210,7 @@ impl LockClient {
     /// # Errors
     /// No primary confirmed the end. The locks are free when the lease ends.
     pub async fn abandon_now(&self) -> Result<(), CloseError> {
-        self.shared().abandon_now().await
+        self.shared().confine(CloseError::SessionLost, self.shared().abandon_now()).await
     }
 
     /// Id of the session, as `lockctl inspect` shows it.
@@ -187,7 +220,14 @@ impl LockClient {
 
     /// Lease that the server granted.
     pub fn lease(&self) -> Duration {
-        self.shared().session.lock().lease()
+        self.shared().opened.1
+    }
+
+    /// Whether this process has inherited the client through `fork()`, and so cannot use it. This
+    /// makes no system call.
+    #[inline]
+    pub fn is_inherited(&self) -> bool {
+        self.shared().lease.origin.is_forked()
     }
 }
 
@@ -221,6 +261,14 @@ impl Lock {
         try_acquire(self.client.shared(), &self.local, mode).await
     }
 
+    /// Like [`LockClient::try_acquire_fast`].
+    ///
+    /// # Errors
+    /// See [`AcquireError`].
+    pub async fn try_acquire_fast(&self, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
+        try_acquire_fast(self.client.shared(), &self.local, mode).await
+    }
+
     /// Like [`LockClient::acquire_timeout`].
     ///
     /// # Errors
@@ -239,6 +287,12 @@ impl Lock {
     /// Name of the lock.
     pub fn name(&self) -> &LockName {
         self.local.name()
+    }
+
+    /// See [`LockClient::is_inherited`].
+    #[inline]
+    pub fn is_inherited(&self) -> bool {
+        self.local.is_inherited()
     }
 }
 

@@ -24,6 +24,7 @@ use crate::shell::clerk::{Clerk, called};
 use crate::shell::clock::{Clock, Clocks};
 use crate::shell::dial::{Ends, context, dial_service, pause_for};
 use crate::shell::drop_wait::mark_clerk;
+use crate::shell::fork::Origin;
 use crate::shell::platform::host_name;
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::releaser::Releaser;
@@ -195,13 +196,15 @@ impl Builder {
             return Err(ConnectError::Group(error.clone()));
         }
         let route = Route::new(endpoints).ok_or(ConnectError::NoEndpoint)?;
+        let origin = Origin::current()?;
         let runtime = Arc::new(Background::new()?);
         let (answer, connected) = oneshot::channel();
         let thread = Arc::clone(&runtime);
         std::thread::Builder::new()
             .name("plumeria-clerk".to_owned())
             .spawn(move || thread.runtime().block_on(self.run(route, Arc::clone(&thread), answer)))?;
-        connected.await.unwrap_or(Err(ConnectError::ThreadEnded))
+        let forked = ConnectError::Thread(std::io::Error::other("it belongs to the parent of this forked process"));
+        origin.confine(forked, async { connected.await.unwrap_or(Err(ConnectError::ThreadEnded)) }).await
     }
 
     /// The work of the clerk's thread: opens the session, returns the client, and serves the

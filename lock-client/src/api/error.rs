@@ -8,6 +8,7 @@ use lock_protocol::{LockSetError, NameError, ValueError};
 use wire::EndpointError;
 
 use crate::api::guard::LockGuard;
+use crate::shell::fork;
 pub use wire::route::Tried;
 
 fn list(tried: &[Tried]) -> String {
@@ -67,8 +68,9 @@ pub enum AcquireError {
         /// Cause, as far as the client knows it.
         reason: &'static str,
     },
-    /// The server ended the session, and all its locks are lost. Connect again.
-    #[error("the session is lost, and its locks with it: connect again")]
+    /// The server ended the session, and all its locks are lost. Or the process has inherited the
+    /// client through `fork()`. Connect again.
+    #[error("the session is lost, and its locks with it: connect again{}", fork::hint())]
     SessionLost,
     /// The client was closed or abandoned.
     #[error("the lock client is closed")]
@@ -107,8 +109,8 @@ pub enum QueryError {
     /// The name is not a valid lock name.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The session is lost, or the client is closed.
-    #[error("the lock client is closed or has lost its session")]
+    /// The session is lost, the client is closed, or the process has inherited it through `fork()`.
+    #[error("the lock client is closed or has lost its session{}", fork::hint())]
     Closed,
 }
 
@@ -120,7 +122,7 @@ pub enum PublishError {
     #[error(transparent)]
     Value(#[from] ValueError),
     /// The lock is lost.
-    #[error("the lock is no longer held")]
+    #[error("the lock is no longer held{}", fork::hint())]
     NotHeld,
     /// A limit of the cluster is reached.
     #[error("a limit is reached: {0}")]
@@ -133,8 +135,9 @@ pub enum PublishError {
 /// Why a session was not closed cleanly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// The server had already ended the session, and all its locks are lost.
-    #[error("the session was lost before it could be closed")]
+    /// The server had already ended the session, and all its locks are lost. Or the process has
+    /// inherited the client through `fork()`.
+    #[error("the session was lost before it could be closed{}", fork::hint())]
     SessionLost,
     /// The revoke hook did not succeed for some locks, which the session still holds. Close again,
     /// or abandon.

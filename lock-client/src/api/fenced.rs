@@ -29,8 +29,11 @@
 //! assert_eq!(balance.read(quick, |balance| *balance), Ok(20));
 //! ```
 
+use std::sync::Mutex;
+
 use lock_protocol::FencingToken;
-use parking_lot::Mutex;
+
+use crate::shell::sync::unpoisoned;
 
 /// The fencing token is older than one that has written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +71,7 @@ impl<T> FencedStore<T> {
     /// # Errors
     /// A greater token has written. Nothing was changed.
     pub fn write<R>(&self, token: FencingToken, write: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
-        let mut state = self.state.lock();
+        let mut state = unpoisoned(self.state.lock());
         let (greatest, resource) = &mut *state;
         check(token, *greatest)?;
         *greatest = token;
@@ -81,14 +84,14 @@ impl<T> FencedStore<T> {
     /// # Errors
     /// A greater token has written.
     pub fn read<R>(&self, token: FencingToken, read: impl FnOnce(&T) -> R) -> Result<R, StaleToken> {
-        let state = self.state.lock();
+        let state = unpoisoned(self.state.lock());
         check(token, state.0)?;
         Ok(read(&state.1))
     }
 
     /// Greatest token that has written; 0 if there was no write.
     pub fn greatest(&self) -> FencingToken {
-        self.state.lock().0
+        unpoisoned(self.state.lock()).0
     }
 }
 

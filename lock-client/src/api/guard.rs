@@ -84,6 +84,12 @@ impl LockGuard {
         left
     }
 
+    /// Whether this process has inherited the guard through `fork()`. Such a guard is invalid, and its
+    /// drop does nothing.
+    pub fn is_inherited(&self) -> bool {
+        self.local.is_inherited()
+    }
+
     /// Frees the lock like a drop, but the session does not keep it cached. The next user gets a
     /// new grant with a greater token, also in this process. If other users of this process share
     /// the lock, the session keeps it.
@@ -138,7 +144,12 @@ impl LockGuard {
     ///
     /// # Errors
     /// See [`UpgradeError`].
-    pub async fn upgrade(mut self) -> Result<LockGuard, UpgradeError> {
+    pub async fn upgrade(self) -> Result<LockGuard, UpgradeError> {
+        let origin = self.local.lease().origin.clone();
+        origin.confine(UpgradeError::Ended(AcquireError::SessionLost), self.upgrade_here()).await
+    }
+
+    async fn upgrade_here(mut self) -> Result<LockGuard, UpgradeError> {
         if self.mode() == Mode::Exclusive {
             return Ok(self);
         }
@@ -169,14 +180,13 @@ impl LockGuard {
     /// Stop writing, then drop the guard. A lock that was taken by force is blocked for all clients
     /// until the drop, at most for the time of a lease.
     pub async fn lost(&self) {
-        loop {
-            let mut changed = std::pin::pin!(Arc::clone(&self.local.lease().changed).notified_owned());
-            changed.as_mut().enable();
-            if !self.is_valid() {
-                return;
-            }
-            changed.await;
-        }
+        let lease = self.local.lease();
+        let invalid = async {
+            lease.until(|| !self.is_valid()).await;
+            Ok(())
+        };
+        // In a forked process the guard is invalid, too.
+        lease.origin.confine((), invalid).await.ok();
     }
 }
 

@@ -10,12 +10,11 @@
 //! will wait.
 
 use std::cell::Cell as ThreadCell;
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
-
 use crate::shell::local_lock::LocalLock;
+use crate::shell::sync::unpoisoned;
 
 /// Longest wait of one drop. A server confirms the end within about a millisecond, and later if the
 /// machine is busy or the network is slow. The limit also bounds what a silent server, a slow flush
@@ -47,7 +46,7 @@ impl DropWait {
 
     /// The last handle is being dropped.
     pub(crate) fn begin(&self) {
-        let mut progress = self.progress.lock();
+        let mut progress = unpoisoned(self.progress.lock());
         if matches!(*progress, Progress::NotBegun) {
             *progress = Progress::Ending;
         }
@@ -55,7 +54,7 @@ impl DropWait {
 
     /// The end waits for the local user of this lock.
     pub(crate) fn in_use(&self, local: &Arc<LocalLock>) {
-        let mut progress = self.progress.lock();
+        let mut progress = unpoisoned(self.progress.lock());
         if matches!(*progress, Progress::Ending | Progress::InUse(_)) {
             *progress = Progress::InUse(Arc::clone(local));
             self.changed.notify_all();
@@ -64,7 +63,7 @@ impl DropWait {
 
     /// The session has ended: every drop returns at once.
     pub(crate) fn end(&self) {
-        *self.progress.lock() = Progress::Ended;
+        *unpoisoned(self.progress.lock()) = Progress::Ended;
         self.changed.notify_all();
     }
 
@@ -74,16 +73,15 @@ impl DropWait {
             return;
         }
         let deadline = Instant::now() + WAIT_MAX;
-        let mut progress = self.progress.lock();
+        let mut progress = unpoisoned(self.progress.lock());
         loop {
             match &*progress {
                 Progress::NotBegun | Progress::Ended => return,
                 Progress::InUse(local) if local.look(|cache| cache.is_wanted()) => return,
                 Progress::Ending | Progress::InUse(_) => {}
             }
-            if self.changed.wait_until(&mut progress, deadline).timed_out() {
-                return;
-            }
+            let Some(left) = deadline.checked_duration_since(Instant::now()) else { return };
+            progress = unpoisoned(self.changed.wait_timeout(progress, left)).0;
         }
     }
 }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::shell::clock::{Clock, Clocks};
+use crate::shell::fork::Origin;
 use crate::shell::sync::Notify;
 use crate::shell::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
@@ -33,6 +34,8 @@ const ENDED_NS: u64 = 1;
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
     pub(crate) clock: Clock,
+    /// The lease is in force only in this process.
+    pub(crate) origin: Origin,
     /// Boot time, ns. 0 while the lease is not in force, and [`ENDED_NS`] when the session is over.
     deadline_ns: AtomicU64,
     /// Deadline that was in force when the lease last ended, in boot time, ns. It lies in the future
@@ -69,6 +72,11 @@ impl Lease {
             self.changed.notify_waiters();
         }
         before_ns != 0 && before_ns <= self.clock.boot_ns()
+    }
+
+    #[inline]
+    fn deadline_ns(&self) -> u64 {
+        if self.origin.is_forked() { ENDED_NS } else { self.deadline_ns.load(Ordering::Acquire) }
     }
 
     /// Returns the old deadline, or an error if the lease has ended for good.
@@ -134,12 +142,12 @@ impl Lease {
     pub(crate) fn live_term(&self) -> Option<(u64, u64)> {
         let term = self.term();
         let now_ns = self.clock.boot_ns();
-        (now_ns < self.deadline_ns.load(Ordering::Acquire)).then_some((term, now_ns))
+        (now_ns < self.deadline_ns()).then_some((term, now_ns))
     }
 
     /// How long a guard of this lease term is valid from now on. Zero if it is invalid.
     pub(crate) fn valid_for(&self, term: u64) -> Duration {
-        let deadline_ns = self.deadline_ns.load(Ordering::Acquire);
+        let deadline_ns = self.deadline_ns();
         let now = self.clock.now();
         valid_for(term, self.term(), deadline_ns, self.lead_max_ns.load(Ordering::Acquire), now)
     }
@@ -151,8 +159,20 @@ impl Lease {
 
     /// [`Lease::left`], and the boot time at which it ends, ns.
     pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
-        let deadline_ns = self.deadline_ns.load(Ordering::Acquire);
+        let deadline_ns = self.deadline_ns();
         (valid_for(0, 0, deadline_ns, self.lead_max_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
+    }
+
+    /// Waits until the condition holds. It is checked after each notification of `changed`.
+    pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let mut changed = std::pin::pin!(Arc::clone(&self.changed).notified_owned());
+            changed.as_mut().enable();
+            if holds() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Waits until the lease is not in force.

@@ -67,6 +67,12 @@ impl LocalLock {
         &self.lease
     }
 
+    /// Whether the current process has inherited the lock through a fork.
+    #[inline]
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.lease.origin.is_forked()
+    }
+
     /// How long the guard is valid from now on. Zero if it is invalid.
     pub(crate) fn valid_for(&self, guard: GuardKey) -> Duration {
         if guard.token.0 <= self.forced.load(Ordering::Acquire) {
@@ -103,6 +109,9 @@ impl LocalLock {
     /// A guard was dropped.
     #[inline]
     pub(crate) fn end(self: &Arc<Self>, guard: GuardKey) {
+        if self.is_inherited() {
+            return;
+        }
         // The core must learn of a user whose lease term has ended (L10).
         if guard.term < self.lease.lock_term() || !self.loan.give_back(guard) {
             self.end_in_core(guard);
@@ -117,14 +126,14 @@ impl LocalLock {
             self.loan.lend(grant);
         }
         drop(cache);
-        if !done && let Some(shared) = self.shared.upgrade() {
+        if !done && let Some(shared) = self.shared() {
             self.step(&shared, CachedLock::settle);
         }
     }
 
-    /// A guard was released.
+    /// Ends a use like [`LocalLock::end`], but does not keep the lock cached.
     pub(crate) fn end_uncached(self: &Arc<Self>, guard: GuardKey) {
-        if let Some(shared) = self.shared.upgrade() {
+        if let Some(shared) = self.shared() {
             self.step(&shared, |cache, step| cache.end_uncached(guard.term, guard.token, step));
         }
         self.after_use();
@@ -136,8 +145,9 @@ impl LocalLock {
         self.lock().on_published(guard.token);
     }
 
+    /// The session's state. `None` if it was dropped or belongs to another process.
     pub(crate) fn shared(&self) -> Option<Arc<Shared>> {
-        self.shared.upgrade()
+        if self.is_inherited() { None } else { self.shared.upgrade() }
     }
 
     /// To be called when a local user has stopped. If the client has no handles, its session may
@@ -145,7 +155,7 @@ impl LocalLock {
     #[inline]
     fn after_use(&self) {
         if self.lease.is_orphaned()
-            && let Some(shared) = self.shared.upgrade()
+            && let Some(shared) = self.shared()
         {
             shared.on_unused_lock();
         }
@@ -153,7 +163,7 @@ impl LocalLock {
 
     /// Turns an exclusive guard into a shared one.
     pub(crate) fn downgrade(self: &Arc<Self>, guard: GuardKey) -> GuardKey {
-        match self.shared.upgrade() {
+        match self.shared() {
             Some(shared) => self.step(&shared, |cache, step| cache.downgrade(guard, step)),
             None => GuardKey { mode: Mode::Shared, ..guard },
         }
@@ -162,7 +172,7 @@ impl LocalLock {
     /// Turns a shared guard into an exclusive one. If the server must be asked, `reply` gets the
     /// guard.
     pub(crate) fn upgrade(self: &Arc<Self>, guard: GuardKey, reply: Reply) -> Upgrade {
-        let Some(shared) = self.shared.upgrade() else { return Upgrade::Refused };
+        let Some(shared) = self.shared() else { return Upgrade::Refused };
         self.step(&shared, |cache, step| match shared.ending() {
             Some(_) => Upgrade::Refused,
             None => cache.upgrade(guard, reply, step),
@@ -171,7 +181,7 @@ impl LocalLock {
 
     /// Adds a waiter, which is answered through `reply`.
     pub(crate) fn wait(self: &Arc<Self>, mode: Mode, reply: Reply) -> Result<WaiterId, AcquireError> {
-        let Some(shared) = self.shared.upgrade() else { return Err(AcquireError::Closed) };
+        let Some(shared) = self.shared() else { return Err(AcquireError::Closed) };
         // The stage is read while the mutex is held. The end of a session sets the stage first and
         // then visits every lock, so it finds this waiter, or the waiter sees the stage.
         self.step(&shared, |cache, step| match shared.ending() {
@@ -182,7 +192,7 @@ impl LocalLock {
 
     /// Removes a waiter that has not been answered.
     pub(crate) fn leave(self: &Arc<Self>, waiter: WaiterId) {
-        if let Some(shared) = self.shared.upgrade() {
+        if let Some(shared) = self.shared() {
             self.step(&shared, |cache, step| cache.leave(waiter, step));
         }
         self.after_use();

@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub(crate) mod closing;
 pub(crate) mod dial;
 pub(crate) mod drop_wait;
+pub(crate) mod fork;
 pub(crate) mod lease;
 pub(crate) mod loan;
 pub(crate) mod local_lock;

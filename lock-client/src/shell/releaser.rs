@@ -15,13 +15,12 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, RwLock, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
 use lock_protocol::{FencingToken, LockName, Mode};
-use parking_lot::RwLock;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::api::error::FlushError;
@@ -29,6 +28,7 @@ use crate::core::session_events::SessionEvent;
 use crate::shell::lease::LOOK;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;
+use crate::shell::sync::unpoisoned;
 
 /// Hooks that run at the same time. Enough to overlap their waits without overloading a store.
 const FLUSHES_AT_ONCE: usize = 32;
@@ -93,14 +93,7 @@ impl Flush {
 
     /// Resolves when the hook must not run.
     pub(crate) async fn moot(&self) {
-        loop {
-            let mut changed = std::pin::pin!(Arc::clone(&self.local.lease().changed).notified_owned());
-            changed.as_mut().enable();
-            if self.is_moot() {
-                return;
-            }
-            changed.await;
-        }
+        self.local.lease().until(|| self.is_moot()).await;
     }
 
     fn revocation(&self) -> Revocation {
@@ -133,14 +126,14 @@ impl Releaser {
     }
 
     pub(crate) fn on_revoke(&self, hook: RevokeHook) {
-        let mut hooks = self.hooks.write();
+        let mut hooks = unpoisoned(self.hooks.write());
         if !hooks.ended {
             hooks.revoke = Some(hook);
         }
     }
 
     pub(crate) fn on_event(&self, event: SessionEvent, hook: Hook) {
-        let mut hooks = self.hooks.write();
+        let mut hooks = unpoisoned(self.hooks.write());
         if hooks.ended {
             return;
         }
@@ -152,7 +145,7 @@ impl Releaser {
     }
 
     pub(crate) fn has_revoke_hook(&self) -> bool {
-        self.hooks.read().revoke.is_some()
+        unpoisoned(self.hooks.read()).revoke.is_some()
     }
 
     /// Calls the revoke hook on the releaser's thread. Returns the job if there is no hook.
@@ -221,14 +214,14 @@ impl Work {
     /// Drops all hooks. This is necessary because a hook may own the client, and the client owns
     /// the hooks.
     fn remove_hooks(&self) {
-        let hooks = std::mem::replace(&mut *self.hooks.write(), Hooks { ended: true, ..Hooks::default() });
+        let hooks = std::mem::replace(&mut *unpoisoned(self.hooks.write()), Hooks { ended: true, ..Hooks::default() });
         // The mutex must be free here, because the drop of a hook's values may call the client.
         drop(hooks);
     }
 
     fn call(&self, event: SessionEvent) {
         let hook = {
-            let hooks = self.hooks.read();
+            let hooks = unpoisoned(self.hooks.read());
             match event {
                 SessionEvent::Suspended => hooks.suspend.clone(),
                 SessionEvent::Resumed => hooks.resume.clone(),
@@ -291,7 +284,7 @@ async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore
 }
 
 async fn attempt(flush: &Flush, hooks: &RwLock<Hooks>, limit: Duration) -> Result<(), FlushError> {
-    let Some(hook) = hooks.read().revoke.clone() else { return Ok(()) };
+    let Some(hook) = unpoisoned(hooks.read()).revoke.clone() else { return Ok(()) };
     let revocation = flush.revocation();
     let call = AssertUnwindSafe(async move { hook(revocation).await }).catch_unwind();
     match tokio::time::timeout(limit, call).await {

@@ -53,6 +53,8 @@ pub(crate) const UNKNOWN_CALL: &str = "the server has a release that does not kn
 /// The shared state of one session.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// Id of the session and length of its lease. A forked process can read them without a mutex.
+    pub(crate) opened: (SessionId, Duration),
     pub(crate) lease: Arc<Lease>,
     pub(crate) table: Table,
     pub(crate) outbox: Mutex<Outbox>,
@@ -109,6 +111,7 @@ impl Shared {
         let lease = Arc::new(Lease::new(clock));
         lease.extend(session.deadline_ns(), session.lead_max_ns());
         Arc::new_cyclic(|me| Shared {
+            opened: (session.id(), session.lease()),
             table: Table::new(Arc::clone(&lease), hasher),
             lease,
             outbox: Mutex::new(Outbox::new()),
@@ -143,7 +146,16 @@ impl Shared {
     }
 
     pub(crate) fn session_id(&self) -> SessionId {
-        self.session.lock().id()
+        self.opened.0
+    }
+
+    /// See [`Origin::confine`](crate::shell::fork::Origin::confine).
+    pub(crate) fn confine<T, E>(
+        &self,
+        forked: E,
+        future: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        self.lease.origin.confine(forked, future)
     }
 
     /// Why no lock can be acquired. `None` while the session is in use.
@@ -257,13 +269,16 @@ impl Shared {
                 self.sleep(CALL_PAUSE).await;
             }
         };
-        let asking = std::pin::pin!(asking);
-        let ended = std::pin::pin!(self.ended());
-        match self.within(limit, select(asking, ended)).await {
-            Some(Either::Left((answer, _))) => answer,
-            Some(Either::Right(_)) => Err(QueryError::Closed),
-            None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }),
-        }
+        let limited = async {
+            let asking = std::pin::pin!(asking);
+            let ended = std::pin::pin!(self.ended());
+            match self.within(limit, select(asking, ended)).await {
+                Some(Either::Left((answer, _))) => answer,
+                Some(Either::Right(_)) => Err(QueryError::Closed),
+                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }),
+            }
+        };
+        self.confine(QueryError::Closed, limited).await
     }
 
     /// Waits until the session has ended.

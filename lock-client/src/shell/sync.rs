@@ -1,35 +1,46 @@
-//! Mutexes, atomics and notifications of parking_lot, the standard library and tokio.
+//! Mutexes, atomics and notifications of the standard library and tokio.
 //!
 //! This crate's unit tests use shuttle instead. It decides at each operation which thread runs
 //! next.
-
-#[cfg(not(test))]
-pub(crate) use std::sync::atomic;
+//!
+//! The client does not use parking_lot. All its mutexes share one table of waiting threads, so a
+//! new client in a forked process could wait for a thread of the parent.
 
 #[cfg(test)]
 mod notify;
 
+#[cfg(not(test))]
+use std::sync::Mutex as Inner;
+use std::sync::PoisonError;
+#[cfg(not(test))]
+pub(crate) use std::sync::{MutexGuard, atomic};
+
 #[cfg(test)]
 pub(crate) use notify::Notify;
-#[cfg(not(test))]
-pub(crate) use parking_lot::{Mutex, MutexGuard};
+#[cfg(test)]
+use shuttle::sync::Mutex as Inner;
 #[cfg(test)]
 pub(crate) use shuttle::sync::{MutexGuard, atomic};
 #[cfg(not(test))]
 pub(crate) use tokio::sync::Notify;
 
-/// A mutex of shuttle with the interface of parking_lot.
-#[cfg(test)]
+/// A mutex that stays usable after a panic of its holder.
 #[derive(Debug)]
-pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
+pub(crate) struct Mutex<T>(Inner<T>);
 
-#[cfg(test)]
 impl<T> Mutex<T> {
     pub(crate) fn new(value: T) -> Self {
-        Mutex(shuttle::sync::Mutex::new(value))
+        Mutex(Inner::new(value))
     }
 
-    pub(crate) fn lock(&self) -> shuttle::sync::MutexGuard<'_, T> {
-        self.0.lock().expect("a thread that panics fails the whole schedule")
+    #[inline]
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+        unpoisoned(self.0.lock())
     }
+}
+
+/// Ignores that a thread panicked while it held a lock.
+#[inline]
+pub(crate) fn unpoisoned<T>(locked: Result<T, PoisonError<T>>) -> T {
+    locked.unwrap_or_else(PoisonError::into_inner)
 }

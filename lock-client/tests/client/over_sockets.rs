@@ -463,6 +463,27 @@ async fn a_lock_set_can_be_passed_by_value_or_by_reference() {
 }
 
 #[tokio::test]
+async fn l18_a_fast_try_reports_a_conflicting_local_user_without_waiting() {
+    use futures::FutureExt;
+    let cluster = Cluster::start(1);
+    let (client, other) = (connect(&cluster, 60_000).await, connect(&cluster, 60_000).await);
+    assert!(client.acquire_cached("l", Shared).is_none() && client.acquire_cached("", Shared).is_none());
+    let at_once = |mode| client.try_acquire_fast("l", mode).now_or_never().map(|tried| tried.map(|got| got.is_some()));
+    let writer =
+        soon("the lock", client.try_acquire_fast("l", Exclusive)).await.expect("an answer").expect("it is free");
+    assert_eq!([at_once(Shared), at_once(Exclusive)], [Some(Ok(false)), Some(Ok(false))]);
+    assert!(other.try_acquire_fast("l", Shared).await.expect("an answer").is_none());
+    drop(writer);
+    drop(soon("the lock", client.acquire("m", Exclusive)).await.expect("the lock"));
+    let _reader = client.acquire_cached("m", Shared).expect("it is cached");
+    let lock = client.lock("m").expect("a name");
+    assert!(matches!(lock.try_acquire_fast(Shared).now_or_never(), Some(Ok(Some(_)))));
+    assert!(matches!(lock.try_acquire_fast(Exclusive).now_or_never(), Some(Ok(None))));
+    client.abandon();
+    assert_eq!(lock.try_acquire_fast(Exclusive).await.expect_err("it is closed"), AcquireError::Closed);
+}
+
+#[tokio::test]
 async fn a_try_without_a_primary_is_an_error() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 10_000).await;

@@ -31,24 +31,32 @@ impl LockClient {
         F: Fn(Revocation) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), FlushError>> + Send + 'static,
     {
-        self.shared().releaser.on_revoke(Arc::new(move |revocation| hook(revocation).boxed()));
+        if !self.is_inherited() {
+            self.shared().releaser.on_revoke(Arc::new(move |revocation| hook(revocation).boxed()));
+        }
     }
 
     /// Sets a hook that is called when the lease ends. All guards are invalid, and no lock can be
     /// acquired.
     pub fn on_suspend(&self, hook: impl Fn() + Send + Sync + 'static) {
-        self.shared().releaser.on_event(SessionEvent::Suspended, Arc::new(hook));
+        self.on_event(SessionEvent::Suspended, Arc::new(hook));
     }
 
     /// Sets a hook that is called when the lease is renewed after its end. The session still has
     /// its cached locks.
     pub fn on_resume(&self, hook: impl Fn() + Send + Sync + 'static) {
-        self.shared().releaser.on_event(SessionEvent::Resumed, Arc::new(hook));
+        self.on_event(SessionEvent::Resumed, Arc::new(hook));
     }
 
     /// Sets a hook that is called when the server has ended the session. What was not flushed is
     /// lost.
     pub fn on_lost(&self, hook: impl Fn() + Send + Sync + 'static) {
-        self.shared().releaser.on_event(SessionEvent::Lost, Arc::new(hook));
+        self.on_event(SessionEvent::Lost, Arc::new(hook));
+    }
+
+    fn on_event(&self, event: SessionEvent, hook: Arc<dyn Fn() + Send + Sync>) {
+        if !self.is_inherited() {
+            self.shared().releaser.on_event(event, hook);
+        }
     }
 }

@@ -153,6 +153,10 @@ impl LockClient {
     /// # Errors
     /// The member did not answer.
     pub async fn member_status(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
+        self.shared().confine(QueryError::Closed, self.ask_member(endpoint)).await
+    }
+
+    async fn ask_member(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
         let (endpoint, tls) = (endpoint.to_owned(), self.handle.tls.clone());
         let asked = self.shared().handle.spawn(async move { member_status(&endpoint, tls.as_ref()).await });
         // The clerk's runtime runs no tasks after the end of the session.

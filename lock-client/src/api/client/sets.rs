@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_protocol::{LockName, LockSet, Mode};
 
 use super::LockClient;
-use crate::api::acquire::timed_out;
+use crate::api::acquire::with_timeout;
 use crate::api::error::AcquireError;
 use crate::api::guard::LockGuard;
 use crate::shell::sets::{self, Cells};
@@ -44,7 +44,7 @@ impl LockClient {
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
     ) -> Result<Vec<LockGuard>, AcquireError> {
         let locals = self.locals(locks)?;
-        sets::acquire_all(self.shared(), locals).await
+        self.shared().confine(AcquireError::SessionLost, sets::acquire_all(self.shared(), locals)).await
     }
 
     /// Like [`LockClient::acquire_all`], but waits at most `timeout`.
@@ -58,8 +58,7 @@ impl LockClient {
     ) -> Result<Vec<LockGuard>, AcquireError> {
         let locals = self.locals(locks)?;
         let shared = self.shared();
-        let taken = shared.within(timeout, sets::acquire_all(shared, locals)).await;
-        taken.unwrap_or_else(|| Err(timed_out(shared, timeout)))
+        with_timeout(shared, timeout, sets::acquire_all(shared, locals)).await
     }
 
     fn locals<N: AsRef<str>>(

@@ -35,6 +35,9 @@ impl Watch {
     /// The access rules do not allow the watch, the server has an older release, or the session has
     /// ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
+        if self.client.is_inherited() {
+            return Err(QueryError::Closed);
+        }
         loop {
             if let Some(event) = self.watching.next_event() {
                 return Ok(event);

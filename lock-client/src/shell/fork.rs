@@ -1,0 +1,73 @@
+//! Keeps a forked process from using its parent's clients (L29).
+//!
+//! A child of `fork()` has a copy of each client's memory and descriptors, but none of its threads.
+//! The copy of the cache says that the locks are held, and a mutex may be locked by a thread that
+//! does not exist in the child. The sockets and the runtime's event queue still belong to the
+//! parent, too.
+//!
+//! So every function and every drop first checks its [`Origin`]. In a child it reads only fields
+//! that never change, returns an error, and leaks the client's state.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::OnceLock;
+use std::task::Poll;
+
+/// The process that made the first client.
+static FIRST: OnceLock<Origin> = OnceLock::new();
+
+/// Identifies the process in which a client was made.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origin(forkguard::Guard);
+
+impl Origin {
+    /// The current process. Returns an error if the system has no memory for a fork handler.
+    pub(crate) fn current() -> io::Result<Self> {
+        let origin = Origin(forkguard::Guard::try_new().map_err(io::Error::other)?);
+        FIRST.get_or_init(|| origin.clone());
+        Ok(origin)
+    }
+
+    /// Whether the current process is a forked descendant of this one. It reads one counter and makes
+    /// no system call.
+    #[inline]
+    pub(crate) fn is_forked(&self) -> bool {
+        // `detected_fork` reports a fork only once, so it gets a copy.
+        self.0.clone().detected_fork()
+    }
+
+    /// Runs a future in this process only. In a forked process, the result is the error `forked`, and
+    /// the future is neither polled nor dropped. This also holds if it was waiting at the fork.
+    pub(crate) async fn confine<T, E>(&self, forked: E, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let mut confined = Confined { origin: self, future: Some(Box::pin(future)) };
+        let result = poll_fn(|context| match &mut confined.future {
+            Some(future) if !self.is_forked() => future.as_mut().poll(context).map(Some),
+            _ => Poll::Ready(None),
+        });
+        result.await.unwrap_or(Err(forked))
+    }
+}
+
+/// A future that is leaked in a forked process.
+struct Confined<'a, F> {
+    origin: &'a Origin,
+    future: Option<Pin<Box<F>>>,
+}
+
+impl<F> Drop for Confined<'_, F> {
+    fn drop(&mut self) {
+        if self.origin.is_forked() {
+            std::mem::forget(self.future.take());
+        }
+    }
+}
+
+/// End of the message of an error that an inherited client returns. It is empty unless the current
+/// process has inherited a client.
+pub(crate) fn hint() -> &'static str {
+    match FIRST.get().is_some_and(Origin::is_forked) {
+        true => " (this process is a child of fork() and cannot use a client of its parent)",
+        false => "",
+    }
+}

@@ -1,0 +1,200 @@
+//! A child of `fork()` cannot use or disturb its parent's client (L29).
+//!
+//! The tests run one after the other, so that a child inherits only the threads' state of its own
+//! test. The cluster runs in the parent.
+#![allow(unsafe_code, reason = "there is no safe call for fork")]
+
+mod fake;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use fake::Cluster;
+use futures::FutureExt;
+use libtest_mimic::{Arguments, Trial};
+use lock_client::Mode::{Exclusive, Shared};
+use lock_client::blocking::{self, LockClient};
+use lock_client::{AcquireError, CloseError, PublishError, QueryError, UpgradeError};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::{ForkResult, fork};
+use test_size::short_or_long;
+
+/// Far more than a child takes on a busy machine.
+const CHILD_TIMEOUT: Duration = Duration::from_secs(20);
+const HOUR: Duration = Duration::from_secs(3600);
+
+macro_rules! trials {
+    ($($test:ident),* $(,)?) => {
+        vec![$(Trial::test(stringify!($test), || {
+            $test();
+            Ok(())
+        })),*]
+    };
+}
+
+fn main() -> ExitCode {
+    let tests = trials![
+        l29_a_child_gets_no_lock_from_the_cache_of_its_parent,
+        l29_inherited_guards_are_invalid,
+        l29_every_call_on_an_inherited_client_fails_at_once,
+        l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_parent,
+        l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone,
+        l29_a_child_can_connect_a_client_of_its_own,
+    ];
+    libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, tests).exit_code()
+}
+
+/// Runs `child` in a forked process with its copy of `inherited`, and waits for its success. Returns
+/// the parent's copy.
+fn in_child<T>(inherited: T, child: impl FnOnce(T)) -> T {
+    // SAFETY: The child allocates memory and starts threads, which the C libraries of all supported
+    // systems allow. It never returns to the caller.
+    let ForkResult::Parent { child: pid } = unsafe { fork() }.expect("a process") else {
+        let failed = catch_unwind(AssertUnwindSafe(|| child(inherited))).is_err();
+        // SAFETY: `_exit` has no preconditions.
+        unsafe { nix::libc::_exit(failed.into()) }
+    };
+    let deadline = Instant::now() + CHILD_TIMEOUT;
+    while Instant::now() < deadline {
+        match waitpid(pid, Some(WaitPidFlag::WNOHANG)).expect("it is a child") {
+            WaitStatus::StillAlive => std::thread::sleep(Duration::from_millis(1)),
+            status => {
+                assert_eq!(status, WaitStatus::Exited(pid, 0));
+                return inherited;
+            }
+        }
+    }
+    kill(pid, Signal::SIGKILL).expect("it is a child");
+    panic!("the child hung and ended with {:?}", waitpid(pid, None));
+}
+
+fn connect(addresses: &[String]) -> LockClient {
+    LockClient::builder(addresses).lease(HOUR).connect_blocking().expect("the cluster runs")
+}
+
+fn l29_a_child_gets_no_lock_from_the_cache_of_its_parent() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster.addresses());
+    let lock = client.lock("l").expect("a name");
+    drop(lock.acquire(Exclusive).expect("the lock"));
+    in_child((), |()| {
+        assert!(lock.acquire_cached(Exclusive).is_none());
+        let error = client.acquire("l", Exclusive).expect_err("the parent has it");
+        assert!(error == AcquireError::SessionLost && error.to_string().contains("fork()"), "{error}");
+    });
+    assert!(lock.acquire_cached(Exclusive).is_some());
+    assert!(!AcquireError::SessionLost.to_string().contains("fork()"));
+}
+
+fn l29_inherited_guards_are_invalid() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster.addresses());
+    let guards = ["a", "b"].map(|name| client.acquire(name, Exclusive).expect("the lock"));
+    let guards = in_child(guards, |[mut guard, other]| {
+        assert!(!guard.is_valid() && other.valid_for().is_zero());
+        blocking::lost(&guard);
+        assert_eq!(blocking::publish(&guard, "value"), Err(PublishError::NotHeld));
+        guard.downgrade();
+        assert!(matches!(blocking::upgrade(guard), Err(UpgradeError::Ended(AcquireError::SessionLost))));
+        other.release();
+    });
+    assert!(guards.iter().all(|guard| guard.is_valid()));
+}
+
+fn l29_every_call_on_an_inherited_client_fails_at_once() {
+    let cluster = Cluster::start(1);
+    let addresses = cluster.addresses();
+    let client = connect(&addresses);
+    let (lock, watch, session) = (client.lock("l").expect("a name"), client.watch(""), client.session());
+    in_child(watch, |mut watch| {
+        let acquires = [
+            client.acquire_timeout("l", Shared, HOUR).err(),
+            client.acquire("l", Shared).err(),
+            client.try_acquire("l", Shared).err(),
+            client.acquire_all([("l", Shared)]).err(),
+            client.acquire_all_timeout([("l", Shared)], HOUR).err(),
+            client.lock("m").err(),
+            lock.acquire(Shared).err(),
+            lock.acquire_timeout(Shared, HOUR).err(),
+            lock.try_acquire(Shared).err(),
+        ];
+        assert!(acquires.iter().all(|error| *error == Some(AcquireError::SessionLost)), "{acquires:?}");
+        let queries = [
+            client.locks("").err(),
+            client.inspect("l").err(),
+            client.values_page("", None, 1).err(),
+            client.member_status(&addresses[0]).err(),
+            watch.next().and_then(Result::err),
+        ];
+        assert!(queries.iter().all(|error| *error == Some(QueryError::Closed)), "{queries:?}");
+        assert_eq!([client.close(), client.abandon_now()], [const { Err(CloseError::SessionLost) }; 2]);
+        client.on_lost(|| {});
+        client.abandon();
+        assert_eq!((client.session(), client.lease()), (session, HOUR));
+        assert!(client.is_inherited() && lock.is_inherited() && client.acquire_cached("l", Shared).is_none());
+        assert_eq!(lock.try_acquire_fast(Shared).err(), Some(AcquireError::SessionLost));
+    });
+    assert!(lock.acquire(Shared).is_ok());
+}
+
+fn l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_parent() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster.addresses());
+    let guard = client.acquire("l", Exclusive).expect("the lock");
+    let mut acquires = [(); 2].map(|()| Box::pin(client.as_async().acquire_timeout("l", Shared, HOUR)));
+    let mut lost = Box::pin(guard.lost());
+    assert!(
+        acquires.iter_mut().all(|acquire| acquire.now_or_never().is_none()) && (&mut lost).now_or_never().is_none()
+    );
+    let (acquires, lost) = in_child((acquires, lost), |([polled, dropped], lost)| {
+        assert_eq!(polled.now_or_never().and_then(Result::err), Some(AcquireError::SessionLost));
+        assert_eq!(lost.now_or_never(), Some(()));
+        drop(dropped);
+    });
+    drop(lost);
+    drop(guard);
+    assert!(acquires.into_iter().all(|acquire| matches!(acquire.now_or_never(), Some(Ok(_)))));
+}
+
+fn l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster.addresses());
+    let guard = client.acquire("l", Shared).expect("the lock");
+    let is_done = AtomicBool::new(false);
+    let (client, guard) = std::thread::scope(|scope| {
+        // These threads hold the mutex of the lock for much of their time.
+        for _ in 0..2 {
+            let (busy, is_done) = (client.acquire("l", Shared).expect("the lock"), &is_done);
+            scope.spawn(move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    std::hint::black_box(busy.valid_for());
+                }
+            });
+        }
+        let forks =
+            AssertUnwindSafe(|| (0..short_or_long(20, 300)).fold((client, guard), |both, _| in_child(both, drop)));
+        let kept = catch_unwind(forks);
+        is_done.store(true, Ordering::Relaxed);
+        kept.expect("every child has ended")
+    });
+    assert!(guard.is_valid() && client.acquire("m", Exclusive).is_ok());
+    assert_eq!((cluster.control.closes.load(Ordering::SeqCst), cluster.control.holders("l")), (0, 1));
+}
+
+fn l29_a_child_can_connect_a_client_of_its_own() {
+    let cluster = Cluster::start(1);
+    let addresses = [cluster.addresses()[0].replace("127.0.0.1", "localhost")];
+    let client = connect(&addresses);
+    let token = client.acquire("l", Exclusive).expect("the lock").token();
+    in_child(client, |inherited| {
+        let own = connect(&addresses);
+        let guard = own.acquire("l", Exclusive).expect("the parent gives it back");
+        assert!(guard.is_valid() && guard.token() > token && own.session() != inherited.session());
+        let guard = in_child(guard, |guard| assert!(!guard.is_valid(), "a grandchild inherits nothing either"));
+        drop(guard);
+        own.close().expect("a clean close");
+    });
+}
