@@ -113,7 +113,7 @@ impl Session {
         self.count_blocks(pieces.len());
         // The blocks can be dropped only if the store has them. No other operation uses the file
         // now.
-        if self.has_many_blocks() && self.sync(ino).await.is_ok() {
+        if self.has_many_blocks() && self.log.flush(self.last_record(ino)).await.is_ok() {
             let mut cache = held.cache();
             let size = cache.inode.size;
             cache.blocks.forget(size);

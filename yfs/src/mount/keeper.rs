@@ -4,22 +4,22 @@
 //! the store refused one of its changes. The mount then drops its caches, reports the files with
 //! lost changes, and opens a new session.
 
-use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_client::{ConnectError, LockClient, LockGuard, Mode, RecoveryError, Tls};
-use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::{Notify, watch};
 use wire::{Endpoint, Expected, Hello, Role};
 
+use super::handles::Handles;
+use super::held::INTERRUPTED;
 use super::kernel_cache::KernelCache;
 use super::session::Session;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
-use crate::model::change::{Change, Command, Done, Join, Place, Record};
+use crate::model::change::{Command, Done, Join, Place};
 use crate::model::inode::{Ino, Time};
 use crate::model::limits::OPERATION_TIMEOUT;
 
@@ -29,8 +29,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval in which the mount asks the store's members for their state.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Largest number of files with lost changes that are named in the program's log.
-const NAMED_MAX: usize = 20;
+/// Pause before an interrupted operation runs again.
+const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Settings of a mount.
 #[derive(Clone, Debug)]
@@ -86,8 +86,7 @@ pub(crate) struct Mount {
     copies: Arc<Copies>,
     pub(crate) kernel: Arc<KernelCache>,
     current: watch::Sender<Current>,
-    /// Files whose changes were lost. The next `fsync` or `close` of each reports it.
-    damaged: Mutex<HashSet<Ino>>,
+    pub(crate) handles: Arc<Handles>,
 }
 
 impl Mount {
@@ -100,16 +99,48 @@ impl Mount {
         if members > copies.len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
-        let (kernel, current, damaged) = (Arc::default(), watch::Sender::default(), Mutex::default());
-        let mount = Arc::new(Mount { settings, store: Arc::new(store), copies, kernel, current, damaged });
+        let (kernel, current, handles) = (Arc::default(), watch::Sender::default(), Arc::default());
+        let mount = Arc::new(Mount { settings, store: Arc::new(store), copies, kernel, current, handles });
         let lost = Arc::new(Notify::new());
         let session = mount.open(&lost).await?;
         drop(tokio::spawn(Arc::clone(&mount).keep(session, lost)));
         Ok(mount)
     }
 
+    /// Runs an operation, for at most [`OPERATION_TIMEOUT`].
+    pub(crate) async fn run<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        tokio::select! {
+            biased;
+            result = self.run_unlimited(operation) => result,
+            // An operation that does not wait needs no timer.
+            () = async { tokio::time::sleep(OPERATION_TIMEOUT).await } => {
+                tracing::warn!("an operation has failed, because it took longer than {OPERATION_TIMEOUT:?}");
+                Err(Errno::IO)
+            }
+        }
+    }
+
+    /// Runs an operation in the present session. If it ends with [`INTERRUPTED`], it runs again.
+    pub(crate) async fn run_unlimited<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        let mut interrupted: Option<Instant> = None;
+        loop {
+            match operation(self.session().await?).await {
+                Err(INTERRUPTED) if interrupted.get_or_insert_with(Instant::now).elapsed() < OPERATION_TIMEOUT => {}
+                Err(INTERRUPTED) => return Err(Errno::IO),
+                result => return result,
+            }
+            tokio::time::sleep(REPEAT_PAUSE).await;
+        }
+    }
+
     /// The present session. Waits for a new one if the last has ended.
-    pub(crate) async fn session(&self) -> Result<Arc<Session>, Errno> {
+    async fn session(&self) -> Result<Arc<Session>, Errno> {
         if let Some(session) = self.current.borrow().usable() {
             return Ok(Arc::clone(session));
         }
@@ -123,11 +154,6 @@ impl Mount {
     /// between two sessions, because the next one takes over the open files.
     pub(crate) fn close(&self, ino: Ino) -> bool {
         self.current.borrow().session.as_ref().is_none_or(|session| session.close(ino))
-    }
-
-    /// Fails once if changes of this file were lost.
-    pub(crate) fn check_damage(&self, ino: Ino) -> Result<(), Errno> {
-        if self.damaged.lock().remove(&ino) { Err(Errno::IO) } else { Ok(()) }
     }
 
     /// Writes everything to the store and ends the session. Call it after the file system was
@@ -164,12 +190,10 @@ impl Mount {
             };
             self.current.send_modify(|current| current.is_usable = false);
             self.kernel.suspend();
-            let mut changes = session.log.end();
-            // `abandon_now` lets another mount recover the session at once. Operations that have begun can
-            // still add changes to the log until their guards are invalid.
+            tracing::error!("this mount has lost its session ({reason})");
+            session.log.end();
+            // `abandon_now` lets another mount recover the session at once.
             drop(session.locks.abandon_now().await);
-            changes.extend(session.log.end());
-            self.report(&reason, &changes);
             drop(self.store.execute(&session.removal()).await);
             session = loop {
                 lost = Arc::new(Notify::new());
@@ -198,24 +222,6 @@ impl Mount {
             if let Some(primary) = found.into_iter().find(|status| status.is_primary) {
                 session.log.set_used(primary.used);
             }
-        }
-    }
-
-    fn report(&self, reason: &str, lost: &[Record]) {
-        let mut files: BTreeMap<Ino, String> = BTreeMap::new();
-        for change in lost.iter().flat_map(|record| &record.changes) {
-            match change {
-                Change::Entry(_, name, Some(entry)) => {
-                    files.insert(entry.ino, String::from_utf8_lossy(name).into_owned());
-                }
-                Change::Write { ino, .. } | Change::Update(ino, _) => drop(files.entry(*ino).or_default()),
-                _ => {}
-            }
-        }
-        self.damaged.lock().extend(files.keys());
-        tracing::error!("this mount has lost its session ({reason}); {} files have lost changes", files.len());
-        for (ino, name) in files.iter().take(NAMED_MAX) {
-            tracing::error!("lost changes: inode {ino} {name:?}");
         }
     }
 
@@ -250,6 +256,7 @@ impl Mount {
             Arc::clone(&self.store),
             Arc::clone(&self.copies),
             Arc::clone(&self.kernel),
+            Arc::clone(&self.handles),
             client,
             mount,
             prefix,

@@ -20,10 +20,12 @@ use rustix::io::Errno;
 use super::attributes::{Exists, NewAttributes, NewTime};
 use super::data::{Allocate, Start};
 use super::file_locks::Range;
+use super::handles::HandleId;
 use super::names::{New, Remove};
 use super::rename::Existing;
 use super::replies::{AttributeData, DOTS, Listed, OpenDirectory, OpenFile, Space};
-use super::serving::{FileSystem, ino, text};
+use super::serving::{Changes, FileSystem, ino, text};
+use super::session::Session;
 use crate::model::inode::Extra;
 use crate::model::limits::DISK_RESERVE_BYTES;
 use crate::model::ranges::Kind;
@@ -90,7 +92,7 @@ impl Filesystem for FileSystem {
         };
         let (accessed, modified) = (accessed.map(time), modified.map(time));
         let new = NewAttributes { permissions: mode, uid, gid, size, accessed, modified };
-        self.serve(reply, (ino(number), new), async |session, (ino, new)| {
+        self.change(Changes::All, reply, (ino(number), new), async |session, (ino, new)| {
             Ok((ino, session.set_attributes(ino, new).await?))
         });
     }
@@ -138,6 +140,7 @@ impl Filesystem for FileSystem {
         reply: ReplyCreate,
     ) {
         let new = new(request, FileType::RegularFile.as_raw_mode() | mode);
+        let is_synchronous = self.is_synchronous(Changes::Names);
         self.serve(reply, (ino(parent), text(name), new), move |session, (dir, name, new)| async move {
             let held = match session.create(dir, &name, new).await {
                 // Another mount has just created the file. After this error, the kernel looks it up
@@ -145,19 +148,21 @@ impl Filesystem for FileSystem {
                 Err(Errno::EXIST) if flags & libc::O_EXCL == 0 => return Err(Errno::STALE),
                 held => held?,
             };
-            session.open_files.open(held.ino());
-            Ok((held.ino(), held.inode()))
+            if is_synchronous {
+                session.log.flush_all().await?;
+            }
+            Ok((held.ino(), held.inode(), session.open(&held, can_write(flags))))
         });
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.serve(reply, (ino(parent), text(name)), async |session, (dir, name)| {
+        self.change(Changes::Names, reply, (ino(parent), text(name)), async |session, (dir, name)| {
             session.remove(dir, &name, Remove::File).await
         });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.serve(reply, (ino(parent), text(name)), async |session, (dir, name)| {
+        self.change(Changes::Names, reply, (ino(parent), text(name)), async |session, (dir, name)| {
             session.remove(dir, &name, Remove::Directory).await
         });
     }
@@ -180,22 +185,21 @@ impl Filesystem for FileSystem {
             _ => return reply.error(fuser::Errno::EINVAL),
         };
         let names = (ino(parent), text(name), ino(new_parent), text(new_name));
-        self.serve(reply, names, move |session, (dir, name, new_dir, new_name)| async move {
+        self.change(Changes::Names, reply, names, move |session, (dir, name, new_dir, new_name)| async move {
             session.rename((dir, &name), (new_dir, &new_name), existing).await
         });
     }
 
     fn link(&self, _: &Request, number: INodeNo, new_parent: INodeNo, new_name: &OsStr, reply: ReplyEntry) {
-        self.serve(reply, (ino(number), ino(new_parent), text(new_name)), async |session, (ino, dir, name)| {
+        let names = (ino(number), ino(new_parent), text(new_name));
+        self.change(Changes::Names, reply, names, async |session, (ino, dir, name)| {
             Ok((ino, session.link(ino, dir, &name).await?))
         });
     }
 
-    fn open(&self, _: &Request, number: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        self.serve(reply, ino(number), async |session, ino| {
-            let _held = session.hold(ino, Mode::Shared).await?;
-            session.open_files.open(ino);
-            Ok(OpenFile)
+    fn open(&self, _: &Request, number: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        self.serve(reply, (ino(number), can_write(flags.0)), async |session, (ino, can_write)| {
+            Ok(OpenFile(session.open(&session.hold(ino, Mode::Shared).await?, can_write)))
         });
     }
 
@@ -203,20 +207,22 @@ impl Filesystem for FileSystem {
         &self,
         _: &Request,
         number: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         _: OpenFlags,
         owner: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
         let file = ino(number);
+        self.mount.handles.release(HandleId(handle.0));
         let is_last = self.mount.close(file);
-        self.serve(reply, (), move |session, ()| async move {
+        let unlock = move |session: Arc<Session>| async move {
             if let Some(owner) = owner {
                 session.unlock_range(file, Range::whole(Kind::File, owner.0, 0)).await?;
             }
             if is_last { session.unlock_closed(file).await } else { Ok(()) }
-        });
+        };
+        self.answer(reply, async move |mount| mount.run_unlimited(unlock).await);
     }
 
     fn read(
@@ -238,7 +244,7 @@ impl Filesystem for FileSystem {
         &self,
         _: &Request,
         number: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         offset: u64,
         data: &[u8],
         how: WriteFlags,
@@ -251,31 +257,34 @@ impl Filesystem for FileSystem {
         let appends = flags.0 & libc::O_APPEND != 0 && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let start = if appends { Start::End } else { Start::At(offset) };
         let keeps_privileges = !how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        self.serve(reply, (ino(number), Bytes::copy_from_slice(data)), move |session, (ino, data)| async move {
-            session.write(ino, start, &data, keeps_privileges).await?;
+        // With direct I/O, the kernel only passes the flags. `O_SYNC` includes the bit of `O_DSYNC`.
+        let is_synchronous = flags.0 & libc::O_DSYNC != 0 || self.is_synchronous(Changes::All);
+        let (file, data) = (ino(number), Bytes::copy_from_slice(data));
+        self.answer(reply, async move |mount| {
+            let data = &data;
+            mount.run(|session| async move { session.write(file, start, data, keeps_privileges).await }).await?;
+            if is_synchronous {
+                mount.sync(file, HandleId(handle.0)).await?;
+            }
             Ok(u32::try_from(data.len()).unwrap_or(u32::MAX))
         });
     }
 
-    fn flush(&self, _: &Request, number: INodeNo, _: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.serve(reply, (Arc::clone(&self.mount), ino(number)), move |session, (mount, ino)| async move {
-            session.unlock_range(ino, Range::whole(Kind::Range, owner.0, 0)).await?;
-            mount.check_damage(ino)
+    fn flush(&self, _: &Request, number: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        let (file, range) = (ino(number), Range::whole(Kind::Range, owner.0, 0));
+        self.answer(reply, async move |mount| {
+            mount.run_unlimited(|session| async move { session.unlock_range(file, range).await }).await?;
+            mount.handles.check_close(HandleId(handle.0))
         });
     }
 
-    fn fsync(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve(reply, (Arc::clone(&self.mount), ino(number)), async |session, (mount, ino)| {
-            let synced = session.sync(ino).await;
-            mount.check_damage(ino).and(synced)
-        });
+    fn fsync(&self, _: &Request, number: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.answer(reply, async move |mount| mount.sync(ino(number), HandleId(handle.0)).await);
     }
 
     fn opendir(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         self.serve(reply, ino(number), async |session, dir| {
-            let _held = session.hold_directory(dir, Mode::Shared).await?;
-            session.open_files.open(dir);
-            Ok(OpenDirectory)
+            Ok(OpenDirectory(session.open(&session.hold_directory(dir, Mode::Shared).await?, false)))
         });
     }
 
@@ -286,7 +295,8 @@ impl Filesystem for FileSystem {
         });
     }
 
-    fn releasedir(&self, _: &Request, number: INodeNo, _: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+    fn releasedir(&self, _: &Request, number: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.mount.handles.release(HandleId(handle.0));
         self.mount.close(ino(number));
         reply.ok();
     }
@@ -322,7 +332,8 @@ impl Filesystem for FileSystem {
             _ => Exists::Any,
         };
         let value = Bytes::copy_from_slice(value);
-        self.serve(reply, (ino(number), text(name), value), move |session, (ino, name, value)| async move {
+        let attribute = (ino(number), text(name), value);
+        self.change(Changes::All, reply, attribute, move |session, (ino, name, value)| async move {
             session.set_attribute(ino, &name, Some(value), exists).await
         });
     }
@@ -341,7 +352,7 @@ impl Filesystem for FileSystem {
     }
 
     fn removexattr(&self, _: &Request, number: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.serve(reply, (ino(number), text(name)), async |session, (ino, name)| {
+        self.change(Changes::All, reply, (ino(number), text(name)), async |session, (ino, name)| {
             session.set_attribute(ino, &name, None, Exists::Yes).await
         });
     }
@@ -411,10 +422,15 @@ impl Filesystem for FileSystem {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
         let how = Allocate { clears, keeps_size: mode & libc::FALLOC_FL_KEEP_SIZE != 0 };
-        self.serve(reply, (ino(number), offset, length, how), async |session, (ino, offset, length, how)| {
+        let part = (ino(number), offset, length, how);
+        self.change(Changes::All, reply, part, async |session, (ino, offset, length, how)| {
             session.allocate(ino, offset, length, how).await
         });
     }
+}
+
+fn can_write(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
 fn new(request: &Request, mode: u32) -> New {

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::{Notify, watch};
 
+use super::handles::Handles;
 use super::held::INTERRUPTED;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
@@ -37,6 +39,8 @@ pub(crate) type RecordNumber = u64;
 #[derive(Debug)]
 pub(crate) struct Log {
     mount: MountId,
+    /// They report the records that are lost.
+    handles: Arc<Handles>,
     pending: Mutex<Pending>,
     work: Notify,
     /// There are extents to store.
@@ -55,6 +59,11 @@ struct Pending {
     bytes: usize,
     /// Number of the last record.
     last: RecordNumber,
+    /// Number of the last record that must survive the mount. Later ones only concern open files and
+    /// their locks.
+    last_change: RecordNumber,
+    /// The session has ended, so each further record is lost.
+    is_closed: bool,
     /// Number of the last extent. Extents are numbered in the order of their records, because the
     /// store's members remove unused extents up to the last one that they know.
     last_extent: u64,
@@ -85,9 +94,10 @@ struct Progress {
 }
 
 impl Log {
-    pub(crate) fn new(mount: MountId) -> Self {
+    pub(crate) fn new(mount: MountId, handles: Arc<Handles>) -> Self {
         Log {
             mount,
+            handles,
             pending: Mutex::default(),
             work: Notify::new(),
             new_extents: Notify::new(),
@@ -102,6 +112,18 @@ impl Log {
     pub(crate) fn append(&self, mut record: Record, data: Vec<Bytes>) -> RecordNumber {
         let bytes = record.size_bytes() + data.iter().map(Bytes::len).sum::<usize>();
         let mut pending = self.pending.lock();
+        pending.last += 1;
+        if !record
+            .changes
+            .iter()
+            .all(|change| matches!(change, Change::Open(_) | Change::Close(_) | Change::Ranges(..)))
+        {
+            pending.last_change = pending.last;
+        }
+        if pending.is_closed {
+            self.handles.on_lost(&[record]);
+            return pending.last;
+        }
         let new = record.changes.iter_mut().filter_map(|change| match change {
             Change::Refer { extent, .. } => Some(extent),
             _ => None,
@@ -118,7 +140,6 @@ impl Log {
         }
         pending.records.push_back(Entry { record, extents, bytes });
         pending.bytes += bytes;
-        pending.last += 1;
         if pending.records.len() == 1 || pending.bytes >= FULL_BYTES {
             self.work.notify_one();
         }
@@ -151,10 +172,14 @@ impl Log {
         self.until(|progress| progress.written >= upto).await
     }
 
-    /// Waits until everything is in the store.
+    /// Number of the last record that changes data, names or attributes.
+    pub(crate) fn last_change(&self) -> RecordNumber {
+        self.pending.lock().last_change
+    }
+
+    /// Waits until all changes of data, names and attributes are in the store.
     pub(crate) async fn flush_all(&self) -> Result<(), Errno> {
-        let last = self.pending.lock().last;
-        self.flush(last).await
+        self.flush(self.last_change()).await
     }
 
     /// Waits until there is room for another operation.
@@ -184,12 +209,13 @@ impl Log {
         failed.map(|progress| progress.failure.clone().unwrap_or_default()).unwrap_or_default()
     }
 
-    /// Ends the log. Returns the records that are not in the store.
-    pub(crate) fn end(&self) -> Vec<Record> {
+    /// Ends the log. The records that are not in the store are lost, and so are later ones.
+    pub(crate) fn end(&self) {
         self.fail("the session has ended".into());
         let mut pending = self.pending.lock();
-        pending.bytes = 0;
-        pending.records.drain(..).map(|entry| entry.record).collect()
+        (pending.bytes, pending.is_closed) = (0, true);
+        let lost: Vec<Record> = pending.records.drain(..).map(|entry| entry.record).collect();
+        self.handles.on_lost(&lost);
     }
 
     async fn until(&self, is_reached: impl Fn(&Progress) -> bool) -> Result<(), Errno> {

@@ -3,8 +3,10 @@
 pub(crate) mod attributes;
 pub(crate) mod cache;
 pub(crate) mod data;
+mod durability;
 pub(crate) mod edit;
 pub(crate) mod file_locks;
+pub(crate) mod handles;
 pub(crate) mod held;
 pub(crate) mod keeper;
 pub(crate) mod kernel;

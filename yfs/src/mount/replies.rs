@@ -13,6 +13,7 @@ use fuser::{
 };
 use rustix::io::Errno;
 
+use super::handles::HandleId;
 use super::kernel_cache::Attributes;
 use super::listing::Listing;
 use crate::model::change::Used;
@@ -22,8 +23,6 @@ use crate::model::ranges::RangeLock;
 
 /// The kernel must not keep an answer.
 const NO_TIME: Duration = Duration::ZERO;
-/// Open files need no handles, because requests also contain the inode.
-const NO_HANDLE: FileHandle = FileHandle(0);
 /// Always the same, because inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
 /// Number of places that `.` and `..` take at the start of a listing.
@@ -35,10 +34,10 @@ pub(super) trait Reply<T>: Send + 'static {
 }
 
 /// An opened directory.
-pub(super) struct OpenDirectory;
+pub(super) struct OpenDirectory(pub(super) HandleId);
 
 /// An opened file.
-pub(super) struct OpenFile;
+pub(super) struct OpenFile(pub(super) HandleId);
 
 /// The value of an extended attribute or the list of their names, and the size of the caller's
 /// buffer. With size 0, the caller asks only for the length.
@@ -88,11 +87,11 @@ reply! {
         reply.attr(&valid_for, &attributes(ino, &inode));
     };
     ReplyAttr((Ino, Inode)): |reply, (ino, inode)| reply.attr(&NO_TIME, &attributes(ino, &inode));
-    ReplyCreate((Ino, Inode)): |reply, (ino, inode)| {
-        reply.created(&NO_TIME, &attributes(ino, &inode), GENERATION, NO_HANDLE, FopenFlags::FOPEN_DIRECT_IO);
+    ReplyCreate((Ino, Inode, HandleId)): |reply, (ino, inode, HandleId(handle))| {
+        reply.created(&NO_TIME, &attributes(ino, &inode), GENERATION, FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
     };
-    ReplyOpen(OpenFile): |reply, OpenFile| reply.opened(NO_HANDLE, FopenFlags::FOPEN_DIRECT_IO);
-    ReplyOpen(OpenDirectory): |reply, OpenDirectory| reply.opened(NO_HANDLE, FopenFlags::empty());
+    ReplyOpen(OpenFile): |reply, OpenFile(handle)| reply.opened(FileHandle(handle.0), FopenFlags::FOPEN_DIRECT_IO);
+    ReplyOpen(OpenDirectory): |reply, OpenDirectory(handle)| reply.opened(FileHandle(handle.0), FopenFlags::empty());
     ReplyLock(Option<RangeLock>): |reply, conflict| match conflict {
         Some(lock) => {
             let kind = if lock.is_write { libc::F_WRLCK } else { libc::F_RDLCK };

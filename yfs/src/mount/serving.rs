@@ -8,7 +8,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::{Duration, Instant};
 
 use fuser::{INodeNo, ReplyEmpty, ReplyEntry, Request, RequestId};
 use futures::FutureExt;
@@ -18,16 +17,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::file_locks::Range;
-use super::held::INTERRUPTED;
 use super::keeper::Mount;
 use super::names::New;
 use super::replies::Reply;
 use super::session::Session;
 use crate::model::inode::{Ino, Name};
-use crate::model::limits::OPERATION_TIMEOUT;
-
-/// Pause before an interrupted operation runs again.
-const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 
 type Waits = Mutex<HashMap<RequestId, Arc<Notify>>>;
 
@@ -36,17 +30,41 @@ type Waits = Mutex<HashMap<RequestId, Arc<Notify>>>;
 pub(crate) struct FileSystem {
     pub(super) mount: Arc<Mount>,
     runtime: Handle,
+    /// The changes that are stored before they are answered.
+    synchronous: Changes,
     /// Requests that wait for locks on files. A signal ends them.
     pub(super) waits: Arc<Waits>,
 }
 
+/// Kinds of changes. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Changes {
+    None,
+    /// Changes of directories.
+    Names,
+    /// Also changes of data and attributes.
+    All,
+}
+
 impl FileSystem {
-    pub(crate) fn new(mount: Arc<Mount>, runtime: Handle) -> Self {
-        FileSystem { mount, runtime, waits: Arc::default() }
+    pub(crate) fn new(mount: Arc<Mount>, runtime: Handle, synchronous: Changes) -> Self {
+        FileSystem { mount, runtime, synchronous, waits: Arc::default() }
     }
 
-    /// Runs an operation and answers the request. An operation that ends with [`INTERRUPTED`] runs
-    /// again.
+    /// Answers a request with the result of a task.
+    pub(super) fn answer<T, F>(&self, reply: impl Reply<T>, task: impl FnOnce(Arc<Mount>) -> F)
+    where
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        let task = task(Arc::clone(&self.mount));
+        let mut request = async move { reply.send(task.await) }.boxed();
+        let _runtime = self.runtime.enter();
+        if request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            drop(self.runtime.spawn(request));
+        }
+    }
+
+    /// Runs an operation and answers the request.
     pub(super) fn serve<T, A, F>(
         &self,
         reply: impl Reply<T>,
@@ -57,26 +75,41 @@ impl FileSystem {
         A: Clone + Send + Sync + 'static,
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        let mount = Arc::clone(&self.mount);
-        let mut request = async move {
-            let run = async || operation(mount.session().await?, arguments.clone()).await;
-            let mut result = run().await;
-            let began = Instant::now();
-            while matches!(result, Err(INTERRUPTED)) && began.elapsed() < OPERATION_TIMEOUT {
-                tokio::time::sleep(REPEAT_PAUSE).await;
-                result = run().await;
+        self.answer(reply, async move |mount| mount.run(|session| operation(session, arguments.clone())).await);
+    }
+
+    /// Like [`FileSystem::serve`], for an operation that makes a change of this kind.
+    pub(super) fn change<T, A, F>(
+        &self,
+        kind: Changes,
+        reply: impl Reply<T>,
+        arguments: A,
+        operation: impl Fn(Arc<Session>, A) -> F + Send + Sync + 'static,
+    ) where
+        T: Send + 'static,
+        A: Clone + Send + Sync + 'static,
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        let is_synchronous = self.is_synchronous(kind);
+        self.serve(reply, arguments, move |session, arguments| {
+            let changed = operation(Arc::clone(&session), arguments);
+            async move {
+                let result = changed.await?;
+                if is_synchronous {
+                    session.log.flush_all().await?;
+                }
+                Ok(result)
             }
-            reply.send(result.map_err(|error| if error == INTERRUPTED { Errno::IO } else { error }));
-        }
-        .boxed();
-        let _runtime = self.runtime.enter();
-        if request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            drop(self.runtime.spawn(request));
-        }
+        });
+    }
+
+    /// Whether the options `sync` or `dirsync` cover this kind of change.
+    pub(super) fn is_synchronous(&self, kind: Changes) -> bool {
+        kind <= self.synchronous
     }
 
     pub(super) fn make(&self, parent: INodeNo, name: &OsStr, new: New, reply: ReplyEntry) {
-        self.serve(reply, (ino(parent), text(name), new), async |session, (dir, name, new)| {
+        self.change(Changes::Names, reply, (ino(parent), text(name), new), async |session, (dir, name, new)| {
             let held = session.create(dir, &name, new).await?;
             Ok((held.ino(), held.inode()))
         });
@@ -95,17 +128,21 @@ impl FileSystem {
         let (file, id) = (ino(number), request.request_id());
         let is_write = match kind {
             libc::F_UNLCK => {
-                return self.serve(reply, (file, range), async |session, (file, range)| {
-                    session.unlock_range(file, range).await
+                return self.answer(reply, async move |mount| {
+                    mount.run_unlimited(|session| async move { session.unlock_range(file, range).await }).await
                 });
             }
             kind => kind == libc::F_WRLCK,
         };
-        let wait = Arc::new(Wait { all: Arc::clone(&self.waits), id, signal: Arc::default() });
+        let wait = Wait { all: Arc::clone(&self.waits), id, signal: Arc::default() };
         self.waits.lock().insert(id, Arc::clone(&wait.signal));
-        self.serve(reply, wait, move |session, wait| async move {
+        self.answer(reply, async move |mount| {
+            let wait = wait;
+            let lock = |session: Arc<Session>| async move { session.lock_range(file, range, is_write, waits).await };
             tokio::select! {
-                locked = session.lock_range(file, range, is_write, waits) => locked,
+                biased;
+                locked = mount.run_unlimited(lock), if waits => locked,
+                locked = mount.run(lock), if !waits => locked,
                 () = wait.signal.notified() => Err(Errno::INTR),
             }
         });

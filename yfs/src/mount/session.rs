@@ -18,9 +18,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::cache::Cache;
+use super::handles::{HandleId, Handles};
 use super::held::{Held, INTERRUPTED, Locked, Node};
 use super::kernel_cache::KernelCache;
-use super::log::Log;
+use super::log::{Log, RecordNumber};
 use super::numbers::Numbers;
 use super::open_files::{Closed, OpenFiles};
 use crate::client::copies::Copies;
@@ -42,6 +43,7 @@ pub(crate) struct Session {
     pub(crate) store: Arc<StoreClient>,
     pub(crate) copies: Arc<Copies>,
     pub(crate) kernel: Arc<KernelCache>,
+    pub(crate) handles: Arc<Handles>,
     pub(crate) locks: LockClient,
     pub(crate) mount: MountId,
     /// Start of the names of this file system's locks.
@@ -61,10 +63,12 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    #[expect(clippy::too_many_arguments, reason = "a session has this many parts")]
     pub(crate) fn new(
         store: Arc<StoreClient>,
         copies: Arc<Copies>,
         kernel: Arc<KernelCache>,
+        handles: Arc<Handles>,
         locks: LockClient,
         mount: MountId,
         prefix: String,
@@ -78,7 +82,8 @@ impl Session {
             mount,
             prefix,
             lock_cluster,
-            log: Log::new(mount),
+            log: Log::new(mount, Arc::clone(&handles)),
+            handles,
             numbers: Numbers::default(),
             open_files: OpenFiles::default(),
             lock_owners: Mutex::default(),
@@ -283,6 +288,12 @@ impl Session {
         self.log.flush(upto).await.map_err(|_| FlushError::new("the store does not accept this mount's changes"))
     }
 
+    /// A program opens a held inode.
+    pub(crate) fn open(&self, held: &Held, can_write: bool) -> HandleId {
+        self.open_files.open(held.ino());
+        self.handles.open(held.ino(), can_write)
+    }
+
     /// A program has closed an inode. Returns whether no other program has it open. An inode
     /// without a name is removed with its last close.
     pub(crate) fn close(&self, ino: Ino) -> bool {
@@ -303,11 +314,9 @@ impl Session {
         }
     }
 
-    /// Waits until all changes of an inode are in the store.
-    pub(crate) async fn sync(&self, ino: Ino) -> Result<(), Errno> {
-        let node = self.nodes.lock().get(&ino).cloned();
-        let last = node.map_or(0, |node| node.last_record.load(Ordering::Acquire));
-        timeout(OPERATION_TIMEOUT, self.log.flush(last)).await.unwrap_or(Err(Errno::IO))
+    /// The last record in the log that changes an inode, or 0.
+    pub(crate) fn last_record(&self, ino: Ino) -> RecordNumber {
+        self.nodes.lock().get(&ino).map_or(0, |node| node.last_record.load(Ordering::Acquire))
     }
 
     /// Notes that data blocks were cached.

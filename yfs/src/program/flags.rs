@@ -9,8 +9,8 @@ use wire::{Endpoint, Tls, TlsFiles};
 
 use super::PROGRAM;
 
-/// Options of mount(8) that restrict what programs can do.
-pub(super) const RESTRICTIONS: [&str; 4] = ["ro", "nosuid", "nodev", "noexec"];
+/// Options of mount(8) that change how the file system behaves.
+pub(super) const MOUNT_OPTIONS: [&str; 6] = ["ro", "nosuid", "nodev", "noexec", "sync", "dirsync"];
 
 /// A file system that several hosts mount at the same time
 ///
@@ -84,9 +84,12 @@ pub(super) struct MountFlags {
     /// Lease in seconds. If this mount crashes, other mounts can use its files after this time
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=300))]
     pub(super) lease: u64,
-    /// Restrictions of the mount, separated by commas
-    #[arg(long, value_delimiter = ',', value_parser = RESTRICTIONS)]
+    /// Options as for mount(8), separated by commas
+    #[arg(long, value_delimiter = ',', value_parser = MOUNT_OPTIONS)]
     pub(super) options: Vec<String>,
+    /// Leave the caller's session when the file system is mounted. `mount.yfs` sets it
+    #[arg(long, hide = true)]
+    pub(super) detach: bool,
     /// Where to mount
     pub(super) directory: PathBuf,
 }

@@ -8,6 +8,7 @@ mod mount_helper;
 mod remove_mounts;
 mod status;
 mod store;
+mod umount_helper;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -32,13 +33,16 @@ pub(crate) const PROGRAM: Program = Program {
 
 /// Runs the program `yfs` with the arguments of this process. Call it from `main`.
 ///
-/// Under the name `lock-server`, it is the lock server, which `yfs dev` uses. Under the name
-/// `mount.yfs`, it is the helper of mount(8).
+/// Under the name `lock-server`, it is the lock server, which `yfs dev` uses. Under the names
+/// `mount.yfs` and `umount.yfs`, it is the helper of mount(8) and umount(8).
 pub fn command_line() -> ExitCode {
     let name = std::env::args_os().next().map(PathBuf::from);
     match name.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {
         Some(name) if name == lock_server::PROGRAM.name => return lock_server::command_line(),
-        Some(mount_helper::NAME) => return mount_helper::run(std::env::args_os()),
+        Some(name) if umount_helper::NAMES.contains(&name) => return umount_helper::run(std::env::args_os()),
+        Some(name) if mount_helper::is_meant(name, std::env::args_os()) => {
+            return mount_helper::run(std::env::args_os());
+        }
         _ => {}
     }
     let flags: Flags = match PROGRAM.parse(std::env::args_os()) {

@@ -13,11 +13,11 @@ use rustix::mount::{UnmountFlags, unmount};
 use tokio::runtime::Handle;
 use wire::Endpoint;
 
-use super::PROGRAM;
 use super::flags::MountFlags;
+use super::{PROGRAM, umount_helper};
 use crate::model::change::Place;
 use crate::mount::keeper::{Mount, MountSettings};
-use crate::mount::serving::FileSystem;
+use crate::mount::serving::{Changes, FileSystem};
 
 /// Longest wait for lock servers and store at the start, for example while all hosts boot.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,8 +53,8 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     }
     let (locks, locks_tls) = (flags.locks()?, flags.access.tls.read(&flags.locks_name)?);
     let (store, store_tls) = flags.access.store()?;
-    let directory = flags.directory;
-    detach_dead_mount(&directory);
+    let directory = &flags.directory;
+    detach_dead_mount(directory);
     let absolute = directory.canonicalize().map_err(|error| format!("{}: {error}", directory.display()))?;
     let uname = rustix::system::uname();
     let place = Place {
@@ -70,7 +70,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         mount = start(settings) => mount?,
         _ = signals.next() => return Ok(()),
     };
-    let served = serve_kernel(Arc::clone(&mount), source, &absolute, &flags.options, &mut signals).await;
+    let served = serve_kernel(Arc::clone(&mount), source, &absolute, &flags, &mut signals).await;
     let stopped = tokio::select! {
         stopped = mount.stop() => stopped,
         // If the servers are away, only a second signal ends the program.
@@ -108,13 +108,21 @@ async fn serve_kernel(
     mount: Arc<Mount>,
     source: String,
     directory: &Path,
-    options: &[String],
+    flags: &MountFlags,
     signals: &mut StopSignals,
 ) -> Result<(), String> {
     let mut config = Config::default();
-    config.mount_options =
-        vec![MountOption::FSName(source), MountOption::Subtype("yfs".into()), MountOption::DefaultPermissions];
-    let has = |name: &str| options.iter().any(|option| option == name);
+    // fuser passes `MountOption::Subtype` only to fusermount, which root does not use.
+    let subtype = MountOption::CUSTOM("subtype=yfs".into());
+    config.mount_options = vec![MountOption::FSName(source.clone()), subtype, MountOption::DefaultPermissions];
+    let has = |name: &str| flags.options.iter().any(|option| option == name);
+    let synchronous = match (has("sync"), has("dirsync")) {
+        (true, _) => Changes::All,
+        (false, true) => Changes::Names,
+        (false, false) => Changes::None,
+    };
+    config.mount_options.extend(has("sync").then_some(MountOption::Sync));
+    config.mount_options.extend(has("dirsync").then_some(MountOption::DirSync));
     config.mount_options.extend([
         if has("ro") { MountOption::RO } else { MountOption::RW },
         if has("nosuid") { MountOption::NoSuid } else { MountOption::Suid },
@@ -125,13 +133,23 @@ async fn serve_kernel(
     (config.n_threads, config.clone_fd) = (Some(THREADS), true);
     let problem = |error: std::io::Error| format!("cannot mount {}: {error}", directory.display());
     let kernel = Arc::clone(&mount.kernel);
-    let file_system = FileSystem::new(mount, Handle::current());
+    let file_system = FileSystem::new(mount, Handle::current(), synchronous);
     let path = directory.to_owned();
     let new = tokio::task::spawn_blocking(move || fuser::Session::new(file_system, &path, &config)).await;
     let mut session = new.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic())).map_err(problem)?;
     kernel.connect(session.as_fd().try_clone_to_owned().map_err(problem)?);
     let mut unmounter = session.unmount_callable();
+    // autofs recognises the processes that mount for it by their process group. So the process leaves
+    // the group only when the mount exists.
+    if flags.detach {
+        rustix::process::setsid().map_err(|error| problem(error.into()))?;
+    }
     let mut served = tokio::task::spawn_blocking(move || session.run());
+    if !flags.detach {
+        let path = directory.to_owned();
+        let register = move || umount_helper::register(&source, &path).inspect_err(|line| tracing::warn!("{line}"));
+        drop(tokio::task::spawn_blocking(register).await);
+    }
     tracing::info!("mounted at {}", directory.display());
     tokio::select! {
         ended = &mut served => return ended.map_err(|bug| bug.to_string())?.map_err(problem),

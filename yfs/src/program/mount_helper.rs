@@ -11,20 +11,48 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-use super::PROGRAM;
-use super::flags::RESTRICTIONS;
+use super::flags::MOUNT_OPTIONS;
 use super::mount::is_mounted;
+use super::{PROGRAM, umount_helper};
 
-/// Name under which mount(8) starts this program.
-pub(super) const NAME: &str = "mount.yfs";
+/// Names under which mount(8) starts this program.
+const NAMES: [&str; 2] = ["mount.yfs", "mount.fuse.yfs"];
 /// Log of the mounts that this helper starts.
 const LOG: &str = "/var/log/yfs.log";
-/// Options that belong to `yfs mount`. Others are for mount(8) itself, for example `_netdev`.
+/// Options with a value that belong to `yfs mount`.
 const OWN_OPTIONS: [&str; 6] = ["tls-cert", "tls-key", "tls-ca", "lease", "locks-name", "store-name"];
-/// Exit status for a failed mount.
-const EXIT_FAILED: u8 = 32;
+/// Options that cancel an earlier one.
+const OPPOSITES: [(&str, &str); 5] =
+    [("rw", "ro"), ("suid", "nosuid"), ("dev", "nodev"), ("exec", "noexec"), ("async", "sync")];
+/// Options that mount(8) itself carries out, and options that describe what yfs always does.
+const SATISFIED: &str = "_netdev allow_other atime auto comment default_permissions defaults diratime group helper \
+    lazytime loud noatime noauto nodiratime nofail nogroup noiversion nolazytime nomand noowner norelatime \
+    nostrictatime nouser nousers owner relatime silent symfollow uhelper user users";
+/// Exit status for a failed mount or unmount.
+pub(super) const EXIT_FAILED: u8 = 32;
 /// Pause between two looks at the mount.
 const LOOK: Duration = Duration::from_millis(50);
+
+/// What mount(8) asks for.
+#[derive(Debug)]
+struct Request {
+    /// The arguments of `yfs mount`.
+    arguments: Vec<String>,
+    source: String,
+    dir: PathBuf,
+    log: PathBuf,
+    /// Only the arguments are checked.
+    is_fake: bool,
+}
+
+/// Whether the program was started as this helper. For the type `fuse.yfs`, `mount.fuse` starts
+/// `yfs SOURCE DIR -o OPTIONS`.
+pub(super) fn is_meant(name: &str, arguments: impl Iterator<Item = OsString>) -> bool {
+    let is_source =
+        |source: &OsString| source.to_str().is_some_and(|text| text.contains('/') && !text.starts_with('-'));
+    NAMES.contains(&name)
+        || matches!(&arguments.collect::<Vec<_>>()[..], [_, source, _, flag, _] if is_source(source) && flag == "-o")
+}
 
 /// Mounts as the arguments say.
 pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
@@ -38,14 +66,17 @@ pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn mount(arguments: &[String]) -> Result<(), String> {
-    let (arguments, dir, log) = translate(arguments)?;
+    let Request { arguments, source, dir, log, is_fake } = translate(arguments)?;
+    if is_fake {
+        return Ok(());
+    }
     if is_mounted(&dir) {
         return Err(format!("{} is already mounted; unmount it first", dir.display()));
     }
     let start = || -> io::Result<_> {
         let log = std::fs::File::options().create(true).append(true).open(&log)?;
         let mut process = Command::new(std::env::current_exe()?);
-        process.arg0(PROGRAM.name).args(&arguments).process_group(0).current_dir("/");
+        process.arg0(PROGRAM.name).args(&arguments).arg("--detach").current_dir("/");
         process.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
     };
     let mut process = start().map_err(|error| format!("{}: {error}", log.display()))?;
@@ -56,44 +87,58 @@ fn mount(arguments: &[String]) -> Result<(), String> {
         }
         std::thread::sleep(LOOK);
     }
+    umount_helper::register(&source, &dir).unwrap_or_else(|line| PROGRAM.warn(&line));
     Ok(())
 }
 
-/// Returns the arguments of `yfs mount`, the directory, and the log file.
-fn translate(arguments: &[String]) -> Result<(Vec<String>, PathBuf, PathBuf), String> {
-    let usage = || format!("usage: {NAME} LOCK-SERVERS/STORE-MEMBERS DIR [-o OPTIONS]");
-    let (mut places, mut options) = (Vec::new(), Vec::new());
+fn translate(arguments: &[String]) -> Result<Request, String> {
+    let usage = || "usage: mount.yfs LOCK-SERVERS/STORE-MEMBERS DIR [-fnsv] [-o OPTIONS]".to_owned();
+    let (mut places, mut options, mut switches) = (Vec::new(), Vec::new(), String::new());
     let mut rest = arguments.iter().skip(1);
     while let Some(argument) = rest.next() {
-        match argument.as_str() {
-            "-o" => options.extend(rest.next().ok_or_else(usage)?.split(',')),
-            "-t" | "-N" => drop(rest.next()),
-            flag if flag.starts_with('-') => {}
-            place => places.push(place),
+        match argument.strip_prefix('-') {
+            Some("o") => options.extend(rest.next().ok_or_else(usage)?.split(',')),
+            Some("t") => drop(rest.next()),
+            Some("N") => return Err("-N is not supported; use nsenter".into()),
+            Some("r") => options.push("ro"),
+            Some("w") => options.push("rw"),
+            Some(letters) if letters.chars().all(|letter| "fnsv".contains(letter)) => switches += letters,
+            Some(_) => return Err(format!("unknown flag {argument}; {}", usage())),
+            None => places.push(argument.as_str()),
         }
     }
     let [source, dir] = places[..] else { return Err(usage()) };
     let (locks, store) = source.split_once('/').ok_or_else(usage)?;
-    let mut translated = vec!["mount".to_owned(), format!("--locks={locks}"), format!("--store={store}")];
-    let mut log = PathBuf::from(LOG);
+    let mut arguments = vec!["mount".to_owned(), format!("--locks={locks}"), format!("--store={store}")];
+    let (mut log, mut chosen) = (PathBuf::from(LOG), Vec::new());
     if options.contains(&"remount") {
         return Err("the options of a mount cannot be changed; unmount it, then mount it again".into());
     }
-    for (name, value) in options.iter().filter_map(|option| option.split_once('=')) {
-        match name {
-            "log" => log = PathBuf::from(value),
-            name if OWN_OPTIONS.contains(&name) => translated.push(format!("--{name}={value}")),
-            name if name == "comment" || name.starts_with("x-") || name.starts_with("X-") => {}
-            _ => return Err(format!("unknown option {name}; write log, {}", OWN_OPTIONS.join(", "))),
+    for option in options.into_iter().filter(|option| !option.is_empty()) {
+        let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
+        let cancelled = OPPOSITES.iter().find(|(opposite, _)| *opposite == option);
+        match (name, value, cancelled) {
+            (_, _, Some((_, cancelled))) => chosen.retain(|earlier| earlier != cancelled),
+            ("log", Some(value), _) => log = PathBuf::from(value),
+            (_, Some(value), _) if OWN_OPTIONS.contains(&name) => arguments.push(format!("--{name}={value}")),
+            (_, None, _) if MOUNT_OPTIONS.contains(&name) => chosen.push(name),
+            _ if SATISFIED.split(' ').any(|known| known == name)
+                || name.starts_with("x-")
+                || name.starts_with("X-") => {}
+            // `mount -s` asks to ignore unknown options.
+            _ if switches.contains('s') => {}
+            _ => {
+                let (plain, own) = (MOUNT_OPTIONS.join(", "), OWN_OPTIONS.join("=, "));
+                return Err(format!("unknown option {option}; write {plain}, log=, {own}="));
+            }
         }
     }
-    let restrictions: Vec<&str> = options.into_iter().filter(|option| RESTRICTIONS.contains(option)).collect();
-    if !restrictions.is_empty() {
-        translated.push(format!("--options={}", restrictions.join(",")));
+    if !chosen.is_empty() {
+        arguments.push(format!("--options={}", chosen.join(",")));
     }
     let dir = Path::new(dir).canonicalize().map_err(|error| format!("{dir}: {error}"))?;
-    translated.push(dir.display().to_string());
-    Ok((translated, dir, log))
+    arguments.push(dir.display().to_string());
+    Ok(Request { arguments, source: source.to_owned(), dir, log, is_fake: switches.contains('f') })
 }
 
 #[cfg(test)]
@@ -102,9 +147,9 @@ mod tests {
 
     #[test]
     fn arguments_of_mount_become_those_of_yfs() {
-        let line = "mount.yfs a:1,b:1/a:2,b:2 /tmp -s -o ro,_netdev,lease=5,log=/x,noexec -t yfs";
+        let line = "mount.yfs a:1,b:1/a:2,b:2 /tmp -s -o ro,nodev,_netdev,lease=5,log=/x,noexec,typo,dev -t yfs";
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let (translated, dir, log) = translate(&arguments).expect("right");
+        let Request { arguments: translated, dir, log, .. } = translate(&arguments).expect("right");
         assert_eq!(
             translated,
             ["mount", "--locks=a:1,b:1", "--store=a:2,b:2", "--lease=5", "--options=ro,noexec", "/tmp"]
@@ -118,6 +163,11 @@ mod tests {
         for (options, expected) in [
             ("remount,ro", Some("unmount it")),
             ("tls_cert=/x", Some("unknown option tls_cert")),
+            ("noexce", Some("unknown option noexce")),
+            ("lease", Some("unknown option lease")),
+            ("sync=no", Some("unknown option sync=no")),
+            ("strictatime", Some("unknown option strictatime")),
+            ("rw,noatime,x-systemd.automount,user=ann,sync", None),
             ("x-systemd.requires=a,comment=b,nofail", None),
         ] {
             let arguments = ["mount.yfs", "a:1/a:2", "/tmp", "-o", options].map(str::to_owned);

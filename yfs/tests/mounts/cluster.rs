@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::link::Link;
 
 /// Longest wait for a condition.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -30,6 +33,11 @@ pub(crate) fn can_mount(test: &str) -> bool {
     can_mount
 }
 
+/// The program under test.
+pub(crate) fn program() -> PathBuf {
+    std::env::var_os("YFS_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_yfs").into()).into()
+}
+
 /// Waits until the condition is true.
 pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
     let began = Instant::now();
@@ -40,6 +48,11 @@ pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 impl Cluster {
+    /// Starts one lock server, a store with one member, and a mount. `None` without permission to mount.
+    pub(crate) fn small(test: &str) -> Option<Self> {
+        can_mount(test).then(|| Cluster::start(&["--replicas", "1", "--mounts", "1"]))
+    }
+
     /// Starts `yfs dev` with these arguments.
     pub(crate) fn start(arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
@@ -83,7 +96,7 @@ impl Cluster {
     }
 
     /// Addresses of the store's members and of the lock servers.
-    fn addresses(&self) -> (&str, &str) {
+    pub(crate) fn addresses(&self) -> (&str, &str) {
         let line = self.instructions.iter().find_map(|line| line.strip_prefix("export YFS_STORE="));
         line.and_then(|line| line.split_once(" LOCK_ENDPOINTS=")).expect("it was printed")
     }
@@ -96,7 +109,7 @@ impl Cluster {
 
     /// What `yfs` prints if it is run on this store with these arguments.
     fn ask(&self, arguments: &[&str]) -> String {
-        let mut yfs = Command::new(env!("CARGO_BIN_EXE_yfs"));
+        let mut yfs = Command::new(program());
         let answer = yfs.args(arguments).args(["--store", self.addresses().0]).output().expect("yfs runs");
         String::from_utf8_lossy(&[answer.stdout, answer.stderr].concat()).into_owned()
     }
@@ -121,9 +134,48 @@ impl Drop for Cluster {
     }
 }
 
+/// A further mount of a cluster, which a test can kill or cut off from the store. Drop it before the
+/// cluster.
+pub(crate) struct Mount {
+    pub(crate) dir: PathBuf,
+    /// Its only route to the store.
+    pub(crate) link: Link,
+    pub(crate) process: Child,
+}
+
+impl Mount {
+    /// Mounts a cluster with one member at the directory `name`. The arguments are for `yfs mount`.
+    pub(crate) fn start(cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
+        let (store, locks) = cluster.addresses();
+        let (dir, link) = (cluster.dir().join(name), Link::to(store));
+        std::fs::create_dir_all(&dir).expect("created");
+        let log = std::fs::File::create(cluster.dir().join(format!("{name}.log"))).expect("created");
+        let mut command = Command::new(program());
+        command.args(["mount", "--locks", locks, "--store", &link.address]).args(arguments).arg(&dir);
+        let process = command.stdin(Stdio::null()).stderr(log).spawn().expect("yfs starts");
+        let mount = Mount { dir, link, process };
+        let is_fuse = |found: rustix::fs::StatFs| found.f_type == libc::FUSE_SUPER_MAGIC;
+        wait_until("the file system is mounted", || rustix::fs::statfs(&mount.dir).is_ok_and(is_fuse));
+        mount
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).expect("the process exists");
+    }
+}
+
+/// Kills the mount.
+impl Drop for Mount {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+        unmount(&self.dir, UnmountFlags::DETACH).unwrap_or_default();
+    }
+}
+
 /// Starts `yfs dev`. Returns what it has printed.
 fn start(dir: &Path, arguments: &[String]) -> (Child, Vec<String>) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_yfs"));
+    let mut command = Command::new(program());
     command.arg("dev").arg("--dir").arg(dir).args(arguments).stdout(Stdio::piped());
     // A member writes its whole log when it starts for the first time. With the default size, that is
     // 1.5 GiB for each cluster, and a busy disk takes longer than `yfs dev` waits.

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{Cluster, can_mount, wait_until};
+use crate::cluster::{Cluster, can_mount, program, wait_until};
 
 fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
@@ -16,7 +16,7 @@ fn text(output: &Output) -> String {
 #[test]
 fn variables_are_read_as_env_files_leave_them() {
     let status = |store: &str, key: &str| {
-        let mut yfs = Command::new(env!("CARGO_BIN_EXE_yfs"));
+        let mut yfs = Command::new(program());
         yfs.arg("status")
             .envs([("YFS_STORE", store), ("YFS_TLS_CERT", ""), ("YFS_TLS_KEY", key)])
             .env_remove("YFS_TLS_CA");
@@ -47,7 +47,7 @@ fn a_mount_whose_log_cannot_be_written_goes_on() {
     let address = store.local_addr().expect("an address").to_string();
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let mut yfs = Command::new(env!("CARGO_BIN_EXE_yfs"));
+    let mut yfs = Command::new(program());
     yfs.args(["mount", "--locks", &address, "--store", &address]).arg(dir.path()).stderr(writer);
     let mut mount = yfs.spawn().expect("yfs starts");
     for _ in 0..3 {
@@ -67,25 +67,32 @@ fn mount_reports_a_second_mount_and_replaces_one_whose_process_was_killed() {
     let source = cluster.source();
     let dir = cluster.dir().join("ä b");
     std::fs::create_dir(&dir).expect("created");
-    let mount = || {
-        let mut helper = Command::new(env!("CARGO_BIN_EXE_yfs"));
+    let run_helper = |flags: &[&str]| {
+        let mut helper = Command::new(program());
         helper
             .arg0("mount.yfs")
             .arg(&source)
             .arg(&dir)
+            .args(flags)
             .arg("-o")
             .arg(format!("lease=5,log={}/log", cluster.dir().display()));
         helper.stdin(Stdio::null()).output().expect("the helper runs")
     };
+    let mount = || run_helper(&[]);
+    let fake = run_helper(&["-f"]);
+    assert!(fake.status.success(), "{}", text(&fake));
     let first = mount();
     assert!(first.status.success(), "{}", text(&first));
     let second = mount();
     assert!(!second.status.success() && text(&second).contains("already mounted"), "{}", text(&second));
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("the mounts");
     let line = mounts.lines().find(|line| line.contains("ä\\040b")).expect("it is mounted");
-    assert!(line.contains(&source), "{line}");
+    assert!(line.contains(&format!(" - fuse.yfs {source} ")), "{line}");
 
-    kill_process(cluster.process_at(&dir), Signal::KILL).expect("it runs");
+    let process = cluster.process_at(&dir);
+    assert_eq!(rustix::process::getsid(Some(process)), Ok(process), "the mount has left the caller's session");
+
+    kill_process(process, Signal::KILL).expect("it runs");
     wait_until("the mount is dead", || std::fs::read_dir(&dir).is_err());
     let third = mount();
     assert!(third.status.success(), "{}", text(&third));

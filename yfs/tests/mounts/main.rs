@@ -1,9 +1,11 @@
 //! Tests with real mounts: `yfs dev` starts lock servers, a store and two mounts.
 //!
 //! `YFS_TEST_MOUNTS=DIR:DIR` runs the tests of `coherence` on two other directories. On two bindfs
-//! mounts of one folder they must fail.
+//! mounts of one folder they must fail. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`.
 
 mod cluster;
 mod coherence;
 mod command_line;
 mod crashes;
+mod durability;
+mod link;

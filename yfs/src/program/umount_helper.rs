@@ -1,0 +1,83 @@
+//! `umount.yfs`, which umount(8) starts: `umount.yfs DIR [-flnrv]`.
+//!
+//! The kernel does not wait for a FUSE file system when it is unmounted. This helper unmounts it and
+//! then waits until the store has all changes of the mount.
+
+use std::ffi::OsString;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+
+use rustix::fs::{CWD, Mode, OFlags};
+use rustix::io::Errno;
+use rustix::mount::{OpenTreeFlags, open_tree};
+
+use super::PROGRAM;
+use super::mount_helper::EXIT_FAILED;
+
+/// Names under which umount(8) starts this program.
+pub(super) const NAMES: [&str; 2] = ["umount.yfs", "umount.fuse.yfs"];
+/// Where umount(8) looks for the helper.
+const INSTALLED: &str = "/sbin/umount.yfs";
+
+/// Unmounts as the arguments say.
+pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    unmount(&arguments.skip(1).collect::<Vec<_>>()).unwrap_or_else(|line| {
+        PROGRAM.warn(&line);
+        ExitCode::from(EXIT_FAILED)
+    })
+}
+
+/// Makes umount(8) use this helper for a mount, if the helper is installed. Without an entry in the
+/// table of mount(8), umount(8) looks only for the helper of the type `fuse`.
+pub(super) fn register(source: &str, dir: &Path) -> Result<(), String> {
+    if !Path::new(INSTALLED).exists() {
+        return Ok(());
+    }
+    let mut mount = Command::new("mount");
+    mount.args(["--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.yfs", "-o", "helper=yfs", source]);
+    let problem = match mount.arg(dir).stdin(Stdio::null()).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("mount: {error}"),
+    };
+    Err(format!("umount will not wait for the last changes: {problem}"))
+}
+
+fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
+    let (mut dir, mut flags) = (None, Vec::new());
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        match argument.to_str() {
+            Some("-t") => drop(rest.next()),
+            Some("-N") => return Err("-N is not supported; use nsenter".into()),
+            Some(flag) if flag.starts_with('-') => flags.push(flag),
+            _ => dir = Some(Path::new(argument)),
+        }
+    }
+    let dir = dir.ok_or("usage: umount.yfs DIR [-flnrv]")?;
+    let is_forced = flags.iter().any(|flag| *flag == "--force" || !flag.starts_with("--") && flag.contains('f'));
+    // This copy of the mount keeps the file system reachable, but does not make the directory busy.
+    let copy = open_tree(CWD, dir, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC);
+    // Without a copy, the changes can only be stored beforehand.
+    let before = if copy.is_err() && !is_forced { sync(CWD, dir) } else { Ok(()) };
+    // umount(8) also updates its own table.
+    let status = Command::new("umount").arg("--internal-only").args(flags).arg("--").arg(dir).status();
+    let status = status.map_err(|error| format!("umount: {error}"))?;
+    if !status.success() || is_forced {
+        return Ok(ExitCode::from(status.code().and_then(|code| code.try_into().ok()).unwrap_or(EXIT_FAILED)));
+    }
+    match copy.map_or(before, |copy| sync(copy, Path::new("."))) {
+        // The process of the mount has ended before, so there is nothing to wait for.
+        Ok(()) | Err(Errno::NOTCONN) => Ok(ExitCode::SUCCESS),
+        Err(error) => Err(format!(
+            "{} is unmounted, but its last changes may not be stored ({error}); see the log of the mount",
+            dir.display()
+        )),
+    }
+}
+
+/// Waits until the store has all changes of the mount with this root directory.
+fn sync(start: impl AsFd, root: &Path) -> Result<(), Errno> {
+    rustix::fs::fsync(rustix::fs::openat(start, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
+}
