@@ -229,6 +229,14 @@ impl LockClient {
         Watch { watch: self.client.watch(prefix) }
     }
 
+    /// Watches the lock with exactly this name; see [`crate::LockClient::watch_exact`].
+    ///
+    /// # Errors
+    /// The name is not a valid lock name.
+    pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
+        self.client.watch_exact(name).map(|watch| Watch { watch })
+    }
+
     /// See [`crate::LockClient::kept_page`].
     ///
     /// # Errors
@@ -278,7 +286,7 @@ impl LockClient {
     }
 }
 
-/// A watch of all locks whose names have a common prefix; see [`crate::Watch`].
+/// A watch of one lock, or of all locks whose names have a common prefix; see [`crate::Watch`].
 ///
 /// It is an iterator without an end. Each step waits for the next event.
 #[derive(Debug)]

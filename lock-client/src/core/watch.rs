@@ -12,7 +12,7 @@ use lock_protocol::{
 };
 
 /// How long the server may wait for a change, in ms.
-const WAIT_MS: u32 = 5_000;
+pub(crate) const WAIT_MS: u32 = 5_000;
 
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +23,12 @@ pub enum WatchEvent {
     State(WatchedState),
     /// The next change.
     Change(LockEvent),
+    /// No primary has answered for nine tenths of the client's lease. The locks may have changed
+    /// meanwhile, and another program may be the leader. The watch keeps trying.
+    Silent,
+    /// A primary answers again. The events since [`WatchEvent::Silent`] have brought its state or the
+    /// first of the missed changes.
+    Resumed,
 }
 
 /// The locks that are held or waited for at one moment.
@@ -60,6 +66,10 @@ pub enum WatchQuestion {
 #[derive(Debug)]
 pub struct Watching {
     prefix: String,
+    /// The watch covers only the lock whose name is `prefix`.
+    is_exact: bool,
+    /// The watch has reported silence, and not yet its end.
+    is_silent: bool,
     step: WatchStep,
     /// Not reported yet.
     events: VecDeque<WatchEvent>,
@@ -101,7 +111,25 @@ impl PartialState {
 impl Watching {
     /// Begins a watch.
     pub fn new(prefix: impl Into<String>) -> Watching {
-        Watching { prefix: prefix.into(), step: WatchStep::Reading(PartialState::default()), events: VecDeque::new() }
+        let step = WatchStep::Reading(PartialState::default());
+        Watching { prefix: prefix.into(), is_exact: false, is_silent: false, step, events: VecDeque::new() }
+    }
+
+    /// Begins a watch of one lock. Servers know only prefixes, so the watch ignores longer names.
+    pub fn exact(name: &LockName) -> Watching {
+        Watching { is_exact: true, ..Watching::new(name.as_str()) }
+    }
+
+    /// No primary answers.
+    pub fn on_silence(&mut self) {
+        if !std::mem::replace(&mut self.is_silent, true) {
+            self.events.push_back(WatchEvent::Silent);
+        }
+    }
+
+    /// Whether the watch has reported silence, and not yet its end.
+    pub fn is_silent(&self) -> bool {
+        self.is_silent
     }
 
     /// The next thing to report.
@@ -118,17 +146,25 @@ impl Watching {
             WatchStep::Reading(partial) => WatchQuestion::Read(ReadLocks {
                 prefix: self.prefix.clone(),
                 after: partial.pages.last().map(|(last, _)| last.clone()),
-                limit: u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX),
+                // A name comes before all longer names that begin with it.
+                limit: if self.is_exact { 1 } else { u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX) },
                 // Also for later pages, so that the server does not forget the watch before the last one.
                 watch: true,
             }),
             WatchStep::CatchingUp(_, position) => fetch(*position, 0),
-            WatchStep::Following(position) => fetch(*position, WAIT_MS),
+            WatchStep::Following(position) => fetch(*position, if self.is_silent { 0 } else { WAIT_MS }),
         }
     }
 
     /// The answer to [`WatchQuestion::Read`].
-    pub fn on_page(&mut self, page: LocksPage) {
+    pub fn on_page(&mut self, mut page: LocksPage) {
+        page.locks.retain(|lock| self.covers(&lock.name));
+        page.more &= !self.is_exact;
+        self.take_page(page);
+        self.end_silence();
+    }
+
+    fn take_page(&mut self, page: LocksPage) {
         let WatchStep::Reading(partial) = &mut self.step else { return };
         partial.position = partial.position.or(page.position);
         let last = page.locks.last().map(|lock| lock.name.clone());
@@ -151,10 +187,16 @@ impl Watching {
 
     /// The answer to [`WatchQuestion::Fetch`].
     pub fn on_changes(&mut self, changes: Changes) {
-        let Changes::Next { events, position: next } = changes else {
+        let Changes::Next { mut events, position } = changes else {
             self.step = WatchStep::Reading(PartialState::default());
             return;
         };
+        events.retain(|event| self.covers(&event.name));
+        self.take_changes(events, position);
+        self.end_silence();
+    }
+
+    fn take_changes(&mut self, events: Vec<LockEvent>, next: WatchPosition) {
         match &mut self.step {
             WatchStep::Reading(_) => {}
             WatchStep::Following(position) => {
@@ -173,6 +215,16 @@ impl Watching {
                     self.events.extend(later.into_iter().map(WatchEvent::Change));
                 }
             }
+        }
+    }
+
+    fn covers(&self, name: &LockName) -> bool {
+        !self.is_exact || name.as_str() == self.prefix
+    }
+
+    fn end_silence(&mut self) {
+        if matches!(self.step, WatchStep::Following(_)) && std::mem::take(&mut self.is_silent) {
+            self.events.push_back(WatchEvent::Resumed);
         }
     }
 
@@ -272,6 +324,37 @@ mod tests {
             matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position == START),
             "the changes between the pages are needed"
         );
+    }
+
+    #[test]
+    fn silence_is_reported_once_and_ends_after_the_missed_changes_or_the_new_state() {
+        let mut watching = Watching::new("");
+        watching.on_page(page(5, &[("a", 4)], false, true));
+        watching.next_event();
+        watching.on_silence();
+        watching.on_silence();
+        assert!(matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.wait_ms == 0));
+        watching.on_changes(changes(vec![granted(6, "b")], 1));
+        watching.on_silence();
+        watching.on_changes(Changes::Lost);
+        let events: Vec<_> = std::iter::from_fn(|| watching.next_event()).collect();
+        let change = WatchEvent::Change(granted(6, "b"));
+        assert_eq!(events, [WatchEvent::Silent, change, WatchEvent::Resumed, WatchEvent::Silent]);
+        watching.on_page(page(9, &[("b", 8)], false, true));
+        assert_eq!(state(&mut watching), (9, "b=8".to_owned()));
+        assert_eq!(watching.next_event(), Some(WatchEvent::Resumed));
+    }
+
+    #[test]
+    fn a_watch_of_one_lock_ignores_longer_names() {
+        for (first, expected) in [("leader", "leader=4"), ("leader-test", "")] {
+            let mut watching = Watching::exact(&name("leader"));
+            watching.on_page(page(5, &[(first, 4)], true, true));
+            assert_eq!(state(&mut watching), (5, expected.to_owned()));
+            watching.on_changes(changes(vec![granted(6, "leader/2"), granted(7, "leader")], 2));
+            assert_eq!(watching.next_event(), Some(WatchEvent::Change(granted(7, "leader"))));
+            assert_eq!(watching.next_event(), None);
+        }
     }
 
     #[test]

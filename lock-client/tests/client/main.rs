@@ -4,3 +4,4 @@
 mod fake;
 mod hooks;
 mod over_sockets;
+mod watches;

@@ -1,22 +1,27 @@
 //! Watching locks.
 
+use std::pin::pin;
 use std::time::Duration;
+
+use futures::future::{Either, select};
+use lock_protocol::{LockName, LockServiceClient};
 
 use super::LockClient;
 use crate::api::error::QueryError;
-use crate::core::watch::{WatchEvent, WatchQuestion, Watching};
+use crate::core::watch::{WAIT_MS, WatchEvent, WatchQuestion, Watching};
 use crate::shell::dial::context;
+use crate::shell::shared::Shared;
 
 /// [`wire::REVISION`] of servers that know watches and values.
 pub(crate) const REVISION: u32 = 1;
-/// Time limit of one question, with its retries. After it, the watch asks again.
-const ASK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of a request with its retries while the watches of the client take turns.
+const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server may wait for a change while other watches of the client wait for their turn,
 /// in ms. A server forgets a watch that has not asked for a minute. With this limit, 10,000 watches
 /// can take turns within that time.
 const WAIT_IN_TURN_MS: u32 = 250;
 
-/// A watch of all locks whose names have a common prefix; see [`LockClient::watch`].
+/// A watch of one lock, or of all locks whose names have a common prefix; see [`LockClient::watch`].
 #[derive(Debug)]
 pub struct Watch {
     client: LockClient,
@@ -24,56 +29,68 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(client: LockClient, prefix: &str) -> Watch {
-        Watch { client, watching: Watching::new(prefix) }
-    }
-
-    /// Waits for the next event. The first one is the current state. During an outage of the
-    /// servers, this function waits. Dropping the future loses no event.
+    /// Waits for the next event. The first one is the current state, unless no primary answers. An
+    /// outage is reported as [`WatchEvent::Silent`] within one lease, and its end as
+    /// [`WatchEvent::Resumed`]. Dropping the future loses no event.
     ///
     /// # Errors
     /// The access rules do not allow the watch, the server has an older release, or the session has
     /// ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
-        if self.client.is_inherited() {
-            return Err(QueryError::Closed);
-        }
-        loop {
-            if let Some(event) = self.watching.next_event() {
-                return Ok(event);
-            }
-            match self.ask().await {
-                Ok(()) | Err(QueryError::NoPrimary { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    async fn ask(&mut self) -> Result<(), QueryError> {
         let shared = self.client.shared();
-        match self.watching.question() {
-            WatchQuestion::Read(read) => {
-                let ask = |service: lock_protocol::LockServiceClient| {
-                    let read = read.clone();
-                    async move { service.read_locks(context(), read).await }
-                };
-                let page = shared.call_revision(REVISION, &shared.questions, ASK_TIMEOUT, ask).await?;
-                self.watching.on_page(page);
-            }
-            WatchQuestion::Fetch(fetch) => {
-                let ask = |service: lock_protocol::LockServiceClient| {
-                    let mut fetch = fetch.clone();
-                    if shared.fetches.available_permits() == 0 {
-                        fetch.wait_ms = fetch.wait_ms.min(WAIT_IN_TURN_MS);
-                    }
-                    async move { service.fetch_changes(context(), fetch).await }
-                };
-                let changes = shared.call_revision(REVISION, &shared.fetches, ASK_TIMEOUT, ask).await?;
-                self.watching.on_changes(changes);
-            }
-        }
-        Ok(())
+        shared.confine(QueryError::Closed, next_event(shared, &mut self.watching)).await
     }
+}
+
+/// The lease shows whether a primary serves, because each renewal needs a commit. An answer to the
+/// watch does not: a primary that is cut off from the other members also reports no changes.
+async fn next_event(shared: &Shared, watching: &mut Watching) -> Result<WatchEvent, QueryError> {
+    let is_suspended = || shared.lease.left().is_zero() && !shared.is_over();
+    loop {
+        if let Some(event) = watching.next_event() {
+            return Ok(event);
+        }
+        if watching.is_silent() {
+            shared.lease.until(|| !is_suspended()).await;
+        }
+        let is_answered = match select(pin!(shared.lease.until(is_suspended)), pin!(ask(shared, watching))).await {
+            Either::Right((Ok(()), _)) => true,
+            Either::Left(_) | Either::Right((Err(QueryError::NoPrimary { .. }), _)) => false,
+            Either::Right((Err(error), _)) => return Err(error),
+        };
+        if !is_answered {
+            watching.on_silence();
+        }
+    }
+}
+
+async fn ask(shared: &Shared, watching: &mut Watching) -> Result<(), QueryError> {
+    let takes_turns = || shared.fetches.available_permits() == 0;
+    // The timeout matters only if the primary renews the lease and refuses the watch.
+    let timeout = match takes_turns() {
+        true => IN_TURN_TIMEOUT,
+        false => shared.opened.1.max(2 * Duration::from_millis(WAIT_MS.into())),
+    };
+    match watching.question() {
+        WatchQuestion::Read(read) => {
+            let ask = |service: LockServiceClient| {
+                let read = read.clone();
+                async move { service.read_locks(context(), read).await }
+            };
+            watching.on_page(shared.call_revision(REVISION, &shared.questions, timeout, ask).await?);
+        }
+        WatchQuestion::Fetch(fetch) => {
+            let ask = |service: LockServiceClient| {
+                let mut fetch = fetch.clone();
+                if takes_turns() {
+                    fetch.wait_ms = fetch.wait_ms.min(WAIT_IN_TURN_MS);
+                }
+                async move { service.fetch_changes(context(), fetch).await }
+            };
+            watching.on_changes(shared.call_revision(REVISION, &shared.fetches, timeout, ask).await?);
+        }
+    }
+    Ok(())
 }
 
 impl LockClient {
@@ -86,7 +103,7 @@ impl LockClient {
     /// # async fn example(client: lock_client::LockClient) -> Result<(), lock_client::QueryError> {
     /// use lock_client::WatchEvent;
     ///
-    /// let mut watch = client.watch("leader");
+    /// let mut watch = client.watch("leaders/");
     /// let mut leader = None;
     /// loop {
     ///     let state = match watch.next().await? {
@@ -95,6 +112,10 @@ impl LockClient {
     ///             let state = leader.get_or_insert_default();
     ///             state.apply(&event);
     ///             state
+    ///         }
+    ///         WatchEvent::Silent => {
+    ///             println!("the leader is unknown: no server answers");
+    ///             continue;
     ///         }
     ///         _ => continue,
     ///     };
@@ -115,6 +136,14 @@ impl LockClient {
     /// A client asks for the changes of 128 watches at a time. With more watches, they take turns,
     /// and changes arrive about 250 ms later for each further 128 watches.
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
-        Watch::new(self.clone(), prefix.as_ref())
+        Watch { client: self.clone(), watching: Watching::new(prefix.as_ref()) }
+    }
+
+    /// Like [`LockClient::watch`], for the lock with exactly this name.
+    ///
+    /// # Errors
+    /// The name is not a valid lock name.
+    pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
+        Ok(Watch { client: self.clone(), watching: Watching::exact(&LockName::new(name)?) })
     }
 }
