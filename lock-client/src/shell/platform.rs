@@ -2,7 +2,9 @@
 //!
 //! `--cfg plumeria_portable` selects the fallback clock on Linux and Apple systems too.
 
-use rustix::time::{ClockId, Timespec, clock_gettime};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::core::session::nanoseconds;
 
 #[cfg(any(plumeria_portable, not(any(target_os = "linux", target_os = "android", target_vendor = "apple"))))]
 pub(crate) use portable::boot_ns;
@@ -13,15 +15,10 @@ pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Time since 1970, ns.
+/// Time since 1970, ns. It comes from the C library, so that tools such as libfaketime can change it.
 #[inline]
 pub(crate) fn real_ns() -> u64 {
-    nanoseconds(clock_gettime(ClockId::Realtime))
-}
-
-#[inline]
-fn nanoseconds(time: Timespec) -> u64 {
-    time.tv_sec.cast_unsigned().wrapping_mul(1_000_000_000).wrapping_add(time.tv_nsec.cast_unsigned())
+    nanoseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 #[cfg(all(not(plumeria_portable), any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
@@ -37,7 +34,8 @@ mod system {
     /// Time since boot, ns.
     #[inline]
     pub(crate) fn boot_ns() -> u64 {
-        super::nanoseconds(clock_gettime(SINCE_BOOT))
+        let time = clock_gettime(SINCE_BOOT);
+        time.tv_sec.cast_unsigned().wrapping_mul(1_000_000_000).wrapping_add(time.tv_nsec.cast_unsigned())
     }
 }
 
@@ -53,7 +51,7 @@ mod portable {
     /// Time since the first call, ns.
     #[inline]
     pub(crate) fn boot_ns() -> u64 {
-        u64::try_from(START.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        super::nanoseconds(START.elapsed())
     }
 }
 
