@@ -166,11 +166,12 @@ pub use crate::api::client::watch::Watch;
 pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};
 pub use crate::api::connect::Builder;
 pub use crate::api::error::{
-    AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError, RecoveryError, Tried, UpgradeError,
+    AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError,
+    Tried, UpgradeError,
 };
 pub use crate::api::fenced::{FencedStore, StaleToken};
 pub use crate::api::guard::LockGuard;
-pub use crate::api::members::{change_members, member_activity, member_kept, member_status};
+pub use crate::api::members::{change_members, check_connection, member_activity, member_kept, member_status};
 pub use crate::core::watch::{WatchEvent, WatchedState};
 pub use crate::shell::releaser::Revocation;
 pub use lock_protocol::{

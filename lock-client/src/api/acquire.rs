@@ -18,7 +18,8 @@ use crate::shell::shared::Shared;
 /// use. A lock that is only cached by another client arrives within this time. The round trip to
 /// the server is added, because the other client's release takes as long.
 pub const TRY_WAIT: Duration = Duration::from_millis(100);
-/// Longest wait of a try for the server's report, which includes a search for a new primary.
+/// Longest wait of a try for the server's report, which includes a search for a new primary. This
+/// limit and the next one grow if the cluster is slow, see [`Shared::timeout`].
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Longest round trip that is added to [`TRY_WAIT`]. A longer one was a search for the primary.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
@@ -105,20 +106,20 @@ pub(crate) async fn try_acquire_fast(
 }
 
 async fn try_uncached(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-    let asked = Instant::now();
+    let (asked, report_wait) = (Instant::now(), shared.timeout(REPORT_WAIT_MAX));
     let mut acquired = pin!(wait(shared, local, mode));
     let is_reported = {
         let in_use = pin!(in_use(shared, local));
-        match shared.within(REPORT_WAIT_MAX, select(acquired.as_mut(), in_use)).await {
+        match shared.within(report_wait, select(acquired.as_mut(), in_use)).await {
             Some(Either::Left((acquired, _))) => return acquired.map(Some),
             reported => reported.is_some(),
         }
     };
     if !is_reported {
         let reason = unserved(shared).unwrap_or("no primary reported whether it is in use");
-        return Err(AcquireError::Timeout { waited: REPORT_WAIT_MAX, reason });
+        return Err(AcquireError::Timeout { waited: report_wait, reason });
     }
-    let round_trip = asked.elapsed().min(ROUND_TRIP_MAX);
+    let round_trip = asked.elapsed().min(shared.timeout(ROUND_TRIP_MAX));
     match (shared.within(TRY_WAIT + round_trip, acquired).await, unserved(shared)) {
         (Some(acquired), _) => acquired.map(Some),
         (None, None) => Ok(None),

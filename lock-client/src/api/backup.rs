@@ -7,8 +7,7 @@ use lock_protocol::{BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Ref
 use wire::{Endpoint, Tls};
 
 use crate::api::error::QueryError;
-use crate::shell::dial::{context, dial_service};
-use wire::route::DIAL_TIMEOUT_MAX;
+use crate::shell::dial::{SLOW_DIAL_TIMEOUT, context, dial_service};
 
 /// Longest wait for the member to collect its state. It does so in small parts and serves clients
 /// in between.
@@ -46,7 +45,7 @@ pub async fn fetch_backup<W: Write>(
         endpoint.parse().map_err(|error: wire::EndpointError| QueryError::Refused(error.to_string()))?;
     let failed = |why: String| QueryError::Refused(format!("{endpoint}: {why}"));
     let (service, _ends) =
-        dial_service(&endpoint, tls, DIAL_TIMEOUT_MAX).await.map_err(|error| failed(error.to_string()))?;
+        dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await.map_err(|error| failed(error.to_string()))?;
     let ask = async |request, limit| match tokio::time::timeout(limit, service.backup(context(), request)).await {
         Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
         Ok(Err(error)) => Err(failed(format!("the connection broke: {error}")).into()),

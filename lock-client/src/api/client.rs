@@ -143,7 +143,7 @@ impl LockClient {
     ///
     /// # Errors
     /// See [`AcquireError`]. `Timeout` means that no primary could report whether the lock is in
-    /// use. This takes at most about 6 s.
+    /// use. This takes at most about 6 s, or longer if the cluster has been answering slowly.
     pub async fn try_acquire(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
         let local = self.local(name.as_ref())?;
         try_acquire(self.shared(), &local, mode).await

@@ -1,38 +1,32 @@
-//! Opening a session: the settings of a client, and the search for the server that opens its
-//! session.
-//!
-//! [`Opening`] decides what each answer means. This file dials the servers and limits the time.
+//! The settings of a client, and the start of its threads.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use lock_protocol::{
-    ClientIdentity, DeadSession, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockServiceClient, NameError, Open,
-    OpenWith, Opened, RecoveryGroup, Refusal, SessionOptions,
+    ClientIdentity, DeadSession, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, NameError, Open, RecoveryGroup,
+    SessionOptions,
 };
-use tarpc::client::RpcError;
 use tokio::sync::oneshot;
+use wire::route::Route;
 use wire::{Endpoint, Tls};
 
 use crate::api::client::{Background, LockClient};
-use crate::api::error::{ConnectError, RecoveryError, Tried};
-use crate::core::opening::{OpenStep, Opening};
-use crate::core::session::{Session, nanoseconds};
+use crate::api::error::{ConnectError, RecoveryError};
+use crate::core::opening::Opening;
+use crate::core::session::nanoseconds;
 use crate::core::session_events::CacheLimits;
-use crate::shell::clerk::{Clerk, called};
-use crate::shell::clock::{Clock, Clocks};
-use crate::shell::dial::{Ends, context, dial_service, pause_for};
+use crate::shell::clerk::Clerk;
+use crate::shell::clock::Clock;
 use crate::shell::drop_wait::mark_clerk;
 use crate::shell::fork::Origin;
 use crate::shell::platform::host_name;
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::releaser::Releaser;
+use crate::shell::search::Search;
 use crate::shell::shared::Shared;
-use wire::route::{DIAL_TIMEOUT_MAX, Route};
 
-/// Longest wait for the answer to an open, which a primary gives after one commit.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest name of a client or host in the protocol.
 const IDENTITY_MAX_BYTES: usize = 255;
 
@@ -217,13 +211,7 @@ impl Builder {
     ) {
         mark_clerk();
         let opening = Opening::new(self.open_message());
-        let search = Search {
-            opening,
-            options: self.options(),
-            limit: self.connect_timeout,
-            started: Instant::now(),
-            tls: self.tls.clone(),
-        };
+        let search = Search { opening, options: self.options(), limit: self.connect_timeout, tls: self.tls.clone() };
         let opened = match search.run(&mut route).await {
             Ok(opened) => opened,
             // The receiver is gone if the caller has dropped the future.
@@ -239,7 +227,7 @@ impl Builder {
         }
         // If the caller has dropped the future, this drops the client, which ends the session.
         drop(answer.send(Ok(LockClient::new(Arc::clone(&shared), runtime, self.tls.clone()))));
-        let clerk = Clerk { shared, route, nonce: opened.nonce, tls: self.tls };
+        let clerk = Clerk { shared, route, round_trip: opened.round_trip, nonce: opened.nonce, tls: self.tls };
         clerk.run((opened.endpoint, opened.service, opened.ends)).await;
     }
 
@@ -263,67 +251,4 @@ impl Builder {
 
 fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(IDENTITY_MAX_BYTES)].to_owned()
-}
-
-struct Search {
-    opening: Opening,
-    options: SessionOptions,
-    limit: Duration,
-    started: Instant,
-    tls: Option<Tls>,
-}
-
-struct OpenedSession {
-    session: Session,
-    nonce: u128,
-    endpoint: Endpoint,
-    service: LockServiceClient,
-    ends: Ends,
-}
-
-impl Search {
-    async fn run(mut self, route: &mut Route) -> Result<OpenedSession, ConnectError> {
-        loop {
-            let (endpoint, pause) = route.next_server();
-            let left = self.limit.saturating_sub(self.started.elapsed());
-            if left <= pause {
-                let waited = self.started.elapsed();
-                return Err(ConnectError::NoPrimary { waited, tried: route.tried().to_vec() });
-            }
-            pause_for(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            let (service, ends) = match dial_service(&endpoint, self.tls.as_ref(), DIAL_TIMEOUT_MAX).await {
-                Ok(dialled) => dialled,
-                Err(error) => {
-                    route.on_failure(&endpoint, error.to_string(), None);
-                    continue;
-                }
-            };
-            let call = open(&service, self.opening.transmit(Clocks::now(), rand::random()), &self.options);
-            let step = match called(tokio::time::timeout(OPEN_TIMEOUT.min(left), call).await, "an open") {
-                Ok(answer) => self.opening.on_answer(answer, Clocks::now()),
-                Err(answer) => OpenStep::Again { answer, hint: None },
-            };
-            match step {
-                OpenStep::Opened(session, nonce) => {
-                    route.on_success();
-                    return Ok(OpenedSession { session, nonce, endpoint, service, ends });
-                }
-                OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
-                OpenStep::Again { answer, hint } => route.on_failure(&endpoint, answer, hint.as_deref()),
-                OpenStep::Anew { answer } => route.on_stale(&endpoint, answer),
-            }
-        }
-    }
-}
-
-/// If there are no options, uses the message that servers of every release know.
-async fn open(
-    service: &LockServiceClient,
-    open: Open,
-    options: &SessionOptions,
-) -> Result<Result<Opened, Refusal>, RpcError> {
-    if *options == SessionOptions::default() {
-        return service.open(context(), open).await;
-    }
-    service.open_with(context(), OpenWith { open, options: options.clone() }).await
 }

@@ -11,8 +11,32 @@ use crate::api::guard::LockGuard;
 use crate::shell::fork;
 pub use wire::route::Tried;
 
+/// Names each distinct answer once, after the servers that gave it.
 fn list(tried: &[Tried]) -> String {
-    tried.iter().map(Tried::to_string).collect::<Vec<_>>().join("; ")
+    let mut answers: Vec<(&str, Vec<String>)> = Vec::new();
+    for Tried { endpoint, answer } in tried {
+        match answers.iter_mut().find(|(known, _)| known == answer) {
+            Some((_, endpoints)) => endpoints.push(endpoint.to_string()),
+            None => answers.push((answer, vec![endpoint.to_string()])),
+        }
+    }
+    let line = |(answer, endpoints): (&str, Vec<String>)| format!("{}: {answer}", endpoints.join(", "));
+    answers.into_iter().map(line).collect::<Vec<_>>().join("; ")
+}
+
+/// Why a member cannot be reached; see [`crate::check_connection`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectionFault {
+    /// The member accepts only TLS, and the client has no certificate.
+    #[error("the server accepts only TLS, and this client has no certificate")]
+    CertificateMissing,
+    /// One side refused the other side's certificate, or the member does not speak TLS.
+    #[error("{0}")]
+    Tls(String),
+    /// The endpoint is not an address, or the member is down, silent or refuses the connection.
+    #[error("{0}")]
+    Other(String),
 }
 
 /// Why no session was opened.

@@ -8,7 +8,7 @@ use lock_protocol::{FencingToken, LockName, LockServiceClient, LockValue, Mode, 
 use tokio::sync::oneshot;
 
 use crate::api::client::{QUERY_TIMEOUT, watch};
-use crate::api::error::{AcquireError, PublishError, UpgradeError};
+use crate::api::error::{AcquireError, PublishError, QueryError, UpgradeError};
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
 use crate::shell::dial::context;
 use crate::shell::local_lock::LocalLock;
@@ -121,7 +121,11 @@ impl LockGuard {
             let publish = publish.clone();
             async move { service.publish(context(), publish).await }
         };
-        match shared.call_revision(watch::REVISION, &shared.questions, QUERY_TIMEOUT, ask).await? {
+        match shared
+            .call_revision(watch::REVISION, &shared.questions, QUERY_TIMEOUT, ask)
+            .await
+            .map_err(QueryError::from)?
+        {
             Published::Done => Ok(()),
             Published::NotHeld => Err(PublishError::NotHeld),
             Published::LimitReached { limit } => Err(PublishError::Limit(limit)),

@@ -1,16 +1,35 @@
 //! Requests to one member, without a session.
 
+use std::time::Duration;
+
 use lock_protocol::{
     Activity, LockServiceClient, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, Query, QueryAnswer, Refusal,
     RetainedLocks,
 };
 use tarpc::client::RpcError;
-use wire::{Endpoint, EndpointError, Tls};
+use wire::{DialError, Endpoint, EndpointError, HelloError, Tls};
 
 use crate::api::client::QUERY_TIMEOUT;
-use crate::api::error::QueryError;
-use crate::shell::dial::{Ends, context, dial_service};
-use wire::route::DIAL_TIMEOUT_MAX;
+use crate::api::error::{ConnectionFault, QueryError};
+use crate::shell::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service};
+
+/// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Opens a connection to one member and closes it again. Call it after a failure, to learn the cause
+/// as a type. Needs a tokio runtime.
+///
+/// # Errors
+/// See [`ConnectionFault`].
+pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), ConnectionFault> {
+    let endpoint = endpoint.trim().parse().map_err(|error: EndpointError| ConnectionFault::Other(error.to_string()))?;
+    match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await {
+        Ok(_) => Ok(()),
+        Err(DialError::Hello(HelloError::SpeaksTls)) => Err(ConnectionFault::CertificateMissing),
+        Err(DialError::Tls(reason)) => Err(ConnectionFault::Tls(reason)),
+        Err(error) => Err(ConnectionFault::Other(error.to_string())),
+    }
+}
 
 /// Asks the primary to change the list of members. Returns the number of the view that made the
 /// change, or the member's refusal. Needs a tokio runtime.
@@ -27,7 +46,7 @@ pub async fn change_members(
     change: MemberChange,
 ) -> Result<Result<u64, Refusal>, QueryError> {
     let (service, _ends) = dial_member(endpoint, tls).await?;
-    let answer = tokio::time::timeout(QUERY_TIMEOUT, service.change_members(context(), change)).await;
+    let answer = tokio::time::timeout(CHANGE_TIMEOUT, service.change_members(context(), change)).await;
     Ok(answer.ok().and_then(Result::ok).unwrap_or(Err(Refusal::Unknown)))
 }
 
@@ -65,7 +84,7 @@ pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<Retai
 
 async fn dial_member(endpoint: &str, tls: Option<&Tls>) -> Result<(LockServiceClient, Ends), QueryError> {
     let endpoint: Endpoint = endpoint.parse().map_err(|error: EndpointError| QueryError::Refused(error.to_string()))?;
-    let dialled = dial_service(&endpoint, tls, DIAL_TIMEOUT_MAX).await;
+    let dialled = dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await;
     dialled.map_err(|error| QueryError::Refused(format!("{endpoint}: {error}")))
 }
 

@@ -20,6 +20,7 @@ use lock_protocol::{
     Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission, ViewSummary,
 };
 use wire::Endpoint;
+use wire::route::Route;
 
 use crate::core::clock::Clocks;
 use crate::core::exchange::{Departure, Exchange};
@@ -28,7 +29,6 @@ use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Locks, Stage};
 use crate::core::view_check::ViewQuestion;
 pub use messages::{ClerkEffect, ClerkEvent, Failure};
-use wire::route::{DIAL_TIMEOUT_MAX, Route};
 
 /// Pause before a refused callback connection is dialled again: longer than a server takes to
 /// refuse a request.
@@ -38,8 +38,13 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(10);
 const BROKEN_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a server that did not end the session is asked again.
 const CLOSE_PAUSE: Duration = Duration::from_millis(50);
-/// Time limit for the answer of another member, as a multiple of the pause before the question.
+/// Timeout for asking another member for its view, as a multiple of the pause between two such
+/// requests. The time for a dial is added.
 const ANSWER_PAUSES: u32 = 4;
+/// Round trips that a dial may take. With TLS it needs three.
+const DIAL_ROUND_TRIPS: u32 = 4;
+/// Least timeout for replacing a silent callback connection. The client keeps its server meanwhile.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// If a repaired callback connection breaks within this time, the client leaves the server.
 const REPAIR_HOLDS: Duration = Duration::from_secs(1);
 
@@ -64,6 +69,8 @@ pub(crate) struct Clerk {
     endpoint: Endpoint,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
+    /// Last measured round trip to a server.
+    round_trip: Duration,
     callback: Callback,
     /// Boot time of the last repair of the callback connection to this server, ns.
     repaired_ns: Option<u64>,
@@ -78,12 +85,13 @@ pub(crate) struct Clerk {
 
 impl Clerk {
     /// The clerk of a session that `endpoint` opened, on a connection for requests that is still
-    /// open.
-    pub(crate) fn new(locks: &impl Locks, endpoint: Endpoint, route: Route) -> Self {
+    /// open. `round_trip` is an estimate from its dial.
+    pub(crate) fn new(locks: &impl Locks, endpoint: Endpoint, route: Route, round_trip: Duration) -> Self {
         let mut clerk = Clerk {
             route,
             endpoint,
             view: None,
+            round_trip,
             callback: Callback::Dialling,
             repaired_ns: None,
             exchange: None,
@@ -130,6 +138,8 @@ impl Clerk {
                     self.view = Some(view.clone());
                 }
                 if let Some(exchange) = &mut self.exchange {
+                    let measured = exchange.members_time(now.boot_ns).filter(|_| answer.is_some());
+                    self.round_trip = measured.unwrap_or(self.round_trip);
                     exchange.on_members(&self.endpoint, answer);
                 }
                 Ok(())
@@ -173,9 +183,11 @@ impl Clerk {
         [repair, report, close, deadline, exchange, locks.promise_end_ns()].into_iter().flatten().min()
     }
 
+    /// The route begins each search with a short timeout. On a slow link, the lease would end before
+    /// that timeout has grown enough.
     fn dial_timeout(&self, locks: &impl Locks) -> Duration {
         let lease = locks.session().lease();
-        self.route.dial_timeout(lease)
+        self.route.dial_timeout(lease).max((self.round_trip * DIAL_ROUND_TRIPS).min(lease / 3))
     }
 
     fn dial_callback(&mut self, pause: Duration, timeout: Duration) {
@@ -345,7 +357,8 @@ impl Clerk {
         match due.view {
             Some(ViewQuestion::Ask { asked, pause }) => {
                 let other = self.route.other_server(&self.endpoint, exchange.own_address(), asked);
-                let ask = |endpoint| ClerkEffect::AskOther { endpoint, pause, timeout: pause * ANSWER_PAUSES };
+                let timeout = pause * ANSWER_PAUSES + self.round_trip * DIAL_ROUND_TRIPS;
+                let ask = |endpoint| ClerkEffect::AskOther { endpoint, pause, timeout };
                 self.effects.extend(other.map(ask));
             }
             Some(ViewQuestion::Stop) => self.effects.push(ClerkEffect::LeaveOther),
@@ -362,7 +375,8 @@ impl Clerk {
         }
         if due.callback {
             self.callback = Callback::Dialling;
-            self.dial_callback(Duration::ZERO, DIAL_TIMEOUT_MAX);
+            let timeout = self.dial_timeout(locks).max(REPLACE_TIMEOUT);
+            self.dial_callback(Duration::ZERO, timeout);
         }
         self.report(locks, now, session);
         Ok(())

@@ -34,7 +34,7 @@ pub(crate) const SUBMISSIONS_IN_FLIGHT: usize = 4;
 /// Most keep-alives in flight. The client leaves a silent server long before it reaches this
 /// number.
 pub(crate) const KEEP_ALIVES_IN_FLIGHT: usize = 8;
-/// Longest time for the answer to a submission. After it the client leaves the server.
+/// Least timeout of a submission, see [`Session::growing_timeout`]. After it the client leaves the server.
 pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a server said that it is busy.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
@@ -165,7 +165,8 @@ impl Exchange {
             session.on_silence();
             return Err(Departure::elsewhere("it does not answer keep-alives"));
         }
-        if self.submit_timeout_ns().is_some_and(|timeout_ns| now_ns >= timeout_ns) {
+        if self.submit_timeout_ns(session).is_some_and(|timeout_ns| now_ns >= timeout_ns) {
+            session.on_silence();
             return Err(Departure::elsewhere("it left a submission without an answer"));
         }
         let ask_again = now_ns >= self.ask_again_ns;
@@ -294,6 +295,12 @@ impl Exchange {
         self.on_refusal(refusal, now_ns)
     }
 
+    /// Time since the client asked the server for the members, if the server has not answered. This
+    /// request needs no commit, so its answer measures the round trip.
+    pub(crate) fn members_time(&self, now_ns: u64) -> Option<Duration> {
+        self.members_ns.map(|asked_ns| Duration::from_nanos(now_ns.saturating_sub(asked_ns)))
+    }
+
     /// The server at `endpoint` reported its member id and its view, or could not be asked.
     pub(crate) fn on_members(&mut self, endpoint: &Endpoint, answer: Option<(u64, ViewSummary)>) {
         self.members_ns = None;
@@ -369,7 +376,7 @@ impl Exchange {
         // `Session::is_overdue` is true only after this time, not at it.
         let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
         let view = self.view_check.next_ns(self.waiting_since_ns());
-        let others = [keep_alive, hold, overdue, self.callback_dead_ns, self.submit_timeout_ns(), view];
+        let others = [keep_alive, hold, overdue, self.callback_dead_ns, self.submit_timeout_ns(session), view];
         let always = self.ask_again_ns.min(self.sweep_ns).min(self.ask_members_ns);
         others.into_iter().flatten().fold(always, u64::min)
     }
@@ -380,8 +387,8 @@ impl Exchange {
         self.submissions.values().copied().chain(self.close_ns).chain(self.members_ns).min()
     }
 
-    fn submit_timeout_ns(&self) -> Option<u64> {
+    fn submit_timeout_ns(&self, session: &Session) -> Option<u64> {
         let first_ns = self.submissions.values().min()?;
-        Some(first_ns.saturating_add(nanoseconds(SUBMIT_TIMEOUT)))
+        Some(first_ns.saturating_add(nanoseconds(session.growing_timeout(SUBMIT_TIMEOUT))))
     }
 }

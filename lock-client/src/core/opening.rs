@@ -24,6 +24,8 @@ use crate::core::session::Session;
 pub struct Opening {
     open: Open,
     first_sent: Option<Clocks>,
+    /// Boot time of the last transmission, ns.
+    last_sent_ns: u64,
     /// The last answer was "busy".
     is_busy: bool,
     /// The session of this nonce cannot be used, so the next transmission needs a new nonce.
@@ -55,7 +57,7 @@ pub enum OpenStep {
 impl Opening {
     /// Starts with the request `open`, which must have a random nonce.
     pub fn new(open: Open) -> Self {
-        Opening { open, first_sent: None, is_busy: false, is_spent: false }
+        Opening { open, first_sent: None, last_sent_ns: 0, is_busy: false, is_spent: false }
     }
 
     /// Returns the message to send now. `fresh_nonce` is random, and replaces a nonce that is too
@@ -67,6 +69,7 @@ impl Opening {
         }
         (self.is_spent, self.is_busy) = (false, false);
         self.first_sent.get_or_insert(now);
+        self.last_sent_ns = now.boot_ns;
         self.open.clone()
     }
 
@@ -104,12 +107,13 @@ impl Opening {
     /// The session of an answer, if its lease is valid.
     fn session_of(&self, opened: Opened, now: Clocks) -> Result<Session, String> {
         let Some(first_sent) = self.first_sent else { return Err("it answered before it was asked".to_owned()) };
-        let Some(session) = Session::opened(opened, first_sent) else {
+        let Some(mut session) = Session::opened(opened, first_sent) else {
             return Err(format!("it opened a session with a lease of {} ms", opened.lease_ms));
         };
         if session.deadline_ns() <= now.boot_ns {
             return Err("it opened the session after the end of its lease".to_owned());
         }
+        session.on_answered(now.boot_ns.saturating_sub(self.last_sent_ns));
         Ok(session)
     }
 }

@@ -52,6 +52,9 @@ pub struct Session {
     last_sent_ns: Option<u64>,
     /// Number of silent servers that the client has left since the last answer to a keep-alive.
     silent: u32,
+    /// Longest recent time that a primary took to commit and answer a keep-alive or the open, ns. It
+    /// shrinks by a quarter with each faster answer.
+    answer_time_ns: u64,
     /// The clocks when each unanswered stamp was sent.
     sent: BTreeMap<u64, Clocks>,
 }
@@ -77,6 +80,7 @@ impl Session {
             next_stamp: 1,
             last_sent_ns: None,
             silent: 0,
+            answer_time_ns: 0,
             sent: BTreeMap::new(),
         })
     }
@@ -125,6 +129,7 @@ impl Session {
         let newest = self.sent.last_key_value().map(|(stamp, _)| *stamp);
         let stamp = newest.filter(|_| mutant::is(Mutant::AnyStamp)).unwrap_or(stamp);
         let Some(sent) = self.sent.get(&stamp).copied() else { return change };
+        self.on_answered(now.boot_ns.saturating_sub(sent.boot_ns));
         let sent = if mutant::is(Mutant::LeaseFromAnswer) { now } else { sent };
         self.sent = self.sent.split_off(&(stamp + 1));
         self.silent = 0;
@@ -138,6 +143,23 @@ impl Session {
             change.resumed = true;
         }
         change
+    }
+
+    /// A primary has committed and answered a request after this time, ns.
+    pub fn on_answered(&mut self, time_ns: u64) {
+        self.answer_time_ns = time_ns.max(self.answer_time_ns / 4 * 3);
+    }
+
+    /// Timeout of a request that needs a commit. It is `least`, unless slow disks or links have made
+    /// recent answers take more than half of that. They raise it to at most one lease.
+    pub fn timeout(&self, least: Duration) -> Duration {
+        least.max(Duration::from_nanos(self.answer_time_ns.saturating_mul(2).min(self.lease_ns)))
+    }
+
+    /// Like [`Session::timeout`], but `least` doubles for each of the last two servers that were
+    /// silent. So the client also learns the answer time of a cluster that is slower than `least`.
+    pub fn growing_timeout(&self, least: Duration) -> Duration {
+        self.timeout(least * (1 << self.silent.min(2)))
     }
 
     /// Suspends the session if its lease has run out.
@@ -159,7 +181,7 @@ impl Session {
         self.sent.clear();
     }
 
-    /// The client leaves a server that has not answered a keep-alive in time.
+    /// The client leaves a server that has not answered a keep-alive or a submission in time.
     pub fn on_silence(&mut self) {
         self.silent = self.silent.saturating_add(1);
     }
@@ -175,11 +197,11 @@ impl Session {
     ///
     /// The client waits for a fifth of the lease, and for at least two ticks of the server. It
     /// doubles this for each server that was silent before, up to the lease. Otherwise the clients
-    /// of a slow server would reconnect forever.
+    /// of a slow server would reconnect forever. See also [`Session::timeout`].
     pub fn overdue_ns(&self) -> Option<u64> {
         let least = (self.lease() / 5).max(tick_interval(self.lease()) * 2 + Duration::from_millis(100));
         let timeout = least.saturating_mul(1 << self.silent.min(8)).min(self.lease().max(least));
-        self.sent.first_key_value().map(|(_, sent)| sent.boot_ns.saturating_add(nanoseconds(timeout)))
+        self.sent.first_key_value().map(|(_, sent)| sent.boot_ns.saturating_add(nanoseconds(self.timeout(timeout))))
     }
 
     /// Whether the time of [`Session::overdue_ns`] has passed.

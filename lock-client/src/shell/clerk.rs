@@ -37,6 +37,7 @@ type Calls = FuturesUnordered<BoxFuture<'static, Done>>;
 pub(crate) struct Clerk {
     pub(crate) shared: Arc<Shared>,
     pub(crate) route: Route,
+    pub(crate) round_trip: Duration,
     pub(crate) nonce: u128,
     pub(crate) tls: Option<Tls>,
 }
@@ -44,10 +45,10 @@ pub(crate) struct Clerk {
 impl Clerk {
     /// Runs until the session is over. `opened` is the connection on which the session was opened.
     pub(crate) async fn run(self, opened: (Endpoint, LockServiceClient, Ends)) {
-        let Clerk { shared, route, nonce, tls } = self;
+        let Clerk { shared, route, round_trip, nonce, tls } = self;
         let (endpoint, service, ends) = opened;
         let mut over = shared.over.subscribe();
-        let mut core = Core::new(&*shared, endpoint, route);
+        let mut core = Core::new(&*shared, endpoint, route, round_trip);
         let calls = Calls::new();
         let (revision, cluster) = (ends.revision, ends.cluster);
         calls.push(broken(ends));
@@ -156,7 +157,10 @@ impl Line<'_> {
             }
             ClerkEffect::Submit { batch, submission } => self.call(|service| submit(service, batch, submission)),
             ClerkEffect::KeepAlive(keep_alive) => self.call(|service| renew(service, keep_alive)),
-            ClerkEffect::Report(report) => self.call(|service| tell(service, report)),
+            ClerkEffect::Report(report) => {
+                let limit = self.shared.timeout(SUBMIT_TIMEOUT);
+                self.call(|service| tell(service, report, limit));
+            }
             ClerkEffect::Close(end) => {
                 let session = self.shared.session_id();
                 self.call(|service| close(service, session, end));
@@ -276,8 +280,8 @@ async fn renew(service: LockServiceClient, keep_alive: KeepAlive) -> Result<Cler
     service.keep_alive(context(), keep_alive).await.map(ClerkEvent::KeptAlive).map_err(broke)
 }
 
-async fn tell(service: LockServiceClient, report: RecoveryReport) -> Result<ClerkEvent, String> {
-    let answer = timeout(SUBMIT_TIMEOUT, service.report_recovery(context(), report)).await;
+async fn tell(service: LockServiceClient, report: RecoveryReport, limit: Duration) -> Result<ClerkEvent, String> {
+    let answer = timeout(limit, service.report_recovery(context(), report)).await;
     Ok(ClerkEvent::Reported { report, answer: called(answer, "a report on a recovery")? })
 }
 

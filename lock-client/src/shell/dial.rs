@@ -17,6 +17,9 @@ use crate::shell::shared::Shared;
 
 /// Deadline that tarpc gets. It must never expire: each call has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
+/// Timeout of a dial that no other server can replace, or that delays no other dial. A dial with TLS
+/// takes three round trips, and a round trip may take 1 s.
+pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Most calls with notices on one connection whose answers are not written yet.
 const NOTICES_AT_ONCE: usize = 16;
 

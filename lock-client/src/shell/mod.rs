@@ -13,6 +13,7 @@ pub(crate) mod other_member;
 pub(crate) mod platform;
 pub(crate) mod recoverer;
 pub(crate) mod releaser;
+pub(crate) mod search;
 pub(crate) mod sets;
 pub(crate) mod shared;
 pub(crate) mod simulated;

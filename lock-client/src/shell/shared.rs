@@ -47,8 +47,31 @@ const QUESTIONS_MAX: usize = 64;
 /// Maximum number of watch calls that are under way at the same time. These calls wait at the
 /// server for changes.
 const FETCHES_MAX: usize = 128;
-/// Reason of [`QueryError::Refused`] if the primary has an older release without the call.
-pub(crate) const UNKNOWN_CALL: &str = "the server has a release that does not know this call";
+
+/// Why a call that needs a later release has no answer.
+#[derive(Debug)]
+pub(crate) enum CallError {
+    /// The primary has an older release without the call.
+    UnknownCall,
+    Query(QueryError),
+}
+
+impl From<QueryError> for CallError {
+    fn from(error: QueryError) -> Self {
+        CallError::Query(error)
+    }
+}
+
+impl From<CallError> for QueryError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::UnknownCall => {
+                QueryError::Refused("the server has a release that does not know this call".to_owned())
+            }
+            CallError::Query(error) => error,
+        }
+    }
+}
 
 /// The shared state of one session.
 #[derive(Debug)]
@@ -229,11 +252,11 @@ impl Shared {
     where
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
     {
-        self.call_revision(0, &self.questions, limit, ask).await
+        Ok(self.call_revision(0, &self.questions, limit, ask).await?)
     }
 
     /// Like [`Shared::call`], for a call that only servers with at least this [`wire::REVISION`]
-    /// know. An older server is not asked, and the result is a refusal with [`UNKNOWN_CALL`]. Each
+    /// know. An older server is not asked, and the result is [`CallError::UnknownCall`]. Each
     /// call takes one of `places`.
     pub(crate) async fn call_revision<R, Fut>(
         &self,
@@ -241,7 +264,7 @@ impl Shared {
         places: &Semaphore,
         limit: Duration,
         ask: impl Fn(LockServiceClient) -> Fut,
-    ) -> Result<R, QueryError>
+    ) -> Result<R, CallError>
     where
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
     {
@@ -250,18 +273,18 @@ impl Shared {
             let mut server = self.server.subscribe();
             loop {
                 let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
-                let Ok(Some(current)) = current else { return Err(QueryError::Closed) };
+                let Ok(Some(current)) = current else { return Err(QueryError::Closed.into()) };
                 if current.revision < revision {
-                    return Err(QueryError::Refused(UNKNOWN_CALL.to_owned()));
+                    return Err(CallError::UnknownCall);
                 }
                 let place = places.acquire().await;
                 let answer = ask(current.service).await;
                 drop(place);
                 let failure = match answer {
                     Ok(Ok(answer)) => return Ok(answer),
-                    Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason)),
-                    Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason)),
-                    Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed),
+                    Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason).into()),
+                    Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason).into()),
+                    Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed.into()),
                     Ok(Err(refusal)) => refusal.to_string(),
                     Err(error) => error.to_string(),
                 };
@@ -270,15 +293,21 @@ impl Shared {
             }
         };
         let limited = async {
+            let limit = self.timeout(limit);
             let asking = std::pin::pin!(asking);
             let ended = std::pin::pin!(self.ended());
             match self.within(limit, select(asking, ended)).await {
                 Some(Either::Left((answer, _))) => answer,
-                Some(Either::Right(_)) => Err(QueryError::Closed),
-                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }),
+                Some(Either::Right(_)) => Err(QueryError::Closed.into()),
+                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }.into()),
             }
         };
-        self.confine(QueryError::Closed, limited).await
+        self.confine(QueryError::Closed.into(), limited).await
+    }
+
+    /// See [`Session::timeout`].
+    pub(crate) fn timeout(&self, least: Duration) -> Duration {
+        self.session.lock().timeout(least)
     }
 
     /// Waits until the session has ended.

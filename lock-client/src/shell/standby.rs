@@ -6,11 +6,10 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, pending, ready};
 use lock_protocol::LockServiceClient;
 use tokio::sync::oneshot;
-use wire::route::DIAL_TIMEOUT_MAX;
 use wire::{Endpoint, Expected, Hello, STANDBY_REVISION, Tls};
 
 use crate::core::standby::StandbyEvent;
-use crate::shell::dial::{CallbackDial, Ends, dial_service};
+use crate::shell::dial::{CallbackDial, Ends, SLOW_DIAL_TIMEOUT, dial_service};
 
 /// The standby connections. A drop closes them.
 #[derive(Default)]
@@ -37,12 +36,12 @@ impl Standby {
     pub(crate) fn dial(endpoint: Endpoint, tls: Option<Tls>, hello: Hello, pause: Duration) -> Self {
         let dial = async move {
             tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            let (service, ends) = dial_service(&endpoint, tls.as_ref(), DIAL_TIMEOUT_MAX).await.ok()?;
+            let (service, ends) = dial_service(&endpoint, tls.as_ref(), SLOW_DIAL_TIMEOUT).await.ok()?;
             if ends.revision < STANDBY_REVISION {
                 return None;
             }
             let tls = tls.as_ref().map(|tls| (tls, Expected::AnyMember));
-            let (connection, _, _) = wire::dial_with(tls, &endpoint, &hello, DIAL_TIMEOUT_MAX).await.ok()?;
+            let (connection, _, _) = wire::dial_with(tls, &endpoint, &hello, SLOW_DIAL_TIMEOUT).await.ok()?;
             let (is_wanted, wanted) = oneshot::channel();
             Some(OpenStandby { endpoint, service, ends, callback: connection.stand_by(wanted).boxed(), is_wanted })
         };

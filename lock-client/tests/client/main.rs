@@ -2,6 +2,7 @@
 
 #[path = "../fake/mod.rs"]
 mod fake;
+mod connecting;
 mod hooks;
 mod over_sockets;
 mod watches;

@@ -13,7 +13,7 @@ use super::{LOCKS_MAX, LockClient, QUERY_TIMEOUT};
 use crate::api::error::QueryError;
 use crate::api::members::member_status;
 use crate::shell::dial::context;
-use crate::shell::shared::UNKNOWN_CALL;
+use crate::shell::shared::CallError;
 
 impl LockClient {
     /// Returns the locks with this prefix that have holders or waiters, by name, at most
@@ -75,11 +75,11 @@ impl LockClient {
         };
         match shared.call_revision(REVISION, &shared.questions, QUERY_TIMEOUT, ask).await {
             Ok(page) => Ok((page.locks, page.more)),
-            Err(QueryError::Refused(reason)) if reason == UNKNOWN_CALL => {
+            Err(CallError::UnknownCall) => {
                 let (page, more) = self.locks_page(prefix, after, limit).await?;
                 Ok((page.into_iter().map(WatchedLock::from).collect(), more))
             }
-            Err(error) => Err(error),
+            Err(CallError::Query(error)) => Err(error),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
 pub(crate) mod promises;
+mod slow;
 
 use std::collections::BTreeMap;
 

@@ -1,0 +1,60 @@
+//! A cluster with slow disks or slow links.
+
+use std::time::Duration;
+
+use super::*;
+
+impl Script {
+    /// Lets time pass while the server answers each keep-alive and each acquire after `delay_ms`. A new
+    /// connection takes `dial_ms`. Returns how often the client left the server.
+    fn run_slow(&mut self, ms: u64, delay_ms: u64, dial_ms: u64) -> usize {
+        let mut due: Vec<(u64, ClerkEvent)> = Vec::new();
+        let mut departures = 0;
+        for now_ms in (0..ms).step_by(100) {
+            if self.has_left_server() {
+                departures += 1;
+                self.effects.clear();
+                due =
+                    vec![(now_ms + dial_ms, ClerkEvent::Connected), (now_ms + dial_ms, ClerkEvent::CallbackConnected)];
+            }
+            let renewed = |stamp| ClerkEvent::KeptAlive(Ok(Renewed { stamp, notices: Vec::new(), more: false }));
+            due.extend(self.stamps().into_iter().map(|stamp| (now_ms + delay_ms, renewed(stamp))));
+            let grant = |(batch, _)| ClerkEvent::Submitted { batch, answer: Ok(vec![granted(5)]) };
+            due.extend(self.submitted().into_iter().map(|submitted| (now_ms + delay_ms, grant(submitted))));
+            for (_, event) in due.extract_if(.., |(due_ms, _)| *due_ms <= now_ms) {
+                self.event(event);
+            }
+            self.run(100);
+        }
+        departures
+    }
+}
+
+#[test]
+fn a_client_keeps_its_lock_and_its_server_when_each_commit_takes_a_third_of_the_lease() {
+    script(|mut script| {
+        script.use_lock(5);
+        let departures = script.run_slow(30_000, 3_300, 2_000);
+        assert!(departures <= 1 && script.is_valid('a'), "{departures} departures");
+    });
+}
+
+#[test]
+fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_first_timeout() {
+    script(|mut script| {
+        script.acquire(Exclusive, 'a');
+        script.run_slow(30_000, 5_500, 100);
+        assert!(script.has('a') && script.is_valid('a'));
+    });
+}
+
+#[test]
+fn after_a_fail_over_on_a_slow_link_the_first_dial_has_enough_time() {
+    script(|mut script| {
+        script.run(800);
+        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
+        script.disconnect();
+        let tls_dial = Duration::from_millis(3 * 800);
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Dial { timeout, .. } if *timeout > tls_dial)));
+    });
+}
