@@ -151,6 +151,11 @@ pub(crate) fn prefix(query: &str) -> Result<String, String> {
     Ok(Parameters::new(query, &["prefix"])?.get("prefix").unwrap_or_default().to_owned())
 }
 
+/// The value of the header `Lock-Sequence`.
+pub(crate) fn sequence(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_| format!("the header Lock-Sequence must be a whole number from 0 to {}", u64::MAX))
+}
+
 impl std::fmt::Display for SessionKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:032x}", self.0)

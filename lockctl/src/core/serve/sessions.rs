@@ -12,23 +12,29 @@
 //!   the same lock. A session that asks again while it waits joins its earlier request.
 //! - **A place in the queue outlives the request for [`PLACE_KEPT`].** A lock that is granted in
 //!   this time is kept for the session, and given back if the session does not ask again.
-//! - **A lost lock is reported until the caller has confirmed it**, by releasing the lock or by
-//!   asking for it again. Its guard is kept until then, because the caller may still use the lock.
-//!   If an operator took the lock by force and the caller never confirms the loss, the client
-//!   library does so when the validity that the guard reported is over.
+//! - **A lost lock is reported until the caller has confirmed it**, by releasing the lock, or by
+//!   asking for it again after an answer has reported the loss. Its guard is kept until then,
+//!   because the caller may still use the lock. If an operator took the lock by force and the caller
+//!   never confirms the loss, the client library does so when the validity that the guard reported
+//!   is over.
+//! - **A request cannot end a promise that was made after it was sent.** See [`promise`].
 //!
 //! Times are durations since the start of the service.
 
+mod holdings;
 mod messages;
+mod promise;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lock_client::{LockName, lease_margin};
+use lock_client::LockName;
 
+use holdings::Holdings;
 pub(crate) use messages::{
     Asked, Effect, Grant, HeldLock, Locks, LostLock, NewSession, Refusal, SessionKey, WaitId, Wanted,
 };
+pub(crate) use promise::Sent;
 
 /// Time for which a session keeps its place in the queue after its request has ended.
 pub(crate) const PLACE_KEPT: Duration = Duration::from_secs(5);
@@ -40,13 +46,6 @@ pub(crate) const SESSIONS_MAX: usize = 10_000;
 /// Most locks of one session: held, lost or waited for.
 pub(crate) const LOCKS_MAX: usize = 1000;
 
-enum Lock<G> {
-    /// Held or lost, as the grant says.
-    Granted(G),
-    /// The caller knows of the loss.
-    ConfirmedLost { token: u64 },
-}
-
 enum Progress<G> {
     Acquiring,
     /// Granted, but no caller has heard of it.
@@ -57,6 +56,8 @@ enum Progress<G> {
 struct Wait<G> {
     id: WaitId,
     wanted: Wanted,
+    /// Greatest sequence number of the requests for these locks.
+    sequence: Option<u64>,
     /// Number of HTTP requests that wait for these locks.
     callers: usize,
     /// Time until which the place in the queue is kept without callers.
@@ -65,14 +66,13 @@ struct Wait<G> {
 }
 
 struct Session<G> {
-    key: SessionKey,
     name: String,
     lease: Duration,
     request_id: Option<String>,
     /// Time at which the session expires. It does not count while a request waits.
     ends_at: Duration,
     has_ended: bool,
-    locks: BTreeMap<LockName, Lock<G>>,
+    holdings: Holdings<G>,
     waits: Vec<Wait<G>>,
 }
 
@@ -104,75 +104,11 @@ impl<G: Grant> Session<G> {
         self.ends_at = now + self.lease;
     }
 
-    fn held(&self, grant: &G) -> HeldLock {
-        // The request that is answered here has renewed the session, so its whole lease is left.
-        let valid = grant.valid_for().min(self.lease);
-        let valid = valid.saturating_sub(lease_margin(valid));
-        let valid_ms = u64::try_from(valid.as_millis()).unwrap_or(u64::MAX);
-        HeldLock { name: grant.name().clone(), mode: grant.mode(), token: grant.token(), valid_ms }
-    }
-
-    fn locks(&self) -> Locks {
-        let mut locks = Locks::default();
-        for (name, lock) in &self.locks {
-            match lock {
-                Lock::Granted(grant) if grant.valid_for().is_zero() => {
-                    locks.lost.push(LostLock { name: name.clone(), token: grant.token() });
-                }
-                Lock::Granted(grant) => locks.held.push(self.held(grant)),
-                Lock::ConfirmedLost { .. } => {}
-            }
-        }
-        locks
-    }
-
-    fn end(&mut self, outcome: &mut Outcome<G>) {
-        for wait in std::mem::take(&mut self.waits) {
-            wait.end(outcome);
-        }
-        for name in self.locks.keys().cloned().collect::<Vec<_>>() {
-            self.forget(&name, outcome);
-        }
-        self.has_ended = true;
-        self.request_id = None;
-    }
-
-    fn forget(&mut self, name: &LockName, outcome: &mut Outcome<G>) {
-        if let Some(Lock::Granted(grant)) = self.locks.remove(name) {
-            if let Some(holders) = outcome.holders.get_mut(name) {
-                holders.remove(&self.key);
-                if holders.is_empty() {
-                    outcome.holders.remove(name);
-                } else {
-                    outcome.effects.push(Effect::OtherHolders(name.clone()));
-                }
-            }
-            outcome.effects.push(Effect::Release(grant));
-        }
-    }
-
-    /// Returns the locks if the session holds all of them, and `None` if it holds none. Fails if it
-    /// holds only some, or holds them in a weaker mode or with another value.
-    fn held_already(&self, wanted: &Wanted) -> Result<Option<Vec<HeldLock>>, Refusal> {
-        let held = |name| match self.locks.get(name) {
-            Some(Lock::Granted(grant)) if !grant.valid_for().is_zero() => Some(grant),
-            _ => None,
-        };
-        let grants: Vec<&G> = wanted.names.iter().filter_map(held).collect();
-        let Some(first) = grants.first() else { return Ok(None) };
-        if grants.len() < wanted.names.len() {
-            let reason = "release it first, because waiting for one lock while holding another can block for ever";
-            return Err(Refusal::Conflict(format!("the session already holds '{}': {reason}", first.name())));
-        }
-        if let Some(weak) = grants.iter().find(|grant| !grant.mode().covers(wanted.mode)) {
-            let name = weak.name();
-            return Err(Refusal::Conflict(format!("the session holds '{name}' in shared mode: release it first")));
-        }
-        if let Some(other) = grants.iter().find(|grant| grant.value() != wanted.value.as_ref()) {
-            let name = other.name();
-            return Err(Refusal::Conflict(format!("the session holds '{name}' with another value: release it first")));
-        }
-        Ok(Some(grants.into_iter().map(|grant| self.held(grant)).collect()))
+    /// Stops waiting for the locks that `is_named` selects, unless the caller asked for them after it
+    /// sent this request.
+    fn end_waits(&mut self, sent: Sent, is_named: impl Fn(&LockName) -> bool, outcome: &mut Outcome<G>) {
+        let ends = |wait: &mut Wait<G>| !sent.is_before(wait.sequence) && wait.wanted.names.iter().any(&is_named);
+        self.waits.extract_if(.., ends).for_each(|wait| wait.end(outcome));
     }
 }
 
@@ -213,26 +149,33 @@ impl<G: Grant> Sessions<G> {
             return Err(Refusal::Limit(format!("the service has {SESSIONS_MAX} sessions already")));
         }
         let NewSession { name, lease, request_id } = new;
-        let (locks, waits) = (BTreeMap::new(), Vec::new());
+        let (holdings, waits) = (Holdings::new(key, lease), Vec::new());
         let ends_at = now + lease;
-        self.sessions.insert(key, Session { key, name, lease, request_id, ends_at, has_ended: false, locks, waits });
+        self.sessions.insert(key, Session { name, lease, request_id, ends_at, has_ended: false, holdings, waits });
         Ok(key)
     }
 
     /// Renews a session and returns its locks.
-    pub(crate) fn renew(&mut self, now: Duration, key: SessionKey) -> Result<Locks, Refusal> {
-        Ok(find(&mut self.sessions, now, key)?.locks())
+    pub(crate) fn renew(&mut self, now: Duration, key: SessionKey, sent: Sent) -> Result<Locks, Refusal> {
+        Ok(find(&mut self.sessions, now, key)?.holdings.report(now, sent))
     }
 
-    /// Ends a session. Returns the locks that it had lost.
-    pub(crate) fn close(&mut self, now: Duration, key: SessionKey) -> Result<Vec<LostLock>, Refusal> {
+    /// Ends a session, unless it has asked for a lock after it sent this request. Returns the locks
+    /// that it had lost.
+    pub(crate) fn close(&mut self, now: Duration, key: SessionKey, sent: Sent) -> Result<Vec<LostLock>, Refusal> {
         if self.sessions.get(&key).is_some_and(|session| session.has_ended && now < session.ends_at) {
             return Ok(Vec::new());
         }
         let session = find(&mut self.sessions, now, key)?;
-        let lost = session.locks().lost;
-        session.end(&mut self.outcome);
-        session.ends_at = now + END_KEPT;
+        if session.holdings.has_acquired_after(sent) || session.waits.iter().any(|wait| sent.is_before(wait.sequence)) {
+            return Ok(Vec::new());
+        }
+        session.end_waits(sent, |_| true, &mut self.outcome);
+        let lost = session.holdings.release_all(sent, &mut self.outcome);
+        session.has_ended = true;
+        session.request_id = None;
+        // No promise lasts longer than the lease.
+        session.ends_at = now + if session.holdings.has_ending() { END_KEPT.max(session.lease) } else { END_KEPT };
         Ok(lost)
     }
 
@@ -241,46 +184,55 @@ impl<G: Grant> Sessions<G> {
         &mut self,
         now: Duration,
         key: SessionKey,
+        sent: Sent,
         wanted: &Wanted,
         earlier: Option<WaitId>,
     ) -> Result<Asked, Refusal> {
         let next_wait = WaitId(self.last_wait + 1);
         let session = find(&mut self.sessions, now, key)?;
-        if let Some(held) = session.held_already(wanted)? {
+        if let Some(held) = session.holdings.acquire(now, sent, wanted)? {
             return Ok(Asked::Held(held));
         }
-        if let Some(place) = session.waits.iter().position(|wait| wait.wanted == *wanted) {
-            let wait = &mut session.waits[place];
+        // A request that waits already was sent before any later report of a loss.
+        if earlier.is_none() {
+            wanted.names.iter().for_each(|name| session.holdings.on_asked_again(sent, name, &mut self.outcome));
+        }
+        if let Some(index) = session.waits.iter().position(|wait| wait.wanted == *wanted) {
+            let wait = &mut session.waits[index];
+            wait.sequence = wait.sequence.max(sent.sequence);
             if matches!(wait.progress, Progress::Acquiring) {
                 wait.callers += usize::from(earlier != Some(wait.id));
                 return Ok(Asked::Waits(wait.id));
             }
-            let wait = session.waits.remove(place);
+            let wait = session.waits.remove(index);
+            let sent = Sent { sequence: wait.sequence, ..sent };
             let grants = match wait.progress {
                 Progress::Granted(grants) => grants,
                 Progress::Refused(refusal) => return Err(refusal),
                 Progress::Acquiring => unreachable!("answered above"),
             };
-            for grant in grants {
-                self.outcome.holders.entry(grant.name().clone()).or_default().insert(key);
-                self.outcome.effects.push(Effect::OtherHolders(grant.name().clone()));
-                session.locks.insert(grant.name().clone(), Lock::Granted(grant));
-            }
-            // If a grant was lost before the caller heard of it, the session asks again.
-            if let Ok(Some(held)) = session.held_already(wanted) {
+            grants.into_iter().for_each(|grant| session.holdings.insert(grant, &mut self.outcome));
+            if let Ok(Some(held)) = session.holdings.acquire(now, sent, wanted) {
                 return Ok(Asked::Held(held));
             }
+            // A grant was lost before the caller heard of it, so the session asks again.
+            wanted.names.iter().for_each(|name| session.holdings.forget(name, &mut self.outcome));
         }
         let other = |wait: &&Wait<G>| wait.wanted.names.iter().any(|name| wanted.names.contains(name));
         if let Some(other) = session.waits.iter().find(other) {
             let name = other.wanted.names.iter().find(|name| wanted.names.contains(name)).expect("just found");
             return Err(Refusal::Conflict(format!("another request of this session waits for '{name}'")));
         }
-        session.make_room(wanted, &mut self.outcome)?;
-        let kept_until = Duration::ZERO;
-        let wait =
-            Wait { id: next_wait, wanted: wanted.clone(), callers: 1, kept_until, progress: Progress::Acquiring };
-        session.waits.push(wait);
+        let waited_for: usize = session.waits.iter().map(|wait| wait.wanted.names.len()).sum();
+        session.holdings.make_room(waited_for + wanted.names.len())?;
+        session.waits.push(Wait {
+            id: next_wait,
+            wanted: wanted.clone(),
+            sequence: sent.sequence,
+            callers: 1,
+            kept_until: Duration::ZERO,
+            progress: Progress::Acquiring,
+        });
         self.last_wait = next_wait.0;
         self.outcome.effects.push(Effect::Acquire(next_wait, wanted.clone()));
         Ok(Asked::Waits(next_wait))
@@ -288,16 +240,16 @@ impl<G: Grant> Sessions<G> {
 
     fn find_wait(&mut self, id: WaitId) -> Option<(&mut Session<G>, usize)> {
         self.sessions.values_mut().find_map(|session| {
-            let place = session.waits.iter().position(|wait| wait.id == id)?;
-            Some((session, place))
+            let index = session.waits.iter().position(|wait| wait.id == id)?;
+            Some((session, index))
         })
     }
 
     /// The cluster has granted or refused the locks of a request.
     pub(crate) fn on_acquired(&mut self, id: WaitId, result: Result<Vec<G>, Refusal>) {
         match (self.find_wait(id), result) {
-            (Some((session, place)), result) => {
-                session.waits[place].progress = match result {
+            (Some((session, index)), result) => {
+                session.waits[index].progress = match result {
                     Ok(grants) => Progress::Granted(grants),
                     Err(refusal) => Progress::Refused(refusal),
                 };
@@ -311,9 +263,9 @@ impl<G: Grant> Sessions<G> {
     /// A caller stops waiting. If `keeps_place` is set, the session keeps its place in the queue
     /// for [`PLACE_KEPT`].
     pub(crate) fn leave(&mut self, now: Duration, id: WaitId, keeps_place: bool) {
-        let Some((session, place)) = self.find_wait(id) else { return };
+        let Some((session, index)) = self.find_wait(id) else { return };
         session.renew(now);
-        let wait = &mut session.waits[place];
+        let wait = &mut session.waits[index];
         wait.callers = wait.callers.saturating_sub(1);
         let kept_until = if keeps_place { now + PLACE_KEPT } else { now };
         wait.kept_until = wait.kept_until.max(kept_until);
@@ -325,46 +277,24 @@ impl<G: Grant> Sessions<G> {
         &mut self,
         now: Duration,
         key: SessionKey,
+        sent: Sent,
         names: &[LockName],
     ) -> Result<Vec<LostLock>, Refusal> {
         let session = find(&mut self.sessions, now, key)?;
-        let (waits, others) =
-            session.waits.drain(..).partition(|wait| wait.wanted.names.iter().any(|name| names.contains(name)));
-        session.waits = others;
-        for wait in Vec::into_iter(waits) {
-            wait.end(&mut self.outcome);
-        }
-        let mut lost = Vec::new();
-        for name in names {
-            let token = match session.locks.get(name) {
-                Some(Lock::Granted(grant)) if grant.valid_for().is_zero() => grant.token(),
-                Some(Lock::ConfirmedLost { token }) => *token,
-                _ => {
-                    session.forget(name, &mut self.outcome);
-                    continue;
-                }
-            };
-            session.forget(name, &mut self.outcome);
-            session.locks.insert(name.clone(), Lock::ConfirmedLost { token });
-            lost.push(LostLock { name: name.clone(), token });
-        }
-        Ok(lost)
+        session.end_waits(sent, |name| names.contains(name), &mut self.outcome);
+        Ok(names.iter().filter_map(|name| session.holdings.release(sent, name, &mut self.outcome)).collect())
     }
 
     /// Ends expired sessions, and requests whose place in the queue is not kept any more. Call it
     /// at least every second.
     pub(crate) fn expire(&mut self, now: Duration) {
         for session in self.sessions.values_mut() {
-            if session.is_over(now) {
-                session.end(&mut self.outcome);
-            }
-            let is_kept = |wait: &Wait<G>| wait.callers > 0 || now < wait.kept_until;
-            if !session.waits.iter().all(is_kept) {
-                let (kept, over) = session.waits.drain(..).partition(is_kept);
-                session.waits = kept;
-                for wait in Vec::into_iter(over) {
-                    wait.end(&mut self.outcome);
-                }
+            let is_over = session.is_over(now);
+            let ends = |wait: &mut Wait<G>| is_over || wait.callers == 0 && now >= wait.kept_until;
+            session.waits.extract_if(.., ends).for_each(|wait| wait.end(&mut self.outcome));
+            match is_over {
+                true => session.holdings.forget_all(&mut self.outcome),
+                false => session.holdings.expire(now, &mut self.outcome),
             }
         }
         self.sessions.retain(|_, session| !session.is_over(now));
@@ -387,25 +317,6 @@ fn find<G: Grant>(
     let session = session.ok_or(Refusal::Gone)?;
     session.renew(now);
     Ok(session)
-}
-
-impl<G: Grant> Session<G> {
-    /// Makes room for the wanted locks. Forgets earlier losses of these locks, and all confirmed
-    /// losses if the session has too many locks.
-    fn make_room(&mut self, wanted: &Wanted, outcome: &mut Outcome<G>) -> Result<(), Refusal> {
-        for name in &wanted.names {
-            self.forget(name, outcome);
-        }
-        let waits: usize = self.waits.iter().map(|wait| wait.wanted.names.len()).sum();
-        let room = LOCKS_MAX.saturating_sub(waits + wanted.names.len());
-        if self.locks.len() > room {
-            self.locks.retain(|_, lock| matches!(lock, Lock::Granted(_)));
-        }
-        match self.locks.len() <= room {
-            true => Ok(()),
-            false => Err(Refusal::Limit(format!("a session has at most {LOCKS_MAX} locks"))),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::core::serve::protection::{Headers, Protection};
 use crate::core::serve::requests::{self, ForceBody};
 use crate::core::serve::routes::{self, NoRoute, Route};
-use crate::core::serve::sessions::SessionKey;
+use crate::core::serve::sessions::{Sent, SessionKey};
 use crate::shell::serve::answers::{HttpAnswer, Problem, events, file, json_answer};
 use crate::shell::serve::feed::Feed;
 use crate::shell::serve::service::{Acquired, NOT_CONNECTED, Service};
@@ -25,6 +25,8 @@ const BODY_MAX_BYTES: usize = 16 << 10;
 const BODY_WAIT: Duration = Duration::from_secs(10);
 /// Header with the id of a session.
 const SESSION: &str = "lock-session";
+/// Header with the sequence number of a request.
+const SEQUENCE: &str = "lock-sequence";
 
 /// Answers requests.
 pub(crate) struct Api {
@@ -34,11 +36,12 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) async fn answer(&self, request: Request<Incoming>) -> HttpAnswer {
-        self.try_answer(request).await.unwrap_or_else(Problem::into)
+    /// Answers a request. `connected_at` is the service's time at which it accepted the connection.
+    pub(crate) async fn answer(&self, request: Request<Incoming>, connected_at: Duration) -> HttpAnswer {
+        self.try_answer(request, connected_at).await.unwrap_or_else(Problem::into)
     }
 
-    async fn try_answer(&self, request: Request<Incoming>) -> Result<HttpAnswer, Problem> {
+    async fn try_answer(&self, request: Request<Incoming>, connected_at: Duration) -> Result<HttpAnswer, Problem> {
         let (head, body) = request.into_parts();
         let route = routes::find(head.method.as_str(), head.uri.path()).map_err(|missing| match missing {
             NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/http.md lists all"),
@@ -53,7 +56,7 @@ impl Api {
         }
         self.protection.check(protecting(&head.headers), route == Route::ForceRelease)?;
         let query = head.uri.query().unwrap_or_default();
-        let session = || session(&head.headers);
+        let session = || session(&head.headers, connected_at);
         let service = &self.service;
         match route {
             Route::OpenSession => {
@@ -63,17 +66,20 @@ impl Api {
                 Ok(json_answer(StatusCode::CREATED, &json!({ "session": key.to_string(), "lease_ms": lease_ms })))
             }
             Route::RenewSession => {
-                let key = session()?;
-                Ok(json_answer(StatusCode::OK, &service.decide(|sessions, now| sessions.renew(now, key))?))
+                let (key, sent) = session()?;
+                unless_closed(body).await?;
+                Ok(json_answer(StatusCode::OK, &service.decide(|sessions, now| sessions.renew(now, key, sent))?))
             }
             Route::CloseSession => {
-                let key = session()?;
-                let lost = service.decide(|sessions, now| sessions.close(now, key))?;
+                let (key, sent) = session()?;
+                unless_closed(body).await?;
+                let lost = service.decide(|sessions, now| sessions.close(now, key, sent))?;
                 Ok(json_answer(StatusCode::OK, &json!({ "lost": lost })))
             }
             Route::Acquire => {
-                let (key, asked) = (session()?, requests::acquire(query).map_err(bad)?);
-                match service.acquire(key, &asked).await {
+                let ((key, sent), asked) = (session()?, requests::acquire(query).map_err(bad)?);
+                unless_closed(body).await?;
+                match service.acquire(key, sent, &asked).await {
                     Acquired::Held(locks) => Ok(json_answer(StatusCode::OK, &json!({ "locks": locks }))),
                     Acquired::InUse(holders) => Ok(json_answer(StatusCode::CONFLICT, &json!({ "holders": holders }))),
                     Acquired::Refused(refusal) => Err(refusal.into()),
@@ -81,8 +87,9 @@ impl Api {
                 }
             }
             Route::Release => {
-                let (key, names) = (session()?, requests::release(query).map_err(bad)?);
-                let lost = service.decide(|sessions, now| sessions.release(now, key, &names))?;
+                let ((key, sent), names) = (session()?, requests::release(query).map_err(bad)?);
+                unless_closed(body).await?;
+                let lost = service.decide(|sessions, now| sessions.release(now, key, sent, &names))?;
                 let status = if lost.is_empty() { StatusCode::OK } else { StatusCode::GONE };
                 Ok(json_answer(status, &json!({ "lost": lost })))
             }
@@ -138,9 +145,23 @@ fn protecting(headers: &HeaderMap) -> Headers<'_> {
     Headers { host: text(header::HOST), origin: text(header::ORIGIN), authorization: text(header::AUTHORIZATION) }
 }
 
-fn session(headers: &HeaderMap) -> Result<SessionKey, Problem> {
-    let id = headers.get(SESSION).ok_or_else(|| bad("the header Lock-Session is missing".to_owned()))?;
-    id.to_str().unwrap_or_default().parse().map_err(bad)
+fn session(headers: &HeaderMap, connected_at: Duration) -> Result<(SessionKey, Sent), Problem> {
+    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let id = text(SESSION).ok_or_else(|| bad("the header Lock-Session is missing".to_owned()))?;
+    let sequence = text(SEQUENCE).map(requests::sequence).transpose().map_err(bad)?;
+    Ok((id.parse().map_err(bad)?, Sent { sequence, connected_at }))
+}
+
+/// Never returns if the caller has closed its connection. Such a caller has given up on its request,
+/// and may have sent later ones.
+///
+/// hyper drops the future of a request when it reads the end of the connection. It reads there only
+/// after the body, and only after the runtime has polled the sockets again.
+async fn unless_closed(body: Incoming) -> Result<(), Problem> {
+    read(body).await?;
+    // In a task of its own, so that no other wake-up ends the wait early.
+    tokio::spawn(tokio::task::yield_now()).await.ok();
+    Ok(())
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Problem> {

@@ -89,14 +89,14 @@ pub(crate) async fn serve(listener: Listener, https: Option<Arc<HttpsFiles>>, ap
         };
         while connections.try_join_next().is_some() {}
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
-        let (api, https) = (Arc::clone(&api), https.clone());
+        let (api, https, connected_at) = (Arc::clone(&api), https.clone(), api.service.now());
         connections.spawn(async move {
             match https {
-                None => answer_all(connection, &api).await,
+                None => answer_all(connection, &api, connected_at).await,
                 Some(files) => {
                     let handshake = TlsAcceptor::from(files.current()).accept(connection);
                     if let Ok(Ok(stream)) = timeout(HANDSHAKE_MAX, handshake).await {
-                        answer_all(stream, &api).await;
+                        answer_all(stream, &api, connected_at).await;
                     }
                 }
             }
@@ -105,8 +105,8 @@ pub(crate) async fn serve(listener: Listener, https: Option<Arc<HttpsFiles>>, ap
     }
 }
 
-async fn answer_all(stream: impl AsyncRead + AsyncWrite + Unpin, api: &Api) {
-    let service = service_fn(async |request| Ok::<_, Infallible>(api.answer(request).await));
+async fn answer_all(stream: impl AsyncRead + AsyncWrite + Unpin, api: &Api, connected_at: Duration) {
+    let service = service_fn(async |request| Ok::<_, Infallible>(api.answer(request, connected_at).await));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_MAX_BYTES);
     if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, interval};
 
 use crate::core::serve::listed::{HolderOf, ListedLock};
 use crate::core::serve::requests::Acquire;
-use crate::core::serve::sessions::{Asked, Effect, HeldLock, Refusal, SessionKey, Sessions, WaitId, Wanted};
+use crate::core::serve::sessions::{Asked, Effect, HeldLock, Refusal, Sent, SessionKey, Sessions, WaitId, Wanted};
 use crate::shell::serve::cluster::{Cluster, Held};
 
 /// Interval at which the service looks for ended leases.
@@ -86,11 +86,16 @@ impl Service {
         service
     }
 
+    /// Time since the start of the service.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
     /// Lets the core decide, and carries out its effects.
     pub(crate) fn decide<R>(&self, decide: impl FnOnce(&mut Sessions<Held>, Duration) -> R) -> R {
         let (result, effects) = {
             let mut sessions = self.sessions.lock();
-            let result = decide(&mut sessions, self.started.elapsed());
+            let result = decide(&mut sessions, self.now());
             (result, sessions.take_effects())
         };
         for effect in effects {
@@ -119,14 +124,14 @@ impl Service {
     }
 
     /// Acquires locks for a session, or reports their holders.
-    pub(crate) async fn acquire(&self, key: SessionKey, request: &Acquire) -> Acquired {
+    pub(crate) async fn acquire(&self, key: SessionKey, sent: Sent, request: &Acquire) -> Acquired {
         let mut place = Place { service: self, keeps: request.wait.is_some(), id: None };
         let begun = Instant::now();
         let wait = request.wait.unwrap_or(TRY_WAIT);
         let mut deadline = begun + wait;
         let mut in_use = None;
         loop {
-            let id = match self.decide(|sessions, now| sessions.ask(now, key, &request.wanted, place.id)) {
+            let id = match self.decide(|sessions, now| sessions.ask(now, key, sent, &request.wanted, place.id)) {
                 Ok(Asked::Held(locks)) => return Acquired::Held(locks),
                 Ok(Asked::Waits(id)) => id,
                 Err(refusal) => return Acquired::Refused(refusal),

@@ -3,7 +3,7 @@
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Request;
 
@@ -12,7 +12,7 @@ use crate::program::{Lines, lockctl};
 /// An HTTP client.
 pub(crate) fn agent() -> Agent {
     let config = Agent::config_builder().http_status_as_error(false).timeout_global(Some(Duration::from_secs(60)));
-    config.build().into()
+    config.proxy(None).build().into()
 }
 
 /// Sends a request with these headers. Returns the status and the JSON.
@@ -94,6 +94,14 @@ impl Service {
     /// Sends a request of a session.
     pub(crate) fn of(&self, session: &str, method: &str, path: &str) -> (u16, Value) {
         self.ask(method, path, &[("Lock-Session", session)], "")
+    }
+
+    /// Takes a lock from its holder, as an operator does.
+    pub(crate) fn force(&self, name: &str, token: u64) {
+        let (operator, body) = (format!("Bearer {}", self.token), json!({ "name": name, "token": token }));
+        let (status, answer) =
+            self.ask("POST", "/v1/force-release", &[("Authorization", &operator)], &body.to_string());
+        assert_eq!(status, 200, "{answer}");
     }
 
     /// Acquires a lock, and returns its fencing token.

@@ -1,8 +1,10 @@
 //! Callers that compete for one lock while members, services and callers are killed and paused.
 //!
-//! Each caller logs the periods in which it relies on the lock, by the rules of `docs/http.md`. The
-//! periods of two grants must not overlap, and they must be in the order of the fencing tokens. If
-//! a caller is killed or paused, its last period still counts to its end.
+//! Each `valid_ms` in an answer is a promise, which the caller logs. It lasts until its time is over
+//! or the caller sends a release. No promise may last beyond the first answer with a greater token.
+//! If a caller is killed or paused, its last promise still counts to its end.
+//!
+//! Some releases arrive only after the caller has acquired the lock again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,6 +16,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+use ureq::Agent;
 
 use super::caller::{Process, Service, agent, ask};
 use crate::program::signal;
@@ -29,12 +32,21 @@ const LEASE_MS: u64 = 1000;
 /// Callers at the same time.
 const CALLERS: usize = 4;
 
-/// A period in which a caller relies on the lock, in ns of the system's monotonic clock.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Reliance {
+/// A line in the log of a caller. Times are in ns of the system's monotonic clock.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Line {
+    Promise(Promise),
+    /// The caller stops relying on all earlier promises.
+    GivesUp {
+        at: u64,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Promise {
     token: u64,
     session: String,
-    from: u64,
+    received: u64,
     until: u64,
 }
 
@@ -43,71 +55,107 @@ fn now() -> u64 {
     u64::try_from(time.tv_sec * 1_000_000_000 + time.tv_nsec).expect("it is positive")
 }
 
+/// A session of a caller.
+struct Session<'a> {
+    agent: &'a Agent,
+    url: &'a str,
+    log: &'a File,
+    id: String,
+    sequence: u64,
+}
+
+impl Session<'_> {
+    fn write(&mut self, line: &Line) {
+        let line = serde_json::to_string(line).expect("plain data") + "\n";
+        self.log.write_all(line.as_bytes()).expect("written");
+    }
+
+    /// Sends a request with this number, and logs the promise in its answer. Returns whether there
+    /// is one, or `None` if the session has ended.
+    fn send(&mut self, method: &str, path: &str, sequence: u64) -> Option<bool> {
+        let (sent, sequence) = (now(), sequence.to_string());
+        let headers = [("Lock-Session", self.id.as_str()), ("Lock-Sequence", &sequence)];
+        let (_, answer) =
+            ask(self.agent, self.url, method, path, &headers, "").ok().filter(|(code, _)| *code != 410)?;
+        let received = now();
+        let Some(lock) = answer["locks"].get(0).or(answer["held"].get(0)) else { return Some(false) };
+        let [token, valid_ms] = ["token", "valid_ms"].map(|key| lock[key].as_u64().expect("a number"));
+        let until = sent + valid_ms * 1_000_000;
+        self.write(&Line::Promise(Promise { token, session: self.id.clone(), received, until }));
+        Some(true)
+    }
+
+    fn ask(&mut self, method: &str, path: &str) -> Option<bool> {
+        self.sequence += 1;
+        self.send(method, path, self.sequence)
+    }
+
+    /// Gives up the lock. Returns the number for the release.
+    fn give_up(&mut self) -> u64 {
+        self.write(&Line::GivesUp { at: now() });
+        self.sequence += 1;
+        self.sequence
+    }
+
+    /// Acquires, renews and releases the lock. Returns `None` if the session has ended.
+    fn use_lock(&mut self) -> Option<()> {
+        let (acquire, release) = ("/v1/locks?name=busy&wait=2s", "/v1/locks?name=busy");
+        let mut is_held = self.ask("POST", acquire)?;
+        if is_held && rand::random_ratio(1, 4) {
+            let late = self.give_up();
+            is_held = self.ask("POST", acquire)?;
+            self.send("DELETE", release, late)?;
+        }
+        for _ in 0..rand::random_range(1..5) {
+            if is_held {
+                std::thread::sleep(Duration::from_millis(rand::random_range(0..100)));
+                is_held = self.ask("PUT", "/v1/session")?;
+            }
+        }
+        let number = self.give_up();
+        self.send("DELETE", release, number).map(drop)
+    }
+}
+
 /// The program of a caller. It runs until it is killed.
 #[test]
 fn the_caller_of_the_other_test() {
     let (Ok(url), Ok(file)) = (std::env::var(URL), std::env::var(FILE)) else { return };
-    let agent = agent();
-    let try_ask = |method: &str, path: &str, headers: &[(&str, &str)], body: &str| {
-        ask(&agent, &url, method, path, headers, body).ok()
-    };
-    let mut log = File::create(file).expect("created");
-    let mut write = |reliance: &Reliance| {
-        let line = serde_json::to_string(reliance).expect("plain data") + "\n";
-        log.write_all(line.as_bytes()).expect("written");
-    };
+    let (agent, log) = (agent(), File::create(file).expect("created"));
     loop {
         let body = format!(r#"{{"lease_ms": {LEASE_MS}}}"#);
-        let opened = try_ask("POST", "/v1/session", &[], &body);
-        let Some((201, opened)) = opened else { continue };
-        let session = opened["session"].as_str().expect("an id").to_owned();
-        let headers = [("Lock-Session", session.as_str())];
-        while let Some((status @ (200 | 409 | 503), answer)) =
-            try_ask("POST", "/v1/locks?name=busy&wait=2s", &headers, "")
-        {
-            let Some(token) = answer["locks"][0]["token"].as_u64().filter(|_| status == 200) else { continue };
-            // The wait for the lock may have been long, so each use begins with a renewal.
-            for _ in 0..rand::random_range(1..5) {
-                let sent = now();
-                let Some((200, locks)) = try_ask("PUT", "/v1/session", &headers, "") else { break };
-                let Some(held) = locks["held"].get(0) else { break };
-                assert_eq!(held["token"], token, "a session has one grant at a time");
-                let valid_ms = held["valid_ms"].as_u64().expect("a time");
-                let until = sent + valid_ms * 1_000_000;
-                let from = now();
-                if from >= until {
-                    break;
-                }
-                write(&Reliance { token, session: session.clone(), from, until });
-                std::thread::sleep(Duration::from_millis(rand::random_range(0..100)));
-            }
-            // From here on the caller does not rely on the lock.
-            write(&Reliance { token, session: session.clone(), from: u64::MAX, until: now() });
-            if !matches!(try_ask("DELETE", "/v1/locks?name=busy", &headers, ""), Some((200 | 410, _))) {
-                break;
-            }
-        }
+        let Ok((201, opened)) = ask(&agent, &url, "POST", "/v1/session", &[], &body) else {
+            std::thread::sleep(Duration::from_millis(10));
+            continue;
+        };
+        let id = opened["session"].as_str().expect("an id").to_owned();
+        let mut session = Session { agent: &agent, url: &url, log: &log, id, sequence: 0 };
+        while session.use_lock().is_some() {}
+        session.give_up();
     }
 }
 
-/// The period of each grant, by token.
-fn reliances(folder: &Path) -> BTreeMap<u64, Reliance> {
-    let mut all: BTreeMap<u64, Reliance> = BTreeMap::new();
+/// For each token, the time of its first answer and the end of its last promise.
+fn grants(folder: &Path) -> BTreeMap<u64, Promise> {
+    let mut grants: BTreeMap<u64, Promise> = BTreeMap::new();
     for file in fs::read_dir(folder).expect("listed") {
         let text = fs::read_to_string(file.expect("an entry").path()).expect("text");
+        let mut given_up = u64::MAX;
         // A killed caller may leave half a line.
-        for next in text.lines().filter_map(|line| serde_json::from_str::<Reliance>(line).ok()) {
-            let known = all.entry(next.token).or_insert_with(|| next.clone());
-            assert_eq!(known.session, next.session, "token {} belongs to two sessions", next.token);
-            if next.from == u64::MAX {
-                known.until = known.until.min(next.until);
-            } else {
-                (known.from, known.until) = (known.from.min(next.from), next.until.max(known.until));
+        for line in text.lines().rev().filter_map(|line| serde_json::from_str(line).ok()) {
+            match line {
+                Line::GivesUp { at } => given_up = at,
+                Line::Promise(promise) => {
+                    let promise = Promise { until: promise.until.min(given_up), ..promise };
+                    let grant = grants.entry(promise.token).or_insert_with(|| promise.clone());
+                    assert_eq!(grant.session, promise.session, "token {} belongs to two sessions", promise.token);
+                    grant.received = grant.received.min(promise.received);
+                    grant.until = grant.until.max(promise.until);
+                }
             }
         }
     }
-    all.retain(|_, reliance| reliance.from != u64::MAX);
-    all
+    grants
 }
 
 fn caller(service: &Service, folder: &Path, number: usize) -> Process {
@@ -167,13 +215,13 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
         signal(paused, Signal::CONT);
     }
     drop(callers);
-    let all = reliances(folder.path());
-    let mut before: Option<&Reliance> = None;
+    let all = grants(folder.path());
+    let mut longest: Option<&Promise> = None;
     for next in all.values() {
-        if let Some(before) = before {
-            assert!(before.until <= next.from, "two callers relied on the lock: {before:?} and {next:?}");
+        if let Some(before) = longest {
+            assert!(before.until <= next.received, "a promise was broken: {before:?} and {next:?}");
         }
-        before = Some(next);
+        longest = longest.filter(|before| before.until > next.until).or(Some(next));
     }
     println!("{} grants, {faults} faults in {seconds} s", all.len());
     assert!(all.len() as u64 > seconds / 2, "only {} grants", all.len());

@@ -1,10 +1,13 @@
 //! `lockctl serve`: its answers, the example programs of its documentation, and its web page.
 
+use std::io::Write;
+
 mod answers;
 mod browser;
 mod caller;
 mod examples;
 mod faults;
+mod order;
 mod page;
 mod sockets;
 
@@ -13,7 +16,9 @@ fn has(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let exists = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
     if !exists {
-        eprintln!("skipped, because this host has no {program}");
+        let test = std::thread::current().name().unwrap_or_default().to_owned();
+        // The test harness hides the output of `eprintln!`.
+        writeln!(std::io::stderr(), "skipped {test}, because this host has no {program}").ok();
     }
     exists
 }

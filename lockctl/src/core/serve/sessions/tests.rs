@@ -2,10 +2,14 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use lock_client::{LockValue, Mode};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 
 const LEASE: Duration = Duration::from_secs(10);
+/// A request without a number, on the first connection.
+const PLAIN: Sent = Sent { sequence: None, connected_at: Duration::ZERO };
 
 /// A grant of the test's cluster, which can be lost.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,7 +73,7 @@ impl Script {
     }
 
     fn ask(&mut self, key: SessionKey, names: &[&str], earlier: Option<WaitId>) -> Result<Asked, Refusal> {
-        let asked = self.sessions.ask(self.now, key, &wanted(names), earlier);
+        let asked = self.sessions.ask(self.now, key, PLAIN, &wanted(names), earlier);
         self.cluster();
         asked
     }
@@ -112,6 +116,33 @@ impl Script {
         }
     }
 
+    /// Asks for the lock `a` once. Returns it if the session gets it without waiting for a holder.
+    fn try_take(&mut self, key: SessionKey, sent: Sent) -> Option<HeldLock> {
+        let mut earlier = None;
+        for _ in 0..2 {
+            let asked = self.sessions.ask(self.now, key, sent, &wanted(&["a"]), earlier);
+            self.cluster();
+            match asked {
+                Ok(Asked::Held(mut held)) => return held.pop(),
+                Ok(Asked::Waits(id)) => earlier = Some(id),
+                Err(_) => return None,
+            }
+        }
+        self.sessions.leave(self.now, earlier?, false);
+        self.cluster();
+        None
+    }
+
+    /// Releases the lock `a`.
+    fn release(&mut self, key: SessionKey, sent: Sent) {
+        drop(self.sessions.release(self.now, key, sent, &[name("a")]));
+        self.cluster();
+    }
+
+    fn renew(&mut self, key: SessionKey, sent: Sent) -> Locks {
+        self.sessions.renew(self.now, key, sent).unwrap_or_default()
+    }
+
     fn pass(&mut self, time: Duration) {
         self.now += time;
         self.sessions.expire(self.now);
@@ -129,7 +160,7 @@ fn a_repeated_request_returns_the_same_lock() {
     let key = script.open(1);
     let token = script.take(key, "a");
     assert_eq!(script.take(key, "a"), token);
-    let locks = script.sessions.renew(script.now, key).expect("it lives");
+    let locks = script.sessions.renew(script.now, key, PLAIN).expect("it lives");
     let valid_ms = 9_000;
     assert_eq!(locks.held, [HeldLock { name: name("a"), mode: Mode::Exclusive, token, valid_ms }]);
     assert!(locks.lost.is_empty());
@@ -142,11 +173,11 @@ fn a_lock_passes_from_one_session_to_the_next_and_never_belongs_to_two() {
     let token = script.take(one, "a");
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     assert_eq!(script.ask(other, &["a"], Some(id)), Ok(Asked::Waits(id)));
-    assert_eq!(script.sessions.release(script.now, one, &[name("a")]), Ok(vec![]));
+    assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]));
     script.cluster();
     let Ok(Asked::Held(held)) = script.ask(other, &["a"], Some(id)) else { panic!("it is free") };
     assert!(held[0].token > token);
-    assert_eq!(script.sessions.release(script.now, one, &[name("a")]), Ok(vec![]), "a repeated release");
+    assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]), "a repeated release");
     script.cluster();
     assert_eq!((script.held.len(), script.sessions.holders(&name("a"))), (1, vec!["job-2"]));
 }
@@ -160,7 +191,7 @@ fn a_dead_caller_loses_its_locks_after_its_lease() {
     assert_eq!(script.held.len(), 1);
     script.pass(Duration::from_millis(1));
     assert!(script.held.is_empty() && script.sessions.holders(&name("a")).is_empty());
-    assert_eq!(script.sessions.renew(script.now, key), Err(Refusal::Gone));
+    assert_eq!(script.sessions.renew(script.now, key, PLAIN), Err(Refusal::Gone));
 }
 
 #[test]
@@ -171,10 +202,10 @@ fn a_session_does_not_end_while_its_request_waits() {
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     for _ in 0..3 {
         script.pass(LEASE / 2);
-        script.sessions.renew(script.now, one).expect("it lives");
+        script.sessions.renew(script.now, one, PLAIN).expect("it lives");
     }
     script.sessions.leave(script.now, id, false);
-    assert!(script.sessions.renew(script.now, other).is_ok());
+    assert!(script.sessions.renew(script.now, other, PLAIN).is_ok());
 }
 
 #[test]
@@ -187,7 +218,7 @@ fn a_place_in_the_queue_is_kept_for_a_while_and_then_given_up() {
     script.pass(PLACE_KEPT / 2);
     assert_eq!(script.ask(other, &["a"], None), Ok(Asked::Waits(id)), "the same place");
     script.sessions.leave(script.now, id, true);
-    script.sessions.close(script.now, one).expect("it lives");
+    script.sessions.close(script.now, one, PLAIN).expect("it lives");
     script.cluster();
     assert_eq!(script.held.len(), 1, "granted, and kept for the session");
     script.pass(PLACE_KEPT);
@@ -210,19 +241,19 @@ fn a_lost_lock_is_reported_until_the_caller_confirms_it() {
     script.lose(token);
     let lost = vec![LostLock { name: name("a"), token }];
     for _ in 0..2 {
-        let locks = script.sessions.renew(script.now, key).expect("it lives");
+        let locks = script.sessions.renew(script.now, key, PLAIN).expect("it lives");
         assert_eq!((locks.held.len(), &locks.lost), (1, &lost));
     }
     script.cluster();
     assert_eq!(script.held.len(), 2, "the caller may still use it");
     for _ in 0..2 {
-        assert_eq!(script.sessions.release(script.now, key, &[name("a")]), Ok(lost.clone()));
+        assert_eq!(script.sessions.release(script.now, key, PLAIN, &[name("a")]), Ok(lost.clone()));
     }
     script.cluster();
     assert_eq!(script.held.len(), 1);
-    assert!(script.sessions.renew(script.now, key).expect("it lives").lost.is_empty());
+    assert!(script.sessions.renew(script.now, key, PLAIN).expect("it lives").lost.is_empty());
     assert!(script.take(key, "a") > token);
-    assert_eq!(script.sessions.release(script.now, key, &[name("a")]), Ok(vec![]));
+    assert_eq!(script.sessions.release(script.now, key, PLAIN, &[name("a")]), Ok(vec![]));
 }
 
 #[test]
@@ -233,7 +264,7 @@ fn a_session_that_holds_one_lock_of_a_set_must_release_it_first() {
     let Err(Refusal::Conflict(reason)) = script.ask(key, &["a", "b"], None) else { panic!("it would block") };
     assert!(reason.contains("already holds 'a'"), "{reason}");
     let with_value = Wanted { value: LockValue::new("10.0.0.7").ok(), ..wanted(&["a"]) };
-    let Err(Refusal::Conflict(reason)) = script.sessions.ask(script.now, key, &with_value, None) else {
+    let Err(Refusal::Conflict(reason)) = script.sessions.ask(script.now, key, PLAIN, &with_value, None) else {
         panic!("it is held without a value")
     };
     assert!(reason.contains("another value"), "{reason}");
@@ -251,24 +282,24 @@ fn a_repeated_open_or_close_has_the_same_result() {
     let again = script.sessions.open(script.now, SessionKey(2), new()).expect("there is room");
     assert_eq!((first.0, again.0), (1, 1));
     script.take(first, "a");
-    assert_eq!(script.sessions.close(script.now, first), Ok(vec![]));
-    assert_eq!(script.sessions.close(script.now, first), Ok(vec![]));
+    assert_eq!(script.sessions.close(script.now, first, PLAIN), Ok(vec![]));
+    assert_eq!(script.sessions.close(script.now, first, PLAIN), Ok(vec![]));
     script.cluster();
     assert!(script.held.is_empty());
-    assert_eq!(script.sessions.renew(script.now, first), Err(Refusal::Gone));
+    assert_eq!(script.sessions.renew(script.now, first, PLAIN), Err(Refusal::Gone));
     let next = script.sessions.open(script.now, SessionKey(3), new()).expect("there is room");
     assert_eq!(next.0, 3);
     script.pass(LEASE);
-    assert_eq!(script.sessions.close(script.now, first), Err(Refusal::Gone));
+    assert_eq!(script.sessions.close(script.now, first, PLAIN), Err(Refusal::Gone));
 }
 
 #[test]
 fn a_grant_for_a_session_that_has_ended_is_given_back() {
     let mut script = Script::new();
     let key = script.open(1);
-    let asked = script.sessions.ask(script.now, key, &wanted(&["a"]), None);
+    let asked = script.sessions.ask(script.now, key, PLAIN, &wanted(&["a"]), None);
     let Ok(Asked::Waits(id)) = asked else { panic!("the cluster has not answered") };
-    script.sessions.close(script.now, key).expect("it lives");
+    script.sessions.close(script.now, key, PLAIN).expect("it lives");
     script.cluster();
     let valid = Rc::new(Cell::new(LEASE));
     let guard = Guard { name: name("a"), mode: Mode::Exclusive, token: 7, value: None, valid };
@@ -285,6 +316,135 @@ fn the_number_of_locks_of_a_session_is_limited() {
     }
     assert!(matches!(script.ask(key, &["one more"], None), Err(Refusal::Limit(_))));
     script.lose(1);
-    script.sessions.release(script.now, key, &[name("0")]).expect("it lives");
+    script.sessions.release(script.now, key, PLAIN, &[name("0")]).expect("it lives");
     script.take(key, "one more");
+}
+
+fn numbered(sequence: u64) -> Sent {
+    Sent { sequence: Some(sequence), ..PLAIN }
+}
+
+#[test]
+fn a_release_or_close_that_is_older_than_the_latest_acquire_does_nothing() {
+    let mut script = Script::new();
+    let key = script.open(1);
+    let token = script.try_take(key, numbered(1)).expect("it is free").token;
+    assert_eq!(script.try_take(key, numbered(4)).map(|held| held.token), Some(token));
+    script.release(key, numbered(2));
+    assert_eq!(script.sessions.close(script.now, key, numbered(3)), Ok(vec![]));
+    let locks = script.renew(key, numbered(5));
+    assert_eq!((locks.held[0].token, locks.lost), (token, vec![]));
+    script.release(key, numbered(6));
+    assert!(script.held.is_empty());
+}
+
+#[test]
+fn a_release_that_a_renewal_has_overtaken_takes_effect_when_the_promise_is_over() {
+    let mut script = Script::new();
+    let key = script.open(1);
+    script.try_take(key, numbered(1)).expect("it is free");
+    script.renew(key, numbered(3));
+    script.release(key, numbered(2));
+    script.pass(LEASE / 2);
+    assert_eq!((script.renew(key, numbered(4)), script.held.len()), (Locks::default(), 1));
+    script.pass(LEASE / 2);
+    assert!(script.held.is_empty());
+}
+
+#[test]
+fn a_release_without_a_number_that_may_be_older_than_a_repeated_acquire_is_reported_as_a_loss() {
+    let on = |second| Sent { sequence: None, connected_at: Duration::from_secs(second) };
+    // The acquire is repeated at second 2, on the connection of second 1.
+    for (connection, may_be_older) in [(0, true), (1, false), (3, false)] {
+        let mut script = Script::new();
+        let key = script.open(1);
+        let token = script.try_take(key, on(0)).expect("it is free").token;
+        script.pass(Duration::from_secs(2));
+        script.try_take(key, on(1)).expect("it is held");
+        script.pass(Duration::from_secs(2));
+        script.release(key, on(connection));
+        let lost = Vec::from_iter(may_be_older.then(|| LostLock { name: name("a"), token }));
+        assert_eq!(script.renew(key, on(1)), Locks { held: vec![], lost });
+        assert_eq!(script.held.len(), usize::from(may_be_older), "connection {connection}");
+        script.pass(LEASE - Duration::from_secs(2));
+        assert!(script.held.is_empty());
+    }
+}
+
+#[test]
+fn asking_again_confirms_a_loss_only_after_an_answer_has_reported_it() {
+    let mut script = Script::new();
+    let key = script.open(1);
+    let token = script.try_take(key, numbered(1)).expect("it is free").token;
+    script.lose(token);
+    assert_eq!(script.try_take(key, numbered(2)), None);
+    assert_eq!(script.renew(key, numbered(4)).lost, [LostLock { name: name("a"), token }]);
+    assert_eq!(script.try_take(key, numbered(3)), None, "it was sent before the report");
+    assert!(script.try_take(key, numbered(5)).expect("the loss is confirmed").token > token);
+}
+
+#[test]
+fn a_loss_that_no_answer_has_reported_is_reported_after_its_promise_is_over() {
+    let mut script = Script::new();
+    let key = script.open(1);
+    let token = script.take(key, "a");
+    script.lose(token);
+    script.pass(LEASE / 2);
+    assert_eq!(script.try_take(key, PLAIN), None);
+    script.pass(LEASE / 2);
+    let next = script.take(key, "a");
+    let locks = script.renew(key, PLAIN);
+    assert_eq!((locks.held[0].token, locks.lost), (next, vec![LostLock { name: name("a"), token }]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    /// The requests of one session arrive in any order, while another session tries to get the lock.
+    #[test]
+    fn no_request_ends_a_promise_that_was_made_after_it_was_sent(
+        requests in prop::collection::vec((0..8u8, 0..3000u64), 1..12)
+            .prop_map(|kinds| (1u64..).zip(kinds).collect::<Vec<_>>())
+            .prop_shuffle(),
+    ) {
+        let mut script = Script::new();
+        let key = script.open(1);
+        // The number of each request whose answer had the lock, and the end of its `valid_ms`.
+        let mut promises: Vec<(u64, Duration)> = Vec::new();
+        // Greatest number of a request with which the caller gave the lock up or learned of its loss.
+        let mut given_up = 0;
+        for (number, (kind, pause_ms)) in requests {
+            let sent = numbered(number);
+            let held = match kind {
+                0..=2 => script.try_take(key, sent),
+                3 => {
+                    let mut locks = script.renew(key, sent);
+                    if !locks.lost.is_empty() {
+                        promises.clear();
+                    }
+                    locks.held.pop()
+                }
+                4 => {
+                    script.lose(script.token);
+                    None
+                }
+                _ => {
+                    match kind {
+                        5 => drop(script.sessions.close(script.now, key, sent)),
+                        _ => script.release(key, sent),
+                    }
+                    given_up = given_up.max(number);
+                    None
+                }
+            };
+            promises.extend(held.map(|held| (number, script.now + Duration::from_millis(held.valid_ms))));
+            script.pass(Duration::from_millis(pause_ms));
+            let other = script.open(100 + u128::from(number));
+            if script.try_take(other, PLAIN).is_some() {
+                let broken = promises.iter().find(|(number, until)| *number > given_up && script.now < *until);
+                prop_assert_eq!(broken, None);
+                script.release(other, PLAIN);
+            }
+        }
+    }
 }

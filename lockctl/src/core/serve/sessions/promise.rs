@@ -1,0 +1,100 @@
+//! What the answers have promised about one lock, and which requests may end that promise.
+//!
+//! **A request cannot end a promise that was made after it was sent.** Requests of one session can
+//! overtake each other, for example when a caller gives up on a slow request and sends the next one
+//! on another connection. The fencing token cannot tell them apart, because a session that asks for
+//! a lock again gets the same token. So callers number their requests.
+
+use std::time::Duration;
+
+/// What the service knows about the position of a request among those of its session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sent {
+    /// The caller's sequence number. Later requests have greater numbers.
+    pub(crate) sequence: Option<u64>,
+    /// Time at which the service accepted the request's connection. It also identifies the
+    /// connection.
+    pub(crate) connected_at: Duration,
+}
+
+impl Sent {
+    /// Whether the sequence numbers prove that this request was sent before another one.
+    pub(super) fn is_before(self, other: Option<u64>) -> bool {
+        matches!((self.sequence, other), (Some(own), Some(other)) if own < other)
+    }
+}
+
+/// When a release was sent, compared with the requests whose answers promised its lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    /// After all of them, as far as the service can know. The release takes effect at once.
+    Last,
+    /// Before the latest acquire. The release does nothing.
+    BeforeAcquire,
+    /// Before a renewal. The release takes effect when the promise is over.
+    BeforeRenewal,
+    /// The release has no number and may be older than a repeated acquire. It takes effect when the
+    /// promise is over, and the lock is reported as lost.
+    Unknown,
+}
+
+/// The answers about one grant.
+#[derive(Debug, Default)]
+pub(super) struct Promise {
+    /// Latest time until which an answer has declared the lock valid.
+    pub(super) until: Duration,
+    /// Greatest number of an acquire that returned the lock.
+    acquire: Option<u64>,
+    /// Greatest number of any request whose answer listed the lock as held.
+    newest: Option<u64>,
+    /// Latest acquire that found the lock held already, with the time of its answer.
+    repeated: Option<(Sent, Duration)>,
+    /// First request whose answer reported the loss of the lock.
+    loss_report: Option<Sent>,
+}
+
+impl Promise {
+    /// An answer declares the lock valid until this time.
+    pub(super) fn extend(&mut self, sent: Sent, until: Duration) {
+        self.until = self.until.max(until);
+        self.newest = self.newest.max(sent.sequence);
+    }
+
+    /// An acquire returns the lock. Call it before [`Promise::extend`].
+    pub(super) fn on_acquire(&mut self, sent: Sent, now: Duration) {
+        self.acquire = self.acquire.max(sent.sequence);
+        if !self.until.is_zero() {
+            self.repeated = Some((sent, now));
+        }
+    }
+
+    pub(super) fn on_loss_reported(&mut self, sent: Sent) {
+        self.loss_report.get_or_insert(sent);
+    }
+
+    /// Whether an answer has reported the loss before the caller sent this request.
+    pub(super) fn knows_loss(&self, sent: Sent) -> bool {
+        self.loss_report.is_some_and(|report| !sent.is_before(report.sequence))
+    }
+
+    pub(super) fn order_of(&self, release: Sent) -> Order {
+        if release.is_before(self.acquire) {
+            return Order::BeforeAcquire;
+        }
+        if release.is_before(self.newest) {
+            return Order::BeforeRenewal;
+        }
+        let is_numbered = |acquire: Sent| release.sequence.is_some() && acquire.sequence.is_some();
+        match self.repeated {
+            // Requests on one connection keep their order, and a later connection has only later requests.
+            Some((acquire, answered_at))
+                if !is_numbered(acquire)
+                    && release.connected_at != acquire.connected_at
+                    && release.connected_at <= answered_at =>
+            {
+                Order::Unknown
+            }
+            _ => Order::Last,
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Requests that arrive late, and losses that their holder has not heard of.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::caller::Service;
+use crate::program::{signal, until};
+use crate::server::Server;
+
+const LOCK: &str = "/v1/locks?name=a";
+
+fn numbered(service: &Service, session: &str, method: &str, path: &str, number: &str) -> (u16, Value) {
+    service.ask(method, path, &[("Lock-Session", session), ("Lock-Sequence", number)], "")
+}
+
+fn connect(service: &Service) -> TcpStream {
+    TcpStream::connect(service.url.trim_start_matches("http://")).expect("it listens")
+}
+
+fn send_delete(connection: &mut TcpStream, session: &str, path: &str, body: &str) {
+    let head = format!("Host: localhost\r\nConnection: close\r\nLock-Session: {session}\r\n");
+    let request = format!("DELETE {path} HTTP/1.1\r\n{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    connection.write_all(request.as_bytes()).expect("sent");
+}
+
+#[test]
+fn a_numbered_release_that_arrives_after_a_later_acquire_does_nothing() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let (holder, other) = (service.open("holder", 60_000), service.open("other", 60_000));
+    let token = service.acquire(&holder, "a");
+    assert_eq!(numbered(&service, &holder, "POST", LOCK, "3").1["locks"][0]["token"], token);
+    assert_eq!(numbered(&service, &holder, "DELETE", LOCK, "1").0, 200);
+    assert_eq!(numbered(&service, &holder, "DELETE", "/v1/session", "2").0, 200);
+    assert_eq!(service.of(&other, "POST", LOCK).0, 409);
+    assert_eq!(numbered(&service, &holder, "PUT", "/v1/session", "4").1["held"][0]["token"], token);
+    assert_eq!(numbered(&service, &holder, "DELETE", LOCK, "-5").0, 400);
+    assert_eq!(numbered(&service, &holder, "DELETE", LOCK, "5").0, 200);
+    assert!(service.acquire(&other, "a") > token);
+}
+
+#[test]
+fn a_request_whose_connection_is_closed_is_not_executed() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let holder = service.open("holder", 60_000);
+    let token = service.acquire(&holder, "a");
+    signal(&service.process.0, Signal::STOP);
+    let stat = format!("/proc/{}/stat", service.process.0.id());
+    until("the service is stopped", || std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") T ")));
+    let mut given_up = Vec::new();
+    for (path, body) in [(LOCK, ""), (LOCK, "{}"), ("/v1/session", "")] {
+        let mut connection = connect(&service);
+        send_delete(&mut connection, &holder, path, body);
+        // The service cannot tell this from a close, and the test can wait for its reaction.
+        connection.shutdown(std::net::Shutdown::Write).expect("it is connected");
+        given_up.push(connection);
+    }
+    signal(&service.process.0, Signal::CONT);
+    for mut connection in given_up {
+        drop(connection.read_to_end(&mut Vec::new()));
+    }
+    let (_, locks) = service.of(&holder, "PUT", "/v1/session");
+    assert_eq!(locks["held"][0]["token"], token, "{locks}");
+}
+
+#[test]
+fn a_release_without_a_number_that_a_repeated_acquire_has_overtaken_is_reported_as_a_loss() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let (holder, other) = (service.open("holder", 60_000), service.open("other", 60_000));
+    let token = service.acquire(&holder, "a");
+    let mut slow = connect(&service);
+    assert_eq!(service.acquire(&holder, "a"), token);
+    send_delete(&mut slow, &holder, LOCK, "");
+    slow.read_to_end(&mut Vec::new()).expect("an answer");
+    assert_eq!(service.of(&other, "POST", LOCK).0, 409);
+    let (_, locks) = service.of(&holder, "PUT", "/v1/session");
+    assert_eq!(locks, json!({ "held": [], "lost": [{ "name": "a", "token": token }] }));
+}
+
+#[test]
+fn a_forced_lock_stays_closed_while_its_holder_asks_again_without_knowing_of_the_loss() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let (holder, other) = (service.open("holder", 4000), service.open("other", 60_000));
+    let token = service.acquire(&holder, "a");
+    let sent = Instant::now();
+    let valid_ms = service.of(&holder, "PUT", "/v1/session").1["held"][0]["valid_ms"].as_u64().expect("a time");
+    service.force("a", token);
+    std::thread::scope(|scope| {
+        let next = scope.spawn(|| {
+            service.acquire(&other, "a");
+            let granted = sent.elapsed();
+            service.of(&other, "DELETE", "/v1/session");
+            granted
+        });
+        let mut granted = None;
+        while granted.is_none() {
+            let (status, answer) = service.of(&holder, "POST", &format!("{LOCK}&wait=20s"));
+            assert_eq!(status, 200, "{answer}");
+            granted = (answer["locks"][0]["token"] != token).then(|| sent.elapsed());
+        }
+        let (_, locks) = service.of(&holder, "PUT", "/v1/session");
+        service.of(&holder, "DELETE", "/v1/session");
+        let first = next.join().ok().min(granted).expect("both get the lock");
+        assert!(first >= Duration::from_millis(valid_ms), "granted after {first:?} of {valid_ms} ms");
+        assert_eq!(locks["lost"], json!([{ "name": "a", "token": token }]));
+    });
+}
