@@ -97,7 +97,7 @@ pub(crate) fn exit_of(child: &mut Child) -> Option<i32> {
         if Instant::now() >= deadline {
             child.kill().expect("a child");
         }
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -1,68 +1,196 @@
-//! Runs the programs of `docs/http.md`, as they are printed there.
+//! Runs the examples of `docs/http.md` in each situation that a user who copies them will meet.
+//!
+//! Each example takes a number of steps, and appends a line to `backup.log` in each step.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use super::caller::Service;
+use rustix::process::Signal;
+use serde_json::json;
+use tempfile::TempDir;
+use test_size::short_or_long;
+
+use super::caller::{Process, Service};
 use super::has;
+use crate::program::{Lines, exit_of, signal, until};
 use crate::server::Server;
 
-/// The program below a heading of the page.
-fn example(heading: &str) -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/http.md");
-    let page = fs::read_to_string(page).expect("the page");
-    let section = page.split(&format!("\n### {heading}\n")).nth(1).expect("the heading");
-    let program = section.split("```").nth(1).expect("a program");
-    program.split_once('\n').expect("the language is on the first line").1.to_owned()
+/// The command for the shell example. A child of the command writes the log.
+const WORK: &str = r#"(for _ in $(seq "$1"); do echo "$LOCK_TOKEN" >> backup.log || exit; sleep 0.1; done) & wait $!"#;
+/// More steps than any test waits for.
+const ENDLESS: &str = "1200";
+
+fn source(file: &str) -> String {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-http/examples").join(file).display().to_string()
 }
 
-/// Runs an example twice, and checks that the second run has a greater token.
-fn run(heading: &str, file: &str, command: &[&str]) {
-    if !has(command[0]) {
-        return;
+struct Example {
+    command: Vec<String>,
+    dir: TempDir,
+    service: Service,
+    /// Named in the proxy variables. It never answers.
+    proxy: TcpListener,
+    server: Server,
+}
+
+impl Example {
+    fn new(command: &[&str]) -> Example {
+        let server = Server::start();
+        let service = Service::start(&server.endpoint);
+        until("the service is connected", || service.ask("GET", "/v1/locks", &[], "").0 == 200);
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+        let proxy = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        proxy.set_nonblocking(true).expect("set");
+        Example { command: command.iter().map(|word| (*word).to_owned()).collect(), dir, service, proxy, server }
     }
-    let server = Server::start();
-    let service = Service::start(&server.endpoint);
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    fs::write(dir.path().join(file), example(heading)).expect("written");
-    let tokens = [(); 2].map(|()| {
-        let mut program = Command::new(command[0]);
-        let program = program.args(&command[1..]).arg(file).current_dir(dir.path()).env("LOCK_URL", &service.url);
-        let output = program.output().expect("it runs");
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{stdout}{stderr}");
-        let token = stdout.split("I hold backup with token ").nth(1).expect("it held the lock");
-        token.split([',', '\n']).next().and_then(|token| token.parse::<u64>().ok()).expect("a token")
-    });
-    assert!(tokens[0] < tokens[1], "{tokens:?}");
-    let (_, locks) = service.ask("GET", "/v1/locks", &[], "");
-    assert_eq!(locks["locks"], serde_json::json!([]), "the example released its lock");
-}
 
-#[test]
-fn the_example_in_shell_takes_a_lock() {
-    if has("curl") {
-        run("Shell", "backup.sh", &["sh"]);
+    fn build(self, command: &[&str]) -> Example {
+        let status = Command::new(command[0]).args(&command[1..]).current_dir(self.dir.path()).status();
+        assert!(status.expect("it runs").success(), "{command:?}");
+        self
+    }
+
+    fn log(&self) -> PathBuf {
+        self.dir.path().join("backup.log")
+    }
+
+    fn steps_done(&self) -> usize {
+        fs::read_to_string(self.log()).unwrap_or_default().lines().count()
+    }
+
+    /// Starts the example. Returns it with its token, if it gets the lock.
+    fn start(&self, steps: &str) -> (Process, Option<u64>) {
+        let proxy = format!("http://{}", self.proxy.local_addr().expect("an address"));
+        let mut command = Command::new(&self.command[0]);
+        command.args(&self.command[1..]).arg(steps).current_dir(self.dir.path()).env("LOCK_URL", &self.service.url);
+        command.envs(["http_proxy", "HTTP_PROXY", "all_proxy"].map(|name| (name, &proxy)));
+        command.env("NODE_USE_ENV_PROXY", "1").env_remove("no_proxy").env_remove("NO_PROXY");
+        let log = fs::File::create(self.dir.path().join("stderr")).expect("created");
+        let mut process = Process(command.stdout(Stdio::piped()).stderr(log).spawn().expect("it starts"));
+        let line = Lines::of(process.0.stdout.take()).next();
+        let token = line.map(|line| line.trim_start_matches("I hold backup with token ").parse().expect("a token"));
+        (process, token)
+    }
+
+    /// Waits for the end of the example. Its stderr must contain `reason`, or be empty on success.
+    fn ends(&self, mut process: Process, reason: Option<&str>) {
+        let exit = exit_of(&mut process.0).expect("it ends by itself");
+        let stderr = fs::read_to_string(self.dir.path().join("stderr")).expect("text");
+        assert_eq!(exit == 0, reason.is_none(), "{stderr}");
+        assert!(reason.map_or(stderr.is_empty(), |reason| stderr.contains(reason)), "{stderr}");
+    }
+
+    /// A lock that ended with its lease would be free only after 10 s.
+    fn has_released(&self) {
+        let session = self.service.open("next", 60_000);
+        assert_eq!(self.service.of(&session, "POST", "/v1/locks?name=backup&wait=3s").0, 200);
+        self.service.of(&session, "DELETE", "/v1/session");
+    }
+
+    fn works_with_rising_tokens_and_bypasses_the_proxy(&self) {
+        let tokens = [(); 2].map(|()| {
+            let (process, token) = self.start("2");
+            self.ends(process, None);
+            token
+        });
+        assert!(tokens[0] < tokens[1] && self.steps_done() == 4, "{tokens:?}");
+        assert_eq!(self.proxy.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+        self.has_released();
+    }
+
+    fn does_no_work_while_the_lock_is_in_use(&self) {
+        let (session, before) = (self.service.open("other", 60_000), self.steps_done());
+        self.service.acquire(&session, "backup");
+        let (process, token) = self.start("2");
+        self.ends(process, Some("409"));
+        assert_eq!((token, self.steps_done()), (None, before));
+        assert_eq!(self.service.of(&session, "DELETE", "/v1/session").1, json!({ "lost": [] }));
+    }
+
+    /// `lose` takes the lock from the example, and returns when another client has it.
+    fn stops_before_the_lock_passes_on(&self, lose: impl FnOnce(u64)) {
+        let before = self.steps_done();
+        let (process, token) = self.start(ENDLESS);
+        until("it works", || self.steps_done() > before);
+        lose(token.expect("it holds the lock"));
+        let done = self.steps_done();
+        self.ends(process, Some("the lock is lost"));
+        std::thread::sleep(Duration::from_millis(300));
+        assert_eq!(self.steps_done(), done, "it worked without the lock");
+    }
+
+    fn releases_the_lock_if_its_work_fails(&self) {
+        fs::remove_file(self.log()).and_then(|()| fs::create_dir(self.log())).expect("replaced");
+        let (process, token) = self.start("2");
+        assert!(token.is_some());
+        self.ends(process, Some("backup.log"));
+        self.has_released();
+    }
+
+    fn is_safe(&self) {
+        let take_over = |service: &Service| {
+            let session = service.open("next", 60_000);
+            until("the lock passes on", || service.of(&session, "POST", "/v1/locks?name=backup&wait=20s").0 == 200);
+            service.of(&session, "DELETE", "/v1/session");
+        };
+        self.works_with_rising_tokens_and_bypasses_the_proxy();
+        self.does_no_work_while_the_lock_is_in_use();
+        self.stops_before_the_lock_passes_on(|token| {
+            self.service.force("backup", token);
+            take_over(&self.service);
+        });
+        if short_or_long(false, true) {
+            self.stops_before_the_lock_passes_on(|_| {
+                signal(&self.service.process.0, Signal::STOP);
+                take_over(&Service::start(&self.server.endpoint));
+                signal(&self.service.process.0, Signal::CONT);
+            });
+        }
+        self.releases_the_lock_if_its_work_fails();
     }
 }
 
 #[test]
-fn the_example_in_python_takes_a_lock() {
-    run("Python", "backup.py", &["python3"]);
+fn the_example_in_shell_is_safe_to_copy() {
+    if has("curl") && has("setsid") {
+        let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/http.md")).expect("the page");
+        let (_, script) = page.split_once("```sh\n#!/bin/sh\n").expect("a script");
+        let example = Example::new(&["sh", "with-lock.sh", "sh", "-c", WORK, "work"]);
+        fs::write(example.dir.path().join("with-lock.sh"), script.split("```").next().expect("a text"))
+            .expect("written");
+        example.is_safe();
+    }
 }
 
 #[test]
-fn the_example_in_node_takes_a_lock() {
-    run("Node", "backup.mjs", &["node"]);
+fn the_example_in_python_is_safe_to_copy() {
+    if has("python3") {
+        Example::new(&["python3", &source("backup.py")]).is_safe();
+    }
 }
 
 #[test]
-fn the_example_in_go_takes_a_lock() {
-    run("Go", "backup.go", &["go", "run"]);
+fn the_example_in_node_is_safe_to_copy() {
+    if has("node") {
+        Example::new(&["node", "--no-warnings", &source("backup.mjs")]).is_safe();
+    }
 }
 
 #[test]
-fn the_example_in_java_takes_a_lock() {
-    run("Java", "Backup.java", &["java"]);
+fn the_example_in_go_is_safe_to_copy() {
+    if has("go") {
+        Example::new(&["env", "./backup"]).build(&["go", "build", &source("backup.go")]).is_safe();
+    }
+}
+
+#[test]
+fn the_example_in_java_is_safe_to_copy() {
+    if has("javac") {
+        let compile = ["javac", "-Xlint:all", "-Werror", "-d", ".", &source("Backup.java")];
+        Example::new(&["java", "-cp", ".", "Backup"]).build(&compile).is_safe();
+    }
 }
