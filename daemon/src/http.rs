@@ -1,0 +1,258 @@
+//! An HTTP/1 server whose callers cannot use up the memory or the file descriptors of the program.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use hyper::body::{Body, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use wire::{Connection, Listener};
+
+/// Longest TLS handshake. It allows for round trips of a second and some lost packets.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after the system refused to accept a connection, for example because no file descriptor is
+/// left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The limits of a server.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Number of connections at the same time. Further ones are closed unanswered.
+    pub connections_max: usize,
+    /// Timeout for the line and headers of a request. It also limits how long a connection is idle.
+    pub head_timeout: Duration,
+    /// Size of the line and headers of a request. At least 8192.
+    pub head_max_bytes: usize,
+    /// Time in which a caller must read at least one byte of its answer.
+    pub unread_max: Duration,
+    /// Time after which a connection is closed. A request that is under way is still answered.
+    pub lifetime: Option<Duration>,
+    /// Whether a caller that has closed its side still gets its answer. Otherwise the future of the
+    /// answer is dropped.
+    pub half_close: bool,
+}
+
+/// Returns the TLS settings for a new connection.
+pub type TlsSource = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
+
+/// Answers requests until the future is dropped, which also ends the answers under way. Each
+/// request has a [`Caller`] among its extensions.
+pub async fn serve<A, F, B>(listener: Listener, limits: Limits, tls: Option<TlsSource>, answer: A)
+where
+    A: Fn(Request<Incoming>) -> F + Send + Sync + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+{
+    let (answer, mut connections) = (Arc::new(answer), JoinSet::new());
+    loop {
+        let connection = match listener.accept().await {
+            Ok(connection) => connection.with_stall_limit(limits.unread_max),
+            Err(error) => {
+                tracing::warn!(%error, "no HTTP connection can be accepted");
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= limits.connections_max {
+            continue;
+        }
+        let socket = SharedSocket(Arc::new(Mutex::new(connection)));
+        let caller = Caller { connection: Arc::downgrade(&socket.0), accepted_at: Instant::now() };
+        let (answer, tls) = (Arc::clone(&answer), tls.clone());
+        let answer = move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(caller.clone());
+            answer(request)
+        };
+        connections.spawn(async move {
+            let Some(tls) = tls else { return answer_all(socket, limits, answer).await };
+            if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls()).accept(socket)).await {
+                answer_all(stream, limits, answer).await;
+            }
+        });
+    }
+}
+
+async fn answer_all<F, B>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    limits: Limits,
+    answer: impl Fn(Request<Incoming>) -> F,
+) where
+    F: Future<Output = Response<B>>,
+    B: Body<Error: Into<Box<dyn Error + Send + Sync>>> + 'static,
+{
+    let service = service_fn(move |request| {
+        let answer = answer(request);
+        async move { Ok::<_, Infallible>(answer.await) }
+    });
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(limits.head_timeout);
+    http.max_buf_size(limits.head_max_bytes).half_close(limits.half_close);
+    let mut serving = pin!(http.serve_connection(TokioIo::new(stream), service));
+    if timeout(limits.lifetime.unwrap_or(Duration::MAX), serving.as_mut()).await.map(log_error).is_err() {
+        serving.as_mut().graceful_shutdown();
+        log_error(serving.await);
+    }
+}
+
+fn log_error(result: hyper::Result<()>) {
+    if let Err(error) = result {
+        tracing::debug!(%error, "an HTTP connection broke");
+    }
+}
+
+/// Raises the limit on open files as far as the system allows. Returns the number of connections
+/// that leave `reserved` file descriptors to the rest of the program: at most `wanted`, and at
+/// least 1.
+pub fn connections_for(reserved: u64, wanted: usize) -> usize {
+    let free = raise_file_limit().saturating_sub(reserved);
+    usize::try_from(free).unwrap_or(usize::MAX).min(wanted).max(1)
+}
+
+/// Raises the limit on open files as far as the system allows, and returns the limit.
+pub fn raise_file_limit() -> u64 {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::debug!(%error, "the limit on open files cannot be raised");
+    }
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// The connection on which a request arrived.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    connection: Weak<Mutex<Connection>>,
+    accepted_at: Instant,
+}
+
+impl Caller {
+    /// Returns when the server accepted the connection.
+    pub fn accepted_at(&self) -> Instant {
+        self.accepted_at
+    }
+
+    /// Returns whether the caller has closed its side of the connection. On systems other than
+    /// Linux, this is known only after the server has read all that the caller sent.
+    pub fn has_closed(&self) -> bool {
+        self.connection.upgrade().is_none_or(|connection| has_closed(&connection.lock()))
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn has_closed(connection: &Connection) -> bool {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    poll(&mut [PollFd::new(connection, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn has_closed(connection: &Connection) -> bool {
+    let peeked = rustix::net::recv(connection, &mut [0_u8; 1], rustix::net::RecvFlags::PEEK);
+    matches!(peeked, Ok((0, _)) | Err(rustix::io::Errno::CONNRESET))
+}
+
+/// A connection that hyper reads and writes, and that a [`Caller`] can inspect.
+struct SharedSocket(Arc<Mutex<Connection>>);
+
+impl AsyncRead for SharedSocket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for SharedSocket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use http_body_util::Full;
+    use hyper::body::Bytes;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(60);
+    const LIMITS: Limits = Limits {
+        connections_max: 1,
+        head_timeout: LONG,
+        head_max_bytes: 8 << 10,
+        unread_max: LONG,
+        lifetime: None,
+        half_close: true,
+    };
+
+    /// Starts a server that answers whether the caller has closed its side.
+    async fn start(limits: Limits) -> SocketAddr {
+        let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
+        let address = listener.address().expect("a port");
+        tokio::spawn(serve(listener, limits, None, |request| {
+            let has_closed = request.extensions().get::<Caller>().expect("a caller").has_closed();
+            async move { Response::new(Full::new(Bytes::from(format!("closed: {has_closed}")))) }
+        }));
+        address
+    }
+
+    /// Returns all that the server sends until it closes the connection.
+    async fn ask(mut connection: TcpStream, request: &str) -> String {
+        drop(connection.write_all(request.as_bytes()).await);
+        let mut answer = String::new();
+        drop(timeout(LONG / 2, connection.read_to_string(&mut answer)).await.expect("closed in time"));
+        answer
+    }
+
+    #[tokio::test]
+    async fn a_connection_above_the_limit_is_closed_and_the_others_are_served() {
+        let address = start(LIMITS).await;
+        let first = TcpStream::connect(address).await.expect("connected");
+        let second = TcpStream::connect(address).await.expect("connected");
+        assert_eq!(ask(second, "GET / HTTP/1.0\r\n\r\n").await, "");
+        assert!(ask(first, "GET / HTTP/1.0\r\n\r\n").await.ends_with("closed: false"));
+        let third = TcpStream::connect(address).await.expect("connected");
+        assert!(ask(third, "GET / HTTP/1.0\r\n\r\n").await.ends_with("closed: false"));
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_closed_at_the_end_of_its_lifetime() {
+        let address = start(Limits { lifetime: Some(Duration::from_secs(1)), ..LIMITS }).await;
+        let connection = TcpStream::connect(address).await.expect("connected");
+        assert!(ask(connection, "GET / HTTP/1.1\r\nHost: test\r\n\r\n").await.ends_with("closed: false"));
+    }
+
+    #[tokio::test]
+    async fn a_handler_sees_that_its_caller_closed_the_connection_before_the_request_was_read() {
+        let address = start(LIMITS).await;
+        // The server runs on this thread, so it reads nothing during these blocking calls.
+        let mut connection = std::net::TcpStream::connect(address).expect("connected");
+        io::Write::write_all(&mut connection, b"GET / HTTP/1.0\r\n\r\n").expect("written");
+        connection.shutdown(std::net::Shutdown::Write).expect("closed");
+        connection.set_nonblocking(true).expect("set");
+        assert!(ask(TcpStream::from_std(connection).expect("registered"), "").await.ends_with("closed: true"));
+    }
+}

@@ -1,0 +1,12 @@
+//! What every long-running program needs, whatever it serves.
+//!
+//! | module | rule |
+//! |---|---|
+//! | [`output`] | Output never blocks the program. Lines that cannot be written are dropped and counted. |
+//! | [`files`] | A new file appears complete and durable, or not at all. So a failed command can be repeated. |
+//! | [`http`] | The connections of an HTTP server are limited in number, size and time. |
+#![forbid(unsafe_code)]
+
+pub mod files;
+pub mod http;
+pub mod output;
