@@ -1,17 +1,17 @@
 //! The command `certs`: creates a CA and certificates for members and clients, to try mutual TLS.
 //!
-//! No file is overwritten, and only the owner can read the keys. If only one of the CA's two files
-//! exists, the command fails and creates no new CA. Members that trust the old CA would refuse
-//! certificates from a new one.
+//! The command creates all its files or none. No file is overwritten, and only the owner can read
+//! the keys. If only one of the CA's two files exists, the command fails and creates no new CA.
+//! Members that trust the old CA would refuse certificates from a new one.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
+use daemon::files::NewFile;
 
 use crate::certificates::{Authority, DAY, Holder, Issued};
 use crate::{Program, path};
@@ -70,11 +70,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
     let CertsFlags { dir, members, clients, name, days } = flags;
     let members = members.iter().map(|member| Holder::Member(*member, name.clone()));
     let holders: Vec<_> = members.chain(clients.iter().cloned().map(Holder::Client)).collect();
-    let impossible = |path: &Path| {
-        let path = path.to_owned();
-        move |error: io::Error| format!("{}: {error}; choose another directory", path.display())
-    };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(impossible(dir))?;
+    daemon::files::create_dir(dir, 0o700).map_err(impossible(dir))?;
     let files = |stem: &str| (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
     for holder in &holders {
         let (certificate, key) = files(&holder.stem());
@@ -94,38 +90,52 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
             "{missing} is missing; put it back beside {found}, or choose another directory for a new CA"
         ));
     }
-    let mut made = Vec::new();
-    let authority = match (fs::read_to_string(&certificate), fs::read_to_string(&key)) {
-        (Ok(found), Ok(found_key)) => Authority::again(Issued { certificate: found, key: found_key })
-            .map_err(|error| format!("{}: {error}; choose another directory", key.display()))?,
-        _ => {
-            let authority = Authority::new().map_err(|error| error.to_string())?;
-            write_pair(authority.issued(), (&certificate, &key)).map_err(impossible(dir))?;
-            made.push((certificate, "the CA, for all members and clients; keep its key to yourself"));
-            authority
+    let (mut made, mut written) = (String::new(), Vec::new());
+    let mut write_pair = |stem: &str, issued: &Issued, what: &str| {
+        let (certificate, key) = files(stem);
+        made += &format!("{}: {what}\n", certificate.display());
+        for (path, text, mode) in [(key, &issued.key, 0o600), (certificate, &issued.certificate, 0o644)] {
+            written.push((NewFile::with_content(&path, text.as_bytes(), mode).map_err(impossible(&path))?, path));
         }
+        Ok::<_, String>(())
+    };
+    let authority = if certificate.exists() {
+        let read = |path| fs::read_to_string(path).map_err(impossible(path));
+        Authority::again(Issued { certificate: read(&certificate)?, key: read(&key)? })
+            .map_err(|error| format!("{}: {error}; choose another directory", key.display()))?
+    } else {
+        let authority = Authority::new().map_err(|error| error.to_string())?;
+        let what = "the CA, for all members and clients; keep its key to yourself";
+        write_pair(AUTHORITY_STEM, authority.issued(), what)?;
+        authority
     };
     for holder in &holders {
         let until = SystemTime::now() + *days * DAY;
         let issued = authority.issue(holder, until).map_err(|error| format!("{}: {error}", holder.stem()))?;
-        let (certificate, key) = files(&holder.stem());
-        write_pair(&issued, (&certificate, &key)).map_err(impossible(dir))?;
-        let whose = match holder {
+        let what = match holder {
             Holder::Member(..) => "for a member, together with the .key file",
             Holder::Client(_) => "for a client, together with the .key file",
         };
-        made.push((certificate, whose));
+        write_pair(&holder.stem(), &issued, what)?;
     }
-    Ok(made.iter().map(|(path, what)| format!("{}: {what}\n", path.display())).collect())
+    create_all(written).map(|()| made)
 }
 
-fn write_pair(issued: &Issued, (certificate, key): (&PathBuf, &PathBuf)) -> io::Result<()> {
-    write_new(key, &issued.key, 0o600)?;
-    write_new(certificate, &issued.certificate, 0o644)
+/// Gives each file its path. After an error, removes those that have it already.
+fn create_all(files: Vec<(NewFile, PathBuf)>) -> Result<(), String> {
+    let mut created = Vec::new();
+    for (file, path) in files {
+        if let Err(error) = file.create() {
+            created.iter().for_each(|path| drop(fs::remove_file(path)));
+            return Err(impossible(&path)(error));
+        }
+        created.push(path);
+    }
+    Ok(())
 }
 
-fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?.write_all(text.as_bytes())
+fn impossible(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}; no file was created", path.display())
 }
 
 #[cfg(test)]

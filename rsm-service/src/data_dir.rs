@@ -35,7 +35,7 @@ impl DataDir {
     pub fn new(program: &Program, flag: &'static str, given: Option<&Path>) -> Result<DataDir, String> {
         let problem = |path: &Path, error: io::Error| format!("{}: {error}; choose another {flag}", path.display());
         if let Some(path) = given {
-            std::fs::create_dir_all(path).map_err(|error| problem(path, error))?;
+            daemon::files::create_dir(path, 0o777).map_err(|error| problem(path, error))?;
             let path = path.canonicalize().map_err(|error| problem(path, error))?;
             return Ok(DataDir { path, flag, program: *program, is_temporary: false });
         }

@@ -1,4 +1,6 @@
 //! Output of a program, and its exit status.
+//!
+//! In a program that logs or runs other processes, output never blocks; see [`daemon::output`].
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
@@ -13,6 +15,10 @@ pub const EXIT_USAGE: u8 = 2;
 impl Program {
     /// Prints text on stdout and returns the program's exit status.
     pub fn print(&self, text: &str) -> ExitCode {
+        if daemon::output::is_started() {
+            daemon::output::stdout(text);
+            return ExitCode::SUCCESS;
+        }
         self.printed(std::io::stdout().write_all(text.as_bytes()))
     }
 
@@ -43,5 +49,5 @@ impl Program {
 
 /// Prints one line on stderr. If stderr is closed, there is no other place for the line.
 pub fn say(line: &str) {
-    drop(writeln!(std::io::stderr(), "{line}"));
+    daemon::output::stderr(format!("{line}\n"));
 }

@@ -68,6 +68,7 @@ impl Processes {
     /// # Errors
     /// One line says why signals cannot be handled.
     pub fn new(dir: &DataDir) -> Result<Self, String> {
+        daemon::output::start();
         let children = signal(SignalKind::child()).map_err(|error| format!("signals cannot be handled: {error}"))?;
         Ok(Processes {
             own: *dir.program(),

@@ -98,6 +98,7 @@ impl Program {
         let status = runtime.block_on(work);
         // Does not wait for look-ups of names, which may take long.
         runtime.shutdown_background();
+        daemon::output::flush();
         status
     }
 }

@@ -12,7 +12,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use rsm::Handle;
-use rustix::process::{Resource, Rlimit};
 use wire::Endpoint;
 
 #[cfg(feature = "break-points")]
@@ -42,9 +41,21 @@ impl Program {
         settings: &MemberSettings,
         start: impl AsyncFnMut() -> Result<Member, ServeError>,
     ) -> ExitCode {
-        let _spans = self.start_logs(settings);
+        let spans = self.start_logs(settings);
+        let status = self.run_member(settings, start).await;
+        drop(spans);
+        daemon::output::flush();
+        status
+    }
+
+    async fn run_member(
+        &self,
+        settings: &MemberSettings,
+        start: impl AsyncFnMut() -> Result<Member, ServeError>,
+    ) -> ExitCode {
         let manager = ServiceManager::from_environment();
-        raise_file_limit();
+        // Each connection needs a file descriptor.
+        daemon::http::raise_file_limit();
         warn_if_public(&settings.node.data_dir);
         let mut signals = match StopSignals::new() {
             Ok(signals) => signals,
@@ -156,15 +167,6 @@ async fn log_changes(handle: &Handle, listen: &Endpoint) -> Infallible {
             logged = line;
         }
         tokio::time::sleep(STATUS_INTERVAL).await;
-    }
-}
-
-/// Raises the limit on open files, because each connection needs a file descriptor.
-fn raise_file_limit() {
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = rustix::process::setrlimit(Resource::Nofile, raised) {
-        tracing::debug!(%error, "the limit on open files cannot be raised");
     }
 }
 

@@ -3,6 +3,7 @@
 //! This is one program, because each further one would take as long to compile.
 
 mod alerts;
+mod blocked_output;
 #[cfg(feature = "break-points")]
 mod break_points;
 mod cluster;

@@ -1,7 +1,7 @@
 //! The log on stderr: lines for people, or one JSON object per line for machines.
 //!
 //! The view, the op or the session of an event is a field of the event or of a span around it. In
-//! JSON, fields are keys.
+//! JSON, fields are keys. Logging never blocks; see [`daemon::output`].
 
 use std::fmt;
 use std::io::IsTerminal;
@@ -38,6 +38,7 @@ impl LogFormat {
     /// Starts logging to stderr with the filter of `RUST_LOG` or else `default`, and passes spans
     /// to `spans`, which has its own filter. Call it once.
     pub(crate) fn start(self, program: &Program, default: &str, spans: Option<SpanLayer>) {
+        daemon::output::start();
         let wanted = input::variable("RUST_LOG");
         let wanted = wanted.map_or_else(|| default.into(), |value| value.to_string_lossy().into_owned());
         let (filter, problem) = match filter(program, &wanted) {
@@ -45,7 +46,7 @@ impl LogFormat {
             Err(problem) => (EnvFilter::new(default), Some(problem)),
         };
         let sends_spans = spans.is_some();
-        let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+        let lines = tracing_subscriber::fmt::layer().with_writer(daemon::output::LogLine::default);
         let lines = match self {
             LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
             LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).boxed(),
@@ -65,7 +66,8 @@ impl LogFormat {
 
 impl Program {
     /// Starts logging to stderr as text, for a part of the program that is not a member. `default`
-    /// applies if the variable `RUST_LOG` is not set. Call it once.
+    /// applies if the variable `RUST_LOG` is not set. Call it once. Outside of [`Program::run`], call
+    /// [`daemon::output::flush`] before the process exits.
     pub fn start_log(&self, default: &str) {
         LogFormat::Text.start(self, default, None);
     }

@@ -14,6 +14,7 @@ families! {
     INFO: Gauge "info" "Always 1. The labels have the version, the member, the cluster's name, the durability mode and the medium.";
     START: Gauge "start_time_seconds" "Start of the process, seconds since 1970.";
     MEMORY: Gauge "resident_memory_bytes" "Memory of the process in RAM.";
+    LINES_DROPPED: Counter "log_lines_dropped_total" "Lines of output that were dropped because stderr or stdout could not be written.";
 
     SERVING: Gauge "serving" "1 if the member serves: as a primary that answers, or as a backup that hears from one.";
     ROLE: Gauge "role" "1 for the member's role in its view, 0 for the others.";

@@ -102,6 +102,7 @@ impl<F: Families> Probe<F> {
         let started = self.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         page.value(&START, started.as_secs_f64());
         page.value(&MEMORY, resident_bytes());
+        page.value(&LINES_DROPPED, daemon::output::dropped_lines());
     }
 
     fn replica(&self, page: &mut Page, handle: &Handle) {
