@@ -4,14 +4,11 @@
 //! test. The cluster runs in the parent.
 #![allow(unsafe_code, reason = "there is no safe call for fork")]
 
-mod fake;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use fake::Cluster;
 use futures::FutureExt;
 use libtest_mimic::{Arguments, Trial};
 use lock_client::Mode::{Exclusive, Shared};
@@ -20,6 +17,7 @@ use lock_client::{AcquireError, CloseError, PublishError, QueryError, UpgradeErr
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, fork};
+use test_cluster::fake::Cluster;
 use test_size::short_or_long;
 
 /// Far more than a child takes on a busy machine.

@@ -3,16 +3,14 @@
 //! Each test starts this same program as child processes, one after the other. The cluster of these
 //! tests never ends a lease, so a lock that a child leaves behind stays taken for good.
 
-mod fake;
-
 use std::error::Error;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fake::Cluster;
 use libtest_mimic::{Arguments, Failed, Trial};
 use lock_client::{LockClient, LockGuard, Mode, blocking};
+use test_cluster::fake::Cluster;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 type Outcome = Result<(), AnyError>;

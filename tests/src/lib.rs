@@ -5,7 +5,6 @@ pub mod campaign;
 pub mod kill_loops;
 pub mod lab;
 pub mod linearizability;
-pub mod machine;
 pub mod model;
 pub mod program;
 pub mod restart_bench;

@@ -1,7 +1,7 @@
 //! Tests of the client with a small test cluster, over loopback sockets.
 
-#[path = "../fake/mod.rs"]
-mod fake;
+use test_cluster::fake;
+
 mod connecting;
 mod hooks;
 mod over_sockets;

@@ -1,9 +1,9 @@
 //! The commands of `lockctl` as processes.
 
+use test_cluster::fake;
+
 mod command_line;
 mod completions;
-#[path = "../../../lock-client/tests/fake/mod.rs"]
-mod fake;
 mod http;
 mod member;
 mod program;

@@ -1,60 +1,60 @@
 //! A real lock server for tests: this test program, started again.
 
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use lock_client::{LockClient, blocking};
-use tempfile::TempDir;
+use test_cluster::{Launcher, Program};
 
 use crate::program;
 
-/// Variable with the path of the server's configuration.
-const CONFIG: &str = "LOCK_SERVER_CONFIG";
+/// Variable with a member's arguments, one in each line.
+const ARGUMENTS: &str = "MEMBER_ARGUMENTS";
 
-/// A cluster whose members have their own processes.
-pub(crate) struct Server {
-    /// The addresses of all members.
-    pub(crate) endpoint: String,
-    pub(crate) members: Vec<Child>,
-    dir: TempDir,
-}
+/// This test program, which runs only [`a_member_serves`].
+#[derive(Default)]
+pub(crate) struct ThisProgram;
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        (0..self.members.len()).for_each(|member| self.kill(member));
+impl Program for ThisProgram {
+    fn command(&self, _: usize, arguments: &[String]) -> Command {
+        let mut process = Command::new(std::env::current_exe().expect("it runs"));
+        process.args(["--exact", "server::a_member_serves", "--no-capture"]).env(ARGUMENTS, arguments.join("\n"));
+        process
+    }
+
+    fn files(&self) -> &Path {
+        Path::new(env!("CARGO_TARGET_TMPDIR"))
     }
 }
 
+/// A cluster whose members have their own processes. Methods count members from 0.
+pub(crate) struct Server {
+    /// The addresses of all members.
+    pub(crate) endpoint: String,
+    pub(crate) cluster: Launcher<ThisProgram>,
+}
+
 impl Server {
-    /// Starts a cluster of one member.
     pub(crate) fn start() -> Server {
         Server::start_members(1)
     }
 
-    /// Kills a member. The first one has the number 0.
-    pub(crate) fn kill(&mut self, member: usize) {
-        drop(self.members[member].kill());
-        drop(self.members[member].wait());
-    }
-
-    /// Starts a killed member again.
-    pub(crate) fn restart(&mut self, member: usize) {
-        self.members[member] = start_member(&self.dir, member + 1);
-    }
-
-    /// Starts this test program again as each of the members.
     pub(crate) fn start_members(count: usize) -> Server {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let file = |name: String| dir.path().join(name).display().to_string();
-        let endpoints: Vec<String> = (1..=count).map(|id| format!("unix:{}", file(format!("socket-{id}")))).collect();
-        let list: Vec<String> = (1..).zip(&endpoints).map(|(id, at): (usize, _)| format!("{id}={at}")).collect();
-        let members = (1..=count).map(|id| {
-            let (data, config, list) = (file(format!("data-{id}")), file(format!("config-{id}")), list.join(","));
-            let text = format!("id = {id}\ncluster = \"{list}\"\ndata-dir = \"{data}\"\nlog-mib = 8\n");
-            std::fs::write(&config, text).expect("written");
-            start_member(&dir, id)
-        });
-        Server { endpoint: endpoints.join(","), members: members.collect(), dir }
+        let mut cluster = Launcher::stopped(count);
+        let socket = |id| format!("unix:{}/socket-{id}", cluster.dir.path().display());
+        let endpoints: Vec<String> = (1..=count).map(socket).collect();
+        cluster.endpoints = endpoints.iter().map(|endpoint| endpoint.parse().expect("an address")).collect();
+        (1..=count).for_each(|id| cluster.spawn(id));
+        Server { endpoint: endpoints.join(","), cluster }
+    }
+
+    pub(crate) fn kill(&mut self, member: usize) {
+        self.cluster.kill(member + 1);
+    }
+
+    pub(crate) fn restart(&mut self, member: usize) {
+        self.cluster.spawn(member + 1);
     }
 
     pub(crate) fn connect(&self) -> blocking::LockClient {
@@ -65,17 +65,11 @@ impl Server {
     }
 }
 
-fn start_member(dir: &TempDir, id: usize) -> Child {
-    let mut process = Command::new(std::env::current_exe().expect("it runs"));
-    process.args(["--exact", "server::a_member_serves"]).env(CONFIG, dir.path().join(format!("config-{id}")));
-    process.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts")
-}
-
-/// In a process that [`start_member`] has started, this test is the member.
+/// In a process that [`ThisProgram`] has started, this test is the member.
 #[test]
 fn a_member_serves() {
-    if std::env::var_os(CONFIG).is_some() {
-        lock_server::command_line_with(vec!["lock-server".into()]);
+    if let Ok(arguments) = std::env::var(ARGUMENTS) {
+        lock_server::command_line_with(["lock-server"].into_iter().chain(arguments.lines()).map(Into::into).collect());
         return;
     }
     let server = Server::start();

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::address::own_address;
+use test_cluster::address::own_address;
 use crate::systems::{Client, System};
 
 const CLIENT_PORT: u16 = 7100;

@@ -16,15 +16,10 @@
     reason = "a benchmark runs real processes in real time; the bans are for the simulator"
 )]
 
-#[path = "../../src/lab/address.rs"]
-mod address;
 mod alone;
 mod cached;
 mod cluster;
 mod growth;
-#[expect(unreachable_pub, reason = "the library of the tests exports it")]
-#[path = "../../src/machine.rs"]
-mod machine;
 mod results;
 mod round_trip;
 mod systems;
@@ -38,12 +33,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use rustix::process::Signal;
+use test_cluster::machine::Machine;
 use serde::Serialize;
 
 use crate::alone::Alone;
 use crate::cached::cached;
 use crate::cluster::Cluster;
-use crate::machine::Machine;
 use crate::results::Results;
 use crate::round_trip::{Storing, round_trip, store};
 use crate::systems::{Etcd, Plumeria, System, ZooKeeper};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use clap::Parser;
 use plumeria_tests::lab::{has_shared_memory, last_words};
-use plumeria_tests::machine::Machine;
 use plumeria_tests::program;
 use plumeria_tests::restart_bench::{Medium, Outcome, Point, run_point};
 use rsm::Durability;
 use serde::Serialize;
+use test_cluster::machine::Machine;
 
 /// Kills a backup of a filled cluster under load in each durability mode, and measures how it
 /// returns.

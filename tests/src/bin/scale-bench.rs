@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use plumeria_tests::lab::last_words;
-use plumeria_tests::machine::Machine;
 use plumeria_tests::program;
 use plumeria_tests::scale_bench::{Scale, page_with, run_scale, table};
+use test_cluster::machine::Machine;
 
 /// Fills a cluster of three with sessions and held locks. Measures their cost, and the gap when the
 /// primary changes.

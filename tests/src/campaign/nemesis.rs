@@ -344,7 +344,7 @@ impl<'a> Scene<'a> {
     /// Handles members that ended by themselves.
     pub(super) fn take_in_ends(&mut self) -> Checked<()> {
         for id in self.cluster.live() {
-            if let Some(status) = self.cluster.has_ended(id)? {
+            if let Some(status) = self.cluster.has_ended(id) {
                 self.explain_end(id, status)?;
             }
         }

@@ -129,7 +129,7 @@ impl Loops {
             if let Some(back) = self.cluster.returned(id, log_bytes)? {
                 break back;
             }
-            if let Some(status) = self.cluster.has_ended(id)? {
+            if let Some(status) = self.cluster.has_ended(id) {
                 return Err(Failure::Wrong(format!("member {id} ended by itself with {status}")));
             }
             if at.elapsed() > DEADLINE {

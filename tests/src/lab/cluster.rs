@@ -1,7 +1,6 @@
-//! A cluster of real server processes that can be started, stopped, killed and queried.
+//! The lab's cluster: members at given places, with break points and metrics.
 //!
-//! All processes are killed and reaped when the cluster is dropped. `agreement.rs` describes the
-//! states to wait for.
+//! [`Launcher`] runs the processes. `agreement.rs` describes the states to wait for.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,21 +9,21 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use lock_client::MemberStatus;
 use rsm::BreakPoint;
-use rustix::process::{Pid, Signal, kill_process};
-use tempfile::TempDir;
+use rustix::process::Signal;
+use test_cluster::address::own_address;
+use test_cluster::{Launcher, Program};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::address::own_address;
 use super::durability::StorageSettings;
 use super::failure::{Checked, Failure, wrong};
 
-/// Deadline for everything that must happen, also on a slow and busy machine.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) use test_cluster::DEADLINE;
+
 /// Pause between two queries.
 pub(crate) const POLL: Duration = Duration::from_millis(5);
 /// Timeout for a member's status.
@@ -35,8 +34,8 @@ pub(crate) const WATCHED: Duration = Duration::from_millis(1200);
 const PORT: u16 = 7100;
 const CONTROL_PORT: u16 = 7200;
 const METRICS_PORT: u16 = 7300;
-/// Lines of each member's log in a failure report.
-const LOG_LINES: usize = 12;
+/// Smallest possible log, so that it fills up soon and snapshots are frequent.
+const LOG_MIB: u64 = 4;
 
 thread_local! {
     /// Ends of the logs of the last cluster that this thread dropped.
@@ -68,13 +67,31 @@ pub struct Place {
     pub witness: bool,
 }
 
-/// A cluster of server processes on this host.
+/// A lock server and the places of its members.
+#[derive(Debug)]
+pub(super) struct Placed {
+    server: PathBuf,
+    files: PathBuf,
+    places: BTreeMap<u64, Place>,
+}
+
+impl Program for Placed {
+    fn command(&self, id: usize, arguments: &[String]) -> Command {
+        let mut program = self.places[&(id as u64)].through.iter().map(OsStr::new).chain([self.server.as_os_str()]);
+        let mut command = Command::new(program.next().unwrap_or_default());
+        command.args(program).args(arguments).env("LOCK_SERVER_PARENT", std::process::id().to_string());
+        command
+    }
+
+    fn files(&self) -> &Path {
+        &self.files
+    }
+}
+
+/// A cluster of server processes on this host, with the ids 1 to n.
 #[derive(Debug)]
 pub struct Cluster {
-    server: PathBuf,
-    dir: TempDir,
-    places: BTreeMap<u64, Place>,
-    members: BTreeMap<u64, Option<Child>>,
+    pub(super) launcher: Launcher<Placed>,
     /// Members of the cluster. The others are spares.
     listed: BTreeSet<u64>,
     /// Durability mode and log size.
@@ -118,30 +135,31 @@ impl Cluster {
     /// # Errors
     /// The system refuses a directory.
     pub fn new_in(above: &Path, server: &Path, places: BTreeMap<u64, Place>) -> Checked<Cluster> {
-        let dir = TempDir::with_prefix_in("plumeria-lab-", above)?;
-        for id in places.keys() {
-            std::fs::create_dir(dir.path().join(format!("member-{id}")))?;
-        }
-        let members = places.keys().map(|id| (*id, None)).collect();
+        let endpoint = |(id, place): (&u64, &Place)| format!("{}:{}", place.host, port(PORT, *id)).parse();
+        let endpoints = places.iter().map(endpoint).collect::<Result<_, wire::EndpointError>>();
+        let endpoints = endpoints.map_err(|error| Failure::Wrong(error.to_string()))?;
+        let witnesses = places.iter().filter(|(_, place)| place.witness).map(|(id, _)| *id as usize).collect();
         let listed = places.keys().copied().collect();
-        Ok(Cluster { server: server.to_path_buf(), dir, places, members, listed, storage: StorageSettings::default() })
+        let mut launcher = Launcher::new(Placed { server: server.into(), files: above.into(), places }, endpoints)?;
+        (launcher.witnesses, launcher.log_mib) = (witnesses, LOG_MIB);
+        Ok(Cluster { launcher, listed, storage: StorageSettings::default() })
     }
 
     /// Sets the command that starts this member.
     pub fn set_through(&mut self, id: u64, through: Vec<String>) {
-        if let Some(place) = self.places.get_mut(&id) {
+        if let Some(place) = self.launcher.program.places.get_mut(&id) {
             place.through = through;
         }
     }
 
     /// Sets the lock server for the following starts.
     pub fn set_server(&mut self, server: &Path) {
-        self.server = server.to_path_buf();
+        self.launcher.program.server = server.to_path_buf();
     }
 
     /// All places, including those of dead members and spares.
     pub fn places(&self) -> &BTreeMap<u64, Place> {
-        &self.places
+        &self.launcher.program.places
     }
 
     /// All members, including dead ones. Initially all places.
@@ -152,35 +170,33 @@ impl Cluster {
     /// Sets the member list as an operator sees it. Command lines and expected views use it.
     pub fn list(&mut self, listed: impl IntoIterator<Item = u64>) {
         self.listed = listed.into_iter().collect();
+        let spares = self.places().keys().filter(|id| !self.listed.contains(id));
+        self.launcher.spares = spares.map(|id| *id as usize).collect();
     }
 
     /// A member's address.
     pub fn endpoint(&self, id: u64) -> String {
-        format!("{}:{}", self.places[&id].host, port(PORT, id))
+        self.launcher.endpoints[id as usize - 1].to_string()
     }
 
     /// The addresses of all places.
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.keys().map(|id| self.endpoint(*id)).collect()
+        self.launcher.endpoints.iter().map(ToString::to_string).collect()
     }
 
     /// Members whose process was started and has not been seen to end.
     pub fn live(&self) -> Vec<u64> {
-        self.members.iter().filter(|(_, child)| child.is_some()).map(|(id, _)| *id).collect()
+        self.places().keys().copied().filter(|id| self.launcher.is_live(*id as usize)).collect()
     }
 
     /// Directory or mount point that serves as the member's disk.
     pub fn disk(&self, id: u64) -> PathBuf {
-        self.dir.path().join(format!("member-{id}"))
-    }
-
-    fn data_dir(&self, id: u64) -> PathBuf {
-        self.disk(id).join("data")
+        self.launcher.disk(id as usize)
     }
 
     /// Path of a member's log.
     pub fn log(&self, id: u64) -> PathBuf {
-        self.dir.path().join(format!("member-{id}.log"))
+        self.launcher.log(id as usize)
     }
 
     /// Starts a stopped member with its existing data. Its command line lists the members and
@@ -189,29 +205,14 @@ impl Cluster {
     /// # Errors
     /// The system refuses the process.
     pub fn launch(&mut self, id: u64) -> Checked<()> {
-        let kind = |id| if self.places[id].witness { "/witness" } else { "" };
-        let among = self.listed.iter().chain((!self.listed.contains(&id)).then_some(&id));
-        let list: Vec<String> = among.map(|id| format!("{id}={}{}", self.endpoint(*id), kind(id))).collect();
-        let log = std::fs::File::options().create(true).append(true).open(self.log(id))?;
-        let place = &self.places[&id];
-        let mut program = place.through.iter().map(OsStr::new).chain([self.server.as_os_str()]);
-        let child = Command::new(program.next().unwrap_or_default())
-            .args(program)
-            .arg(format!("--id={id}"))
-            .arg(format!("--cluster={}", list.join(",")))
-            .arg(format!("--data-dir={}", self.data_dir(id).display()))
-            .arg(format!("--test-control={}:{}", place.host, port(CONTROL_PORT, id)))
-            .arg(format!("--metrics-listen={}:{}", place.host, port(METRICS_PORT, id)))
-            .args(["--allow-volatile", "--insecure-listen-anywhere"])
-            .args(self.storage.flags(id))
-            .env("LOCK_SERVER_PARENT", std::process::id().to_string())
-            .env("RUST_LOG", "info,tarpc=warn")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
-        self.members.insert(id, Some(child));
-        Ok(())
+        let host = self.places()[&id].host;
+        let mut arguments = self.launcher.arguments(id as usize);
+        arguments.push(format!("--test-control={host}:{}", port(CONTROL_PORT, id)));
+        arguments.push(format!("--metrics-listen={host}:{}", port(METRICS_PORT, id)));
+        arguments.extend(["--allow-volatile", "--insecure-listen-anywhere"].map(str::to_owned));
+        arguments.extend(self.storage.flags(id));
+        let log = self.launcher.open_log(id as usize)?;
+        Ok(self.launcher.try_spawn(id as usize, &arguments, log.into())?)
     }
 
     /// Removes a dead member's directory and the memory of its host.
@@ -220,7 +221,7 @@ impl Cluster {
     /// The system does not allow it.
     pub fn wipe(&self, id: u64) -> Checked<()> {
         self.forget(id)?;
-        remove(&self.data_dir(id))
+        remove(&self.launcher.data_dir(id as usize))
     }
 
     /// Stops a member and waits for its end.
@@ -249,10 +250,9 @@ impl Cluster {
     /// # Errors
     /// The member does not run.
     pub fn signal(&self, id: u64, signal: Signal) -> Checked<()> {
-        let child = self.members.get(&id).and_then(Option::as_ref);
-        let pid = child.and_then(|child| i32::try_from(child.id()).ok()).and_then(Pid::from_raw);
-        let Some(pid) = pid else { return wrong(format!("member {id} does not run")) };
-        kill_process(pid, signal).map_err(|error| Failure::Wrong(format!("member {id}: {error}")))
+        let Some(pid) = self.pid(id) else { return wrong(format!("member {id} does not run")) };
+        test_cluster::signal(pid, signal);
+        Ok(())
     }
 
     /// Waits for the end of a member.
@@ -262,10 +262,7 @@ impl Cluster {
     pub async fn ended(&mut self, id: u64) -> Checked<ExitStatus> {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            if let Some(child) = self.members.get_mut(&id).and_then(Option::as_mut)
-                && let Some(status) = child.try_wait()?
-            {
-                self.members.insert(id, None);
+            if let Some(status) = self.has_ended(id) {
                 return Ok(status);
             }
             if Instant::now() > deadline {
@@ -283,9 +280,7 @@ impl Cluster {
         let deadline = Instant::now() + DEADLINE;
         loop {
             for id in ids {
-                let Some(Some(child)) = self.members.get_mut(id) else { continue };
-                if let Some(status) = child.try_wait()? {
-                    self.members.insert(*id, None);
+                if let Some(status) = self.has_ended(*id) {
                     return match status.signal() == Some(Signal::ABORT.as_raw()) {
                         true => Ok(*id),
                         false => wrong(format!("member {id} ended with {status}, not at its break point")),
@@ -316,7 +311,7 @@ impl Cluster {
     }
 
     fn control(&self, id: u64, line: &str) -> Checked<()> {
-        let mut stream = TcpStream::connect((self.places[&id].host, port(CONTROL_PORT, id)))?;
+        let mut stream = TcpStream::connect((self.places()[&id].host, port(CONTROL_PORT, id)))?;
         stream.set_read_timeout(Some(DEADLINE))?;
         stream.write_all(format!("{line}\n").as_bytes())?;
         let mut answer = String::new();
@@ -329,7 +324,7 @@ impl Cluster {
     /// # Errors
     /// It does not answer.
     pub fn metrics(&self, id: u64) -> Checked<String> {
-        let mut stream = TcpStream::connect((self.places[&id].host, port(METRICS_PORT, id)))?;
+        let mut stream = TcpStream::connect((self.places()[&id].host, port(METRICS_PORT, id)))?;
         stream.set_read_timeout(Some(DEADLINE))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n")?;
         let mut answer = String::new();
@@ -339,7 +334,7 @@ impl Cluster {
 
     /// Process id of a running member.
     pub fn pid(&self, id: u64) -> Option<u32> {
-        self.members.get(&id)?.as_ref().map(Child::id)
+        self.launcher.is_live(id as usize).then(|| self.launcher.pid(id as usize))
     }
 
     /// Status that a member reports.
@@ -349,16 +344,8 @@ impl Cluster {
     }
 
     /// Exit status of a member that ended by itself. It can be started again.
-    ///
-    /// # Errors
-    /// The system does not report it.
-    pub fn has_ended(&mut self, id: u64) -> Checked<Option<ExitStatus>> {
-        let Some(child) = self.members.get_mut(&id).and_then(Option::as_mut) else { return Ok(None) };
-        let status = child.try_wait()?;
-        if status.is_some() {
-            self.members.insert(id, None);
-        }
-        Ok(status)
+    pub fn has_ended(&mut self, id: u64) -> Option<ExitStatus> {
+        self.launcher.has_ended(id as usize)
     }
 
     /// Statuses of all running members that answer.
@@ -367,28 +354,11 @@ impl Cluster {
         let answered = futures::future::join_all(asked).await;
         answered.into_iter().filter_map(|(id, status)| Some((id, status?))).collect()
     }
-
-    fn last_words(&self) -> String {
-        let mut text = String::new();
-        for id in self.members.keys() {
-            let log = std::fs::read_to_string(self.log(*id)).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            text += &format!("--- member {id}, the end of its log\n");
-            text += &lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-            text += "\n";
-        }
-        text
-    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        LAST_WORDS.set(self.last_words());
-        for child in self.members.values_mut().filter_map(Option::as_mut) {
-            // It may have ended already.
-            drop(child.kill());
-            drop(child.wait());
-        }
+        LAST_WORDS.set(self.launcher.last_words());
     }
 }
 

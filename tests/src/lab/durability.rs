@@ -13,28 +13,19 @@ use super::cluster::{Cluster, DEADLINE, POLL, remove};
 use super::failure::{Checked, wrong};
 
 const SHARED_MEMORY: &str = "/dev/shm";
-/// Smallest possible log, so that it fills up soon and snapshots are frequent.
-const LOG_MIB: u64 = 4;
 
 /// Settings of all members.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct StorageSettings {
     mode: Durability,
-    log_mib: u64,
     /// Directory in shared memory, for the mode `ring`.
     shared: Option<TempDir>,
-}
-
-impl Default for StorageSettings {
-    fn default() -> Self {
-        StorageSettings { mode: Durability::default(), log_mib: LOG_MIB, shared: None }
-    }
 }
 
 impl StorageSettings {
     /// Flags for a member's command line.
     pub(super) fn flags(&self, id: u64) -> Vec<String> {
-        let mut flags = vec![format!("--durability={}", self.mode), format!("--log-mib={}", self.log_mib)];
+        let mut flags = vec![format!("--durability={}", self.mode)];
         if let Some(shared) = &self.shared {
             flags.push(format!("--memory-dir={}", shared.path().join(id.to_string()).display()));
         }
@@ -57,13 +48,13 @@ impl Cluster {
             Durability::Ring => Some(TempDir::with_prefix_in("plumeria-lab-", SHARED_MEMORY)?),
             _ => None,
         };
-        self.storage = StorageSettings { mode, shared, ..std::mem::take(&mut self.storage) };
+        self.storage = StorageSettings { mode, shared };
         Ok(())
     }
 
     /// Sets the log size of all members in MiB, before the first start.
     pub fn set_log_mib(&mut self, log_mib: u64) {
-        self.storage.log_mib = log_mib;
+        self.launcher.log_mib = log_mib;
     }
 
     /// Mode of all members.

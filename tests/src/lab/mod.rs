@@ -24,7 +24,6 @@
     reason = "these tests run real processes in real time; the bans are for the simulator"
 )]
 
-mod address;
 mod agreement;
 mod beyond;
 mod cluster;

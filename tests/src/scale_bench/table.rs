@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::machine::Machine;
+use test_cluster::machine::Machine;
 
 /// The table stands between these lines of the page.
 const BEGIN: &str = "<!-- scale -->";

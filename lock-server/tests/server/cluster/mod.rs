@@ -3,56 +3,33 @@
 pub(crate) mod metrics;
 
 use std::collections::hash_map::RandomState;
-use std::fs::File;
 use std::future::Future;
 use std::hash::BuildHasher;
-use std::net::TcpStream;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command as Process, ExitStatus, Output, Stdio};
+use std::path::Path;
+use std::process::{Command as Process, Output, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use lock_protocol::{
-    ClientIdentity, Command, FencingToken, KeepAlive, LockCallback, LockName, LockServiceClient, MemberStatus, Mode,
-    Notice, Open, Outcome, Refusal, Renewed, Request, RequestNumber, Role, SessionId, Submission,
+    ClientIdentity, Command, FencingToken, KeepAlive, LockCallback, LockName, LockServiceClient, Mode, Notice, Open,
+    Outcome, Refusal, Renewed, Request, RequestNumber, Role, SessionId, Submission,
 };
 use parking_lot::Mutex;
-use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
+use test_cluster::calls::CALL;
+use test_cluster::{Launcher, Program};
 use tokio::sync::Notify;
 use wire::{Endpoint, Hello};
 
-/// Longest wait of a test for one condition.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
-const CALL: Duration = Duration::from_secs(5);
+pub(crate) use test_cluster::address::{free_ports, is_free};
+pub(crate) use test_cluster::calls::{call, context, dial};
+pub(crate) use test_cluster::{DEADLINE, signal};
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async { tokio::time::timeout(2 * DEADLINE, test).await.expect("in time") });
-}
-
-/// Returns free ports below those that the system assigns to connections, so that a member that was
-/// killed can bind its port again.
-pub(crate) fn free_ports(count: usize) -> Vec<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = u16::try_from(std::process::id() * 61 % 20_000).expect("below 20,000");
-    let mut ports = Vec::new();
-    while ports.len() < count {
-        let port = 10_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-        if is_free(port) {
-            ports.push(port);
-        }
-    }
-    ports
-}
-
-/// Tries to connect to the port. It does not try to bind the port, because a process that another
-/// test starts could inherit the listener.
-pub(crate) fn is_free(port: u16) -> bool {
-    TcpStream::connect(("127.0.0.1", port)).is_err()
 }
 
 pub(crate) fn directory() -> tempfile::TempDir {
@@ -70,151 +47,22 @@ pub(crate) fn output(arguments: &[&str]) -> Output {
     lock_server().args(arguments).output().expect("it runs")
 }
 
-pub(crate) struct Cluster {
-    pub(crate) dir: tempfile::TempDir,
-    pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) extra: Vec<Vec<String>>,
-    pub(crate) environment: Vec<(String, String)>,
-    members: Vec<Option<Child>>,
-}
+pub(crate) type Cluster = Launcher<Binary>;
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.members.iter_mut().flatten() {
-            drop(child.kill());
-            drop(child.wait());
-        }
-        if std::thread::panicking() {
-            for id in 1..=self.members.len() {
-                let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
-                eprintln!("--- member {id}\n{}", log.lines().rev().take(30).collect::<Vec<_>>().join("\n"));
-            }
-        }
-    }
-}
+/// The binary of this package.
+#[derive(Default)]
+pub(crate) struct Binary;
 
-impl Cluster {
-    /// Starts members and waits for a primary.
-    pub(crate) async fn start(count: usize) -> Cluster {
-        let mut cluster = Cluster::stopped(count);
-        (1..=count).for_each(|id| cluster.spawn(id));
-        cluster.primary().await;
-        cluster
-    }
-
-    pub(crate) fn stopped(count: usize) -> Cluster {
-        let ports = free_ports(count);
-        let endpoints = ports.iter().map(|port| format!("127.0.0.1:{port}").parse().expect("an address")).collect();
-        let members = (0..count).map(|_| None).collect();
-        Cluster { dir: directory(), endpoints, extra: vec![Vec::new(); count], environment: Vec::new(), members }
-    }
-
-    fn log(&self, id: usize) -> PathBuf {
-        self.dir.path().join(format!("{id}.log"))
-    }
-
-    pub(crate) fn data_dir(&self, id: usize) -> PathBuf {
-        self.dir.path().join(id.to_string())
-    }
-
-    pub(crate) fn arguments(&self, id: usize) -> Vec<String> {
-        let list: Vec<_> = (1..).zip(&self.endpoints).map(|(id, at): (usize, _)| format!("{id}={at}")).collect();
-        let data_dir = self.data_dir(id).display().to_string();
-        let mut arguments = ["--id", &id.to_string(), "--cluster", &list.join(","), "--data-dir", &data_dir]
-            .map(str::to_owned)
-            .to_vec();
-        arguments.extend(["--log-mib".to_owned(), "8".to_owned()]);
-        arguments.extend(self.extra[id - 1].clone());
-        arguments
-    }
-
-    pub(crate) fn spawn(&mut self, id: usize) {
-        self.spawn_with(id, &self.arguments(id));
-    }
-
-    pub(crate) fn spawn_with(&mut self, id: usize, arguments: &[String]) {
-        let log = File::options().create(true).append(true).open(self.log(id)).expect("a log");
+impl Program for Binary {
+    fn command(&self, _: usize, arguments: &[String]) -> Process {
         let mut process = lock_server();
-        process.envs(self.environment.clone()).args(arguments).stdout(Stdio::null()).stderr(log);
-        self.members[id - 1] = Some(process.spawn().expect("it starts"));
+        process.args(arguments);
+        process
     }
 
-    pub(crate) fn pid(&self, id: usize) -> u32 {
-        self.members[id - 1].as_ref().expect("it runs").id()
+    fn files(&self) -> &Path {
+        Path::new(env!("CARGO_TARGET_TMPDIR"))
     }
-
-    /// Sends SIGKILL.
-    pub(crate) fn kill(&mut self, id: usize) {
-        let mut child = self.members[id - 1].take().expect("it runs");
-        child.kill().expect("killed");
-        child.wait().expect("ended");
-    }
-
-    pub(crate) fn terminate(&mut self, id: usize) -> ExitStatus {
-        let mut child = self.members[id - 1].take().expect("it runs");
-        signal(child.id(), rustix::process::Signal::TERM);
-        child.wait().expect("ended")
-    }
-
-    /// Returns the exit status of a member that has ended by itself.
-    pub(crate) fn has_ended(&mut self, id: usize) -> Option<ExitStatus> {
-        let status = self.members[id - 1].as_mut().expect("it was started").try_wait().expect("its parent may ask");
-        if status.is_some() {
-            self.members[id - 1] = None;
-        }
-        status
-    }
-
-    /// Returns the log of all runs of a member.
-    pub(crate) fn logged(&self, id: usize) -> String {
-        std::fs::read_to_string(self.log(id)).expect("its log")
-    }
-
-    pub(crate) async fn status(&self, id: usize) -> Option<MemberStatus> {
-        let client = dial(&self.endpoints[id - 1]).await.ok()?;
-        call(client.status(context())).await.ok()
-    }
-
-    /// Waits for a primary that serves.
-    pub(crate) async fn primary(&self) -> usize {
-        let started = Instant::now();
-        loop {
-            for id in 1..=self.endpoints.len() {
-                let status = self.status(id).await;
-                if status.is_some_and(|status| status.serving && status.role == Role::Primary) {
-                    return id;
-                }
-            }
-            assert!(started.elapsed() < DEADLINE, "no primary serves");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-}
-
-pub(crate) fn signal(pid: u32, signal: rustix::process::Signal) {
-    let pid = rustix::process::Pid::from_raw(i32::try_from(pid).expect("a pid")).expect("a pid");
-    rustix::process::kill_process(pid, signal).expect("signalled");
-}
-
-pub(crate) fn context() -> Context {
-    let mut context = tarpc::context::current();
-    context.deadline = Instant::now() + Duration::from_secs(3600);
-    context
-}
-
-/// Waits for the answer to a call.
-pub(crate) async fn call<T>(answer: impl Future<Output = Result<T, RpcError>>) -> Result<T, String> {
-    match tokio::time::timeout(CALL, answer).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("no answer in time".into()),
-    }
-}
-
-pub(crate) async fn dial(endpoint: &Endpoint) -> Result<LockServiceClient, wire::DialError> {
-    let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let (connection, _, _) = wire::dial(endpoint, &hello, CALL).await?;
-    Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
 }
 
 /// Notices that arrived on a callback connection.

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+use test_cluster::signal;
 use ureq::Agent;
 
 use super::caller::{Process, Service, agent, ask};
-use crate::program::signal;
 use crate::server::Server;
 
 /// Duration of the test in seconds.
@@ -206,9 +206,9 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
                 server.restart(member);
                 continue;
             }
-            3 => &services[which % 2].process.0,
-            4 => &callers[which].0,
-            _ => &server.members[member],
+            3 => services[which % 2].process.0.id(),
+            4 => callers[which].0.id(),
+            _ => server.cluster.pid(member + 1),
         };
         signal(paused, Signal::STOP);
         std::thread::sleep(pause);

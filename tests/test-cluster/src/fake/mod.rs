@@ -1,6 +1,5 @@
 //! A small cluster for tests of the client: real sockets, one lock table in memory, and switches
 //! for faults.
-#![allow(dead_code, reason = "no test uses all of it")]
 
 mod table;
 
@@ -34,48 +33,56 @@ const CALLS_MAX: usize = 256;
 
 /// Switches for faults, and counters.
 #[derive(Default)]
-pub(crate) struct Control {
+pub struct Control {
     table: Mutex<Table>,
     callbacks: Mutex<BTreeMap<SessionId, LockCallbackClient>>,
     tasks: Mutex<BTreeMap<usize, Vec<AbortHandle>>>,
-    pub(crate) addresses: Mutex<Vec<String>>,
+    /// Address of each member.
+    pub addresses: Mutex<Vec<String>>,
     primary: AtomicUsize,
     /// Number of coming submissions that the server executes but does not answer. It closes their
     /// connection instead.
-    pub(crate) lose_answers: AtomicUsize,
+    pub lose_answers: AtomicUsize,
     /// Callback connections are accepted, but no notices are sent.
-    pub(crate) mute_callbacks: AtomicBool,
+    pub mute_callbacks: AtomicBool,
     /// Keep-alives and closes are received, and never answered.
-    pub(crate) freeze: AtomicBool,
+    pub freeze: AtomicBool,
     /// The members have the first release, which has no values and no watches.
-    pub(crate) is_first_release: AtomicBool,
+    pub is_first_release: AtomicBool,
     /// A connection for requests gets its welcome only after this number of callback connections.
-    pub(crate) callbacks_before_welcome: AtomicUsize,
+    pub callbacks_before_welcome: AtomicUsize,
     /// Delay of every submission, ms.
-    pub(crate) way_ms: AtomicU64,
+    pub way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
-    pub(crate) page_ms: AtomicU64,
+    pub page_ms: AtomicU64,
     /// Prefixes whose changes clients have asked for.
-    pub(crate) fetched: Mutex<BTreeSet<String>>,
-    pub(crate) submissions: AtomicUsize,
-    pub(crate) statuses: AtomicUsize,
+    pub fetched: Mutex<BTreeSet<String>>,
+    /// Number of received submissions.
+    pub submissions: AtomicUsize,
+    /// Number of received requests for a status.
+    pub statuses: AtomicUsize,
     /// Standby connections never get their second welcome.
-    pub(crate) mute_standbys: AtomicBool,
+    pub mute_standbys: AtomicBool,
     /// Members that have received a keep-alive.
-    pub(crate) asked_to_renew: Mutex<BTreeSet<usize>>,
-    pub(crate) hellos: AtomicUsize,
-    pub(crate) standbys: AtomicUsize,
-    pub(crate) callbacks_opened: AtomicUsize,
-    pub(crate) closes: AtomicUsize,
+    pub asked_to_renew: Mutex<BTreeSet<usize>>,
+    /// Number of received hellos.
+    pub hellos: AtomicUsize,
+    /// Number of accepted standby connections.
+    pub standbys: AtomicUsize,
+    /// Number of accepted callback connections.
+    pub callbacks_opened: AtomicUsize,
+    /// Number of received requests to close a session.
+    pub closes: AtomicUsize,
 }
 
 impl Control {
-    pub(crate) fn set_primary(&self, member: usize) {
+    /// Makes this member the primary. The first one has the number 0.
+    pub fn set_primary(&self, member: usize) {
         self.primary.store(member, Ordering::SeqCst);
     }
 
     /// Ends every session, like an expiry.
-    pub(crate) fn expire_all(&self) {
+    pub fn expire_all(&self) {
         let mut table = self.table.lock();
         let sessions: Vec<SessionId> = table.sessions.values().map(|(session, _)| *session).collect();
         for session in sessions {
@@ -84,29 +91,32 @@ impl Control {
     }
 
     /// Takes the lock by force. It is blocked until the holder confirms, at most for this time.
-    pub(crate) fn force(&self, name: &str, blocked: Duration) {
+    pub fn force(&self, name: &str, blocked: Duration) {
         self.table.lock().locks.get_mut(name).expect("it is held").force(|_| true, blocked);
     }
 
     /// Grants of the lock that were ended by force and are not confirmed.
-    pub(crate) fn unconfirmed(&self, name: &str) -> usize {
+    pub fn unconfirmed(&self, name: &str) -> usize {
         self.table.lock().locks.get(name).map_or(0, Entry::unconfirmed)
     }
 
-    pub(crate) fn waiters(&self, name: &str) -> usize {
+    /// Number of sessions that wait for the lock.
+    pub fn waiters(&self, name: &str) -> usize {
         self.table.lock().locks.get(name).map_or(0, |entry| entry.queue.len())
     }
 
-    pub(crate) fn holders(&self, name: &str) -> usize {
+    /// Number of sessions that hold the lock.
+    pub fn holders(&self, name: &str) -> usize {
         self.table.lock().locks.get(name).map_or(0, |entry| entry.holders.len())
     }
 
-    pub(crate) fn grants(&self) -> u64 {
+    /// Number of executed ops, which is at least the last fencing token.
+    pub fn grants(&self) -> u64 {
         self.table.lock().ops
     }
 
     /// Closes all connections and the listener of a member.
-    pub(crate) fn kill(&self, member: usize) {
+    pub fn kill(&self, member: usize) {
         for task in self.tasks.lock().remove(&member).unwrap_or_default() {
             task.abort();
         }
@@ -127,14 +137,16 @@ impl Control {
 }
 
 /// A cluster that runs on its own thread.
-pub(crate) struct Cluster {
-    pub(crate) control: Arc<Control>,
+pub struct Cluster {
+    /// Switches and counters of all members.
+    pub control: Arc<Control>,
     handle: tokio::runtime::Handle,
     _stop: tokio::sync::oneshot::Sender<()>,
 }
 
 impl Cluster {
-    pub(crate) fn start(members: usize) -> Self {
+    /// Starts members on free ports. Member 0 is the primary.
+    pub fn start(members: usize) -> Self {
         let control = Arc::new(Control::default());
         let (ready, started) = mpsc::channel();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -153,12 +165,13 @@ impl Cluster {
         Cluster { control, handle: started.recv().expect("the thread is there"), _stop: stop }
     }
 
-    pub(crate) fn addresses(&self) -> Vec<String> {
+    /// Address of each member.
+    pub fn addresses(&self) -> Vec<String> {
         self.control.addresses.lock().clone()
     }
 
     /// Starts a killed member again on the same address.
-    pub(crate) async fn restart(&self, member: usize) {
+    pub async fn restart(&self, member: usize) {
         let address = self.addresses()[member].clone();
         let control = Arc::clone(&self.control);
         self.handle.spawn(async move { listen(control, member, &address).await }).await.expect("it listens");
@@ -468,7 +481,7 @@ impl LockService for Server {
 }
 
 /// Waits until the condition holds. Panics after 10 s.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !holds() {
         assert!(Instant::now() < deadline, "not within 10 s: {what}");
@@ -477,7 +490,7 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Returns the future's result. Panics after 10 s.
-pub(crate) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
+pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     match tokio::time::timeout(Duration::from_secs(10), future).await {
         Ok(output) => output,
         Err(_) => panic!("not within 10 s: {what}"),

@@ -21,7 +21,6 @@ pub struct Machine {
 
 impl Machine {
     /// Describes this machine. Unknown values are 0 or empty.
-    #[expect(clippy::disallowed_methods, reason = "figures have their date")]
     pub fn look() -> Machine {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let load = read("/proc/loadavg");

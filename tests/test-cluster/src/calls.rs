@@ -1,0 +1,40 @@
+//! Calls to one member, without the retries of the client library.
+
+use std::time::{Duration, Instant};
+
+use lock_protocol::LockServiceClient;
+use tarpc::client::RpcError;
+use tarpc::context::Context;
+use wire::{Endpoint, Hello};
+
+/// Timeout for a connection and for an answer.
+pub const CALL: Duration = Duration::from_secs(5);
+
+/// Returns a context whose deadline no test reaches.
+pub fn context() -> Context {
+    let mut context = tarpc::context::current();
+    context.deadline = Instant::now() + Duration::from_secs(3600);
+    context
+}
+
+/// Waits for the answer to a call.
+///
+/// # Errors
+/// The connection broke, or no answer came within [`CALL`].
+pub async fn call<T>(answer: impl Future<Output = Result<T, RpcError>>) -> Result<T, String> {
+    match tokio::time::timeout(CALL, answer).await {
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("no answer in time".into()),
+    }
+}
+
+/// Connects to a member as a client.
+///
+/// # Errors
+/// The member does not welcome the client within [`CALL`].
+pub async fn dial(endpoint: &Endpoint) -> Result<LockServiceClient, wire::DialError> {
+    let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
+    let (connection, _, _) = wire::dial(endpoint, &hello, CALL).await?;
+    Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
+}

@@ -1,0 +1,14 @@
+//! Clusters for the tests of all crates.
+//!
+//! - [`Launcher`] starts, signals and queries real server processes.
+//! - [`fake`] is a cluster in memory with switches for faults, for tests of clients.
+//! - [`address`] finds free addresses, and [`calls`] talks to a member without the client library.
+//! - [`machine`] describes the machine that a benchmark ran on.
+
+pub mod address;
+pub mod calls;
+pub mod fake;
+mod launcher;
+pub mod machine;
+
+pub use launcher::{DEADLINE, Launcher, Program, signal};
