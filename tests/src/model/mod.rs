@@ -52,8 +52,6 @@ mod facts;
 mod member;
 mod numbered;
 mod paxos;
-/// The decree that the tests of paxos use.
-#[path = "../../../paxos/tests/plan/mod.rs"]
 mod plan;
 pub mod protocol;
 mod quorums;

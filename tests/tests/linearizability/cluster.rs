@@ -1,4 +1,4 @@
-//! Clients of the key-value example on three members in one process, whose primary crashes
+//! Clients of the key-value store on three members in one process, whose primary crashes
 //! repeatedly.
 //!
 //! Time is a counter, because only the order of calls and returns matters.
@@ -13,12 +13,10 @@ use std::time::Duration;
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check, key_value};
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
-use rsm::{Kind, MemberId, NodeSettings};
+use rsm::{Handle, Kind, MemberId, Node, NodeSettings, Rejection};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use wire::{Endpoint, Listener};
-
-use super::kv::{Member, request, start};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 6;
@@ -27,57 +25,67 @@ const KEYS: u64 = 2;
 const CRASHES: u64 = 3;
 /// Answered operations before the first crash, between two crashes, and after the last one.
 const OPERATIONS: u64 = 60;
+/// Pause before a client asks all members again.
+const PAUSE: Duration = Duration::from_millis(10);
+/// Timeout for an answer. The outcome is then unknown.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 type Recorded = Vec<(u64, Operation<String>)>;
 
 struct Cluster {
     dir: PathBuf,
     peers: BTreeMap<u64, Endpoint>,
-    clients: BTreeMap<u64, Endpoint>,
-    members: BTreeMap<u64, Member>,
+    /// Each running member, with the task that accepts its peers.
+    members: BTreeMap<u64, (Node, JoinSet<()>)>,
+    handles: watch::Sender<BTreeMap<u64, Handle>>,
 }
 
 impl Cluster {
     async fn start(dir: &Path) -> Cluster {
         let (dir, members) = (dir.to_owned(), BTreeMap::new());
-        let mut cluster = Cluster { dir, peers: BTreeMap::new(), clients: BTreeMap::new(), members };
+        let mut cluster = Cluster { dir, peers: BTreeMap::new(), members, handles: watch::Sender::default() };
         let mut listeners = Vec::new();
         for id in 1..=3 {
-            let (peers, clients) = (free().await, free().await);
+            let peers = free().await;
             cluster.peers.insert(id, address(&peers));
-            cluster.clients.insert(id, address(&clients));
-            listeners.push((id, peers, clients));
+            listeners.push((id, peers));
         }
-        for (id, peers, clients) in listeners {
-            cluster.start_on(id, peers, clients);
+        for (id, peers) in listeners {
+            cluster.start_on(id, peers);
         }
         cluster
     }
 
-    fn start_on(&mut self, id: u64, peers: Listener, clients: Listener) {
+    fn start_on(&mut self, id: u64, peers: Listener) {
         let listed = self.peers.iter().map(|(id, at)| (MemberId(*id), at.clone(), Kind::Replica)).collect();
         let settings = NodeSettings {
             ring_bytes: 16 << 20,
             ..NodeSettings::new(MemberId(id), "kv", listed, self.dir.join(id.to_string()))
         };
-        self.members.insert(id, start(settings, peers, clients).expect("starts"));
+        let started = Node::start(settings, key_value::Kv::default(), tokio::runtime::Handle::current());
+        let (node, handle) = started.expect("starts");
+        self.handles.send_modify(|handles| drop(handles.insert(id, handle.clone())));
+        let mut accepting = JoinSet::new();
+        accepting.spawn(accept_peers(peers, handle));
+        self.members.insert(id, (node, accepting));
     }
 
     /// Kills the primary, waits until another serves, and starts the dead one again.
     async fn crash_primary(&mut self) {
         let first = self.primary().await;
-        let (node, _, mut accepting) = self.members.remove(&first).expect("it runs");
+        self.handles.send_modify(|handles| drop(handles.remove(&first)));
+        let (node, mut accepting) = self.members.remove(&first).expect("it runs");
         drop(node);
         accepting.shutdown().await;
         assert_ne!(self.primary().await, first);
-        let (peers, clients) = (bind_again(&self.peers[&first]).await, bind_again(&self.clients[&first]).await);
-        self.start_on(first, peers, clients);
+        let peers = bind_again(&self.peers[&first]).await;
+        self.start_on(first, peers);
     }
 
     /// Waits until a member serves as primary.
     async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
-        for (id, (_, handle, _)) in &self.members {
+        for (id, handle) in self.handles.borrow().iter() {
             let (id, mut changes) = (*id, handle.status_changes());
             waits.spawn(async move {
                 changes.wait_for(|status| status.is_primary && status.serving).await.expect("it runs");
@@ -85,6 +93,18 @@ impl Cluster {
             });
         }
         waits.join_next().await.expect("a member").expect("no panic")
+    }
+}
+
+async fn accept_peers(listener: Listener, handle: Handle) {
+    loop {
+        let Ok(mut connection) = listener.accept().await else { continue };
+        let handle = handle.clone();
+        tokio::spawn(async move {
+            let Ok(hello) = connection.read_hello().await else { return };
+            // The peer may have crashed.
+            drop(handle.accept_peer(connection, hello).await);
+        });
     }
 }
 
@@ -111,7 +131,7 @@ fn address(listener: &Listener) -> Endpoint {
 /// A client that runs one operation after the other until it is stopped.
 struct Client {
     number: u64,
-    endpoints: Vec<String>,
+    handles: watch::Receiver<BTreeMap<u64, Handle>>,
     clock: Arc<AtomicU64>,
     answered: watch::Sender<u64>,
     stops: watch::Receiver<bool>,
@@ -131,8 +151,11 @@ impl Client {
                 _ => Action::Get,
             };
             let called = self.clock.fetch_add(1, Ordering::SeqCst);
-            let answer = request(&self.endpoints, &key_value::request(key, &action)).await;
-            let returned = read(&action, &answer).map(|answer| (self.clock.fetch_add(1, Ordering::SeqCst), answer));
+            let answer = self.submit(&key_value::request(key, &action)).await;
+            let returned = answer.map(|line| {
+                let answer = key_value::answer(&action, &line).unwrap_or_else(|| panic!("{action:?} got {line}"));
+                (self.clock.fetch_add(1, Ordering::SeqCst), answer)
+            });
             if let Some((_, Answer::Holds(held))) = &returned {
                 seen.insert(key, held.clone());
             }
@@ -141,12 +164,21 @@ impl Client {
         }
         recorded
     }
-}
 
-/// The answer, or `None` if the outcome is unknown.
-fn read(action: &Action<String>, line: &str) -> Option<Answer<String>> {
-    let answer = (line != "unknown").then(|| key_value::answer(action, line));
-    answer.map(|answer| answer.unwrap_or_else(|| panic!("{action:?} was answered by {line}")))
+    /// Asks the members in turn until one accepts the command. `None` if the outcome is unknown.
+    async fn submit(&self, line: &str) -> Option<String> {
+        loop {
+            let handles: Vec<Handle> = self.handles.borrow().values().cloned().collect();
+            for handle in handles {
+                match tokio::time::timeout(ANSWER_MAX, handle.submit(line.into(), false)).await {
+                    Ok(Ok(answer)) => return Some(String::from_utf8_lossy(&answer).into_owned()),
+                    Ok(Err(Rejection::Unknown)) | Err(_) => return None,
+                    Ok(Err(_)) => {}
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
 }
 
 async fn crashes(dir: &Path) -> History<u64, String> {
@@ -154,12 +186,11 @@ async fn crashes(dir: &Path) -> History<u64, String> {
     let (stop, stops) = watch::channel(false);
     let (answered, mut answers) = watch::channel(0);
     let clock = Arc::new(AtomicU64::new(0));
-    let endpoints: Vec<String> = cluster.clients.values().map(ToString::to_string).collect();
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let (endpoints, clock, answered, stops) =
-            (endpoints.clone(), Arc::clone(&clock), answered.clone(), stops.clone());
-        clients.spawn(Client { number, endpoints, clock, answered, stops }.run());
+        let (handles, clock, answered, stops) =
+            (cluster.handles.subscribe(), Arc::clone(&clock), answered.clone(), stops.clone());
+        clients.spawn(Client { number, handles, clock, answered, stops }.run());
     }
     for crash in 0..=CRASHES {
         let enough = *answers.borrow() + OPERATIONS;

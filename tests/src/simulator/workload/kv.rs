@@ -1,16 +1,14 @@
-//! Clients of the key-value example: get, put, delete and compare-and-set on a few keys.
+//! Clients of the key-value store: get, put, delete and compare-and-set on a few keys.
 //!
-//! The machine is the example's own code. The linearizability checker judges the history at the end
-//! of the run. An operation without an answer has an unknown outcome.
+//! The linearizability checker judges the history at the end of the run. An operation without an
+//! answer has an unknown outcome.
 
 use crate::linearizability::{Action, Answer, History, Operation, Violation as NotLinearizable, check, key_value};
 
 use super::super::dice::Dice;
 use super::super::invariants::{Check, Violation};
 
-#[path = "../../../../rsm/examples/kv/machine.rs"]
-mod machine;
-pub(crate) use machine::Kv;
+pub(crate) use key_value::Kv;
 
 /// The history, and the values that clients have seen.
 #[derive(Debug, Default)]

@@ -1,21 +1,11 @@
 //! Tests the linearizability checker with valid and invalid histories, and checks histories of a
 //! real cluster.
 
-#[path = "../../rsm/examples/kv/main.rs"]
-#[allow(dead_code, reason = "the example's command line is not used here")]
-mod kv;
-
-#[path = "linearizability/cluster.rs"]
 mod cluster;
-#[path = "linearizability/lock_cluster.rs"]
 mod lock_cluster;
-#[path = "linearizability/lock_truth.rs"]
 mod lock_truth;
-#[path = "linearizability/locks.rs"]
 mod locks;
-#[path = "linearizability/random.rs"]
 mod random;
-#[path = "linearizability/random_locks.rs"]
 mod random_locks;
 
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check};
