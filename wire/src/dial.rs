@@ -7,14 +7,16 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::connection::Socket;
-use crate::look_up::{HOSTS, LookUps};
+use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
-use crate::{Connection, Endpoint, Hello, HelloError, Welcome, handshake};
+use crate::{Connection, Endpoint, Hello, HelloError, Role, Welcome, handshake};
 
 /// The look-up of a known host may take a dial's timeout divided by this number, in addition to the
 /// timeout. It is short, because a client must be able to dial all members of a cluster within its
 /// lease.
 const LOOK_UP_PART: u32 = 4;
+/// Interval of further attempts to connect. The system repeats its own request ever more rarely.
+const CONNECT_AGAIN: Duration = Duration::from_secs(1);
 
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +33,7 @@ pub enum DialError {
     /// The other side refused the connection and gave this reason.
     #[error("refused: {0}")]
     Refused(String),
-    /// The dial took longer than the caller's timeout.
+    /// A round trip of the dial took longer than the caller's timeout.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
 }
@@ -41,6 +43,11 @@ impl DialError {
     /// then stopped and not only slow.
     pub fn is_connection_refused(&self) -> bool {
         matches!(self, DialError::Io(error) if matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound))
+    }
+
+    /// Returns whether the dial had no TLS and the other side accepts only TLS.
+    pub fn wants_tls(&self) -> bool {
+        matches!(self, DialError::Hello(HelloError::SpeaksTls))
     }
 }
 
@@ -56,80 +63,125 @@ pub async fn dial(endpoint: &Endpoint, hello: &Hello, timeout: Duration) -> Resu
 /// Does the same as [`dial`], with TLS if it is given. The other side must then be the expected
 /// member.
 ///
+/// `timeout` applies to each round trip: connecting, the TLS handshake, and the hello. So a silent
+/// server costs `timeout` once, and a dial succeeds on any link whose round trip is shorter. If the
+/// host has several addresses, they are dialled in turn until one of them answers the hello.
+///
 /// The look-up of a host's name has a time limit of its own, because a resolver whose first name
 /// server is down often needs longer than `timeout`. If the host's address is known from an earlier
 /// look-up, a new one may take a quarter of `timeout` before the known address is dialled.
 ///
 /// # Errors
-/// See [`DialError`]. After the look-up, the dial takes at most `timeout`.
+/// See [`DialError`].
 pub async fn dial_with(
     tls: Option<(&Tls, Expected)>,
     endpoint: &Endpoint,
     hello: &Hello,
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    dial_found(&HOSTS, tls, endpoint, hello, timeout).await
+    Dial { tls, hello, timeout }.endpoint(look_up::of_this_process(), endpoint).await
 }
 
-async fn dial_found(
-    hosts: &LookUps,
-    tls: Option<(&Tls, Expected)>,
-    endpoint: &Endpoint,
-    hello: &Hello,
+/// A connection, with the listener's cluster and member id.
+type Dialled = (Connection, u128, u64);
+
+/// The arguments of a dial, except its target.
+struct Dial<'a> {
+    tls: Option<(&'a Tls, Expected)>,
+    hello: &'a Hello,
     timeout: Duration,
-) -> Result<(Connection, u128, u64), DialError> {
-    let addresses = match endpoint {
-        Endpoint::Tcp(address) => hosts.find(address, timeout / LOOK_UP_PART).await?,
-        Endpoint::Unix(_) => Vec::new(),
-    };
-    let work = async {
-        let socket = match endpoint {
-            Endpoint::Tcp(_) => Socket::tcp(connect(&addresses, timeout).await?)?,
-            Endpoint::Unix(path) => Socket::Unix(UnixStream::connect(path).await?),
-        };
-        let mut connection = match tls {
+}
+
+impl Dial<'_> {
+    async fn endpoint(&self, hosts: &LookUps, endpoint: &Endpoint) -> Result<Dialled, DialError> {
+        match endpoint {
+            Endpoint::Tcp(name) => self.host(hosts, name).await,
+            Endpoint::Unix(path) => self.greet(Socket::Unix(self.step(UnixStream::connect(path)).await??)).await,
+        }
+    }
+
+    /// Dials the addresses of `HOST:PORT` until one answers the hello.
+    async fn host(&self, hosts: &LookUps, name: &str) -> Result<Dialled, DialError> {
+        let mut addresses = hosts.find(name, self.timeout / LOOK_UP_PART).await?;
+        // The name may stand for all members, and a client may be searching for the primary. Its
+        // callback connection must reach the same member as its requests.
+        hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
+        let mut failures = Vec::new();
+        for address in addresses {
+            let dialled = async { self.greet(Socket::tcp(self.step(connect(address)).await??)?).await };
+            match dialled.await {
+                // A refusal comes from a member, so its address is right.
+                answer @ (Ok(_) | Err(DialError::Refused(_))) => {
+                    hosts.on_answer(name, address);
+                    return answer;
+                }
+                Err(error) => {
+                    hosts.on_failure(name, address);
+                    failures.push(error);
+                }
+            }
+        }
+        let failure = failures.into_iter().max_by_key(information);
+        Err(failure.unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the name has no address").into()))
+    }
+
+    /// Makes the TLS handshake and exchanges the first frames.
+    async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
+        let mut connection = match self.tls {
             None => Connection::plain(socket),
             Some((tls, expected)) => {
                 // Boxed, because the handshake is many times as large as the rest of this future.
-                Connection::secure(Box::pin(handshake::connect(tls, expected, socket)).await.map_err(DialError::Tls)?)
+                let secured = self.step(Box::pin(handshake::connect(tls, expected, socket))).await?;
+                Connection::secure(secured.map_err(DialError::Tls)?)
             }
         };
-        hello.write(&mut connection).await.map_err(|error| hello_error(error.into()))?;
-        match Welcome::read(&mut connection).await.map_err(hello_error)? {
+        let exchange = async {
+            self.hello.write(&mut connection).await?;
+            Welcome::read(&mut connection).await
+        };
+        match self.step(exchange).await?.map_err(hello_error)? {
             (Welcome::Accepted { cluster, member }, revision) => {
                 connection.set_revision(revision);
                 Ok((connection, cluster, member))
             }
             (Welcome::Refused(reason), _) => Err(DialError::Refused(reason)),
         }
-    };
-    let dialled = tokio::time::timeout(timeout, work).await.unwrap_or(Err(DialError::Timeout(timeout)));
-    // A refusal comes from the host, so its address is right.
-    if let (Err(error), Endpoint::Tcp(address)) = (&dialled, endpoint)
-        && !matches!(error, DialError::Refused(_))
-    {
-        hosts.doubt(address);
     }
-    dialled
+
+    /// Limits the time for one round trip.
+    async fn step<T>(&self, work: impl Future<Output = T>) -> Result<T, DialError> {
+        tokio::time::timeout(self.timeout, work).await.map_err(|_| DialError::Timeout(self.timeout))
+    }
 }
 
-/// Connects to the first address that accepts. Each address has an equal share of the time, so that
-/// a silent one does not hide the next.
-async fn connect(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
-    let share = timeout / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
-    let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
-    for (place, address) in addresses.iter().enumerate() {
-        let connecting = TcpStream::connect(address);
-        let is_last = place + 1 == addresses.len();
-        // The last address may use the rest of the caller's time.
-        let connected = if is_last { Ok(connecting.await) } else { tokio::time::timeout(share, connecting).await };
-        match connected {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => failure = error,
-            Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")),
+/// Connects with a first attempt, which may take any time, and with a new one at each
+/// [`CONNECT_AGAIN`]. So a long timeout does not delay the connection to a host that comes back.
+async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let later = async {
+        tokio::time::sleep(CONNECT_AGAIN).await;
+        loop {
+            if let Ok(connected) = tokio::time::timeout(CONNECT_AGAIN, TcpStream::connect(address)).await {
+                return connected;
+            }
         }
+    };
+    tokio::select! {
+        connected = TcpStream::connect(address) => connected,
+        connected = later => connected,
     }
-    Err(failure)
+}
+
+/// How much the error of one address says about a host. An address without a route says least:
+/// `localhost` may have one for IPv6. No process listens only if all other addresses say so.
+fn information(error: &DialError) -> u8 {
+    use io::ErrorKind::{AddrNotAvailable, NetworkUnreachable};
+    match error {
+        DialError::Io(error) if matches!(error.kind(), AddrNotAvailable | NetworkUnreachable) => 0,
+        error if error.is_connection_refused() => 1,
+        DialError::Io(_) => 2,
+        DialError::Timeout(_) => 3,
+        DialError::Tls(_) | DialError::Hello(_) | DialError::Refused(_) => 4,
+    }
 }
 
 /// In TLS 1.3, the dialling side learns with its first read that its certificate was refused.
@@ -143,51 +195,112 @@ fn hello_error(error: HelloError) -> DialError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Listener;
     use crate::look_up::tests::NameServer;
-    use crate::{Listener, Role};
 
-    async fn welcome_all(listener: Listener) {
+    const NAME: &str = "locks.example:80";
+    const TIMEOUT: Duration = Duration::from_millis(800);
+
+    async fn welcome_all(listener: Listener, member: u64) {
         loop {
             let mut connection = listener.accept().await.expect("a connection");
             connection.read_hello().await.expect("a hello");
-            connection.welcome(&Welcome::Accepted { cluster: 7, member: 2 }).await.expect("written");
+            connection.welcome(&Welcome::Accepted { cluster: 7, member }).await.expect("written");
         }
+    }
+
+    /// Starts a member that welcomes each caller.
+    async fn member(id: u64) -> SocketAddr {
+        let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
+        let address = listener.address().expect("it has one");
+        tokio::spawn(welcome_all(listener, id));
+        address
+    }
+
+    /// A process that is stopped: the system accepts its connections, and nothing answers.
+    fn stopped() -> (std::net::TcpListener, SocketAddr) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("it has one");
+        (listener, address)
+    }
+
+    /// A host that does not answer connection requests, because its queue is full.
+    async fn silent() -> (tokio::net::TcpListener, Vec<TcpStream>, SocketAddr) {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
+        let listener = socket.listen(1).expect("it listens");
+        let address = listener.local_addr().expect("it has one");
+        let mut waiting = Vec::new();
+        while let Ok(stream) = tokio::time::timeout(TIMEOUT / 4, TcpStream::connect(address)).await {
+            waiting.push(stream.expect("accepted"));
+        }
+        (listener, waiting, address)
+    }
+
+    /// An address at which no process listens.
+    fn closed() -> (tokio::net::TcpSocket, SocketAddr) {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
+        let address = socket.local_addr().expect("it has one");
+        (socket, address)
+    }
+
+    fn resolving_to(addresses: &[SocketAddr]) -> LookUps {
+        let addresses = addresses.to_vec();
+        LookUps::new(move |_| Ok(addresses.clone()))
+    }
+
+    /// Returns the id of the member that answers at a name.
+    async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
+        let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
+        let dialled = Dial { tls: None, hello: &hello, timeout: TIMEOUT }.host(hosts, NAME).await;
+        dialled.map(|(_, _, member)| member)
     }
 
     #[tokio::test]
     async fn a_known_host_can_be_dialled_while_the_name_server_is_silent() {
-        let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
-        let address = listener.address().expect("it has one");
-        let serving = tokio::spawn(welcome_all(listener));
-        let server = NameServer::start();
-        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-        let (endpoint, timeout) = ("db-1.example:80".parse().expect("an address"), Duration::from_secs(2));
+        let (server, address) = (NameServer::start(), member(2).await);
         server.answers(Ok(address));
         for _ in 0..3 {
-            let dial = dial_found(&server.look_ups, None, &endpoint, &hello, timeout);
-            let dialled = tokio::time::timeout(timeout, dial).await.expect("within the dial's time");
-            assert_eq!(dialled.expect("welcomed").2, 2);
-            server.look_ups.doubt("db-1.example:80");
+            let dialled = tokio::time::timeout(4 * TIMEOUT, answering(&server.look_ups, Role::Client)).await;
+            assert_eq!(dialled.expect("without waiting for the name server").expect("welcomed"), 2);
+            server.look_ups.on_failure(NAME, address);
         }
-        serving.abort();
     }
 
     #[tokio::test]
     async fn a_silent_address_does_not_hide_the_next() {
-        let timeout = Duration::from_millis(400);
-        let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
-        silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
-        let silent = silent.listen(1).expect("it listens");
-        let silent_address = silent.local_addr().expect("it has one");
-        let mut waiting = Vec::new();
-        // A full queue accepts no further connection and does not answer.
-        while let Ok(stream) = tokio::time::timeout(timeout / 4, TcpStream::connect(silent_address)).await {
-            waiting.push(stream.expect("accepted"));
+        let (_listener, _waiting, silent) = silent().await;
+        let hosts = resolving_to(&[silent, member(2).await]);
+        assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), 2);
+    }
+
+    #[tokio::test]
+    async fn a_stopped_member_does_not_hide_the_others_of_its_name_and_is_then_dialled_last() {
+        let (listener, stopped) = stopped();
+        let hosts = resolving_to(&[stopped, member(2).await, member(3).await]);
+        for expected in [2, 3, 2, 3] {
+            assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), expected);
         }
-        let next = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let next_address = next.local_addr().expect("it has one");
-        let connected = tokio::time::timeout(timeout, connect(&[silent_address, next_address], timeout)).await;
-        let stream = connected.expect("within the time").expect("the second address accepts");
-        assert_eq!(stream.peer_addr().expect("it has one"), next_address);
+        listener.set_nonblocking(true).expect("an option");
+        assert_eq!(listener.incoming().take_while(Result::is_ok).count(), 1, "dials of the stopped member");
+    }
+
+    #[tokio::test]
+    async fn a_callback_connection_reaches_the_member_that_got_the_requests() {
+        let hosts = resolving_to(&[member(1).await, member(2).await, member(3).await]);
+        for expected in [1, 2, 3, 1] {
+            assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), expected);
+            assert_eq!(answering(&hosts, Role::Callback).await.expect("welcomed"), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_process_counts_as_gone_only_if_it_listens_at_none_of_its_addresses() {
+        let ((_listener, stopped), (_first, first), (_second, second)) = (stopped(), closed(), closed());
+        for (addresses, is_gone) in [([stopped, first], false), ([first, stopped], false), ([first, second], true)] {
+            let error = answering(&resolving_to(&addresses), Role::Peer).await.expect_err("no member answers");
+            assert_eq!(error.is_connection_refused(), is_gone, "{error}");
+        }
     }
 }

@@ -30,6 +30,7 @@
 //! - Certificates are checked when a connection is made. An open connection may outlive its
 //!   certificate, and there are no revocation lists.
 //! - Both ends must have the same [`VERSION`].
+//! - A listener waits [`HELLO_TIMEOUT`] for the TLS handshake, so round trips must be shorter.
 #![forbid(unsafe_code)]
 
 mod codec;
@@ -55,4 +56,4 @@ pub use endpoint::{Endpoint, EndpointError};
 pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welcome};
 pub use listener::Listener;
 pub use standby::STANDBY_REVISION;
-pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name};
+pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};

@@ -7,14 +7,20 @@
 //!
 //! Each look-up has its own thread, because it cannot be cancelled. On a thread of the runtime, it
 //! would delay the end of the runtime.
+//!
+//! A name may have several addresses. The table also remembers which of them answered last, and
+//! which have failed.
+//!
+//! Each process has its own table. A forked child does not have its parent's threads, so it would
+//! wait for ever for their look-ups and their mutexes.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use once_cell::race::OnceBox;
 use tokio::sync::watch;
 
 /// Longest wait for the first answer about a name. The system asks the second name server after 5
@@ -25,18 +31,63 @@ const FRESH: Duration = Duration::from_secs(5);
 /// Most names that are remembered, and so most look-ups at the same time. A cluster has fewer
 /// members.
 const NAMES_MAX: usize = 64;
+/// Time for which an address that failed is dialled after the others.
+const AVOIDED: Duration = Duration::from_secs(10);
 
-/// The look-ups of this process.
-pub(crate) static HOSTS: LazyLock<LookUps> =
-    LazyLock::new(|| LookUps::new(|address| Ok(address.to_socket_addrs()?.collect())));
+/// Returns the look-ups of this process.
+pub(crate) fn of_this_process() -> &'static LookUps {
+    static FIRST: OnceBox<Generation> = OnceBox::new();
+    last_generation(&FIRST, std::process::id(), |address| Ok(address.to_socket_addrs()?.collect()))
+}
+
+/// The look-ups of one process in a chain of forks. Unlike `OnceLock`, `OnceBox` never waits for
+/// another thread.
+struct Generation {
+    process: u32,
+    look_ups: LookUps,
+    child: OnceBox<Generation>,
+}
+
+/// Returns the look-ups at the end of the chain, after adding some if those belong to an ancestor.
+fn last_generation(
+    mut next: &OnceBox<Generation>,
+    process: u32,
+    resolve: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Clone + Send + Sync + 'static,
+) -> &LookUps {
+    let new = || Box::new(Generation { process, look_ups: LookUps::new(resolve.clone()), child: OnceBox::new() });
+    loop {
+        let generation = next.get_or_init(new);
+        if generation.process == process && generation.child.get().is_none() {
+            return &generation.look_ups;
+        }
+        next = &generation.child;
+    }
+}
+
+/// Which address of a name is dialled first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// The one that answered last.
+    Same,
+    /// The one after it.
+    Next,
+}
 
 /// Blocks until the addresses of `HOST:PORT` are known.
 type Resolve = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 type Resolved = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
+/// The mutex is the standard one, because all mutexes of `parking_lot` share wait queues, which a
+/// fork copies.
+type Names = Mutex<BTreeMap<String, Name>>;
+
+fn lock(names: &Names) -> MutexGuard<'_, BTreeMap<String, Name>> {
+    names.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 pub(crate) struct LookUps {
-    names: Arc<Mutex<BTreeMap<String, Name>>>,
+    names: Arc<Names>,
     resolve: Arc<Resolve>,
 }
 
@@ -49,6 +100,16 @@ struct Name {
     started_at: Instant,
     /// Result of the last look-up. The sender lives as long as the look-up's thread.
     result: watch::Receiver<Option<Resolved>>,
+    dials: Dials,
+}
+
+/// Results of the dials to a name.
+#[derive(Default)]
+struct Dials {
+    /// Address that answered last.
+    answered: Option<SocketAddr>,
+    /// Addresses that failed within [`AVOIDED`], with the time of the failure.
+    failed: BTreeMap<SocketAddr, Instant>,
 }
 
 impl Name {
@@ -74,7 +135,7 @@ impl LookUps {
             return Ok(vec![address]);
         }
         let (known, started_at, mut result) = {
-            let mut names = self.names.lock();
+            let mut names = lock(&self.names);
             let name = self.look_up(&mut names, address)?;
             if name.is_fresh() {
                 return Ok(name.addresses.clone());
@@ -105,8 +166,8 @@ impl LookUps {
         if !names.get(address).is_some_and(|name| name.is_fresh() || name.is_being_looked_up()) {
             make_room(names, address)?;
             let result = self.start(address)?;
-            let addresses = names.remove(address).map_or_else(Vec::new, |name| name.addresses);
-            let name = Name { addresses, resolved_at: None, started_at: Instant::now(), result };
+            let (addresses, dials) = names.remove(address).map(|name| (name.addresses, name.dials)).unwrap_or_default();
+            let name = Name { addresses, resolved_at: None, started_at: Instant::now(), result, dials };
             names.insert(address.to_owned(), name);
         }
         Ok(names.get_mut(address).expect("a missing name was added"))
@@ -118,7 +179,7 @@ impl LookUps {
         let (names, resolve, address) = (Arc::clone(&self.names), Arc::clone(&self.resolve), address.to_owned());
         let work = move || {
             let result = resolve(&address).map_err(Arc::new);
-            if let Some(name) = names.lock().get_mut(&address) {
+            if let Some(name) = lock(&names).get_mut(&address) {
                 match &result {
                     Ok(addresses) => (name.addresses, name.resolved_at) = (addresses.clone(), Some(Instant::now())),
                     Err(error) if is_temporary(error) => {}
@@ -131,10 +192,30 @@ impl LookUps {
         Ok(receiver)
     }
 
-    /// Reports that a dial to the name's addresses failed. The next dial looks the name up again.
-    pub(crate) fn doubt(&self, address: &str) {
-        if let Some(name) = self.names.lock().get_mut(address) {
+    /// Puts the addresses of a name into the order in which they are dialled.
+    pub(crate) fn arrange(&self, name: &str, addresses: &mut [SocketAddr], turn: Turn) {
+        let mut names = lock(&self.names);
+        let Some(Name { dials, .. }) = names.get_mut(name) else { return };
+        if let Some(index) = addresses.iter().position(|address| Some(*address) == dials.answered) {
+            addresses.rotate_left(index + usize::from(turn == Turn::Next));
+        }
+        dials.failed.retain(|_, failed_at| failed_at.elapsed() < AVOIDED);
+        addresses.sort_by_key(|address| dials.failed.get(address).copied());
+    }
+
+    /// Notes that a member answered at an address of the name.
+    pub(crate) fn on_answer(&self, name: &str, address: SocketAddr) {
+        if let Some(Name { dials, .. }) = lock(&self.names).get_mut(name) {
+            dials.answered = Some(address);
+            dials.failed.remove(&address);
+        }
+    }
+
+    /// Notes that a dial to an address of the name failed. The next dial looks the name up again.
+    pub(crate) fn on_failure(&self, name: &str, address: SocketAddr) {
+        if let Some(name) = lock(&self.names).get_mut(name) {
             name.resolved_at = None;
+            name.dials.failed.insert(address, Instant::now());
         }
     }
 }
@@ -180,7 +261,7 @@ pub(crate) mod tests {
     impl NameServer {
         pub(crate) fn start() -> NameServer {
             let (to_answer, answers) = mpsc::channel();
-            let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
+            let (answers, asked) = (parking_lot::Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
             let count = Arc::clone(&asked);
             let look_ups = LookUps::new(move |_| {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -207,7 +288,7 @@ pub(crate) mod tests {
         assert_eq!((both.0.expect("an answer"), both.1.expect("an answer")), (vec![AT], vec![AT]));
         server.look_ups.find("host:1", TIMEOUT).await.expect("known");
         assert_eq!(server.asked(), 1);
-        server.look_ups.doubt("host:1");
+        server.look_ups.on_failure("host:1", AT);
         server.answers(Ok(AT));
         server.look_ups.find("host:1", TIMEOUT).await.expect("an answer");
         assert_eq!(server.asked(), 2);
@@ -222,9 +303,28 @@ pub(crate) mod tests {
         server.look_ups.find("host:1", TIMEOUT).await.expect("an answer");
         let gone = "failed to lookup address information: Name or service not known";
         for (answer, found) in [("Temporary failure in name resolution", Some(vec![AT])), (gone, None), (gone, None)] {
-            server.look_ups.doubt("host:1");
+            server.look_ups.on_failure("host:1", AT);
             server.answers(Err(answer));
             assert_eq!(server.look_ups.find("host:1", TIMEOUT).await.ok(), found, "{answer}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_forked_child_waits_neither_for_the_look_ups_nor_for_the_mutex_of_its_parent() {
+        let chain = OnceBox::new();
+        let (_never, answer) = mpsc::channel::<()>();
+        let answer = Arc::new(parking_lot::Mutex::new(answer));
+        let parent =
+            last_generation(&chain, 1, move |_| answer.lock().recv().map(|()| Vec::new()).map_err(io::Error::other));
+        let mut held = lock(&parent.names);
+        parent.look_up(&mut held, "host:1").expect("it runs");
+        std::mem::forget(held);
+        // The last one has the id of an ancestor that has ended.
+        for process in [2, 3, 1] {
+            let child = last_generation(&chain, process, |_| Ok(vec![AT]));
+            assert!(!std::ptr::eq(child, parent));
+            assert_eq!(child.find("host:1", TIMEOUT).await.expect("an answer"), [AT]);
+            assert!(std::ptr::eq(child, last_generation(&chain, process, |_| Ok(Vec::new()))));
         }
     }
 
@@ -232,13 +332,13 @@ pub(crate) mod tests {
     async fn the_number_of_names_and_threads_is_limited() {
         let server = NameServer::start();
         let LookUps { names, .. } = &server.look_ups;
-        let find = |number: usize| server.look_ups.look_up(&mut names.lock(), &number.to_string()).map(drop);
+        let find = |number: usize| server.look_ups.look_up(&mut lock(names), &number.to_string()).map(drop);
         (0..NAMES_MAX).for_each(|number| find(number).expect("there is room"));
         assert!(find(NAMES_MAX).is_err(), "all of them are being looked up");
         server.answers(Ok(AT));
         while find(NAMES_MAX).is_err() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(names.lock().len(), NAMES_MAX);
+        assert_eq!(lock(names).len(), NAMES_MAX);
     }
 }

@@ -17,7 +17,8 @@
 //!
 //! **Timeouts.** A dead host does not answer a dial. The client waits for it at most a fraction of
 //! the lease, so that it reaches the next server in time. After a round of such timeouts the next
-//! ones are twice as long, so that a client succeeds on a slow network. Servers that answer without
+//! ones are twice as long, so that a client succeeds on a slow network. After a success they are as
+//! long as the last dial needed, if the caller has reported that time. Servers that answer without
 //! being primary do not count as silent. During an election they answer many times in a short time.
 //! If they counted, the timeouts would soon reach the lease, and one dead host could use all of it.
 
@@ -34,8 +35,13 @@ const AVOIDED_ROUNDS: usize = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 /// Longest pause, and so the longest time until a client finds a new primary.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for a connection and its welcome.
+/// Longest timeout of a first dial. Only silent servers and slow dials make it longer.
 pub const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+/// Longest timeout after silent rounds.
+const GROWN_TIMEOUT_MAX: Duration = Duration::from_secs(8);
+/// A timeout grows above [`DIAL_TIMEOUT_MAX`] only while this many fit into the lease. A session
+/// would not survive on a slower link.
+const GROWN_DIALS_IN_LEASE: u32 = 3;
 /// Dials that fit into one lease. With more servers than this, each dial gets a smaller part of the
 /// lease.
 const DIALS_IN_LEASE: usize = 5;
@@ -75,6 +81,8 @@ pub struct Route {
     since_success: usize,
     /// Dials since the last success that timed out.
     silences: usize,
+    /// Duration of the last successful dial.
+    last_dial: Duration,
     tried: Vec<Tried>,
 }
 
@@ -90,6 +98,7 @@ impl Route {
             avoided: None,
             since_success: 0,
             silences: 0,
+            last_dial: Duration::ZERO,
             tried: Vec::new(),
         })
     }
@@ -127,7 +136,14 @@ impl Route {
     pub fn dial_timeout(&self, lease: Duration) -> Duration {
         let silent_rounds = self.silences / self.endpoints.len();
         let dials = u32::try_from(DIALS_IN_LEASE.max(self.endpoints.len() + 2)).unwrap_or(u32::MAX);
-        (lease / dials).saturating_mul(1 << silent_rounds.min(10)).min(DIAL_TIMEOUT_MAX)
+        let first = (lease / dials).min(DIAL_TIMEOUT_MAX).max(self.last_dial);
+        let longest = (lease / GROWN_DIALS_IN_LEASE).clamp(DIAL_TIMEOUT_MAX, GROWN_TIMEOUT_MAX);
+        first.saturating_mul(1 << silent_rounds.min(10)).min(longest)
+    }
+
+    /// A dial succeeded after this time. Later dials get as much for each of their round trips.
+    pub fn on_dialled(&mut self, took: Duration) {
+        self.last_dial = took;
     }
 
     /// Returns a server other than `current`. `own_address` is the address that the current server
@@ -234,10 +250,21 @@ mod tests {
             timeouts
         };
         assert_eq!(timeouts(1_000, 8), [200, 200, 400, 400, 800, 800, 1_000, 1_000]);
-        assert_eq!(timeouts(10_000, 3), [1_000, 1_000, 1_000]);
+        assert_eq!(timeouts(15_000, 8), [1_000, 1_000, 2_000, 2_000, 4_000, 4_000, 5_000, 5_000]);
+        assert_eq!(timeouts(3_600_000, 10)[9], 8_000);
         assert_eq!(timeouts(500, 1), [100]);
         let all_dead: u128 = timeouts(600, 2).iter().sum();
         assert!(all_dead < 600, "every server is asked before the lease ends");
+    }
+
+    #[test]
+    fn the_timeout_that_a_slow_link_needs_outlasts_a_success() {
+        let (mut route, lease) = (route(&[1, 2]), Duration::from_secs(15));
+        for (took_ms, timeout_ms) in [(2_400, 2_400), (60_000, 5_000), (3, 1_000)] {
+            route.on_dialled(Duration::from_millis(took_ms));
+            route.on_success();
+            assert_eq!(route.dial_timeout(lease).as_millis(), timeout_ms);
+        }
     }
 
     #[test]

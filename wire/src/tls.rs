@@ -29,6 +29,7 @@ use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
+pub use self::files::read_identity;
 pub(crate) use self::files::{is_valid_for, list, names};
 
 /// The TLS files of a process, all in PEM, and the name of its cluster.

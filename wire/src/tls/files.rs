@@ -30,9 +30,7 @@ fn content(path: &Path, problem: String) -> TlsError {
 impl TlsFiles {
     pub(super) fn read(&self, member: Option<u64>) -> Result<Sides, TlsError> {
         let wrong_authority = |problem: String| content(&self.authority, problem);
-        let chain = pem::certificates(bytes(&self.certificate)?).map_err(|error| content(&self.certificate, error))?;
-        let chain: Vec<_> = chain.into_iter().map(|(_, certificate)| certificate).collect();
-        let key = pem::private_key(bytes(&self.key)?).map_err(|error| content(&self.key, error))?;
+        let (chain, key) = read_identity(&self.certificate, &self.key)?;
         let mut roots = RootCertStore::empty();
         for (line, root) in pem::certificates(bytes(&self.authority)?).map_err(wrong_authority)? {
             let added = roots.add(root);
@@ -41,7 +39,6 @@ impl TlsFiles {
         let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let verifier = verifier.build().map_err(|error| wrong_authority(error.to_string()))?;
-        self.check_key(&chain, &key)?;
         self.check_client_use(&chain, &*verifier)?;
         if let Some(member) = member {
             self.check_names(&chain[0], member)?;
@@ -59,43 +56,6 @@ impl TlsFiles {
         let mut client = client.with_client_auth_cert(chain, key).map_err(unfit)?;
         client.resumption = Resumption::disabled();
         Ok(Sides { server: Arc::new(server), client: Arc::new(client) })
-    }
-
-    /// The key must belong to the first certificate.
-    fn check_key(&self, chain: &[CertificateDer<'static>], key: &PrivateKeyDer<'_>) -> Result<(), TlsError> {
-        let key = ring::sign::any_supported_type(key).map_err(|_| {
-            let supported = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, or Ed25519";
-            content(&self.key, format!("this private key cannot be used; make one of a supported kind: {supported}"))
-        })?;
-        EndEntityCert::try_from(&chain[0]).map_err(|error| {
-            let problem = match error {
-                // `openssl x509 -req` makes such a certificate if it gets no file with extensions.
-                webpki::Error::UnsupportedCertVersion => {
-                    "this certificate has version 1, which has no DNS names; make one with subjectAltName".into()
-                }
-                webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
-                    "this certificate is damaged; copy the whole file".into()
-                }
-                error => format!("this certificate cannot be used: {error}"),
-            };
-            content(&self.certificate, problem)
-        })?;
-        let fits = |certificate: &CertificateDer<'static>| {
-            CertifiedKey::new(vec![certificate.clone()], Arc::clone(&key)).keys_match().is_ok()
-        };
-        match chain.iter().position(fits) {
-            Some(0) => Ok(()),
-            Some(index) => {
-                let place = index + 1;
-                let problem = format!("the certificate of the private key is number {place} in the file; put it first");
-                Err(content(&self.certificate, problem))
-            }
-            None => {
-                let certificate = self.certificate.display();
-                let problem = format!("this is not the private key of {certificate}; is it the certificate's key?");
-                Err(content(&self.key, problem))
-            }
-        }
     }
 
     fn check_client_use(
@@ -136,6 +96,61 @@ impl TlsFiles {
             }
         }
         Ok(())
+    }
+}
+
+/// Reads a certificate with its intermediate certificates, and its private key, from PEM files.
+///
+/// # Errors
+/// A file cannot be read or is damaged, or the key does not belong to the first certificate.
+pub fn read_identity(
+    certificate: &Path,
+    key: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+    let chain = pem::certificates(bytes(certificate)?).map_err(|error| content(certificate, error))?;
+    let chain: Vec<_> = chain.into_iter().map(|(_, certificate)| certificate).collect();
+    let private_key = pem::private_key(bytes(key)?).map_err(|error| content(key, error))?;
+    check_key((certificate, &chain), (key, &private_key))?;
+    Ok((chain, private_key))
+}
+
+/// The key must belong to the first certificate.
+fn check_key(
+    (chain_path, chain): (&Path, &[CertificateDer<'static>]),
+    (key_path, key): (&Path, &PrivateKeyDer<'_>),
+) -> Result<(), TlsError> {
+    let key = ring::sign::any_supported_type(key).map_err(|_| {
+        let supported = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, or Ed25519";
+        content(key_path, format!("this private key cannot be used; make one of a supported kind: {supported}"))
+    })?;
+    EndEntityCert::try_from(&chain[0]).map_err(|error| {
+        let problem = match error {
+            // `openssl x509 -req` makes such a certificate if it gets no file with extensions.
+            webpki::Error::UnsupportedCertVersion => {
+                "this certificate has version 1, which has no DNS names; make one with subjectAltName".into()
+            }
+            webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
+                "this certificate is damaged; copy the whole file".into()
+            }
+            error => format!("this certificate cannot be used: {error}"),
+        };
+        content(chain_path, problem)
+    })?;
+    let fits = |certificate: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![certificate.clone()], Arc::clone(&key)).keys_match().is_ok()
+    };
+    match chain.iter().position(fits) {
+        Some(0) => Ok(()),
+        Some(index) => {
+            let position = index + 1;
+            let problem = format!("the certificate of the private key is number {position} in the file; put it first");
+            Err(content(chain_path, problem))
+        }
+        None => {
+            let certificate = chain_path.display();
+            let problem = format!("this is not the private key of {certificate}; is it the certificate's key?");
+            Err(content(key_path, problem))
+        }
     }
 }
 

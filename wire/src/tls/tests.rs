@@ -186,7 +186,9 @@ fn a_side_without_tls_is_named_in_the_error() {
         let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
         let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
-        let line = dial(&endpoint, &HELLO, DEADLINE).await.expect_err("refused").to_string();
+        let error = dial(&endpoint, &HELLO, DEADLINE).await.expect_err("refused");
+        assert!(error.wants_tls(), "{error}");
+        let line = error.to_string();
         assert!(line.contains("the other side speaks TLS, this side does not"), "{line}");
         let line = outcomes.recv().await.expect("an outcome").expect_err("refused");
         assert!(line.contains("does not speak TLS"), "{line}");
@@ -202,6 +204,28 @@ fn a_side_without_tls_is_named_in_the_error() {
         assert!(line.contains("the other side speaks TLS"), "{line}");
         let line = refused(dialled.expect_err("refused"));
         assert!(line.contains("does the other side speak TLS?"), "{line}");
+    });
+}
+
+#[test]
+fn the_timeout_of_a_dial_applies_to_each_round_trip() {
+    const ROUND_TRIP: Duration = Duration::from_millis(1200);
+    run(async {
+        let ca = ca("ours");
+        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
+        let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
+        let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
+        let at = Endpoint::Tcp(listener.address().expect("a port").to_string());
+        let serving = async {
+            let connection = listener.accept().await.expect("a connection");
+            tokio::time::sleep(ROUND_TRIP).await;
+            let mut connection = connection.secured(&member).await.expect("a handshake");
+            connection.read_hello().await.expect("a hello");
+            tokio::time::sleep(ROUND_TRIP).await;
+            connection.welcome(&Welcome::Accepted { cluster: 7, member: 1 }).await.expect("written");
+        };
+        let dial = dial_with(Some((&client, Expected::AnyMember)), &at, &HELLO, 2 * ROUND_TRIP);
+        assert_eq!(tokio::join!(dial, serving).0.expect("welcomed").2, 1);
     });
 }
 
