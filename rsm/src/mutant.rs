@@ -60,6 +60,8 @@ pub enum Mutant {
     RingOldBound,
     /// S14: the mirror record names a memory that holds less than the member acknowledged.
     RingAnyRecord,
+    /// Timeouts do not grow with slow disks and links.
+    FixedPatience,
     /// Paxos: an acceptor answers before its promise or vote is stored.
     PaxosAnswersBeforePersist,
     /// Paxos: a member may vote under any incarnation.
@@ -73,7 +75,7 @@ pub enum Mutant {
 }
 
 /// The bugs that any durability mode can show, with their names on the command line.
-pub const MUTANTS: [(&str, Mutant); 28] = [
+pub const MUTANTS: [(&str, Mutant); 29] = [
     ("speaks-before-entered", Mutant::SpeaksBeforeEntered),
     ("no-barrier", Mutant::NoBarrier),
     ("syncing-counts", Mutant::SyncingCounts),
@@ -102,6 +104,7 @@ pub const MUTANTS: [(&str, Mutant); 28] = [
     ("backups-never-execute", Mutant::BackupsNeverExecute),
     ("takes-late-transfers", Mutant::TakesLateTransfers),
     ("transfer-forgets", Mutant::TransferForgets),
+    ("fixed-patience", Mutant::FixedPatience),
 ];
 
 /// The bugs that only the durability mode `ring` can show.

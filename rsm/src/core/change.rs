@@ -74,8 +74,8 @@ pub enum ChangeError {
     /// The change was refused, with the reason in one line.
     #[error("{0}")]
     Refused(String),
-    /// This member stopped being primary after it had proposed the change. The change may still be
-    /// made.
-    #[error("the primary changed while the change was under way")]
+    /// The change was proposed, but the primary changed or the decision took too long. The change
+    /// may still be made.
+    #[error("the change is not decided yet, and may still be made")]
     Unknown,
 }

@@ -250,7 +250,8 @@ pub struct Settings {
     pub log_capacity_bytes: usize,
 }
 
-/// Timers, in µs. They influence delays, not safety.
+/// Timers, in µs. They influence delays, not safety. Timeouts for flushes and for the steps of a view
+/// change start at these values, and grow with slow disks and links.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Time between two ticks of the shell.

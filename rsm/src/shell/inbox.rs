@@ -59,6 +59,8 @@ pub(super) enum Request {
     },
     Unreachable(MemberId, Option<Incarnation>),
     HandOver(Option<MemberId>),
+    /// Hands over to this member. The reply is the view in which that is proposed, if it is.
+    Promote(MemberId, oneshot::Sender<Option<u64>>),
     Change(Change, oneshot::Sender<Changed>),
     Visit(Visit),
     /// Another member has lost its memory and asks for a copy of its log.

@@ -1,15 +1,19 @@
 //! A planned change of the primary.
 //!
 //! The primary proposes the next view with the chosen member as primary, as it does when it stops.
-//! The caller learns the result from the next view.
+//! The caller learns the result from the next view. Until that view is known, a proposal may still be
+//! decided (S11). So a promotion is refused only if it was not proposed, or if another view came first.
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use super::Handle;
+use super::inbox::Request;
 use crate::{ChangeError, Kind, MemberId, SlotState, View};
 
-/// Maximum time to wait for the next view. Normally it takes some milliseconds.
-const PROMOTION_MAX: Duration = Duration::from_secs(3);
+/// Maximum time to wait for the next view. It takes four flushes and two round trips.
+const PROMOTION_MAX: Duration = Duration::from_secs(10);
 
 impl Handle {
     /// Makes `member` the primary, if this member is primary now. Returns the number of the view in
@@ -17,7 +21,7 @@ impl Handle {
     ///
     /// # Errors
     /// This member is not primary, the change was refused, or the result is unknown. See
-    /// [`ChangeError`].
+    /// [`ChangeError`]. After an unknown result, the call can be repeated.
     pub async fn promote(&self, member: MemberId) -> Result<u64, ChangeError> {
         let status = self.status();
         let Some(view) = status.view.clone().filter(|_| status.is_primary) else {
@@ -29,18 +33,20 @@ impl Handle {
         }
         is_fit(&view, member).map_err(ChangeError::Refused)?;
         let mut changes = self.status_changes();
-        if !status.serving || !self.hand_over(Some(member)) {
+        let (reply, answer) = oneshot::channel();
+        if !status.serving || !self.shared.inbox.request(Request::Promote(member, reply)) {
             return Err(ChangeError::ViewChanging);
         }
-        let is_later = |later: &View| later.number > view.number;
-        let next = changes.wait_for(|status| status.view.as_ref().is_some_and(is_later));
-        let Ok(next) = tokio::time::timeout(PROMOTION_MAX, next).await else {
-            return Err(ChangeError::Refused(format!(
-                "member {member} did not become primary within {PROMOTION_MAX:?}: it does not answer, \
-                 it is too far behind, or the members are still deciding. Check the status"
-            )));
+        let decided = async {
+            let Some(proposed_in) = answer.await.map_err(|_| ChangeError::Unknown)? else {
+                return Err(ChangeError::Refused(format!(
+                    "member {member} does not answer, or the primary is changing already. Check the status"
+                )));
+            };
+            let next = changes.wait_for(|status| status.view.as_ref().is_some_and(|view| view.number > proposed_in));
+            Ok(next.await.ok().and_then(|status| status.view.clone()))
         };
-        match next.ok().and_then(|status| status.view.clone()) {
+        match tokio::time::timeout(PROMOTION_MAX, decided).await.map_err(|_| ChangeError::Unknown)?? {
             Some(next) if next.primary == member => Ok(next.number),
             Some(next) => Err(ChangeError::Refused(format!(
                 "view {} was decided first, with member {} as its primary: try again",

@@ -123,6 +123,7 @@ impl RepairThread<'_> {
             | Request::Message { .. }
             | Request::Unreachable(..)
             | Request::HandOver(_)
+            | Request::Promote(..)
             | Request::Wake => {}
         }
     }

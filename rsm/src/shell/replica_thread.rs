@@ -20,6 +20,7 @@ use super::inbox::{Ending, Inbox, Request};
 use super::mirroring::RingPart;
 use super::statistics::SnapshotTimer;
 use super::waiters::Waiters;
+use crate::core::replica::FailedAttempt;
 use crate::shell::net::link::Links;
 use crate::shell::storage::log_writer::Writer;
 use crate::shell::storage::store::RecordStore;
@@ -38,6 +39,9 @@ const HELD_MAX_MESSAGES: usize = 4096;
 const SNAPSHOT_WAITERS_MAX: usize = 16;
 /// Maximum age of the published status while the member is busy, in µs.
 const STATUS_MAX_AGE: Micros = 2_000;
+
+/// Number of successive failed attempts that are all logged.
+const FAILURES_LOGGED: u32 = 8;
 
 /// The member's clock, in µs since its start.
 #[derive(Clone, Copy)]
@@ -160,6 +164,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.writer.on_tick(&self.inbox);
             self.step(Input::Tick);
             self.tick_ring();
+            self.replica.take_failed_attempt().into_iter().for_each(log_failed_attempt);
         }
         self.finish_round()
     }
@@ -218,6 +223,7 @@ impl<S: RecordStore> ReplicaThread<S> {
                 self.on_ring_gone(member, incarnation);
             }
             Request::HandOver(to) => self.step(Input::HandOver { to }),
+            Request::Promote(member, reply) => self.on_promote(member, reply),
             Request::Change(change, reply) => {
                 let tag = self.state.waiters.change(reply);
                 self.step(Input::Change { tag, change });
@@ -230,6 +236,13 @@ impl<S: RecordStore> ReplicaThread<S> {
             // Read the values before the next requests of this round are handled.
             Request::Wake => self.take_durable(),
         }
+    }
+
+    fn on_promote(&mut self, member: MemberId, reply: oneshot::Sender<Option<u64>>) {
+        let view = self.replica.view().map(|view| view.number);
+        self.step(Input::HandOver { to: Some(member) });
+        // The caller may have gone.
+        let _ = reply.send(view.filter(|_| self.replica.has_proposed_as_primary(member)));
     }
 
     /// Adds a caller that waits for a snapshot. Drops its channel if no snapshot can be taken or
@@ -298,6 +311,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     fn carry_out(&mut self, mut output: Output) -> bool {
         if let Some(line) = output.fault {
+            self.publish(true); // It says whether the member was removed.
             self.inbox.fail(line);
             return false;
         }
@@ -397,6 +411,13 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.watch_outgoing(&message);
         self.catch_up.on_sent(&message);
         self.links.send(to, message);
+    }
+}
+
+/// Logs the first failed attempts of an election, and then ever fewer.
+fn log_failed_attempt(FailedAttempt { setback, failures, timeout, flush }: FailedAttempt) {
+    if failures <= FAILURES_LOGGED || failures.is_power_of_two() {
+        tracing::warn!(failures, next_timeout_ms = timeout / 1000, flush_ms = flush / 1000, "{setback}");
     }
 }
 

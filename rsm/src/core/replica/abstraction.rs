@@ -11,7 +11,7 @@
 //! |---|---|
 //! | all times, and the delays of a proposal | the given time |
 //! | members that were heard | all members of the view |
-//! | the random generator and the counts of failed attempts | their initial values |
+//! | the random generator, measured times and the counts of failed attempts | their initial values |
 //! | rounds of a leaving member | one, so it never gives up |
 //! | a suspicion without a proposal | dropped, because a later tick suspects again |
 //! | record numbers | lowered by the last durable one, because only their order matters |
@@ -22,6 +22,7 @@
 //! Everything else stays. The checker compares the whole `Debug` text. So a field that is missing
 //! here can only keep equal states apart. It can never merge different ones.
 
+use super::pace::{Backoff, Pace};
 use super::random::Random;
 use super::roles::{Primary, Role};
 use super::{Replica, views};
@@ -35,6 +36,7 @@ impl<M: StateMachine> Replica<M> {
         self.state.forget_hashes();
         self.contacts.forget_time(now, self.others());
         self.election.forget_time(now);
+        self.pace = Pace::default();
         self.snapshot_asked_at = 0;
         if let Some(change) = &mut self.change {
             change.forget_time(now);
@@ -72,6 +74,7 @@ fn forget_time_of_primary(primary: &mut Primary, now: Micros) {
     primary.differing.clear();
     for progress in primary.progress.values_mut() {
         (progress.moved_at, progress.heard_at, progress.fetches_until) = (now, now, 0);
+        progress.backoff = Backoff::default();
     }
     for (_, asked) in primary.joins.values_mut() {
         *asked = (*asked).min(views::JOINS_NEEDED);

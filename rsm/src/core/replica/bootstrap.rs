@@ -17,12 +17,13 @@ use std::collections::BTreeSet;
 
 use paxos::Decree;
 
+use super::pace::Setback;
 use super::roles::{Bootstrapper, Role};
 use super::{Identity, Replica};
 use crate::{Bootstrap, ClusterId, Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachine, View};
 
-/// If not all members have stored view 1 after this many retransmit times, the bootstrap starts
-/// again.
+/// Shortest timeout for all members to store view 1, in retransmit times. After it, the bootstrap
+/// starts again.
 const BOOTSTRAP_PATIENCE: u64 = 20;
 /// Retransmit times between two requests to be listed.
 const JOIN_PATIENCE: u64 = 2;
@@ -36,7 +37,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         bootstrap.asked_at = Some(now);
-        if bootstrap.proposal.as_ref().is_some_and(|(_, since, _)| now > since + BOOTSTRAP_PATIENCE * retransmit) {
+        let shortest = BOOTSTRAP_PATIENCE * retransmit;
+        if bootstrap.proposal.as_ref().is_some_and(|(_, since, _)| now > since + self.pace.timeout(shortest)) {
+            self.pace.fail(Setback::BootstrapOverdue, shortest);
             *bootstrap = Bootstrapper { asked_at: Some(now), ..Bootstrapper::default() };
         }
         let message = match &bootstrap.proposal {
@@ -170,10 +173,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn put_in_force_if_all_stored(&mut self, now: Micros, out: &mut Output) {
-        let Role::Bootstrapping(Bootstrapper { proposal: Some((view, _, stored)), .. }) = &self.role else { return };
+        let Role::Bootstrapping(Bootstrapper { proposal: Some((view, since, stored)), .. }) = &self.role else {
+            return;
+        };
         let all = view.slots.iter().all(|slot| slot.member == self.identity.member || stored.contains(&slot.member));
         if all {
             let view = view.clone();
+            self.pace.allow(2 * now.saturating_sub(*since)); // That was one step, and the next may be slower.
             self.learn_first_view(now, view.clone(), out);
             let record_number = self.records.last();
             for member in self.others_configured() {

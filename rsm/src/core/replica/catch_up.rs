@@ -22,14 +22,15 @@
 use std::sync::Arc;
 
 use super::Replica;
+use super::pace::Backoff;
 use super::roles::{Phase, Role};
 use crate::core::limits::{CHUNK_MAX_BYTES, SNAPSHOT_MAX_BYTES};
 use crate::core::log::Log;
 use crate::mutant::{self, Mutant};
 use crate::{MemberId, Message, Micros, Output, Record, RecordNumber, SnapshotImage, StateMachine, Viewstamp};
 
-/// A member that was offered a snapshot and does not ask for it within this many retransmit times
-/// gets entries instead.
+/// A member that was offered a snapshot and does not ask for it within this many intervals of its
+/// back-off gets entries instead.
 const FETCH_PATIENCE: u64 = 3;
 
 /// A snapshot that is being fetched from another member.
@@ -46,6 +47,8 @@ pub(super) struct Transfer {
     /// The part that has arrived.
     image: SnapshotImage,
     asked_at: Micros,
+    /// Interval after which a request is repeated.
+    backoff: Backoff,
 }
 
 impl Transfer {
@@ -56,7 +59,7 @@ impl Transfer {
     /// Sets the time of the last request to `now`, and lowers the number of the record.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros, by: RecordNumber) {
-        self.asked_at = now;
+        (self.asked_at, self.backoff) = (now, Backoff::default());
         self.reserved = self.reserved.saturating_sub(by);
     }
 }
@@ -112,13 +115,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The member is fetching a snapshot, so it gets no entries for the next [`FETCH_PATIENCE`]
-    /// retransmit times.
+    /// intervals.
     fn expect_fetches(&mut self, now: Micros, from: MemberId) {
-        let until = now + FETCH_PATIENCE * self.settings.timing.retransmit;
+        let retransmit = self.settings.timing.retransmit;
         if let Role::Primary(primary) = &mut self.role
             && let Some(progress) = primary.progress.get_mut(&from)
         {
-            progress.fetches_until = until;
+            progress.fetches_until = now + FETCH_PATIENCE * progress.backoff.interval(retransmit);
         }
     }
 
@@ -167,12 +170,14 @@ impl<M: StateMachine> Replica<M> {
                 }
                 // The same snapshot from another member or in another view. The pieces that have
                 // arrived stay valid.
-                (transfer.from, transfer.view) = (from, view);
+                (transfer.from, transfer.view, transfer.backoff) = (from, view, Backoff::default());
             }
             _ => {
                 let reserved = self.persist(Record::Reserve { viewstamp, bytes: size_bytes }, out);
                 let image = SnapshotImage::new(viewstamp);
-                self.transfer = Some(Transfer { from, view, size_bytes, hash, reserved, image, asked_at: now });
+                let backoff = Backoff::default();
+                self.transfer =
+                    Some(Transfer { from, view, size_bytes, hash, reserved, image, asked_at: now, backoff });
             }
         }
         if !self.install_if_complete(now, out) {
@@ -201,8 +206,11 @@ impl<M: StateMachine> Replica<M> {
         let retransmit = self.settings.timing.retransmit;
         let (view, executed) = (self.view_number(), self.state.executed());
         self.transfer.take_if(|transfer| transfer.image.viewstamp.op <= executed.op);
-        if self.transfer.as_ref().is_some_and(|transfer| transfer.view == view && now >= transfer.asked_at + retransmit)
+        if let Some(transfer) = &mut self.transfer
+            && transfer.view == view
+            && now >= transfer.asked_at + transfer.backoff.interval(retransmit)
         {
+            transfer.backoff.on_repeated();
             self.ask_for_chunk(now, out);
         }
     }
@@ -253,6 +261,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         transfer.image.push(bytes);
+        transfer.backoff.on_answered();
         if let Role::Primary(primary) = &mut self.role {
             primary.moved_at = now;
         }

@@ -137,6 +137,7 @@ impl<M: StateMachine> Replica<M> {
         {
             primary.is_serving = true;
             self.election.note_started();
+            self.pace.succeed();
             out.serving = Some(true);
         }
     }

@@ -11,6 +11,7 @@
 //!   S6, S7, S11).
 //! - `suspicion.rs`: when a primary is replaced, and by whom (S15).
 //! - `primary_health.rs`: a primary's ticks, its health, and when it gives up (S15).
+//! - `pace.rs`: timeouts that follow the speed of disks and links.
 //! - `execution.rs`: executing committed entries, and comparing states (S9).
 //! - `catch_up.rs`: how a member that is behind gets entries or a snapshot (S2).
 //! - `snapshots.rs`: taking snapshots (S9).
@@ -40,6 +41,7 @@ mod leaving;
 mod membership;
 mod normal;
 mod own_log;
+mod pace;
 mod primary_health;
 mod random;
 mod records;
@@ -73,6 +75,8 @@ use contacts::Contacts;
 use execution::State;
 use membership::PendingChange;
 use own_log::OwnLog;
+pub(crate) use pace::FailedAttempt;
+use pace::Pace;
 use random::Random;
 use records::Records;
 use roles::{Command, Role};
@@ -104,6 +108,7 @@ pub struct Replica<M> {
     listed_in: Option<u64>,
     contacts: Contacts,
     election: Election,
+    pace: Pace,
     /// A change of the members that an operator has asked this primary for.
     change: Option<PendingChange>,
 
@@ -140,6 +145,23 @@ impl<M: StateMachine> Replica<M> {
         self.form_batches(now, out);
         self.execute(out);
         self.tend_snapshot(out);
+        self.measure(now);
+    }
+
+    /// Measures how long flushes and commits take.
+    fn measure(&mut self, now: Micros) {
+        self.pace.flushes.observe(now, self.records.last(), self.records.durable(), 0);
+        // Entries of older views wait for the view change, and a backup hears of a commit with the
+        // next heartbeat.
+        let (last, commit) = (self.log.last(), self.log.commit());
+        if last.view == self.view_number() {
+            self.pace.commits.observe(now, last.op, commit.op, self.settings.timing.heartbeat);
+        }
+    }
+
+    /// The last attempt to get a serving primary, if it failed since the previous call.
+    pub(crate) fn take_failed_attempt(&mut self) -> Option<FailedAttempt> {
+        self.pace.take_failed_attempt(self.settings.timing.suspect)
     }
 
     fn on_tick(&mut self, now: Micros, out: &mut Output) {
@@ -343,7 +365,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn persist_control(&mut self, out: &mut Output) -> RecordNumber {
         let control = self.control();
-        self.persist(Record::Control(control), out)
+        self.records.ask_for_control(control, out)
     }
 
     fn append(&mut self, entry: Arc<Entry>, out: &mut Output) {

@@ -18,13 +18,22 @@
 use std::sync::Arc;
 
 use super::catch_up::is_shorter;
+use super::pace::Backoff;
 use super::roles::{Command, Role};
 use super::{Replica, rule};
 use crate::core::limits::{
     BATCH_MAX_BYTES, BATCH_MAX_OPS, COMMAND_MAX_BYTES, MESSAGE_MAX_BYTES, WAITING_MAX_COMMANDS, WINDOW_ENTRIES,
 };
 use crate::mutant::{self, Mutant};
-use crate::{Entry, MemberId, Message, Micros, Output, Payload, Record, Rejection, StateMachine, Tag, Viewstamp};
+use crate::{
+    Entry, MemberId, Message, Micros, Output, Payload, Record, Rejection, StateMachine, Tag, Timing, Viewstamp,
+};
+
+/// Whether a log has room for commands of clients. A quarter of it is reserved for urgent commands,
+/// barriers, and what arrives while a snapshot is written.
+pub(super) fn has_room(log_bytes: usize, capacity_bytes: usize) -> bool {
+    log_bytes <= capacity_bytes / 4 * 3
+}
 
 impl<M: StateMachine> Replica<M> {
     pub(super) fn on_submit(&mut self, tag: Tag, command: Vec<u8>, urgent: bool, out: &mut Output) {
@@ -44,10 +53,8 @@ impl<M: StateMachine> Replica<M> {
         out.answers.push((tag, Err(rejection)));
     }
 
-    /// Whether the log has room for commands of clients. A quarter of it is reserved for urgent
-    /// commands, barriers, and what arrives while a snapshot is written.
     pub(super) fn has_room(&self) -> bool {
-        self.log.bytes() <= self.settings.log_capacity_bytes / 4 * 3
+        has_room(self.log.bytes(), self.settings.log_capacity_bytes)
     }
 
     /// Whether the log has room for urgent commands. Its last eighth is reserved for barriers and
@@ -154,18 +161,26 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sends entries again that a member has not acknowledged in time.
     pub(super) fn retransmit_appends(&mut self, now: Micros, out: &mut Output) {
-        let retransmit = self.settings.timing.retransmit;
+        let Timing { retransmit, suspect, .. } = self.settings.timing;
         let mut laggards = Vec::new();
         let Role::Primary(primary) = &mut self.role else { return };
         if primary.barrier().is_none() {
             return;
         }
         for (member, progress) in &mut primary.progress {
-            let is_busy = now < (progress.moved_at + retransmit).max(progress.fetches_until);
+            let is_up = progress.was_heard(now, suspect);
+            if !is_up {
+                // The member is down and not slow. It needs the entries as soon as it is back.
+                progress.backoff = Backoff::default();
+            }
+            let is_busy = now < (progress.moved_at + progress.backoff.interval(retransmit)).max(progress.fetches_until);
             if progress.acked >= self.log.last() || is_busy {
                 continue;
             }
             progress.moved_at = now;
+            if is_up {
+                progress.backoff.on_repeated();
+            }
             progress.outstanding.clear();
             if progress.acked != Viewstamp::default() {
                 progress.sent = progress.acked;
@@ -306,6 +321,7 @@ impl<M: StateMachine> Replica<M> {
         if verified > progress.acked {
             progress.acked = verified;
             progress.moved_at = now;
+            progress.backoff.on_answered();
             progress.probe = None;
             progress.fetches_until = 0;
             if progress.sent < verified || !self.log.contains(progress.sent) {

@@ -1,5 +1,6 @@
 //! What a primary does at each tick, how it judges its own health, and how it gives up its view.
 
+use super::pace::Setback;
 use super::roles::Role;
 use super::{Replica, rule};
 use crate::core::message::Health;
@@ -17,8 +18,12 @@ impl<M: StateMachine> Replica<M> {
         if self.log.is_flushed() {
             self.records.note_idle(now);
         }
-        let lost_quorum = health.quorum_contact_ms * 1000 > timing.step_down;
-        if lost_quorum || self.records.is_stalled(now, timing.stall) || health.stalled_ms * 1000 > timing.stall {
+        if health.quorum_contact_ms * 1000 > timing.step_down {
+            self.pace.fail(Setback::MajoritySilent, timing.suspect);
+            return self.step_down(now, out);
+        }
+        if self.records.is_stalled(now, self.pace.timeout(timing.stall)) || health.stalled_ms * 1000 > timing.stall {
+            self.pace.fail(Setback::Stalled, timing.stall);
             return self.step_down(now, out);
         }
         let Role::Primary(primary) = &mut self.role else { return };
@@ -55,18 +60,21 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The primary's own health, for its heartbeats and for the decision to give up.
+    /// The primary's own health, for its heartbeats and for the decision to give up. The times omit
+    /// what slow disks and links explain, so all members compare them with the shortest timeouts.
     fn health(&self, now: Micros) -> Health {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Health::default() };
-        let me = self.identity.member;
+        let (me, timing) = (self.identity.member, self.settings.timing);
+        // The first answer in a view waits until both members have durably entered it.
+        let answer_due = primary.entered_at + if primary.is_serving { 0 } else { self.pace.extension(timing.suspect) };
         let contacts = view.voters().map(|slot| match primary.progress.get(&slot.member) {
             _ if slot.member == me => now,
-            Some(progress) => progress.heard_at.max(primary.entered_at),
-            None => self.contacts.heard_at(slot.member).unwrap_or(0).max(primary.entered_at),
+            Some(progress) => progress.heard_at.max(answer_due),
+            None => self.contacts.heard_at(slot.member).unwrap_or(0).max(answer_due),
         });
         let quorum_contact = rule::reached_by(view.majority(), contacts).unwrap_or(0);
         let waits = !primary.is_serving || self.log.last().op > self.log.commit().op;
-        let stalled = if waits { now.saturating_sub(primary.moved_at) } else { 0 };
+        let stalled = if waits { now.saturating_sub(primary.moved_at + self.pace.extension(timing.stall)) } else { 0 };
         Health {
             quorum_contact_ms: now.saturating_sub(quorum_contact) / 1000,
             stalled_ms: stalled / 1000,

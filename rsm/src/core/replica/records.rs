@@ -1,6 +1,6 @@
 //! The records that a member has asked its medium to store, by number.
 
-use crate::{Micros, Output, Record, RecordNumber};
+use crate::{Control, Micros, Output, Record, RecordNumber};
 
 /// Which records were asked for, and which of them are durable.
 #[derive(Clone, Debug)]
@@ -11,20 +11,35 @@ pub(super) struct Records {
     durable: RecordNumber,
     /// The record with which this run entered the last view. 0 if an earlier run entered it.
     entered: RecordNumber,
+    /// The last control record, with its number. The number is 0 if an earlier run stored it.
+    control: (Control, RecordNumber),
     /// When a record last became durable, or when this member last saw that none was waiting.
     flushed_at: Micros,
 }
 
 impl Records {
-    pub(super) fn new(now: Micros) -> Self {
-        Records { last: 0, durable: 0, entered: 0, flushed_at: now }
+    pub(super) fn new(now: Micros, stored: Control) -> Self {
+        Records { last: 0, durable: 0, entered: 0, control: (stored, 0), flushed_at: now }
     }
 
     /// Asks for a record to be stored, and returns its number.
     pub(super) fn ask(&mut self, record: Record, out: &mut Output) -> RecordNumber {
-        out.persist.push(record);
         self.last += 1;
+        if let Record::Control(control) | Record::Install { control, .. } = &record {
+            self.control = (control.clone(), self.last);
+        }
+        out.persist.push(record);
         self.last
+    }
+
+    /// Returns the number of a record that contains `control`. Asks for a new record only if the
+    /// last one differs, so that repeated messages cause no further flushes.
+    pub(super) fn ask_for_control(&mut self, control: Control, out: &mut Output) -> RecordNumber {
+        if self.control.0 == control { self.control.1 } else { self.ask(Record::Control(control), out) }
+    }
+
+    pub(super) fn durable(&self) -> RecordNumber {
+        self.durable
     }
 
     pub(super) fn last(&self) -> RecordNumber {
@@ -67,6 +82,7 @@ impl Records {
         let by = std::mem::take(&mut self.durable);
         self.last -= by;
         self.entered = self.entered.saturating_sub(by);
+        self.control.1 = self.control.1.saturating_sub(by);
         self.flushed_at = now;
         by
     }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::leaving::Leaving;
+use super::pace::Backoff;
 use crate::core::limits::{OUTSTANDING_MAX_BYTES, WINDOW_ENTRIES};
 use crate::core::message::Health;
 use crate::{Bootstrap, Incarnation, MemberId, Micros, Slot, Tag, View, Viewstamp};
@@ -78,6 +79,11 @@ impl Backup {
             reported_at: 0,
             acknowledged: Viewstamp::default(),
         }
+    }
+
+    /// Whether the primary has reported that it serves.
+    pub(super) fn has_heard_serving(&self) -> bool {
+        self.health.is_some_and(|health| health.serving)
     }
 
     /// Whether there is any sign that the primary has failed.
@@ -158,6 +164,8 @@ pub(super) struct Progress {
     /// When the member last acknowledged new entries, or was sent entries while it had acknowledged
     /// all earlier ones.
     pub(super) moved_at: Micros,
+    /// Interval after which unacknowledged entries are sent again.
+    pub(super) backoff: Backoff,
     /// When it was last heard.
     pub(super) heard_at: Micros,
     /// The place from which entries were first sent. Until the member acknowledges something, they
@@ -174,6 +182,7 @@ impl Progress {
             fetches_until: 0,
             outstanding: VecDeque::new(),
             moved_at: now,
+            backoff: Backoff::default(),
             heard_at: 0,
             start: sent,
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::contacts::Contacts;
 use super::execution::State;
 use super::leaving::Leaving;
+use super::pace::Pace;
 use super::random::Random;
 use super::records::Records;
 use super::roles::{Backup, Bootstrapper, Primary, Role};
@@ -56,6 +57,7 @@ impl<M: StateMachine> Replica<M> {
         let snapshots = Snapshots::new(snapshot, log.bytes());
         let mut log = OwnLog::new(log, executed);
         log.add_dead(dead_bytes);
+        let records = Records::new(now, control.clone());
         let mut replica = Replica {
             identity,
             kind,
@@ -66,13 +68,14 @@ impl<M: StateMachine> Replica<M> {
             listed_in: None,
             contacts: Contacts::default(),
             election: Election::new(now),
+            pace: Pace::default(),
             change: None,
             log,
             state: State::new(machine, executed),
             snapshots,
             snapshot_asked_at: 0,
             transfer: None,
-            records: Records::new(now),
+            records,
             settings,
         };
         replica.take_up_role(now);

@@ -3,8 +3,22 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
+use super::normal::has_room;
 use super::roles::Role;
 use crate::{StateMachine, Status, View};
+
+impl Status {
+    /// Whether the view lists this member's store as in sync. It does not while the store is new,
+    /// copies the state, or belongs to a learner.
+    pub fn is_in_sync(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.is_in_sync(self.identity.member, self.identity.incarnation))
+    }
+
+    /// Whether the log has room for commands of clients. A primary refuses them otherwise.
+    pub fn has_room(&self) -> bool {
+        has_room(self.log_bytes, self.log_capacity_bytes)
+    }
+}
 
 impl<M: StateMachine> Replica<M> {
     /// The member's status.

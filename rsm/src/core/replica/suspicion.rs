@@ -19,19 +19,23 @@
 //!   forever, because a view starts only with a majority in sync.
 //! - Each candidate waits for its rank's delay and a random time, so usually only one proposes.
 //!   After a failure it waits longer.
+//! - A member that has promised or voted for another proposer gives it time for its next step. So
+//!   proposers do not interrupt each other for ever. `pace.rs` chooses that time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replica;
+use super::pace::Setback;
 use super::roles::Role;
 use crate::core::message::Health;
 use crate::{
     Incarnation, Kind, MemberId, Message, Micros, Output, Rejection, Slot, SlotState, StateMachine, View, Viewstamp,
 };
 
-/// A proposal that is not decided after this many retransmit times is abandoned. It may still be
-/// decided later.
+/// Shortest timeout for a proposal, in retransmit times. An abandoned proposal may still be decided.
 const PROPOSAL_PATIENCE: u64 = 15;
+/// Steps of a proposal: promises and votes.
+const PROPOSAL_STEPS: u64 = 2;
 /// Rank delays for which a primary that gave up waits for syncing members, if a majority of in-sync
 /// members has answered.
 const NEWCOMER_PATIENCE: u64 = 3;
@@ -47,6 +51,10 @@ pub(super) struct Election {
     failed_starts: u32,
     /// When a member that cannot be a candidate last asked the others for the last view.
     asked_at: Micros,
+    /// When another member's proposal last made progress here.
+    rival_at: Option<Micros>,
+    /// Other members that this one has proposed as the primary of the next view.
+    named: BTreeSet<MemberId>,
 }
 
 /// An attempt to get a view decided, from the first suspicion until the decision.
@@ -96,7 +104,14 @@ impl Candidacy {
 
 impl Election {
     pub(super) fn new(now: Micros) -> Self {
-        Election { started_at: now, candidacy: None, failed_starts: 0, asked_at: 0 }
+        Election {
+            started_at: now,
+            candidacy: None,
+            failed_starts: 0,
+            asked_at: 0,
+            rival_at: None,
+            named: BTreeSet::new(),
+        }
     }
 
     /// Whether this member has proposed a view, or is about to.
@@ -109,15 +124,34 @@ impl Election {
         self.candidacy.as_ref().is_some_and(|candidacy| candidacy.hands_over)
     }
 
-    /// Notes that this member has proposed the next view.
-    pub(super) fn propose(&mut self, now: Micros, hands_over: bool) {
+    /// Whether this member has proposed `member` as the primary of the next view.
+    pub(super) fn has_named(&self, member: MemberId) -> bool {
+        self.named.contains(&member)
+    }
+
+    /// When this member made its current proposal.
+    pub(super) fn proposed_at(&self) -> Option<Micros> {
+        self.candidacy.as_ref()?.proposed_at
+    }
+
+    /// Notes that this member has promised or voted for another proposer.
+    pub(super) fn note_rival(&mut self, now: Micros) {
+        self.rival_at = Some(now);
+    }
+
+    /// Notes that this member has proposed the next view. `other` is its primary, unless that is
+    /// this member.
+    pub(super) fn propose(&mut self, now: Micros, other: Option<MemberId>) {
+        self.named.extend(other);
+        let hands_over = other.is_some();
         let failures = self.candidacy.as_ref().map_or(0, |candidacy| candidacy.failures);
         self.candidacy = Some(Candidacy { proposed_at: Some(now), hands_over, ..Candidacy::new(now, failures) });
     }
 
     /// Ends all attempts, because a later view is decided.
     pub(super) fn end(&mut self) {
-        self.candidacy = None;
+        (self.candidacy, self.rival_at) = (None, None);
+        self.named.clear();
     }
 
     /// Notes that this member gave up a view as primary before the view served.
@@ -150,9 +184,10 @@ impl<M: StateMachine> Replica<M> {
         let unhealthy = backup.health.is_some_and(|health| {
             health.quorum_contact_ms * 1000 > timing.suspect || health.stalled_ms * 1000 > timing.stall
         });
-        backup.silent = unhealthy || now > backup.heard_at + timing.suspect;
-        let waits = backup.health.is_none_or(|health| !health.serving);
-        if waits && now >= backup.reported_at + timing.retransmit {
+        // The first heartbeat waits until the primary has learned the view and durably entered it.
+        let timeout = if backup.health.is_some() { timing.suspect } else { self.pace.timeout(timing.suspect) };
+        backup.silent = unhealthy || now > backup.heard_at + timeout;
+        if !backup.has_heard_serving() && now >= backup.reported_at + timing.retransmit {
             self.report(now, out);
         }
         self.ask_for_last_view(now, out);
@@ -184,6 +219,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let Role::Backup(backup) = &mut self.role else { return };
+        if health.serving && !backup.has_heard_serving() {
+            self.pace.succeed();
+        }
         backup.health = Some(health);
         self.hear_primary(now);
         self.learn_commit(commit, out);
@@ -261,10 +299,8 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn tick_candidacy(&mut self, now: Micros, out: &mut Output) {
         let timing = self.settings.timing;
-        if let Some(candidacy) = &self.election.candidacy
-            && candidacy.proposed_at.is_some()
-        {
-            return self.tick_proposal(now, out);
+        if let Some(proposed_at) = self.election.proposed_at() {
+            return self.tick_proposal(now, proposed_at, out);
         }
         if !self.suspects(now) || !self.may_propose() {
             if self.election.candidacy.as_ref().is_some_and(|candidacy| candidacy.proposed_at.is_none()) {
@@ -275,8 +311,9 @@ impl<M: StateMachine> Replica<M> {
         if self.election.candidacy.is_none() {
             self.election.candidacy = Some(self.new_candidacy(now, self.election.failed_starts));
         }
+        let yields = self.yields(now);
         let Some(candidacy) = &mut self.election.candidacy else { return };
-        if now < candidacy.not_before {
+        if now < candidacy.not_before || yields {
             return;
         }
         let is_due = candidacy.asked_at.is_none_or(|at| now >= at + timing.rank_delay);
@@ -288,6 +325,11 @@ impl<M: StateMachine> Replica<M> {
             candidacy.answers.clear();
             self.ask_for_pre_votes(now, out);
         }
+    }
+
+    /// Whether another member's proposal still has time for its next step.
+    fn yields(&self, now: Micros) -> bool {
+        self.election.rival_at.is_some_and(|at| now < at + self.pace.timeout(0))
     }
 
     /// Proposes the next view for a primary that has restarted or given up. This needs no prevotes,
@@ -348,8 +390,9 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn on_pre_vote_answer(&mut self, now: Micros, from: MemberId, answer: PreVote, out: &mut Output) {
         let Some(view) = self.view().cloned() else { return };
+        let yields = self.yields(now);
         let Some(candidacy) = &mut self.election.candidacy else { return };
-        if candidacy.proposed_at.is_some() || candidacy.asked_at.is_none() {
+        if candidacy.proposed_at.is_some() || candidacy.asked_at.is_none() || yields {
             return;
         }
         candidacy.answers.insert(from, answer);
@@ -383,17 +426,29 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Repeats a proposal, or abandons it if it was refused or is overdue.
-    fn tick_proposal(&mut self, now: Micros, out: &mut Output) {
+    fn tick_proposal(&mut self, now: Micros, proposed_at: Micros, out: &mut Output) {
         let timing = self.settings.timing;
-        let backoff = timing.rank_delay + self.random.below(timing.rank_delay * 3);
+        let backoff = self.pace.timeout(timing.rank_delay) + self.random.below(timing.rank_delay * 3);
+        let step = now.saturating_sub(proposed_at) / PROPOSAL_STEPS;
+        let is_overdue = step >= self.pace.timeout(PROPOSAL_PATIENCE * timing.retransmit / PROPOSAL_STEPS);
+        let (yields, is_heard) = (self.yields(now), self.has_heard_majority(proposed_at));
         let (Some(node), Some(candidacy)) = (&mut self.paxos, &mut self.election.candidacy) else { return };
-        let overdue = candidacy.proposed_at.is_some_and(|at| now >= at + PROPOSAL_PATIENCE * timing.retransmit);
-        if overdue {
-            self.abandon_proposal(now);
-        } else if node.refused_by().is_some() {
+        if node.refused_by().is_some() {
             // Another member has proposed a view. Check later whether a new proposal is still
             // needed.
-            if now >= *candidacy.retry_at.get_or_insert(now + backoff) {
+            if now >= *candidacy.retry_at.get_or_insert(now + backoff) && !yields {
+                self.pace.fail(Setback::ProposalRefused, step);
+                self.abandon_proposal(now);
+            }
+        } else if is_overdue && is_heard {
+            self.pace.fail(Setback::ProposalOverdue, step);
+            self.abandon_proposal(now);
+        } else if is_overdue {
+            self.pace.note(Setback::ProposalUnanswered);
+            if matches!(self.role, Role::Retired { .. }) {
+                // The others may hear this member. Each new ballot would interrupt their proposals.
+                candidacy.proposed_at = Some(now);
+            } else {
                 self.abandon_proposal(now);
             }
         } else if now >= candidacy.sent_at + timing.retransmit / 2 {
@@ -401,6 +456,13 @@ impl<M: StateMachine> Replica<M> {
             let effects = node.retransmit();
             self.carry_out(now, effects, out);
         }
+    }
+
+    /// Whether voters that are a majority with this member were heard at `since` or later.
+    fn has_heard_majority(&self, since: Micros) -> bool {
+        let is_heard =
+            |slot: &&Slot| slot.member == self.identity.member || self.contacts.heard_at(slot.member) >= Some(since);
+        self.view().is_some_and(|view| view.voters().filter(is_heard).count() >= view.majority())
     }
 
     /// Abandons the proposal, which may still be decided (S11). Starts again if the primary is

@@ -34,6 +34,9 @@ use super::{Replica, rule};
 use crate::core::limits::MESSAGE_MAX_BYTES;
 use crate::{Entry, MemberId, Message, Micros, Output, Payload, StateMachine, Viewstamp};
 
+/// Most requests for the same entries within the timeout of one step.
+const FETCHES_IN_TIMEOUT: u64 = 8;
+
 impl<M: StateMachine> Replica<M> {
     /// Reports the last viewstamp of this member's log to the primary of the entered view.
     pub(super) fn report(&mut self, now: Micros, out: &mut Output) {
@@ -116,7 +119,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn tick_start_of_view(&mut self, now: Micros, out: &mut Output) {
         let Role::Primary(primary) = &self.role else { return };
         if let Phase::Fetching { from, target, after, asked_at } = primary.phase
-            && now >= asked_at + self.settings.timing.retransmit
+            && now >= asked_at + self.settings.timing.retransmit.max(self.pace.timeout(0) / FETCHES_IN_TIMEOUT)
             && !self.is_fetching_snapshot()
         {
             self.fetch(now, from, target, after, out);

@@ -20,6 +20,7 @@
 
 use std::collections::BTreeSet;
 
+use super::pace::Setback;
 use super::roles::{Backup, Primary, Role};
 use super::{Identity, Replica};
 use crate::core::limits::ADDRESS_MAX_BYTES;
@@ -53,7 +54,14 @@ impl<M: StateMachine> Replica<M> {
             return;
         };
         let sender = paxos::Sender { node: from.member.0, incarnation: from.incarnation.0 };
+        let ballots =
+            |node: &paxos::Node<View>| (node.durable().promised, node.durable().vote.as_ref().map(|vote| vote.ballot));
+        let is_request = matches!(message, paxos::Message::Prepare { .. } | paxos::Message::Accept { .. });
+        let before = ballots(node);
         let effects = node.on_message(sender, message);
+        if is_request && ballots(node) != before {
+            self.election.note_rival(now);
+        }
         self.carry_out(now, effects, out);
         if let Some(number) = told {
             self.note_aware(from, number, out);
@@ -103,6 +111,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Enters the last decided view, which the last control record contains.
     pub(super) fn enter_last_view(&mut self, now: Micros, was_listed_in: Option<u64>, out: &mut Output) {
+        self.learn_from_view_change(now);
         self.settle_change(was_listed_in.unwrap_or(0), out);
         self.stop_being_primary(out);
         self.log.begin_view(self.state.executed());
@@ -129,6 +138,22 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Adapts the timeouts to the view that ends, and to the time that the decision took.
+    fn learn_from_view_change(&mut self, now: Micros) {
+        let has_failed = match &self.role {
+            Role::Primary(primary) => !primary.is_serving,
+            Role::Backup(backup) => (backup.silent || backup.stepped_down) && !backup.has_heard_serving(),
+            _ => false,
+        };
+        if has_failed {
+            self.pace.fail(Setback::ViewNotStarted, self.settings.timing.suspect);
+        }
+        if let Some(proposed_at) = self.election.proposed_at() {
+            self.pace.allow(now.saturating_sub(proposed_at));
+        }
+        self.pace.commits.cancel();
+    }
+
     /// Proposes the next view with this primary. The `promoted` members become in sync, and the
     /// `replaced` slots get new stores. Returns whether the proposal was made.
     pub(super) fn propose(
@@ -152,7 +177,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(node) = &mut self.paxos else { return false };
         let primary = value.primary;
         let Ok(effects) = node.propose(value) else { return false };
-        self.election.propose(now, primary != self.identity.member);
+        self.election.propose(now, Some(primary).filter(|primary| *primary != self.identity.member));
         self.carry_out(now, effects, out);
         true
     }
@@ -270,6 +295,12 @@ impl<M: StateMachine> Replica<M> {
                 })
             })
             .collect()
+    }
+
+    /// Whether this member has proposed `member` as the primary of the next view. Such a proposal may
+    /// be decided even after it was abandoned (S11).
+    pub(crate) fn has_proposed_as_primary(&self, member: MemberId) -> bool {
+        self.election.has_named(member)
     }
 
     /// Proposes the next view with another primary: the given member, or the one that has most of

@@ -31,10 +31,13 @@ use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View}
 /// Maximum number of unanswered calls.
 const CALLS_MAX: usize = 8;
 /// If the other member does not take messages for this time, the connection is closed. After a
-/// partition, a new connection works earlier than the retransmission on the old one.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum time to connect.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// partition, a new connection works earlier than the retransmission on the old one. On a slow link,
+/// the timeout is twice as long as the dial took.
+const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// Timeout for each round trip of the first dial. It doubles after each dial that times out.
+const DIAL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Longest timeout for a call, and for a round trip of a dial.
+const TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// Pause before the next attempt to connect. It doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -43,7 +46,7 @@ const STABLE: Duration = Duration::from_millis(200);
 /// Minimum time between two reports that no process listens.
 const REFUSED_REPORT_MIN: Duration = Duration::from_millis(100);
 const NEW_INCARNATION: &str = "this member starts again as a new incarnation";
-/// The deadline for tarpc. [`CALL_TIMEOUT`] ends a call earlier.
+/// The deadline for tarpc. The link's own timeout ends a call earlier.
 const FAR_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// The calls between members.
@@ -101,6 +104,9 @@ pub(crate) struct Link {
     attempt: usize,
     /// Number of successive addresses at which no process listened.
     refused: usize,
+    dial_timeout: Duration,
+    /// Timeout for the messages on the current connection.
+    call_timeout: Duration,
     outbox: Arc<Outbox>,
     refused_reported: Option<Instant>,
     last_problem: String,
@@ -132,6 +138,8 @@ impl Links {
             peer,
             attempt: 0,
             refused: 0,
+            dial_timeout: DIAL_TIMEOUT_MIN,
+            call_timeout: CALL_TIMEOUT_MIN,
             outbox,
             refused_reported: None,
             last_problem: String::new(),
@@ -231,7 +239,8 @@ impl Link {
         let cluster = self.context.cluster.lock().0;
         let hello = Hello { role: Role::Peer, cluster, sender: member.0, secret: incarnation.0 };
         let tls = self.context.tls.as_ref().map(|tls| (tls, Expected::Member(self.to.0)));
-        match wire::dial_with(tls, &endpoint, &hello, DIAL_TIMEOUT).await {
+        let began = Instant::now();
+        match wire::dial_with(tls, &endpoint, &hello, self.dial_timeout).await {
             Ok((_, _, found)) if found != self.to.0 => {
                 let problem =
                     format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to);
@@ -241,10 +250,15 @@ impl Link {
                 connection.close_first();
                 tracing::info!(to = %self.to, %endpoint, "connected");
                 self.refused = 0;
+                self.dial_timeout = began.elapsed().clamp(DIAL_TIMEOUT_MIN, TIMEOUT_MAX);
+                self.call_timeout = (2 * began.elapsed()).clamp(CALL_TIMEOUT_MIN, TIMEOUT_MAX);
                 self.last_problem.clear();
                 Ok((connection, incarnation))
             }
             Err(error) => {
+                if matches!(error, wire::DialError::Timeout(_)) {
+                    self.dial_timeout = TIMEOUT_MAX.min(2 * self.dial_timeout);
+                }
                 self.refused = if error.is_connection_refused() { self.refused + 1 } else { 0 };
                 // One of several addresses may be outdated. The process is gone only if none of
                 // them answers.
@@ -262,7 +276,7 @@ impl Link {
         if connection.revision() < REVISION_MIN {
             return self.call(connection, incarnation).await;
         }
-        if let Err(error) = connection.limit_unacknowledged(CALL_TIMEOUT) {
+        if let Err(error) = connection.limit_unacknowledged(self.call_timeout) {
             tracing::warn!(%error, "cannot limit the time for which a connection may be silent");
         }
         match self.outbox.stream(connection, incarnation).await {
@@ -297,7 +311,7 @@ impl Link {
                     if envelopes.iter().any(|envelope| envelope.incarnation != incarnation) {
                         return Broken::ByUs(NEW_INCARNATION);
                     }
-                    calls.push(deliver(service.clone(), envelopes));
+                    calls.push(deliver(service.clone(), envelopes, self.call_timeout));
                 }
             }
         }
@@ -326,10 +340,10 @@ impl Link {
     }
 }
 
-async fn deliver(service: MemberServiceClient, envelopes: Vec<Envelope>) -> Result<(), Broken> {
+async fn deliver(service: MemberServiceClient, envelopes: Vec<Envelope>, timeout: Duration) -> Result<(), Broken> {
     let mut context = context::current();
     context.deadline = std::time::Instant::now() + FAR_DEADLINE;
-    match tokio::time::timeout(CALL_TIMEOUT, service.deliver(context, envelopes)).await {
+    match tokio::time::timeout(timeout, service.deliver(context, envelopes)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(RpcError::Send(error))) => {
             tracing::warn!(%error, "dropped messages that do not fit into a frame");

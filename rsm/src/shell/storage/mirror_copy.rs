@@ -22,8 +22,9 @@ use crate::{ClusterId, Entry, Identity, MemoryId, Mirror, SnapshotImage, View, V
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
-/// Maximum time to connect, and to wait for an answer.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for each round trip of the first attempt. It doubles for each further attempt that is not
+/// answered, until [`PATIENCE`] has passed.
+const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// A request for a part of a copy. `Begin` comes first.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -162,6 +163,8 @@ enum Failure {
     Refused(String),
     /// The next attempt may succeed.
     Broken(String),
+    /// The mirror did not answer in time.
+    Timeout,
 }
 
 async fn attempts(
@@ -171,13 +174,18 @@ async fn attempts(
     tls: Option<&Tls>,
 ) -> Result<Copied, String> {
     let until = Instant::now() + PATIENCE;
+    let mut timeout = CALL_TIMEOUT_MIN;
     let mut problem = "no address of it is known".to_owned();
     loop {
         for endpoint in endpoints {
-            match attempt(own, mirror, endpoint, tls).await {
+            match attempt(own, mirror, endpoint, tls, timeout).await {
                 Ok(copied) => return Ok(copied),
                 Err(Failure::Refused(why)) => return Err(why),
                 Err(Failure::Broken(why)) => problem = why,
+                Err(Failure::Timeout) => {
+                    problem = format!("no answer within {timeout:?}");
+                    timeout = PATIENCE.min(2 * timeout);
+                }
             }
         }
         if endpoints.is_empty() || Instant::now() >= until {
@@ -192,33 +200,40 @@ async fn attempt(
     mirror: Mirror,
     endpoint: &Endpoint,
     tls: Option<&Tls>,
+    timeout: Duration,
 ) -> Result<Copied, Failure> {
     let hello = Hello { role: Role::Peer, cluster: cluster.0, sender: own.member.0, secret: own.incarnation.0 };
     let tls = tls.map(|tls| (tls, Expected::Member(mirror.member.0)));
-    let dialled = wire::dial_with(tls, endpoint, &hello, CALL_TIMEOUT).await;
-    let (connection, _, found) = dialled.map_err(|error| Failure::Broken(error.to_string()))?;
+    let dialled = wire::dial_with(tls, endpoint, &hello, timeout).await;
+    let (connection, _, found) = dialled.map_err(|error| match error {
+        wire::DialError::Timeout(_) => Failure::Timeout,
+        error => Failure::Broken(error.to_string()),
+    })?;
     if found != mirror.member.0 {
         return Err(Failure::Broken(format!("member {found} answers at {endpoint}")));
     }
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
-    let source = Source(new.client);
+    let source = Source { client: new.client, timeout };
     tokio::select! {
         copied = source.copy(mirror.memory) => copied,
         _ = new.dispatch => Err(Failure::Broken("the connection broke".into())),
     }
 }
 
-struct Source(MemberServiceClient);
+struct Source {
+    client: MemberServiceClient,
+    timeout: Duration,
+}
 
 impl Source {
     async fn ask(&self, request: CopyRequest) -> Result<CopyAnswer, Failure> {
         let mut context = context::current();
-        context.deadline = Instant::now() + 2 * CALL_TIMEOUT; // The shorter timeout below applies.
-        match tokio::time::timeout(CALL_TIMEOUT, self.0.copy(context, request)).await {
+        context.deadline = Instant::now() + 2 * self.timeout; // The shorter timeout below applies.
+        match tokio::time::timeout(self.timeout, self.client.copy(context, request)).await {
             Ok(Ok(CopyAnswer::Refused(why))) => Err(Failure::Refused(why)),
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(Failure::Broken(error.to_string())),
-            Err(_) => Err(Failure::Broken("a request was not answered in time".into())),
+            Err(_) => Err(Failure::Timeout),
         }
     }
 
@@ -319,7 +334,7 @@ mod tests {
     fn the_copy_does_not_wait_for_other_threads() {
         let (release, held) = mpsc::channel();
         let result = alone(async {
-            drop(tokio::task::spawn_blocking(move || held.recv_timeout(CALL_TIMEOUT)));
+            drop(tokio::task::spawn_blocking(move || held.recv_timeout(CALL_TIMEOUT_MIN)));
             Ok(1)
         });
         assert_eq!(result, Ok(1));

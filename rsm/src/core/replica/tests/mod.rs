@@ -18,6 +18,7 @@ mod mirrored;
 mod newcomers;
 mod paxos_rules;
 mod script;
+mod slowness;
 mod snapshots;
 mod suspicion;
 mod view_change;

@@ -75,6 +75,10 @@ struct Medium {
     records: Vec<Record>,
     durable: usize,
     is_held: bool,
+    /// Duration of a flush in µs.
+    flush_time: Micros,
+    /// End of the flush that is under way, and the number of records that it covers.
+    flushing: Option<(Micros, usize)>,
     /// It has no room for snapshots.
     is_full: bool,
 }
@@ -82,13 +86,30 @@ struct Medium {
 impl Medium {
     fn new(member: u64, incarnation: u128) -> Self {
         let identity = Identity { member: MemberId(member), incarnation: Incarnation(incarnation) };
-        Medium { identity, records: Vec::new(), durable: 0, is_held: false, is_full: false }
+        Medium {
+            identity,
+            records: Vec::new(),
+            durable: 0,
+            is_held: false,
+            flush_time: 0,
+            flushing: None,
+            is_full: false,
+        }
     }
 
-    /// Makes all records durable. Returns the snapshots for which there was no room.
-    fn flush(&mut self) -> Vec<Viewstamp> {
+    /// Starts a flush if records wait. Returns the number of records that a finished flush covers.
+    fn finished_flush(&mut self, now: Micros) -> Option<usize> {
+        if self.is_held || self.durable == self.records.len() {
+            return None;
+        }
+        self.flushing.get_or_insert((now + self.flush_time, self.records.len()));
+        self.flushing.take_if(|(end, _)| now >= *end).map(|(_, count)| count)
+    }
+
+    /// Makes this many records durable. Returns the snapshots for which there was no room.
+    fn flush(&mut self, count: usize) -> Vec<Viewstamp> {
         let mut no_room = Vec::new();
-        for record in self.records[self.durable..].iter_mut().filter(|_| self.is_full) {
+        for record in self.records[self.durable..count].iter_mut().filter(|_| self.is_full) {
             no_room.extend(match record {
                 Record::SnapshotPart { viewstamp, .. } | Record::Reserve { viewstamp, .. } => Some(*viewstamp),
                 Record::Snapshot { image, .. } => {
@@ -99,7 +120,7 @@ impl Medium {
                 _ => None,
             });
         }
-        self.durable = self.records.len();
+        self.durable = count;
         no_room
     }
 
@@ -134,7 +155,10 @@ pub(super) struct Script {
     pub(super) settings: Settings,
     pub(super) members: BTreeMap<u64, Replica<Journal>>,
     media: BTreeMap<u64, Medium>,
-    flight: VecDeque<(Identity, ClusterId, u64, Message)>,
+    /// Messages with their arrival time, sender, cluster and receiver.
+    flight: VecDeque<(Micros, Identity, ClusterId, u64, Message)>,
+    /// Delay of each member's messages in µs, in both directions. A link has the longer one.
+    delays: BTreeMap<u64, Micros>,
     gated: BTreeMap<u64, Vec<crate::Send>>,
     cut: BTreeSet<(u64, u64)>,
     /// Inputs of paused members.
@@ -181,6 +205,7 @@ impl Script {
             members: BTreeMap::new(),
             media: (1..=count).map(|id| (id, Medium::new(id, u128::from(id)))).collect(),
             flight: VecDeque::new(),
+            delays: BTreeMap::new(),
             gated: BTreeMap::new(),
             cut: BTreeSet::new(),
             piles: BTreeMap::new(),
@@ -281,7 +306,7 @@ impl Script {
         self.gated.remove(&id);
         let medium = self.media.get_mut(&id).expect("a member of the script");
         medium.records.truncate(medium.durable);
-        medium.is_held = false;
+        (medium.is_held, medium.flushing) = (false, None);
     }
 
     /// The member's host crashes, and its mirror has the log up to this op.
@@ -313,6 +338,12 @@ impl Script {
         if !held {
             self.flush();
         }
+    }
+
+    /// Sets how long the member's flushes take, and how long its messages take in each direction.
+    pub(super) fn slow_down(&mut self, id: u64, flush_ms: u64, delay_ms: u64) {
+        self.media.get_mut(&id).expect("a member of the script").flush_time = flush_ms * 1000;
+        self.delays.insert(id, delay_ms * 1000);
     }
 
     /// Sets whether the disk has no room for snapshots.
@@ -399,7 +430,9 @@ impl Script {
             if let Some(heard) = &mut self.heard {
                 heard.push((id, to.0, message.clone()));
             }
-            self.flight.push_back((medium.identity, cluster, to.0, message));
+            let arrival = self.now + self.delays.get(&id).max(self.delays.get(&to.0)).unwrap_or(&0);
+            let index = self.flight.partition_point(|(earlier, ..)| *earlier <= arrival);
+            self.flight.insert(index, (arrival, medium.identity, cluster, to.0, message));
         }
         self.gated.insert(id, stay);
     }
@@ -408,13 +441,13 @@ impl Script {
         self.media[&id].records.len() as u64 - self.members[&id].records.last()
     }
 
-    /// Makes all records durable, except on held disks.
+    /// Makes all records durable, except on held disks and on those that need more time.
     pub(super) fn flush(&mut self) {
         for id in self.members.keys().copied().collect::<Vec<_>>() {
             let medium = self.media.get_mut(&id).expect("a member of the script");
-            if !medium.is_held && medium.durable < medium.records.len() {
-                let no_room = medium.flush();
-                let token = self.members[&id].records.last();
+            if let Some(count) = medium.finished_flush(self.now) {
+                let no_room = medium.flush(count);
+                let token = count as u64 - self.offsets(id);
                 let told = no_room.into_iter().map(|viewstamp| Input::NoRoom { viewstamp });
                 told.chain([Input::Durable { token }]).for_each(|input| self.step(id, input));
             }
@@ -425,7 +458,10 @@ impl Script {
     pub(super) fn deliver(&mut self) {
         for _ in 0..100_000 {
             self.flush();
-            let Some((from, cluster, to, message)) = self.flight.pop_front() else { return };
+            if self.flight.front().is_some_and(|(arrival, ..)| *arrival > self.now) {
+                return;
+            }
+            let Some((_, from, cluster, to, message)) = self.flight.pop_front() else { return };
             let lost = (self.loses)(from.member.0, to, &message) || !self.media.contains_key(&to);
             if !lost && !self.cut.contains(&(from.member.0, to)) && self.members.contains_key(&from.member.0) {
                 self.step(to, Input::Message { cluster, from, message });
@@ -448,13 +484,21 @@ impl Script {
 
     /// Lets time pass until the condition holds, at most 20 simulated seconds.
     pub(super) fn run_until(&mut self, what: &str, condition: impl Fn(&Script) -> bool) {
-        for _ in 0..2000 {
-            if condition(self) {
-                return;
-            }
+        self.expect_within(20_000, what, condition);
+    }
+
+    /// Lets time pass until the condition holds, which must take at most `ms`.
+    pub(super) fn expect_within(&mut self, ms: u64, what: &str, condition: impl Fn(&Script) -> bool) {
+        assert!(self.holds_within(ms, condition), "not within {ms} ms: {what}: {:#?}", self.statuses());
+    }
+
+    /// Lets time pass until the condition holds, at most `ms`. Returns whether it holds.
+    pub(super) fn holds_within(&mut self, ms: u64, condition: impl Fn(&Script) -> bool) -> bool {
+        let end = self.now + ms * 1000;
+        while !condition(self) && self.now < end {
             self.run(10);
         }
-        panic!("not within 20 s: {what}: {:#?}", self.statuses());
+        condition(self)
     }
 
     fn statuses(&self) -> Vec<String> {
