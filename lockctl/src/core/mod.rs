@@ -7,7 +7,6 @@ pub(crate) mod failure;
 pub(crate) mod help;
 pub(crate) mod lock_json;
 pub(crate) mod schedule;
-pub(crate) mod serve;
 pub(crate) mod shell_text;
 pub(crate) mod shell_tokens;
 pub(crate) mod table;

@@ -11,7 +11,6 @@ pub(crate) mod output;
 pub(crate) mod platform;
 pub(crate) mod process;
 pub(crate) mod screen;
-pub(crate) mod serve;
 mod session;
 pub(crate) mod variables;
 pub(crate) mod waiting;

@@ -1,31 +1,22 @@
-//! `lockctl serve`: the HTTP API and the web page.
+//! `lockctl serve`: starts the HTTP service of the crate `lock-http`.
 
-use std::fs;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::sync::Arc;
+use std::time::Duration;
 
-use lock_client::{Endpoint, Listener};
-use rustix::fs::Mode;
-use rustix::process::{Resource, Signal, getppid, getrlimit, setrlimit, umask};
+use lock_client::{LockClient, Role};
+use lock_http::{Backend, MemberState, Overview, Server, Settings, StartError};
+use rustix::process::{Signal, getppid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::core::arguments::{Common, Serve};
 use crate::core::failure::{Failure, exit};
-use crate::core::serve::protection::Protection;
-use crate::core::values::is_local;
-use crate::shell::output::{print, print_json};
+use crate::shell::commands::status::{Look, Observer};
+use crate::shell::output::{print, print_json, say};
 use crate::shell::platform::signal_at_end_of_parent;
-use crate::shell::serve::cluster::Cluster;
-use crate::shell::serve::feed::Feed;
-use crate::shell::serve::handlers::Api;
-use crate::shell::serve::listen::{HttpsFiles, serve};
-use crate::shell::serve::service::Service;
+use crate::shell::session::connect;
 
-/// Shortest token. A shorter one could be guessed.
-const TOKEN_MIN_BYTES: usize = 16;
+/// Longest search for a primary, after which the reason is reported.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until SIGTERM or SIGINT.
 pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failure> {
@@ -34,86 +25,76 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     {
         return Err(Failure::system("the program that started the service has ended"));
     }
-    // The socket and the token are private to this user.
-    umask(Mode::RWXG | Mode::RWXO);
-    allow_many_connections();
-    let token = options.token_file.as_deref().map(token).transpose()?;
-    let https = match (options.https_cert, options.https_key) {
-        (Some(certificate), Some(key)) => Some(HttpsFiles::new(certificate, key).map_err(Failure::usage)?),
-        _ => None,
-    };
-    let always = !is_local(&options.listen.to_string());
-    if always && (https.is_none() || token.is_none()) {
-        let address = &options.listen;
-        return Err(Failure::usage(format!(
-            "other hosts can reach {address}: use --https-cert, --https-key and --token-file, or listen on 127.0.0.1"
-        )));
-    }
-    let listener = Listener::bind(&options.listen).await.map_err(|error| {
-        let address = &options.listen;
-        Failure::system(format!("cannot listen on {address}: {error}; choose another address with --listen"))
+    let https = options.https_cert.zip(options.https_key);
+    let server = Server::bind(Settings { listen: options.listen, token_file: options.token_file, https }).await;
+    let server = server.map_err(|error| match error {
+        StartError::Settings(_) => Failure::usage(error),
+        StartError::Listen(..) => Failure::system(error),
     })?;
-    let url = match (&options.listen, listener.address()) {
-        (Endpoint::Tcp(_), Some(address)) if https.is_some() => format!("https://{address}"),
-        (Endpoint::Tcp(_), Some(address)) => format!("http://{address}"),
-        (address, _) => address.to_string(),
-    };
-    common.client_name.get_or_insert_with(|| "lockctl serve".to_owned());
-    let is_json = common.json;
-    let cluster = Cluster::new(common.clone(), options.lease);
-    let api = Arc::new(Api {
-        service: Service::start(cluster.clone()),
-        feed: Feed::start(common),
-        protection: Protection { token, always },
-    });
     let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal).into_iter().flatten();
     let (Some(mut terminate), Some(mut interrupt)) = (signals.next(), signals.next()) else {
         return Err(Failure::system("signals cannot be handled"));
     };
-    if is_json {
-        print_json(&json!({ "address": url }))?;
+    if common.json {
+        print_json(&json!({ "address": server.url() }))?;
     } else {
-        print(&format!("serving at {url}\n"))?;
+        print(&format!("serving at {}\n", server.url()))?;
     }
-    tokio::select! {
-        () = serve(listener, https.map(Arc::new), Arc::clone(&api)) => {}
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-    if let Endpoint::Unix(path) = &options.listen {
-        fs::remove_file(path).ok();
-    }
-    // Callers may rely on their locks until their leases end. So the locks are not released, but
-    // end with the session's lease. Dropping `api` first would release them.
-    cluster.abandon();
-    drop(api);
+    common.client_name.get_or_insert_with(|| "lockctl serve".to_owned());
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    server.run(Access { common, lease: options.lease, observer: Observer::default() }, stop).await;
     Ok(exit::OK)
 }
 
-/// Raises the limit on open files, because each caller that waits for a lock needs a connection.
-/// Most systems allow only 1024 files by default.
-fn allow_many_connections() {
-    let limit = getrlimit(Resource::Nofile);
-    // Without a greater limit, the service accepts fewer connections.
-    setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).ok();
+/// The cluster as the options of `lockctl` name it.
+#[derive(Clone)]
+struct Access {
+    common: Common,
+    lease: Duration,
+    observer: Observer,
 }
 
-/// Reads the token, or creates a random one.
-fn token(file: &Path) -> Result<String, Failure> {
-    let wrong = |problem: String| Failure::usage(format!("{}: {problem}", file.display()));
-    match fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
-        Ok(mut created) => {
-            let token = format!("{:032x}", rand::random::<u128>());
-            created.write_all(format!("{token}\n").as_bytes()).map_err(|error| wrong(error.to_string()))?;
-            Ok(token)
+impl Backend for Access {
+    async fn connect(&self) -> Result<LockClient, String> {
+        connect(&self.common, self.lease, CONNECT_TIMEOUT).await.map_err(|failure| failure.line)
+    }
+
+    async fn overview(&mut self) -> Overview {
+        let Look { cluster, activity, rates } = self.observer.look(&self.common).await;
+        let (verdict, commit_op) = (cluster.verdict(), cluster.commit_op());
+        let summary = match cluster.is_answered() {
+            true => verdict.lines,
+            false => [vec!["no member of the cluster answers".to_owned()], cluster.silent_addresses()].concat(),
+        };
+        let members = cluster.status.members.iter().map(|member| MemberState {
+            id: member.id,
+            address: member.address.clone(),
+            role: member.role,
+            in_sync: cluster.is_in_sync(member),
+            lag_ops: member.applied_op.filter(|_| member.role != Role::Witness).map(|op| commit_op.saturating_sub(op)),
+            durability: member.durability.clone(),
+        });
+        Overview {
+            serving: verdict.serves,
+            summary,
+            warnings: cluster.warnings(),
+            view: cluster.status.view.as_ref().map(|view| view.id),
+            primary: cluster.status.view.as_ref().map(|view| view.primary),
+            members: members.collect(),
+            sessions: activity.map(|activity| activity.sessions),
+            locks: activity.map(|activity| activity.locks),
+            waiters: activity.map(|activity| activity.waiters),
+            ops_per_second: rates.0,
+            grants_per_second: rates.1,
         }
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let token = fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?.trim().to_owned();
-            if token.len() < TOKEN_MIN_BYTES {
-                return Err(wrong(format!("a token has at least {TOKEN_MIN_BYTES} characters")));
-            }
-            Ok(token)
-        }
-        Err(error) => Err(wrong(error.to_string())),
+    }
+
+    fn say(&self, line: &str) {
+        say(line);
     }
 }

@@ -161,7 +161,7 @@ struct Counters {
 }
 
 /// Asks for the state of the cluster again and again.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Observer(Option<Counters>);
 
 /// The state of the cluster at one moment.

@@ -5,8 +5,7 @@ use std::time::Duration;
 use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode};
 use serde::Deserialize;
 
-use crate::core::serve::sessions::{NewSession, SessionKey, Wanted};
-use crate::core::values::{duration, lock_name};
+use crate::sessions::{NewSession, SessionKey, Wanted};
 
 /// Lease of a session that asks for none.
 const LEASE: Duration = Duration::from_secs(10);
@@ -113,6 +112,14 @@ impl Parameters {
             count => Err(LockSetError::TooMany(count).to_string()),
         }
     }
+}
+
+fn lock_name(text: &str) -> Result<LockName, String> {
+    LockName::new(text).map_err(|error| error.to_string())
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text.trim()).map_err(|error| format!("{error}; write 500ms or 30s"))
 }
 
 pub(crate) fn acquire(query: &str) -> Result<Acquire, String> {

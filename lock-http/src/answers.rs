@@ -11,9 +11,9 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::core::serve::protection::Refused;
-use crate::core::serve::routes::File;
-use crate::core::serve::sessions::Refusal;
+use crate::protection::Refused;
+use crate::routes::File;
+use crate::sessions::Refusal;
 
 /// The response to a request.
 pub(crate) type HttpAnswer = Response<UnsyncBoxBody<Bytes, Infallible>>;

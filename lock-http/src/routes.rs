@@ -23,11 +23,11 @@ pub(crate) struct File {
     pub(crate) text: &'static str,
 }
 
-const HTML: File = File { kind: "text/html; charset=utf-8", text: include_str!("page/index.html") };
-const STYLE: File = File { kind: "text/css; charset=utf-8", text: include_str!("page/style.css") };
-const SCRIPT: File = File { kind: "text/javascript; charset=utf-8", text: include_str!("page/page.js") };
-const DESCRIPTION: File = File { kind: "application/json", text: include_str!("openapi.json") };
-const ICON: File = File { kind: "image/svg+xml", text: include_str!("page/icon.svg") };
+const HTML: File = File { kind: "text/html; charset=utf-8", text: include_str!("../page/index.html") };
+const STYLE: File = File { kind: "text/css; charset=utf-8", text: include_str!("../page/style.css") };
+const SCRIPT: File = File { kind: "text/javascript; charset=utf-8", text: include_str!("../page/page.js") };
+const DESCRIPTION: File = File { kind: "application/json", text: include_str!("../openapi.json") };
+const ICON: File = File { kind: "image/svg+xml", text: include_str!("../page/icon.svg") };
 
 /// All routes with their methods and paths. `openapi.json` describes those below `/v1/`.
 pub(crate) const ROUTES: [(&str, &str, Route); 14] = [

@@ -11,10 +11,10 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, interval};
 
-use crate::core::serve::listed::{HolderOf, ListedLock};
-use crate::core::serve::requests::Acquire;
-use crate::core::serve::sessions::{Asked, Effect, HeldLock, Refusal, Sent, SessionKey, Sessions, WaitId, Wanted};
-use crate::shell::serve::cluster::{Cluster, Held};
+use crate::cluster::{Cluster, Held};
+use crate::listed::{HolderOf, ListedLock};
+use crate::requests::Acquire;
+use crate::sessions::{Asked, Effect, HeldLock, Refusal, Sent, SessionKey, Sessions, WaitId, Wanted};
 
 /// Interval at which the service looks for ended leases.
 const TICK: Duration = Duration::from_millis(100);

@@ -11,13 +11,13 @@ use lock_client::{FencingToken, ForceRelease, LockName, QueryError};
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::core::serve::protection::{Headers, Protection};
-use crate::core::serve::requests::{self, ForceBody};
-use crate::core::serve::routes::{self, NoRoute, Route};
-use crate::core::serve::sessions::{Sent, SessionKey};
-use crate::shell::serve::answers::{HttpAnswer, Problem, events, file, json_answer};
-use crate::shell::serve::feed::Feed;
-use crate::shell::serve::service::{Acquired, NOT_CONNECTED, Service};
+use crate::answers::{HttpAnswer, Problem, events, file, json_answer};
+use crate::feed::Feed;
+use crate::protection::{Headers, Protection};
+use crate::requests::{self, ForceBody};
+use crate::routes::{self, NoRoute, Route};
+use crate::service::{Acquired, NOT_CONNECTED, Service};
+use crate::sessions::{Sent, SessionKey};
 
 /// Largest body of a request.
 const BODY_MAX_BYTES: usize = 16 << 10;

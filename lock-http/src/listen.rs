@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::shell::serve::handlers::Api;
+use crate::handlers::Api;
 
 /// Connections at the same time. A caller that waits for a lock uses one.
 const CONNECTIONS_MAX: usize = 10_000;

@@ -7,7 +7,7 @@
 //! - **A service that other hosts can reach requires the token for every request.** If only this
 //!   host can reach the service, only a forced release needs the token.
 
-use ::core::net::IpAddr;
+use core::net::IpAddr;
 
 use subtle::ConstantTimeEq;
 
@@ -63,8 +63,8 @@ impl Protection {
     }
 }
 
-/// Whether the header `Host` names this host, with any port.
-fn is_this_host(host: &str) -> bool {
+/// Whether an address or the header `Host` names this host, with any port.
+pub(crate) fn is_this_host(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),

@@ -8,13 +8,9 @@ use lock_client::{
 };
 use tokio::sync::{mpsc, watch};
 
-use crate::core::arguments::Common;
-use crate::core::serve::sessions::{Grant, Refusal, Wanted};
-use crate::shell::output::say;
-use crate::shell::session::connect;
+use crate::Backend;
+use crate::sessions::{Grant, Refusal, Wanted};
 
-/// Longest search for a primary, after which the reason is reported.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two searches.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -63,10 +59,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Connects in the background, and again after each loss.
-    pub(crate) fn new(common: Common, lease: Duration) -> Self {
+    pub(crate) fn new(backend: impl Backend) -> Self {
         let (sender, client) = watch::channel(None);
         let (lost, losses) = mpsc::unbounded_channel();
-        drop(tokio::spawn(stay_connected(common, lease, sender, lost.clone(), losses)));
+        drop(tokio::spawn(stay_connected(backend, sender, lost.clone(), losses)));
         Cluster { client, lost }
     }
 
@@ -129,29 +125,28 @@ async fn publish(guards: &[LockGuard], value: Option<&LockValue>) -> Result<(), 
 }
 
 async fn stay_connected(
-    common: Common,
-    lease: Duration,
+    backend: impl Backend,
     client: watch::Sender<Option<LockClient>>,
     lost: mpsc::UnboundedSender<SessionId>,
     mut losses: mpsc::UnboundedReceiver<SessionId>,
 ) {
     let mut is_reported = false;
     loop {
-        match connect(&common, lease, CONNECT_TIMEOUT).await {
+        match backend.connect().await {
             Ok(connected) => {
                 let (session, in_hook) = (connected.session(), lost.clone());
                 connected.on_lost(move || in_hook.send(session).unwrap_or_default());
                 client.send_replace(Some(connected));
                 if std::mem::take(&mut is_reported) {
-                    say("connected to the cluster");
+                    backend.say("connected to the cluster");
                 }
                 // Reports of earlier sessions can come late.
                 while losses.recv().await != Some(session) {}
                 client.send_replace(None);
-                say("the session with the cluster is lost, and the locks of all callers with it");
+                backend.say("the session with the cluster is lost, and the locks of all callers with it");
             }
-            Err(failure) if !is_reported => {
-                say(&failure.line);
+            Err(reason) if !is_reported => {
+                backend.say(&reason);
                 is_reported = true;
             }
             Err(_) => {}

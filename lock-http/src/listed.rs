@@ -72,16 +72,28 @@ impl ListedLock {
 
 #[cfg(test)]
 mod tests {
-    use lock_client::WatchedHolder;
+    use lock_client::{FencingToken, Mode, WatchedHolder};
 
     use super::*;
-    use crate::shell::lock_pages::examples::{holder, waiter};
+
+    fn holder(session: u64) -> Holder {
+        let (client, host) = ("indexer-7".into(), "db1".into());
+        Holder {
+            session: SessionId(session),
+            client,
+            host,
+            pid: 42,
+            mode: Mode::Shared,
+            token: FencingToken(17),
+            since_ms: 0,
+        }
+    }
 
     fn listed(callers: &[&str], value: Option<&str>) -> String {
         let value = value.map(|text| LockValue::new(text).expect("short"));
         let holders =
             vec![WatchedHolder { holder: holder(3), value: None }, WatchedHolder { holder: holder(5), value }];
-        let lock = WatchedLock { name: LockName::new("a").expect("a name"), holders, waiters: vec![waiter(4)] };
+        let lock = WatchedLock { name: LockName::new("a").expect("a name"), holders, waiters: vec![] };
         let callers: Vec<String> = callers.iter().map(|text| (*text).to_owned()).collect();
         let listed = ListedLock::new(lock, SessionId(3), &callers);
         assert_eq!(listed.clone().into_holders().count(), 1 + usize::from(!callers.is_empty()));

@@ -12,11 +12,10 @@ use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, broadcast, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::core::arguments::Common;
-use crate::core::serve::overview::Overview;
-use crate::shell::commands::status::Observer;
-use crate::shell::serve::answers::event;
-use crate::shell::serve::service::Service;
+use crate::Backend;
+use crate::answers::event;
+use crate::overview::Overview;
+use crate::service::Service;
 
 /// Pause between two questions to the members.
 const STATUS_PAUSE: Duration = Duration::from_millis(250);
@@ -38,7 +37,7 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    pub(crate) fn start(common: Common) -> Arc<Self> {
+    pub(crate) fn start(mut backend: impl Backend) -> Arc<Self> {
         let feed = Arc::new(Feed {
             places: Arc::new(Semaphore::new(OBSERVERS_MAX)),
             overview: watch::Sender::new(None),
@@ -46,11 +45,10 @@ impl Feed {
         });
         let asking = Arc::clone(&feed);
         drop(tokio::spawn(async move {
-            let (feed, mut observer) = (asking, Observer::default());
+            let feed = asking;
             loop {
                 feed.wanted.notified().await;
-                let look = observer.look(&common).await;
-                let overview = Overview::new(&look.cluster, look.activity, look.rates);
+                let overview = backend.overview().await;
                 feed.overview.send_replace(Some((Instant::now(), Arc::new(overview))));
                 sleep(STATUS_PAUSE).await;
             }
