@@ -1,0 +1,287 @@
+//! Decides for which process `lockctl acquire` holds a lock.
+//!
+//! A lock must last as long as the work that it protects. Usually the shell that calls `lockctl`
+//! does this work, so the lock is held until this shell ends. Some callers end as soon as `lockctl`
+//! does: `sh -c 'lockctl acquire a'`, as `make` and Python start it, or `sudo` and `timeout`. Then
+//! the lock is held for the program that called them. A service such as cron starts a new process
+//! for each command. If such a service is the caller, no process stays for which the lock could be
+//! held, and `acquire` fails.
+//!
+//! A shell forks for `$(...)`, for a pipeline and for `( ... )`. The kernel marks processes that
+//! have executed no program since they were forked. Such a process belongs to the shell that forked
+//! it. In all forks of a shell, `$$` is the process number of the shell.
+
+mod flow;
+mod tokens;
+
+use rustix::process::Pid;
+
+use crate::acquire::caller::flow::{ShellText, file_name};
+use crate::acquire::caller::tokens::tokens_with_sourced;
+use crate::platform::processes::{Process, Processes, STANDARD_INPUT, Unread};
+
+const SHELLS: [&str; 10] = ["sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "mksh", "yash", "zsh"];
+/// Programs that run one command and end with it.
+const WRAPPERS: [&str; 16] = [
+    "doas", "find", "flock", "lockctl", "ltrace", "nsenter", "runuser", "script", "setsid", "strace", "su", "sudo",
+    "time", "timeout", "unshare", "xargs",
+];
+/// Services that start a new process for each command. This process ends with the command.
+const SERVICES: [&str; 5] = ["atd", "cron", "crond", "sshd", "sshd-session"];
+/// Words with which a script passes on its arguments.
+const ALL_ARGUMENTS: [&str; 3] = ["$@", "${@}", "$*"];
+
+/// The program for which a lock is held.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Owning {
+    /// The lock is held until all of them have ended.
+    pub(crate) processes: Vec<Pid>,
+    /// It is a shell that reads its script from a pipe, so it can end directly after the call.
+    pub(crate) is_piped: bool,
+}
+
+/// Why `lockctl acquire` has no process to hold the lock for.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoCaller {
+    #[error("no process that called lockctl is visible: name one with --pid, or use 'lockctl run'")]
+    Invisible,
+    #[error(
+        "the lock would be free again at once, because {0} ends its processes together with lockctl: \
+             name a process that stays with --pid, or use 'lockctl run'"
+    )]
+    Service(String),
+}
+
+/// A running program. `processes` starts with the program's first process, followed by its forks
+/// down to the one that made the call.
+#[derive(Debug)]
+struct Program {
+    processes: Vec<Pid>,
+    parent: Option<Pid>,
+    name: String,
+    /// What a shell executes. An error if the program is not a shell.
+    script: Result<Script, Unread>,
+}
+
+#[derive(Debug)]
+struct Script {
+    /// `None` for the text after `-c` and for standard input.
+    file: Option<String>,
+    text: ShellText,
+    /// One of its arguments is "acquire", as for a script that adds options to `lockctl "$@"`.
+    forwards_call: bool,
+}
+
+impl Script {
+    fn ends_after_call(&self, marks: &[String]) -> bool {
+        let forwarded = ALL_ARGUMENTS.iter().filter(|_| self.forwards_call).map(ToString::to_string);
+        self.text.ends_after_call(&marks.iter().cloned().chain(forwarded).collect::<Vec<_>>())
+    }
+}
+
+impl Program {
+    fn of(caller: Pid, all: &impl Processes) -> Self {
+        let mut processes = vec![caller];
+        let mut process = all.process(caller);
+        let name = name(&process);
+        let is_shell = SHELLS.contains(&name.as_str());
+        while let Some(parent) = process.parent.filter(|_| is_shell && process.is_fork) {
+            process = all.process(parent);
+            processes.insert(0, parent);
+        }
+        let parent = process.parent;
+        let script =
+            if is_shell { script(process, |path| all.file(processes[0], path)) } else { Err(Unread::default()) };
+        Program { processes, parent, name, script }
+    }
+
+    fn is_wrapper(&self) -> bool {
+        WRAPPERS.contains(&self.name.as_str())
+    }
+
+    /// Adds the name of the script file, if there is one. A shell that calls the script has this
+    /// name in its own text. If that text has "acquire", the name would only add other calls of the
+    /// script, such as the release.
+    fn mark(&self, marks: &mut Vec<String>) {
+        let script = self.script.as_ref().ok().filter(|script| !script.forwards_call);
+        let file = script.and_then(|script| script.file.as_deref());
+        marks.extend(file.map(|file| file_name(file).to_owned()));
+    }
+}
+
+/// The word by which a call of `lockctl acquire` is recognized.
+fn acquire() -> Vec<String> {
+    vec!["acquire".to_owned()]
+}
+
+/// Returns the program for which a lock is held if `caller` calls `lockctl acquire`.
+pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning, NoCaller> {
+    let (mut next, mut marks) = (caller, acquire());
+    while let Some(caller) = next {
+        let program = Program::of(caller, all);
+        if SERVICES.contains(&program.name.as_str()) {
+            return Err(NoCaller::Service(program.name));
+        }
+        let ends = program.script.as_ref().is_ok_and(|script| script.ends_after_call(&marks));
+        if !ends && !program.is_wrapper() {
+            return Ok(Owning {
+                processes: program.processes,
+                is_piped: program.script.is_err_and(|unread| unread.is_pipe),
+            });
+        }
+        program.mark(&mut marks);
+        next = program.parent;
+    }
+    Err(NoCaller::Invisible)
+}
+
+/// The processes whose locks `caller` may release, nearest first. A script that itself acquires a
+/// lock for its work cannot release the locks of its caller.
+pub(crate) fn owners(caller: Option<Pid>, all: &impl Processes) -> Vec<Pid> {
+    let mut owners = Vec::new();
+    let mut next = caller;
+    while let Some(caller) = next {
+        let program = Program::of(caller, all);
+        owners.push(program.processes[0]);
+        let acquires = |script: &Script| script.text.works_after_call(&acquire()) == Some(true);
+        let has_own = program.script.as_ref().ok().is_none_or(acquires);
+        next = program.parent.filter(|_| program.is_wrapper() || !has_own);
+    }
+    owners
+}
+
+/// The name of the program, without its folder. Login shells begin with "-", and services append a
+/// colon and their state.
+fn name(process: &Process) -> String {
+    let first = process.arguments.first().map(String::as_str).unwrap_or_default();
+    let first = first.split([' ', ':']).next().unwrap_or_default();
+    file_name(first).trim_start_matches('-').to_ascii_lowercase()
+}
+
+/// What a shell executes: the text after `-c`, a file, or its standard input.
+fn script(shell: Process, read: impl Fn(&str) -> Result<String, Unread>) -> Result<Script, Unread> {
+    let Process { arguments, mut variables, .. } = shell;
+    let mut rest = arguments.iter().skip(1).map(String::as_str).peekable();
+    // `busybox sh`
+    rest.next_if_eq(&"sh");
+    let (mut is_text, mut is_input) = (false, false);
+    while let Some(option) = rest.next_if(|argument| argument.starts_with(['-', '+'])) {
+        match option {
+            "--" => break,
+            "--rcfile" | "--init-file" => drop(rest.next()),
+            long if long.starts_with("--") => {}
+            flags => {
+                is_text |= flags.contains('c');
+                is_input |= flags.contains('s');
+                if flags.ends_with(['o', 'O']) {
+                    rest.next();
+                }
+            }
+        }
+    }
+    let (file, text) = match rest.next_if(|_| is_text || !is_input) {
+        Some(text) if is_text => (None, text.to_owned()),
+        Some(file) => (Some(file.to_owned()), read(file)?),
+        None => (None, read(STANDARD_INPUT)?),
+    };
+    let forwards_call = rest.clone().any(|argument| argument == "acquire");
+    // After the text of `-c`, the first argument is `$0`.
+    let numbered = (usize::from(!is_text)..).zip(rest);
+    variables.extend(numbered.map(|(number, argument)| (number.to_string(), argument.to_owned())));
+    let tokens = tokens_with_sourced(&text, |path| read(path).ok());
+    Ok(Script { file, text: ShellText { tokens, variables }, forwards_call })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use super::*;
+
+    /// Each process is the child of the one before it. The numbers start at 1.
+    struct Chain(HashMap<Pid, Process>);
+
+    fn number(pid: i32) -> Pid {
+        Pid::from_raw(pid).expect("not 0")
+    }
+
+    fn chain(processes: &[&[&str]]) -> (Option<Pid>, Chain) {
+        let process = |(parent, arguments): (i32, &&[&str])| {
+            let (is_fork, arguments) = match arguments {
+                ["fork", rest @ ..] => (true, rest),
+                all => (false, *all),
+            };
+            let arguments = arguments.iter().map(ToString::to_string).collect();
+            (number(parent + 1), Process { parent: Pid::from_raw(parent), is_fork, arguments, ..Process::default() })
+        };
+        let processes: HashMap<Pid, Process> = (0..).zip(processes).map(process).collect();
+        (Pid::from_raw(i32::try_from(processes.len()).expect("few")), Chain(processes))
+    }
+
+    impl Processes for Chain {
+        fn process(&self, pid: Pid) -> Process {
+            self.0[&pid].clone()
+        }
+
+        fn file(&self, _: Pid, path: &str) -> Result<String, Unread> {
+            match path {
+                STANDARD_INPUT => Err(Unread::default()),
+                _ if path.ends_with("lock.sh") => Ok("lockctl acquire a".to_owned()),
+                _ => Ok("lockctl acquire a; work".to_owned()),
+            }
+        }
+    }
+
+    fn owner_of(processes: &[&[&str]]) -> Result<Vec<i32>, NoCaller> {
+        let (caller, all) = chain(processes);
+        owner(caller, &all).map(|owner| owner.processes.iter().map(|pid| pid.as_raw_pid()).collect())
+    }
+
+    #[test]
+    fn a_lock_belongs_to_the_shell_that_works_after_it() {
+        assert_eq!(owner_of(&[&["bash"], &["sh", "-c", "lockctl acquire a; work"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["/bin/sh", "./work.sh", "x"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["sh", "-c", ". ./work.sh"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["sh", "-c", "lockctl acquire a; tar c . lock.sh"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["sshd: me@pts/0"], &["-bash"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["cron"], &["sh", "-c", "lockctl acquire a && work"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["fork", "bash"], &["fork", "bash"]]), Ok(vec![1, 2, 3]));
+        assert_eq!(owner_of(&[&["python3"], &["fork", "python3"]]), Ok(vec![2]), "a worker of its own");
+        assert_eq!(owner_of(&[&["/usr/lib/systemd/systemd"]]), Ok(vec![1]), "a unit that stays active");
+    }
+
+    #[test]
+    fn a_lock_belongs_to_the_program_that_called_a_shell_that_ends_at_once() {
+        let shell = ["sh", "-c", "lockctl acquire a"];
+        for caller in [&["make", "all"][..], &["python3", "x.py"], &["bash"], &["Runner.Worker"]] {
+            assert_eq!(owner_of(&[caller, &shell]), Ok(vec![1]), "{caller:?}");
+            assert_eq!(owner_of(&[caller, &shell, &["fork", "sh", "-c", shell[2]]]), Ok(vec![1]), "{caller:?}");
+        }
+        assert_eq!(owner_of(&[&["bash"], &["bash", "-e", "lock.sh"]]), Ok(vec![1]));
+        assert_eq!(owner_of(&[&["bash"], &["bash", "-c", "if true; then source lock.sh; fi"]]), Ok(vec![1]));
+        assert_eq!(owner_of(&[&["make"], &["sh", "-c", "./lock.sh > token"], &["bash", "./lock.sh"]]), Ok(vec![1]));
+        assert_eq!(owner_of(&[&["make"], &["sh", "-c", "./lock.sh; work"], &["bash", "./lock.sh"]]), Ok(vec![2]));
+        assert_eq!(owner_of(&[&["bash"], &["bash", "-euo", "pipefail", "-c", shell[2]]]), Ok(vec![1]));
+        assert_eq!(owner_of(&[&["bash"], &["sudo", "-u", "x", "lockctl"], &["timeout", "9", "lockctl"]]), Ok(vec![1]));
+    }
+
+    #[test]
+    fn a_lock_that_would_be_free_at_once_is_refused() {
+        let shell = ["sh", "-c", "lockctl acquire a"];
+        assert_eq!(owner_of(&[&["sshd: me@notty"]]), Err(NoCaller::Service("sshd".into())));
+        assert_eq!(owner_of(&[&["/usr/sbin/CRON", "-f"], &shell]), Err(NoCaller::Service("cron".into())));
+        assert_eq!(owner_of(&[&shell]), Err(NoCaller::Invisible), "the first process of a container");
+        assert_eq!(owner(None, &chain(&[]).1), Err(NoCaller::Invisible));
+    }
+
+    #[test]
+    fn a_release_finds_the_lock_of_the_caller_unless_the_script_acquires_one_itself() {
+        let owners_of = |processes: &[&[&str]]| {
+            let (caller, all) = chain(processes);
+            owners(caller, &all).iter().map(|pid| pid.as_raw_pid()).collect::<Vec<_>>()
+        };
+        assert_eq!(owners_of(&[&["bash"], &["make"], &["sh", "-c", "lockctl release a"]]), [3, 2]);
+        assert_eq!(owners_of(&[&["bash"], &["sh", "./work.sh"]]), [2]);
+        assert_eq!(owners_of(&[&["bash"], &["bash"], &["sudo", "lockctl"]]), [3, 2]);
+    }
+}

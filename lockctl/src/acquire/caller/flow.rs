@@ -1,0 +1,396 @@
+//! Whether a shell still needs a lock after it has acquired it, judged by the text that it
+//! executes.
+//!
+//! `sh -c 'lockctl acquire a'` ends as soon as it has the lock. So the lock must belong to the
+//! program that called the shell, not to the shell. This module parses only as much of the shell
+//! language as that decision needs. If it is unsure, it assumes that the shell still needs the
+//! lock.
+
+use std::collections::BTreeMap;
+
+use crate::acquire::caller::tokens::{Token, tokens};
+use crate::platform::processes::Variables;
+
+/// Commands that do not use a lock: they only report, choose what runs next, or end the shell.
+const WITHOUT_WORK: [&str; 17] = [
+    ":", "[", "case", "cat", "date", "echo", "exit", "export", "false", "for", "local", "logger", "printf", "return",
+    "tee", "test", "true",
+];
+/// Commands that do not use a lock if they read the output of the call.
+const FILTERS: [&str; 8] = ["awk", "cut", "grep", "head", "jq", "sed", "tail", "tr"];
+
+/// What a shell executes, and the variables with which it has started.
+#[derive(Debug, Default)]
+pub(crate) struct ShellText {
+    pub(crate) tokens: Vec<Token>,
+    pub(crate) variables: Variables,
+}
+
+impl ShellText {
+    fn of(text: &str) -> Self {
+        ShellText { tokens: tokens(text), ..ShellText::default() }
+    }
+
+    /// Whether the text has a call, and runs no command after the last call that can need the lock.
+    /// A call is a command with a word that contains one of `marks`: "acquire", or the name of a
+    /// script that acquires.
+    pub(crate) fn ends_after_call(&self, marks: &[String]) -> bool {
+        self.works_after_call(marks) == Some(false)
+    }
+
+    /// Whether a command after the last call can need the lock. `None` if the text has no call.
+    pub(crate) fn works_after_call(&self, marks: &[String]) -> Option<bool> {
+        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let mut reader = Reader { marks, variables, ..Reader::default() };
+        for (at, token) in self.tokens.iter().enumerate() {
+            match token {
+                Token::Word(word) => reader.on_word(word, &self.tokens[..at]),
+                operator => reader.on_operator(operator),
+            }
+        }
+        reader.works
+    }
+}
+
+/// Follows the commands of a text, and assumes that each call succeeds.
+#[derive(Default)]
+struct Reader<'a> {
+    marks: &'a [String],
+    variables: BTreeMap<&'a str, &'a str>,
+    /// Whether a command can need the lock of the last call. `None` before the first call.
+    works: Option<bool>,
+    /// Name of the current command.
+    command: Option<&'a str>,
+    /// Commands that continue after the current substitution.
+    outer: Vec<Option<&'a str>>,
+    blocks: Vec<Block<'a>>,
+    /// Functions that end after a call. Their names count as calls.
+    functions: Vec<&'a str>,
+    /// Whether the last command counts as successful, if it was a call. It does not after `!`.
+    call_status: Option<bool>,
+    /// The current command was counted as work.
+    is_work: bool,
+    /// The current command follows `!`.
+    is_negated: bool,
+    /// The current command follows `|`.
+    is_piped: bool,
+    /// The current command runs only after a failure.
+    is_alternative: bool,
+}
+
+/// An `if`, a `case`, a loop or a pair of braces around the current command.
+#[derive(Default)]
+struct Block<'a> {
+    /// The word that begins it.
+    keyword: &'a str,
+    /// Name of the function whose body it is.
+    function: Option<&'a str>,
+    has_call: bool,
+    /// Number of its commands that can need a lock.
+    work_count: usize,
+    /// The last call shows which branch runs: it is the condition, or it is in a branch.
+    is_decided: bool,
+    /// The current branch does not run after the last call.
+    is_skipped: bool,
+}
+
+impl<'a> Reader<'a> {
+    fn on_operator(&mut self, operator: &Token) {
+        match operator {
+            Token::Open => {
+                self.outer.push(self.command.take());
+                self.is_work = false;
+            }
+            // The command around a substitution runs after it.
+            Token::Close => {
+                self.command = self.outer.pop().flatten();
+                if let Some(command) = self.command {
+                    self.on_command(command);
+                }
+            }
+            separator => {
+                (self.command, self.is_work, self.is_negated) = (None, false, false);
+                self.is_piped = *separator == Token::Pipe;
+                self.is_alternative = *separator == Token::Or && self.call_status != Some(false);
+                if let (Token::BranchEnd, Some(block)) = (separator, self.blocks.last_mut()) {
+                    block.is_skipped = block.has_call;
+                }
+            }
+        }
+    }
+
+    fn on_word(&mut self, word: &'a str, before: &'a [Token]) {
+        // The body of a function follows its parentheses.
+        if before.ends_with(&[Token::Open, Token::Close]) {
+            self.command = None;
+        }
+        let begins = self.command.is_none() && !self.on_keyword(word, before) && assignment(word).is_none();
+        if begins {
+            self.command = Some(word);
+        }
+        if matches!(self.command, None | Some("export" | "local")) {
+            self.variables.extend(assignment(word));
+        }
+        let word = self.call_in_variable(word, begins).unwrap_or(word);
+        // A report such as `echo "cannot acquire"` is no call.
+        let is_report = self.command.is_some_and(|command| WITHOUT_WORK.contains(&command));
+        let is_marked = !is_report && self.marks.iter().any(|mark| word.contains(mark));
+        if is_marked || begins && self.functions.contains(&word) {
+            // The word can itself be shell text, as for `eval`.
+            self.on_call(is_text(word) && !ShellText::of(word).ends_after_call(self.marks));
+        } else if begins {
+            self.on_command(word);
+        }
+    }
+
+    /// The value of `word`, if it is a variable that contains a call. Arguments of other commands are
+    /// data, such as a commit message, and do not count.
+    fn call_in_variable(&self, word: &str, begins: bool) -> Option<&'a str> {
+        let value = self.value(word)?;
+        let is_mark = |word: &str| self.marks.iter().any(|mark| file_name(word) == mark);
+        let mut words = value.split_whitespace();
+        let is_call = match self.command? {
+            command if begins || command == "eval" => words.any(is_mark),
+            command => file_name(self.value(command).unwrap_or(command)) == "lockctl" && words.take(1).any(is_mark),
+        };
+        is_call.then_some(value)
+    }
+
+    /// The value of a word such as `$NAME` or `${NAME}`.
+    fn value(&self, word: &str) -> Option<&'a str> {
+        self.variables.get(word.strip_prefix('$')?.trim_matches(['{', '}'])).copied()
+    }
+
+    /// Returns whether `word` is a keyword that a command can follow.
+    fn on_keyword(&mut self, word: &'a str, before: &'a [Token]) -> bool {
+        match (word, self.blocks.last_mut()) {
+            ("!", _) => self.is_negated = true,
+            ("if" | "while" | "until" | "for" | "case", _) => {
+                self.blocks.push(Block { keyword: word, ..Block::default() });
+                self.call_status = None;
+                return !WITHOUT_WORK.contains(&word);
+            }
+            ("{", _) => {
+                let function = match before {
+                    [.., Token::Word(name), Token::Open, Token::Close]
+                    | [.., Token::Word(name), Token::Open, Token::Close, Token::Next] => Some(name.as_str()),
+                    _ => None,
+                };
+                let is_skipped = self.is_alternative && self.call_status.is_some();
+                self.blocks.push(Block { keyword: word, function, is_skipped, ..Block::default() });
+            }
+            ("then" | "do", Some(block)) => {
+                block.is_decided = self.call_status.is_some();
+                block.is_skipped |= self.call_status == Some(block.keyword == "until");
+            }
+            ("else" | "elif", Some(block)) => block.is_skipped = block.is_decided && !block.is_skipped,
+            ("fi" | "done" | "esac" | "}", _) => self.end_block(word),
+            _ => return word == "time",
+        }
+        true
+    }
+
+    fn end_block(&mut self, word: &str) {
+        self.call_status = None;
+        let Some(block) = self.blocks.pop().filter(|block| block.has_call) else { return };
+        // The next round of a loop runs after the call.
+        if word == "done" && block.work_count > 0 {
+            self.works = Some(true);
+        }
+        self.functions.extend(block.function.filter(|_| self.works == Some(false)));
+    }
+
+    fn on_call(&mut self, works: bool) {
+        // The work of another branch does not come before this call, so it still counts.
+        let has_other_work = self.works == Some(true) && self.blocks.iter().any(|block| block.is_skipped);
+        self.works = Some(works || has_other_work);
+        self.call_status = Some(!self.is_negated);
+        // The command's first word, such as `lockctl`, did not show that it is a call.
+        let was_work = std::mem::take(&mut self.is_work);
+        for block in &mut self.blocks {
+            (block.has_call, block.is_decided, block.is_skipped) = (true, true, false);
+            block.work_count = block.work_count.saturating_sub(usize::from(was_work));
+        }
+    }
+
+    fn on_command(&mut self, command: &str) {
+        let is_filter = self.call_status.take().is_some() && self.is_piped && FILTERS.contains(&command);
+        let is_skipped = self.is_alternative || self.blocks.iter().any(|block| block.is_skipped);
+        if !is_filter && !is_skipped && !WITHOUT_WORK.contains(&command) {
+            self.works = self.works.map(|_| true);
+            self.blocks.iter_mut().for_each(|block| block.work_count += 1);
+            self.is_work = true;
+        }
+    }
+}
+
+fn is_text(word: &str) -> bool {
+    word.contains([' ', '\n'])
+}
+
+/// The last part of a path.
+pub(crate) fn file_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+/// The name and the value of a word such as `NAME=value`.
+fn assignment(word: &str) -> Option<(&str, &str)> {
+    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    word.split_once('=').filter(|(name, _)| is_name(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn marks() -> Vec<String> {
+        ["acquire", "lock.sh"].map(str::to_owned).into()
+    }
+
+    #[test]
+    fn a_shell_whose_last_work_is_to_acquire_does_not_need_the_lock() {
+        for text in [
+            "lockctl acquire a",
+            "eval \"lockctl acquire a\"",
+            "sh -c 'lockctl acquire a' && echo",
+            "./lock.sh",
+            "lockctl acquire a || echo 'cannot acquire a'",
+            "cd /tmp && lockctl --json acquire --wait 3s 'a;b' > token 2>&1",
+            "lockctl acquire a &> log",
+            "lockctl acquire a || exit 1",
+            "lockctl acquire a || { echo busy; exit 1; }",
+            "lockctl acquire a && echo \"I have it; go on\" # and work",
+            "echo $(lockctl acquire a)",
+            "echo \"token: $(lockctl acquire a)\"",
+            "token=`lockctl acquire a`; echo $token",
+            "set -e\n./build.sh\nlockctl acquire a\n",
+            "if lockctl acquire a; then echo yes; fi",
+            "lockctl acquire a; work; lockctl acquire b",
+            "(lockctl acquire a)",
+            "lockctl --json acquire a | jq .token > token",
+            "lockctl acquire a || { ./notify.sh; ./clean.sh; exit 1; }",
+            "if ! token=$(lockctl acquire a); then ./notify.sh; exit 1; fi",
+            "if lockctl acquire a; then echo yes; else ./notify.sh; fi",
+            "if [ -e ready ]; then lockctl acquire a; else ./notify.sh; fi",
+            "until lockctl acquire --try a; do sleep 1; done",
+            "while ! lockctl acquire --try a; do sleep 1; done; echo locked",
+            "for name in a b; do lockctl acquire $name; done",
+            "case $1 in\n take) lockctl acquire a;;\n give) lockctl release a;;\n esac",
+            "main() {\n lockctl acquire a\n}\nmain",
+            "take='lockctl acquire a'; $take",
+            "export take='lockctl acquire a'; eval \"${take}\" > token",
+            "verb=acquire ctl=/bin/lockctl; $ctl $verb a",
+            "take=./lock.sh; $take",
+        ] {
+            assert!(ShellText::of(text).ends_after_call(&marks()), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_shell_that_works_after_it_acquired_needs_the_lock() {
+        for text in [
+            "lockctl acquire a; ./work.sh",
+            "lockctl acquire a && ./work.sh || echo 'cannot acquire a'",
+            "eval \"lockctl acquire a; ./work.sh\"",
+            "./lock.sh; ./work.sh",
+            "lockctl acquire a && ./work.sh",
+            "lockctl acquire a || exit 1; ./work.sh",
+            "lockctl acquire a || exit 1 && ./work.sh",
+            "lockctl acquire a\n./work.sh",
+            "./work.sh --token $(lockctl acquire a)",
+            "./work.sh --token \"$(lockctl acquire a)\"",
+            "token=$(lockctl acquire a) ./work.sh",
+            "token=$(lockctl acquire a); lockctl release a",
+            "lockctl acquire a | xargs ./work.sh",
+            "if lockctl acquire a; then ./work.sh; fi",
+            "while ./work.sh; do lockctl acquire a; done",
+            "lockctl acquire a > token; while [ -e token ]; do sleep 1; done",
+            "eval \"lockctl acquire a\"; ./work.sh",
+            "lockctl acquire a; jq . state > new",
+            "lockctl acquire a || { ./notify.sh; exit 1; }; ./work.sh",
+            "! lockctl acquire a || { ./work.sh; }",
+            "if ! lockctl acquire a; then exit 1; else ./work.sh; fi",
+            "if ! lockctl acquire a; then exit 1; fi; ./work.sh",
+            "if ! [ -e done ] && lockctl acquire a; then ./work.sh; fi",
+            "if lockctl acquire a && [ -e done ]; then echo; else ./work.sh; fi",
+            "if ! lockctl acquire --try a; then lockctl acquire a; ./work.sh; fi",
+            "if lockctl acquire --try a; then ./work.sh; else lockctl acquire b; fi",
+            "until lockctl acquire --try a; do sleep 1; done; ./work.sh",
+            "while lockctl acquire a; do ./work.sh; done",
+            "for name in a b; do ./work.sh; lockctl acquire $name; done",
+            "case $1 in take) lockctl acquire a;; esac; ./work.sh",
+            "case $1 in a) lockctl acquire a; ./work.sh;; b) lockctl acquire b;; esac",
+            "main() { lockctl acquire a; ./work.sh; }; main",
+            "take() { lockctl acquire a; }; take; ./work.sh",
+            "take='lockctl acquire a'; $take; ./work.sh",
+            "all='lockctl acquire a; ./work.sh'; eval \"$all\"",
+            "next='lockctl acquire a'; $next; next=./work.sh; $next",
+            "note='use lockctl acquire'; lockctl acquire a; ./work.sh \"$note\"",
+            "note='use lockctl acquire'; lockctl acquire a; lockctl run b -- ./work.sh \"$note\"",
+            "work=/acquire/work.sh; lockctl acquire a; $work",
+            "",
+            "./work.sh",
+        ] {
+            assert!(!ShellText::of(text).ends_after_call(&marks()), "{text}");
+        }
+    }
+
+    /// Parts of the shell language, from which the property tests build valid and broken texts.
+    const PARTS: [&str; 30] = [
+        "lockctl acquire a",
+        "./work.sh",
+        "x='lockctl acquire $x'",
+        "$x",
+        "eval",
+        "if",
+        "then",
+        "else",
+        "fi",
+        "until",
+        "do",
+        "done",
+        "case",
+        "esac",
+        "f()",
+        "{",
+        "}",
+        "!",
+        ";",
+        ";;",
+        "&",
+        "||",
+        "|",
+        ">",
+        "$(",
+        ")",
+        "`",
+        "'",
+        "\"",
+        "\\",
+    ];
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::with_cases(2000)
+        })]
+
+        #[test]
+        fn only_a_text_with_a_mark_has_a_call(parts in vec(select(&PARTS[..]), 0..16)) {
+            let text = parts.join(" ");
+            prop_assert!(ShellText::of(&text).works_after_call(&marks()).is_none() || text.contains("acquire"));
+        }
+
+        #[test]
+        fn work_after_any_commands_needs_the_lock(commands in vec(select(&PARTS[..4]), 0..8)) {
+            let text = format!("{}\n./work.sh", commands.join("\n"));
+            prop_assert!(!ShellText::of(&text).ends_after_call(&marks()));
+        }
+    }
+}

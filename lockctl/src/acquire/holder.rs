@@ -1,0 +1,160 @@
+//! The background process that holds a lock for `lockctl acquire`.
+//!
+//! `lockctl acquire` ends at once, so another process has to renew the lease. A long lease without
+//! renewals is no alternative: the lock would stay held after the script died, and could be lost
+//! before a slow script has finished. So this process stays until the lock's owner has ended or
+//! `lockctl release` asks for the lock. It cannot end the owner's work when the lock is lost,
+//! because it does not know what belongs to that work. It remembers the loss, and `release` reports
+//! it.
+//!
+//! SIGTERM releases the lock, for an operator who has ended the owner's work. All other signals are
+//! ignored. If they released the lock, another client could work at the same time as the owner.
+//! After SIGKILL the lease runs out, as for every client.
+//!
+//! The process is this program with the same arguments and the environment variable [`HOLDS_FOR`].
+//! It reports the lock through its standard output, and `acquire` confirms through its standard
+//! input that it has printed the token. Without the confirmation, the lock is released.
+
+use std::fs::File;
+use std::io::stdin;
+use std::os::fd::AsFd;
+
+use lock_client::Endpoint;
+use rustix::process::setsid;
+use rustix::stdio::dup2_stderr;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+
+use crate::acquire::owner::Owner;
+use crate::acquire::release_socket::{ReleaseSocket, Released};
+use crate::cluster::lock_request::{HeldLocks, LockRequest, acquire};
+use crate::options::arguments::{Acquire, Common};
+use crate::output::failure::{Failure, exit};
+use crate::output::messages;
+use crate::output::print_json;
+use crate::output::text::shell_argument;
+use crate::process::descriptors;
+use crate::process::on_main_thread;
+use crate::process::signals::{self, Signals};
+
+/// The variable that makes this program the background process. Its value is the owner.
+pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
+
+/// What the background process reports to `acquire`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Acquired {
+    pub(crate) token: u64,
+    pub(crate) waited_ms: u64,
+}
+
+/// The owner, if this is the background process.
+pub(crate) fn holds_for() -> Option<Result<Owner, Failure>> {
+    let text = std::env::var(HOLDS_FOR).ok()?;
+    Some(Owner::parse(&text).ok_or_else(|| Failure::usage(format!("{HOLDS_FOR} is only for lockctl itself: unset it"))))
+}
+
+/// Acquires the lock and holds it.
+pub(crate) fn hold(options: &Acquire, owner: &Owner, common: &Common) -> Result<u8, Failure> {
+    signals::block()?;
+    let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(cannot)?;
+    descriptors::leave_caller().map_err(cannot)?;
+    descriptors::check()?;
+    // Signals of the terminal, such as Ctrl-C, are meant for the programs that use it.
+    setsid().map_err(|error| cannot(error.into()))?;
+    on_main_thread(hold_until_released(options, owner, &Common { endpoints, ..common.clone() }))
+}
+
+fn cannot(error: std::io::Error) -> Failure {
+    Failure::system(format!("the lock cannot be held in the background: {error}"))
+}
+
+/// The endpoint as seen from another directory.
+fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
+    Ok(match endpoint {
+        Endpoint::Unix(path) => Endpoint::Unix(std::path::absolute(path)?),
+        Endpoint::Tcp(_) => endpoint.clone(),
+    })
+}
+
+async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) -> Result<u8, Failure> {
+    let mut signals = Signals::listen().map_err(cannot)?;
+    let mut front = Front::connect().map_err(cannot)?;
+    let watched = owner.watch()?;
+    let name = &options.name;
+    let Some(socket) = ReleaseSocket::open(owner.pid(), name).map_err(cannot)? else {
+        let (owner, argument) = (owner.pid(), shell_argument(name.as_str()));
+        return Err(Failure::usage(format!(
+            "process {owner} has acquired '{name}' already: 'lockctl release {argument}' first"
+        )));
+    };
+    let names = [name.clone()];
+    let interrupted = async || {
+        tokio::select! {
+            _ = front.confirmed() => {}
+            () = watched.ended() => {}
+            failure = signals.interruption() => return failure,
+            call = socket.next() => {
+                call.answer(Released::Confirmed).await;
+                return Failure::new(exit::NOT_HAD, "'lockctl release' cancelled the request");
+            }
+        }
+        // `acquire` or the owner has ended, so nothing may appear on its terminal.
+        close_stderr();
+        Failure::quiet(exit::OK)
+    };
+    let held = acquire(&LockRequest::new(&names, &options.how), common, interrupted).await?;
+    if !is_reported(&held, &mut front).await {
+        held.release().await;
+        return Ok(exit::OK);
+    }
+    messages::finish();
+    close_stderr();
+    let call = tokio::select! {
+        call = socket.next() => Some(call),
+        () = watched.ended() => None,
+        () = signals.termination() => None,
+    };
+    let was_held = !held.valid_for().is_zero();
+    let is_confirmed = held.release().await;
+    // The caller may acquire the lock again as soon as it has the answer.
+    drop(socket);
+    if let Some(call) = call {
+        let released = match (was_held, is_confirmed) {
+            (false, _) => Released::Lost,
+            (true, false) => Released::Unconfirmed,
+            (true, true) => Released::Confirmed,
+        };
+        call.answer(released).await;
+    }
+    Ok(exit::OK)
+}
+
+/// Reports the lock to `acquire`. Returns false if `acquire` has ended.
+async fn is_reported(held: &HeldLocks, front: &mut Front) -> bool {
+    let waited_ms = u64::try_from(held.waited.as_millis()).unwrap_or(u64::MAX);
+    let token = held.tokens().first().copied().unwrap_or_default();
+    print_json(&Acquired { token, waited_ms }).is_ok() && front.confirmed().await
+}
+
+/// Closes standard error. Otherwise a program that reads the caller's standard error to its end
+/// would wait for this process.
+fn close_stderr() {
+    if let Ok(null) = File::options().write(true).open("/dev/null") {
+        dup2_stderr(null).ok();
+    }
+}
+
+/// `lockctl acquire`, at the other end of standard input.
+struct Front(pipe::Receiver);
+
+impl Front {
+    fn connect() -> std::io::Result<Self> {
+        pipe::Receiver::from_owned_fd(stdin().as_fd().try_clone_to_owned()?).map(Front)
+    }
+
+    /// Returns true when `acquire` confirms the lock, and false when it has ended.
+    async fn confirmed(&mut self) -> bool {
+        matches!(self.0.read(&mut [0]).await, Ok(1))
+    }
+}

@@ -1,0 +1,111 @@
+//! `lockctl acquire` and `release`: a lock for a script whose work does not fit into one command.
+//!
+//! `acquire` starts the background process (`holder`), waits until that process has the lock, and
+//! prints the token. `acquire` can be killed at any moment. The background process then sees that
+//! the pipe is closed, and releases the lock.
+
+mod caller;
+pub(crate) mod holder;
+mod owner;
+mod release_socket;
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, Stdio};
+
+use lock_client::LockName;
+use rustix::process::Pid;
+use serde_json::json;
+
+use crate::acquire::holder::{Acquired, HOLDS_FOR};
+use crate::acquire::owner::{Owner, owners};
+use crate::acquire::release_socket::Released;
+use crate::options::arguments::{Acquire, Common};
+use crate::output::failure::{Failure, exit};
+use crate::output::text::shell_argument;
+use crate::output::{print, print_json, say};
+use crate::platform::this_program;
+use crate::process::signals::Children;
+
+/// Acquires a lock for the process that called `lockctl`.
+pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Failure> {
+    let owner = Owner::find(options.pid)?;
+    let cannot = |error| Failure::system(format!("the background process cannot hold the lock: {error}"));
+    let _children = Children::listen().map_err(cannot)?;
+    let mut holder = again(HOLDS_FOR, &owner.to_string());
+    let mut holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot)?;
+    let (Some(mut to_holder), Some(from_holder)) = (holder.stdin.take(), holder.stdout.take()) else {
+        return Err(Failure::system("the background process has no pipes"));
+    };
+    let mut line = String::new();
+    BufReader::new(from_holder).read_line(&mut line).map_err(cannot)?;
+    let Ok(Acquired { token, waited_ms }) = serde_json::from_str(&line) else {
+        // The background process has reported the reason.
+        let ended = holder.wait().map_err(cannot)?;
+        let exit = ended.code().or(ended.signal().map(|signal| signal + i32::from(exit::SIGNAL)));
+        let exit = exit.and_then(|exit| u8::try_from(exit).ok()).filter(|exit| *exit != exit::OK);
+        return Ok(exit.unwrap_or(exit::SYSTEM));
+    };
+    let printed = match common.json {
+        true => print_json(
+            &json!({ "name": options.name, "token": token, "pid": owner.pid().as_raw_pid(), "waited_ms": waited_ms }),
+        ),
+        false => print(&format!("{token}\n")),
+    };
+    // A caller that closed the output wants the lock without its token. After another error, the
+    // lock is released.
+    printed.or_else(|failure| if failure.exit == exit::OK { Ok(()) } else { Err(failure) })?;
+    to_holder.write_all(b"\n").map_err(cannot)?;
+    Ok(exit::OK)
+}
+
+/// Returns a call of this program with the same arguments and one more environment variable.
+fn again(variable: &str, value: &str) -> Command {
+    let mut child = Command::new(this_program());
+    child.arg0("lockctl").args(std::env::args_os().skip(1)).env(variable, value);
+    child
+}
+
+/// Releases a lock that the same caller has acquired.
+pub(crate) async fn release(name: &LockName, pid: Option<Pid>, common: &Common) -> Result<u8, Failure> {
+    let owners = owners(pid);
+    let mut released = None;
+    for owner in &owners {
+        released = release_socket::release(*owner, name)
+            .await
+            .map_err(|error| Failure::system(format!("the process that holds '{name}' does not answer: {error}")))?;
+        if released.is_some() {
+            break;
+        }
+    }
+    let Some(released) = released else {
+        let others = release_socket::owners(name);
+        return Err(Failure::new(exit::NOT_HELD, not_acquired(name, pid, &others)));
+    };
+    let printed = match common.json {
+        true => print_json(&json!({ "name": name, "lost": released == Released::Lost })),
+        false => Ok(()),
+    };
+    match released {
+        Released::Confirmed => printed.map(|()| exit::OK),
+        Released::Unconfirmed => {
+            say(&format!("the cluster did not confirm the release: '{name}' is free when its lease ends"));
+            Ok(exit::OK)
+        }
+        Released::Lost => Err(Failure::new(
+            exit::LOST,
+            format!("'{name}' was lost before it was released: another client may have held it since"),
+        )),
+    }
+}
+
+fn not_acquired(name: &LockName, named: Option<Pid>, others: &[Pid]) -> String {
+    let owner = named.map_or_else(|| "the calling program".to_owned(), |pid| format!("process {pid}"));
+    let argument = shell_argument(name.as_str());
+    match others {
+        [] => format!("{owner} has not acquired '{name}'; 'lockctl inspect {argument}' shows the holder"),
+        [other, ..] => format!(
+            "{owner} has not acquired '{name}', but process {other} has: 'lockctl release --pid {other} {argument}' releases that"
+        ),
+    }
+}

@@ -1,0 +1,75 @@
+//! The list of locks, page by page, so that its length has no limit.
+
+use lock_client::{LockClient, LockName, WatchedLock};
+
+use crate::output::failure::{Failure, exit};
+
+/// Waiters that the cluster lists for one lock at most.
+pub(crate) const WAITERS_MAX: usize = 1000;
+
+/// The remaining pages, in the order of the lock names.
+pub(crate) struct LockPages<'a> {
+    client: &'a LockClient,
+    prefix: &'a str,
+    /// Last name of the previous page.
+    after: Option<LockName>,
+    is_complete: bool,
+}
+
+impl<'a> LockPages<'a> {
+    /// All locks whose names start with `prefix`.
+    pub(crate) fn new(client: &'a LockClient, prefix: &'a str) -> Self {
+        LockPages { client, prefix, after: None, is_complete: false }
+    }
+
+    /// The next page, or `None` after the last.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<WatchedLock>>, Failure> {
+        if self.is_complete {
+            return Ok(None);
+        }
+        let (page, has_more) = self.client.values_page(self.prefix, self.after.clone(), usize::MAX).await?;
+        let last = page.last().map(|entry| entry.name.clone());
+        if has_more && last <= self.after {
+            return Err(Failure::new(
+                exit::UNAVAILABLE,
+                "the server sent the same locks twice: the list is incomplete",
+            ));
+        }
+        self.after = last;
+        self.is_complete = !has_more;
+        Ok(Some(page))
+    }
+}
+
+/// Locks for tests.
+#[cfg(test)]
+pub(crate) mod examples {
+    use lock_client::{FencingToken, Holder, LockEntry, LockName, Mode, SessionId, Waiter};
+
+    pub(crate) fn holder(session: u64) -> Holder {
+        Holder {
+            session: SessionId(session),
+            client: "indexer-7".into(),
+            host: "db1".into(),
+            pid: 42,
+            mode: Mode::Shared,
+            token: FencingToken(17),
+            since_ms: 61_000,
+        }
+    }
+
+    pub(crate) fn waiter(session: u64) -> Waiter {
+        Waiter {
+            session: SessionId(session),
+            client: "web".into(),
+            host: "db2".into(),
+            pid: 9,
+            mode: Mode::Exclusive,
+            since_ms: 1500,
+        }
+    }
+
+    pub(crate) fn entry(name: &str, holders: &[Holder], waiters: &[Waiter]) -> LockEntry {
+        LockEntry { name: LockName::new(name).expect("a name"), holders: holders.into(), waiters: waiters.into() }
+    }
+}

@@ -1,0 +1,8 @@
+//! Sessions with the cluster, requests for locks, and the state of the members.
+
+pub(crate) mod lock_pages;
+pub(crate) mod lock_request;
+pub(crate) mod observer;
+pub(crate) mod session;
+pub(crate) mod status;
+mod waiting;

@@ -1,0 +1,134 @@
+//! Asks the members for their state.
+//!
+//! The first round asks every endpoint. The second round asks the members of the newest view that
+//! were not asked yet. The requests of a round run at the same time, so any number of dead members
+//! costs at most one timeout per round.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use lock_client::{Activity, RetainedLocks, Tls, ViewMember, member_activity, member_kept, member_status};
+use tokio::time::timeout;
+
+use crate::cluster::status::{Cluster, Report, newest_view};
+use crate::options::arguments::Common;
+
+/// A member that takes longer to answer counts as unreachable.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most members of a view that are asked. The view comes from a member, which may list anything.
+const MEMBERS_MAX: usize = 64;
+
+/// Asks every endpoint, then the other members of the view.
+pub(crate) async fn gather(common: &Common) -> Cluster {
+    let endpoints: BTreeSet<String> = common.endpoints.iter().map(ToString::to_string).collect();
+    let mut reports = ask(endpoints.clone(), common.tls.as_ref()).await;
+    let known: BTreeSet<u64> = reports.iter().filter_map(|(_, report)| Some(report.as_ref().ok()?.id)).collect();
+    if let Some(view) = newest_view(&reports) {
+        let is_known = |member: &&ViewMember| known.contains(&member.id) || endpoints.contains(&member.address);
+        let rest = view.members.iter().filter(|member| !is_known(member));
+        let rest = rest.map(|member| member.address.clone()).take(MEMBERS_MAX).collect();
+        reports.extend(ask(rest, common.tls.as_ref()).await);
+    }
+    let mut cluster = Cluster::new(reports);
+    // The primary may reach members that this program does not, for example in a network of
+    // containers. It answers a query only after a commit, so an answer proves that it reaches a
+    // majority.
+    if !cluster.has_majority()
+        && let Some(primary) = cluster.primary()
+    {
+        let answer = timeout(MEMBER_TIMEOUT, member_kept(primary, common.tls.as_ref())).await;
+        if matches!(answer, Ok(Ok(_))) {
+            cluster.on_committed();
+        }
+    }
+    cluster
+}
+
+async fn ask(addresses: BTreeSet<String>, tls: Option<&Tls>) -> Vec<Report> {
+    let asking = addresses.into_iter().map(|address| async move {
+        let report = match timeout(MEMBER_TIMEOUT, member_status(&address, tls)).await {
+            Ok(Ok(status)) => Ok(status),
+            Ok(Err(error)) => {
+                let error = error.to_string();
+                Err(error.strip_prefix(&format!("{address}: ")).unwrap_or(&error).to_owned())
+            }
+            Err(_) => Err(format!("no answer within {MEMBER_TIMEOUT:?}")),
+        };
+        (address, report)
+    });
+    join_all(asking).await
+}
+
+/// Dead sessions with retained locks, and whether there are more. Empty if the primary does not
+/// answer.
+pub(crate) async fn retained_locks(cluster: &Cluster, tls: Option<&Tls>) -> (Vec<RetainedLocks>, bool) {
+    let Some(primary) = cluster.primary().filter(|_| cluster.verdict().serves) else { return Default::default() };
+    match timeout(MEMBER_TIMEOUT, member_kept(primary, tls)).await {
+        Ok(Ok(retained)) => retained,
+        _ => Default::default(),
+    }
+}
+
+/// Counters at one moment.
+#[derive(Clone, Copy, Debug)]
+struct Counters {
+    at: Instant,
+    op: u64,
+    /// Counters of the primary's process, if it answered.
+    activity: Option<Activity>,
+}
+
+/// Asks for the state of the cluster again and again.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observer(Option<Counters>);
+
+/// The state of the cluster at one moment.
+pub(crate) struct Look {
+    pub(crate) cluster: Cluster,
+    pub(crate) activity: Option<Activity>,
+    /// Ops and grants per second since the look before.
+    pub(crate) rates: (Option<u64>, Option<u64>),
+}
+
+impl Observer {
+    pub(crate) async fn look(&mut self, common: &Common) -> Look {
+        let cluster = gather(common).await;
+        let activity = match cluster.primary() {
+            Some(primary) => {
+                let asked = timeout(MEMBER_TIMEOUT, member_activity(primary, common.tls.as_ref())).await;
+                asked.ok().and_then(Result::ok).flatten()
+            }
+            None => None,
+        };
+        let counters = Counters { at: Instant::now(), op: cluster.commit_op(), activity };
+        let rates = rates(counters, self.0.replace(counters));
+        Look { cluster, activity, rates }
+    }
+}
+
+/// Increase per second of a counter. None if it fell, as the counters of a new primary do.
+fn rate(before: u64, now: u64, elapsed: Duration) -> Option<u64> {
+    let increase = now.checked_sub(before)?;
+    (!elapsed.is_zero()).then(|| (increase as f64 / elapsed.as_secs_f64()).round() as u64)
+}
+
+/// Ops and grants per second.
+fn rates(now: Counters, before: Option<Counters>) -> (Option<u64>, Option<u64>) {
+    let Some(before) = before else { return (None, None) };
+    let elapsed = now.at.duration_since(before.at);
+    let grants = before.activity.zip(now.activity);
+    (rate(before.op, now.op, elapsed), grants.and_then(|(before, now)| rate(before.grants, now.grants, elapsed)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_the_increase_per_second_and_unknown_after_a_change_of_primary() {
+        assert_eq!(rate(10, 40, Duration::from_secs(2)), Some(15));
+        assert_eq!(rate(40, 10, Duration::from_secs(2)), None);
+        assert_eq!(rate(1, 2, Duration::ZERO), None);
+    }
+}

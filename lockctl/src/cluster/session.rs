@@ -1,0 +1,69 @@
+//! Sessions of `lockctl` with the cluster.
+
+use std::time::Duration;
+
+use lock_client::LockClient;
+
+use crate::options::arguments::Common;
+use crate::output::failure::Failure;
+
+/// Lease of a session that only reads.
+const QUERY_LEASE: Duration = Duration::from_secs(10);
+/// Longest wait for the end of a session. After that it ends with its lease.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Opens a session. `limit` is the longest search for a primary.
+pub(crate) async fn connect(common: &Common, lease: Duration, limit: Duration) -> Result<LockClient, Failure> {
+    let builder = LockClient::builder(common.endpoints.iter().map(ToString::to_string));
+    let builder = builder.name(client_name(common)).lease(lease).connect_timeout(limit);
+    let builder = match &common.tls {
+        Some(tls) => builder.tls(tls.clone()),
+        None => builder,
+    };
+    Ok(builder.connect().await?)
+}
+
+/// Opens a session for queries.
+pub(crate) async fn connect_to_ask(common: &Common) -> Result<LockClient, Failure> {
+    connect(common, QUERY_LEASE, common.connect_timeout).await
+}
+
+/// Ends a session. Returns whether the cluster confirmed it.
+pub(crate) async fn close(client: &LockClient) -> bool {
+    let closed = tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await;
+    if closed.is_err() {
+        client.abandon();
+    }
+    matches!(closed, Ok(Ok(())))
+}
+
+/// The name from the command line, or "USER@HOST/lockctl".
+fn client_name(common: &Common) -> String {
+    common.client_name.clone().unwrap_or_else(|| {
+        let user = user(|name| std::env::var(name).ok());
+        let user = user.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()));
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        format!("{user}@{host}/lockctl")
+    })
+}
+
+/// The user's name in the environment. cron sets only the second variable.
+fn user(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    ["USER", "LOGNAME"].into_iter().find_map(|name| variable(name).filter(|user| !user.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_of_a_cron_job_is_known() {
+        let user_in = |set: &[(&str, &str)]| {
+            user(|name| set.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned()))
+        };
+        assert_eq!(user_in(&[("LOGNAME", "cron")]).as_deref(), Some("cron"));
+        assert_eq!(user_in(&[("USER", ""), ("LOGNAME", "cron")]).as_deref(), Some("cron"));
+        assert_eq!(user_in(&[("USER", "me"), ("LOGNAME", "cron")]).as_deref(), Some("me"));
+        assert_eq!(user_in(&[]), None);
+    }
+}

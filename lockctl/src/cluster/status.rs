@@ -1,0 +1,497 @@
+//! State of the cluster, merged from what each member reports about itself.
+//!
+//! A member that is cut off may report an old view. So only the view with the highest number
+//! counts, and only its primary is shown as the primary.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::builder::styling::Style;
+use lock_client::{MemberStatus, RetainedLocks, Role, ViewSummary};
+use serde::Serialize;
+
+use crate::output::table::{Align, BAD, GOOD, Layout, Table, WARNING};
+use crate::output::text::one_line;
+
+/// What `status --json` prints.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct ClusterStatus {
+    pub(crate) view: Option<View>,
+    pub(crate) members: Vec<Member>,
+    /// Dead sessions with retained locks. Absent if there are none or the primary does not answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) kept: Vec<RetainedLocks>,
+}
+
+/// The newest view that a member has entered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct View {
+    pub(crate) id: u64,
+    pub(crate) primary: u64,
+    /// The in-sync members, ascending. Members that do not answer are left out, unless the primary
+    /// has proved that it reaches a majority.
+    pub(crate) in_sync: Vec<u64>,
+}
+
+/// A member. Fields that only the member itself can report are null if it does not answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Member {
+    pub(crate) id: Option<u64>,
+    pub(crate) address: String,
+    pub(crate) role: Role,
+    pub(crate) applied_op: Option<u64>,
+    pub(crate) state_hash: Option<String>,
+    pub(crate) durability: Option<String>,
+    pub(crate) pid: Option<u32>,
+}
+
+/// An address that was asked, and its answer or the reason why there is none.
+pub(crate) type Report = (String, Result<MemberStatus, String>);
+
+/// All reports, and their summary.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    reports: Vec<Report>,
+    pub(crate) status: ClusterStatus,
+    has_committed: bool,
+}
+
+/// Whether the cluster serves, and why not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub(crate) serves: bool,
+    /// The first line is the summary. Each further line is about one member.
+    pub(crate) lines: Vec<String>,
+}
+
+impl Verdict {
+    /// All lines, the first in green or red.
+    pub(crate) fn render(&self, layout: Layout) -> String {
+        let style = if self.serves { GOOD } else { BAD };
+        let line = |(index, line): (usize, &String)| {
+            let wrapped = layout.wrap(line);
+            if index == 0 { layout.paint(style, wrapped.trim_end()) + "\n" } else { wrapped }
+        };
+        self.lines.iter().enumerate().map(line).collect()
+    }
+}
+
+fn statuses(reports: &[Report]) -> impl Iterator<Item = &MemberStatus> {
+    reports.iter().filter_map(|(_, report)| report.as_ref().ok())
+}
+
+/// The view with the highest number in these reports.
+pub(crate) fn newest_view(reports: &[Report]) -> Option<&ViewSummary> {
+    statuses(reports).filter_map(|status| status.view.as_ref()).max_by_key(|view| view.id)
+}
+
+impl Cluster {
+    pub(crate) fn new(reports: Vec<Report>) -> Self {
+        let status = merge(&reports);
+        Cluster { reports, status, has_committed: false }
+    }
+
+    /// Notes that the primary has committed a read for this program. This proves that the primary
+    /// reaches a majority, even if this program does not.
+    pub(crate) fn on_committed(&mut self) {
+        self.has_committed = true;
+        if let (Some(view), Some(reported)) = (&mut self.status.view, newest_view(&self.reports)) {
+            view.in_sync.clone_from(&reported.in_sync);
+        }
+    }
+
+    /// Whether any member answered.
+    pub(crate) fn is_answered(&self) -> bool {
+        statuses(&self.reports).next().is_some()
+    }
+
+    /// "ADDRESS: REASON" for each address without an answer.
+    pub(crate) fn silent_addresses(&self) -> Vec<String> {
+        let silent = self.reports.iter().filter_map(|(address, report)| Some((address, report.as_ref().err()?)));
+        silent.map(|(address, why)| format!("{address}: {why}")).collect()
+    }
+
+    /// The address at which the primary of the newest view answered. It may differ from the address
+    /// that the view lists.
+    pub(crate) fn primary(&self) -> Option<&str> {
+        let view = self.status.view.as_ref()?;
+        let is_primary = |status: &MemberStatus| {
+            status.id == view.primary && status.view.as_ref().is_some_and(|own| own.id == view.id)
+        };
+        self.reports
+            .iter()
+            .find(|(_, report)| report.as_ref().is_ok_and(is_primary))
+            .map(|(address, _)| address.as_str())
+    }
+
+    /// The highest op that a member knows as committed.
+    pub(crate) fn commit_op(&self) -> u64 {
+        statuses(&self.reports).map(|status| status.commit_op).max().unwrap_or(0)
+    }
+
+    pub(crate) fn is_in_sync(&self, member: &Member) -> bool {
+        let view = self.status.view.as_ref();
+        view.is_some_and(|view| member.id.is_some_and(|id| view.in_sync.contains(&id)))
+    }
+
+    /// Members that count for the majority: all but learners.
+    fn voters(&self) -> BTreeSet<u64> {
+        let members = newest_view(&self.reports).into_iter().flat_map(|view| &view.members);
+        members.filter(|member| member.role != Role::Learner).map(|member| member.id).collect()
+    }
+
+    fn majority(&self) -> usize {
+        self.voters().len() / 2 + 1
+    }
+
+    /// Whether the in-sync members that answer can commit.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.status.view.as_ref().is_some_and(|view| view.in_sync.len() >= self.majority())
+    }
+
+    /// Whether the cluster serves, and if not, the reason.
+    pub(crate) fn verdict(&self) -> Verdict {
+        let Some(view) = &self.status.view else {
+            let lines = [vec!["not serving: the cluster has no view yet".to_owned()], self.waits()].concat();
+            return Verdict { serves: false, lines };
+        };
+        let says_so = |status: &MemberStatus| {
+            status.serving && status.id == view.primary && status.view.as_ref().is_some_and(|own| own.id == view.id)
+        };
+        let voters = self.voters();
+        let (all, majority) = (voters.len(), self.majority());
+        if statuses(&self.reports).any(says_so) && (self.has_majority() || self.has_committed) {
+            let (in_sync, all) = (view.in_sync.len(), self.status.members.len());
+            let summary =
+                format!("serving: view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary);
+            return Verdict { serves: true, lines: [vec![summary], self.silent_members()].concat() };
+        }
+        let answering = statuses(&self.reports).map(|status| status.id).collect::<BTreeSet<_>>();
+        let answering = voters.intersection(&answering).count();
+        let summary = if answering < majority {
+            let verb = if answering == 1 { "answers" } else { "answer" };
+            format!("not serving: {answering} of {all} members {verb}, {majority} are needed")
+        } else if self.primary().is_none() {
+            format!("not serving: the primary of view {}, member {}, does not answer", view.id, view.primary)
+        } else if self.has_majority() {
+            format!("not serving: the primary of view {}, member {}, is not ready", view.id, view.primary)
+        } else {
+            let in_sync = view.in_sync.len();
+            format!("not serving: {in_sync} of {all} members in sync, {majority} are needed")
+        };
+        let lines = [vec![summary], self.silent_members(), self.waits(), self.unreached_primary()].concat();
+        Verdict { serves: false, lines }
+    }
+
+    /// A line for each backup that is in contact with the primary although this program is not.
+    fn unreached_primary(&self) -> Vec<String> {
+        let view = self.status.view.as_ref();
+        let is_served = |status: &&MemberStatus| {
+            let in_view = view.is_some_and(|view| status.view.as_ref().is_some_and(|own| own.id == view.id));
+            status.serving && in_view && self.primary().is_none()
+        };
+        let line = |status: &MemberStatus| {
+            format!(
+                "member {} hears from the primary, which this host does not reach: add its address to --endpoints",
+                status.id
+            )
+        };
+        statuses(&self.reports).filter(is_served).map(line).collect()
+    }
+
+    fn silent_members(&self) -> Vec<String> {
+        let silent = self.status.members.iter().filter(|member| member.role == Role::Unreachable);
+        let line = |member: &Member| {
+            let report = self.reports.iter().find(|(address, _)| *address == member.address);
+            let why = report.and_then(|(_, report)| report.as_ref().err());
+            let why = why.map(|why| format!(": {}", one_line(why))).unwrap_or_default();
+            format!("member {} does not answer{why}", or_empty(member.id))
+        };
+        silent.map(line).collect()
+    }
+
+    fn waits(&self) -> Vec<String> {
+        let waits = statuses(&self.reports)
+            .filter_map(|status| Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?))));
+        waits.collect()
+    }
+
+    /// Warnings about members whose states differ at the same op, and about endpoints that belong
+    /// to several clusters.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
+        for status in statuses(&self.reports) {
+            hashes.entry(status.applied_op).or_default().insert(&status.state_hash, status.id);
+        }
+        for (op, hashes) in hashes.iter().filter(|(_, hashes)| hashes.len() > 1) {
+            let members: Vec<String> = hashes.iter().map(|(hash, id)| format!("{id} has {hash}")).collect();
+            warnings.push(format!("the members' states differ at op {op}: {}", members.join(", ")));
+        }
+        let clusters: BTreeSet<u128> =
+            statuses(&self.reports).map(|status| status.cluster).filter(|id| *id != 0).collect();
+        if clusters.len() > 1 {
+            warnings.push(format!("the endpoints belong to {} different clusters", clusters.len()));
+        }
+        warnings
+    }
+
+    /// A line for each member, without the columns that are `hidden`.
+    pub(crate) fn table(&self, hidden: &[&str]) -> Table {
+        use Align::{Left, Right};
+        let columns = [
+            ("MEMBER", Right),
+            ("ADDRESS", Left),
+            ("ROLE", Left),
+            ("IN-SYNC", Left),
+            ("APPLIED-OP", Right),
+            ("PID", Right),
+            ("STATE-HASH", Left),
+            ("DURABILITY", Left),
+        ];
+        let shown = columns.map(|(title, _)| !hidden.contains(&title));
+        let mut table = Table::new(&only(shown, columns));
+        for member in &self.status.members {
+            let cells = [
+                or_empty(member.id),
+                member.address.clone(),
+                role(member.role).to_owned(),
+                yes_no(self.is_in_sync(member)).to_owned(),
+                or_empty(member.applied_op),
+                or_empty(member.pid),
+                or_empty(member.state_hash.as_ref()),
+                or_empty(member.durability.as_ref()),
+            ];
+            table.styled_row(style(member.role), only(shown, cells));
+        }
+        table
+    }
+}
+
+/// The items that are shown.
+fn only<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
+    items.into_iter().zip(shown).filter_map(|(item, is_shown)| is_shown.then_some(item)).collect()
+}
+
+fn merge(reports: &[Report]) -> ClusterStatus {
+    let Some(view) = newest_view(reports) else {
+        let members = reports.iter().map(member_without_view).collect();
+        return ClusterStatus { view: None, members, kept: Vec::new() };
+    };
+    let by_id: BTreeMap<u64, &MemberStatus> = statuses(reports).map(|status| (status.id, status)).collect();
+    let members = view.members.iter().map(|listed| {
+        let status = by_id.get(&listed.id);
+        let role = match status {
+            None => Role::Unreachable,
+            Some(status) if status.view.as_ref().is_some_and(|own| own.id == view.id) => status.role,
+            // It has not entered this view yet, so its own role is that of an older view.
+            Some(_) if listed.id == view.primary => Role::Primary,
+            Some(_) => listed.role,
+        };
+        member(Some(listed.id), listed.address.clone(), role, status.copied())
+    });
+    let in_sync = view.in_sync.iter().copied().filter(|id| by_id.contains_key(id)).collect();
+    let members = members.collect();
+    ClusterStatus { view: Some(View { id: view.id, primary: view.primary, in_sync }), members, kept: Vec::new() }
+}
+
+fn member_without_view((address, report): &Report) -> Member {
+    match report {
+        Ok(status) => member(Some(status.id), address.clone(), status.role, Some(status)),
+        Err(_) => member(None, address.clone(), Role::Unreachable, None),
+    }
+}
+
+fn member(id: Option<u64>, address: String, role: Role, status: Option<&MemberStatus>) -> Member {
+    Member {
+        id,
+        address,
+        role,
+        applied_op: status.map(|status| status.applied_op),
+        state_hash: status.map(|status| status.state_hash.clone()),
+        durability: status.map(|status| status.durability.clone()),
+        pid: status.map(|status| status.pid),
+    }
+}
+
+fn role(role: Role) -> &'static str {
+    match role {
+        Role::Primary => "primary",
+        Role::Backup => "backup",
+        Role::Syncing => "syncing",
+        Role::Witness => "witness",
+        Role::Unreachable => "unreachable",
+        Role::Learner => "learner",
+        Role::Unlisted => "unlisted",
+        Role::Leaving => "leaving",
+    }
+}
+
+fn style(role: Role) -> Style {
+    match role {
+        Role::Primary | Role::Backup | Role::Witness => Style::new(),
+        Role::Syncing | Role::Learner | Role::Unlisted | Role::Leaving => WARNING,
+        Role::Unreachable => BAD,
+    }
+}
+
+fn yes_no(yes: bool) -> &'static str {
+    if yes { "yes" } else { "no" }
+}
+
+fn or_empty(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::ViewMember;
+
+    use super::*;
+
+    fn view(id: u64, primary: u64) -> ViewSummary {
+        let member = |id| ViewMember { id, address: format!("h:{id}"), role: Role::Backup };
+        ViewSummary { id, primary, in_sync: vec![1, 2], members: [1, 2, 3].map(member).into() }
+    }
+
+    fn report(id: u64, role: Role, view: Option<ViewSummary>) -> Report {
+        let serving = role == Role::Primary;
+        let status = MemberStatus {
+            id,
+            cluster: 7,
+            role,
+            serving,
+            waits_for: (!serving).then(|| "the primary".to_owned()),
+            view,
+            applied_op: 9,
+            commit_op: 9,
+            last_op: 9,
+            state_hash: "00000000000000aa".into(),
+            durability: "nvm: file, durable".into(),
+            pid: 100 + u32::try_from(id).expect("a small number"),
+        };
+        (format!("h:{id}"), Ok(status))
+    }
+
+    fn silent(id: u64) -> Report {
+        (format!("h:{id}"), Err("refused".into()))
+    }
+
+    #[test]
+    fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
+        let reports =
+            vec![report(1, Role::Primary, Some(view(3, 1))), report(2, Role::Primary, Some(view(4, 2))), silent(3)];
+        let cluster = Cluster::new(reports);
+        let roles: Vec<Role> = cluster.status.members.iter().map(|member| member.role).collect();
+        assert_eq!(roles, [Role::Backup, Role::Primary, Role::Unreachable]);
+        assert_eq!(cluster.status.view.as_ref().map(|view| view.id), Some(4));
+        let lines = ["serving: view 4, primary 2, 2 of 3 members in sync", "member 3 does not answer: refused"];
+        assert_eq!(cluster.verdict(), Verdict { serves: true, lines: lines.map(str::to_owned).into() });
+        assert!(cluster.warnings().is_empty());
+    }
+
+    #[test]
+    fn the_json_has_exactly_the_promised_keys_and_nulls_for_the_unreachable() {
+        let cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(3)]);
+        let json = serde_json::to_string(&cluster.status).expect("plain data");
+        let down = |id| {
+            format!(
+                r#"{{"id":{id},"address":"h:{id}","role":"unreachable","applied_op":null,"state_hash":null,"durability":null,"pid":null}}"#
+            )
+        };
+        let up = concat!(
+            r#"{"id":1,"address":"h:1","role":"primary","applied_op":9,"state_hash":"00000000000000aa","#,
+            r#""durability":"nvm: file, durable","pid":101}"#
+        );
+        let expected =
+            format!(r#"{{"view":{{"id":4,"primary":1,"in_sync":[1]}},"members":[{up},{},{}]}}"#, down(2), down(3));
+        assert_eq!(json, expected);
+    }
+
+    #[test]
+    fn a_primary_without_a_majority_does_not_serve_whatever_it_says() {
+        let mut cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(2), silent(3)]);
+        let verdict = cluster.verdict();
+        assert_eq!((verdict.serves, verdict.lines.len()), (false, 3));
+        assert_eq!(verdict.lines[0], "not serving: 1 of 3 members answers, 2 are needed");
+        assert!(!cluster.is_in_sync(&cluster.status.members[1]), "it does not answer");
+        // The others are reachable for the primary, but not from here.
+        cluster.on_committed();
+        assert!(cluster.verdict().serves && cluster.is_in_sync(&cluster.status.members[1]));
+    }
+
+    #[test]
+    fn the_majority_counts_voters_that_answer_and_no_learner() {
+        let of_five = |answering: &[u64]| {
+            let mut view = view(4, 1);
+            view.in_sync = vec![1, 2, 3, 4, 5];
+            view.members = [1, 2, 3, 4, 5, 6]
+                .map(|id| ViewMember {
+                    id,
+                    address: format!("h:{id}"),
+                    role: if id == 6 { Role::Learner } else { Role::Backup },
+                })
+                .into();
+            let role = |id| if id == 1 { Role::Primary } else { Role::Backup };
+            Cluster::new(answering.iter().map(|id| report(*id, role(*id), Some(view.clone()))).collect()).verdict()
+        };
+        assert!(of_five(&[1, 2, 3]).serves);
+        assert_eq!(of_five(&[1, 2, 6]).lines[0], "not serving: 2 of 5 members answer, 3 are needed");
+        let without_primary = of_five(&[2, 3, 4]);
+        assert_eq!(without_primary.lines[0], "not serving: the primary of view 4, member 1, does not answer");
+    }
+
+    #[test]
+    fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported() {
+        let mut reports = vec![silent(1), report(2, Role::Backup, Some(view(4, 1))), silent(3)];
+        assert_eq!(Cluster::new(reports.clone()).verdict().lines.len(), 4);
+        if let Ok(status) = &mut reports[1].1 {
+            (status.serving, status.waits_for) = (true, None);
+        }
+        let verdict = Cluster::new(reports).verdict();
+        assert!(!verdict.serves && verdict.lines[3].starts_with("member 2 hears from the primary"), "{verdict:?}");
+    }
+
+    #[test]
+    fn a_cluster_without_a_view_says_what_its_members_wait_for() {
+        let verdict = Cluster::new(vec![report(2, Role::Syncing, None)]).verdict();
+        assert_eq!(verdict.lines, ["not serving: the cluster has no view yet", "member 2: the primary"]);
+    }
+
+    #[test]
+    fn the_primary_is_asked_where_it_answered_and_not_where_the_view_lists_it() {
+        let (_, status) = report(1, Role::Primary, Some(view(4, 1)));
+        let cluster = Cluster::new(vec![("published:1".to_owned(), status), silent(2)]);
+        assert_eq!(cluster.primary(), Some("published:1"));
+        assert_eq!(cluster.status.members[0].address, "h:1");
+    }
+
+    #[test]
+    fn the_table_fits_into_80_columns() {
+        let mut reports = vec![report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
+        if let Ok(status) = &mut reports[0].1 {
+            status.applied_op = 123_456_789_012;
+            status.pid = 4_194_304;
+            let view = status.view.as_mut().expect("just made");
+            view.members[0].address = "10.100.200.103:7101".into();
+            view.id = 5;
+        }
+        let cluster = Cluster::new(reports);
+        let free = Layout { columns: None, has_colour: false };
+        let widest = |text: String| text.lines().map(crate::output::text::width).max();
+        assert!(widest(cluster.table(&["STATE-HASH", "DURABILITY"]).render(free)) <= Some(80));
+        let narrow = Layout { columns: Some(80), has_colour: false };
+        assert!(widest(cluster.table(&[]).render(narrow)) <= Some(80));
+    }
+
+    #[test]
+    fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
+        let mut other = report(2, Role::Backup, Some(view(4, 1)));
+        if let Ok(status) = &mut other.1 {
+            status.state_hash = "bb".into();
+            status.cluster = 8;
+        }
+        let warnings = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), other]).warnings();
+        assert_eq!(warnings.len(), 2);
+        assert!(warnings[0].contains("differ at op 9"), "{warnings:?}");
+    }
+}

@@ -1,0 +1,207 @@
+//! Reports who holds the locks that a request waits for, and ends the wait at its time limit.
+
+use std::io::stderr;
+use std::time::{Duration, Instant};
+
+use lock_client::{Holder, LockClient, LockEntry, LockName, QueryError, SessionId, TRY_WAIT};
+use rustix::termios::isatty;
+
+use crate::cluster::lock_pages::WAITERS_MAX;
+use crate::output::failure::{Failure, exit, seconds};
+use crate::output::messages;
+use crate::output::text::{age, cut, one_line};
+use crate::output::{columns, say};
+
+/// Time until the first report of a wait, and between two reports at a terminal.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that the cluster has after the limit to put a request into the queue.
+const QUEUE_MAX: Duration = Duration::from_secs(5);
+
+/// The report about one wait. At a terminal, it is one line that is rewritten. Elsewhere, it is
+/// written once.
+#[derive(Debug)]
+pub(crate) struct Waiting<'a> {
+    names: &'a [LockName],
+    at_terminal: bool,
+    is_shown: bool,
+    since: Instant,
+}
+
+/// How the primary sees a request.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Queued {
+    is_queued: bool,
+    /// Who holds the lock, and how many wait before this client.
+    blocked_by: Option<String>,
+}
+
+impl<'a> Waiting<'a> {
+    pub(crate) fn new(names: &'a [LockName]) -> Self {
+        Waiting { names, at_terminal: isatty(stderr()), is_shown: false, since: Instant::now() }
+    }
+
+    /// Time since the request.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.since.elapsed()
+    }
+
+    /// Shows repeatedly who holds the locks. Without a `limit`, it never returns. After `limit`, it
+    /// returns why the locks were not acquired:
+    ///
+    /// - They are in use: two checks in a row have found the request in the queue. Between them, a
+    ///   client that only caches a lock has time to release it.
+    /// - The cluster does not answer: a check failed, or no two checks agreed in time.
+    pub(crate) async fn report_until(&mut self, client: &LockClient, limit: Option<Duration>) -> Failure {
+        let mut was_queued = false;
+        loop {
+            let left = limit.map_or(REPORT_INTERVAL, |limit| limit.saturating_sub(self.elapsed()));
+            tokio::time::sleep(left.clamp(TRY_WAIT, REPORT_INTERVAL)).await;
+            let queued = self.inspect(client).await;
+            let overdue = limit.and_then(|limit| self.elapsed().checked_sub(limit));
+            match (queued, overdue) {
+                (Ok(Queued { is_queued: true, blocked_by: Some(who) }), Some(_)) if was_queued => {
+                    return self.not_acquired(&who);
+                }
+                (Ok(_), Some(overdue)) if overdue > QUEUE_MAX => {
+                    return self.unanswered("the cluster does not accept the request");
+                }
+                (Ok(queued), _) => {
+                    was_queued = queued.is_queued;
+                    self.show(queued.blocked_by.as_deref().unwrap_or("the lock is free"));
+                }
+                // The request ends as well, and reports the reason.
+                (Err(QueryError::Closed), _) => {}
+                (Err(error), Some(_)) => return self.unanswered(&error.to_string()),
+                (Err(_), None) => self.show("the cluster does not answer"),
+            }
+        }
+    }
+
+    /// The failure for a lock that the cluster reports as in use.
+    pub(crate) async fn in_use(&self, client: &LockClient) -> Failure {
+        let who = self.inspect(client).await.ok().and_then(|queued| queued.blocked_by);
+        self.not_acquired(who.as_deref().unwrap_or("another client held it"))
+    }
+
+    fn not_acquired(&self, who: &str) -> Failure {
+        let waited = seconds(self.elapsed());
+        Failure::new(exit::NOT_HAD, format!("{} not acquired within {waited}: {who}", self.subject("was", "were")))
+    }
+
+    /// The failure if the cluster has not said whether the locks are in use.
+    pub(crate) fn unanswered(&self, why: &str) -> Failure {
+        let (subject, waited) = (self.subject("is", "are"), seconds(self.elapsed()));
+        Failure::new(
+            exit::UNAVAILABLE,
+            format!(
+                "no answer within {waited} whether {subject} in use: {why}; 'lockctl status' shows the cluster's state"
+            ),
+        )
+    }
+
+    fn subject(&self, one: &str, several: &str) -> String {
+        match self.names {
+            [name] => format!("{name} {one}"),
+            names => format!("{} {several}", list(names)),
+        }
+    }
+
+    async fn inspect(&self, client: &LockClient) -> Result<Queued, QueryError> {
+        let mut all = Queued::default();
+        for name in self.names {
+            let queued = match client.inspect(name.as_str()).await {
+                Ok(entry) => queued(&entry, client.session()),
+                Err(QueryError::Denied(_)) => Queued {
+                    is_queued: true,
+                    blocked_by: Some("the access rules do not let this client see the holder".into()),
+                },
+                Err(error) => return Err(error),
+            };
+            all.is_queued |= queued.is_queued;
+            if let Some(who) = queued.blocked_by {
+                all.blocked_by = Some(if self.names.len() == 1 { who } else { format!("{name}: {who}") });
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    fn show(&mut self, state: &str) {
+        let line = format!("waiting for {} ({}): {state}", list(self.names), seconds(self.elapsed()));
+        let line = one_line(&line);
+        if self.at_terminal {
+            let line = cut(&format!("lockctl: {line}"), columns(stderr()) - 1);
+            messages::write(format!("\r\x1b[K{line}"));
+        } else if !self.is_shown {
+            say(&line);
+        }
+        self.is_shown = true;
+    }
+
+    /// Removes the report from the terminal.
+    pub(crate) fn clear(&mut self) {
+        if self.at_terminal && self.is_shown {
+            messages::write("\r\x1b[K");
+        }
+    }
+}
+
+/// "a", "a and b", "a and 4 more".
+fn list(names: &[LockName]) -> String {
+    match names {
+        [one] => one.to_string(),
+        [one, other] => format!("{one} and {other}"),
+        [one, rest @ ..] => format!("{one} and {} more", rest.len()),
+        [] => String::new(),
+    }
+}
+
+/// How `entry` describes the request of session `own`.
+fn queued(entry: &LockEntry, own: SessionId) -> Queued {
+    let place = entry.waiters.iter().position(|waiter| waiter.session == own);
+    let before = place.unwrap_or(entry.waiters.len());
+    let others: Vec<&Holder> = entry.holders.iter().filter(|holder| holder.session != own).collect();
+    let holders = match others.as_slice() {
+        [] => None,
+        [one] => Some(format!("held by {} for {}", holder(one), age(one.since_ms))),
+        [first, rest @ ..] => {
+            Some(format!("held by {} for {} and {} more", holder(first), age(first.since_ms), rest.len()))
+        }
+    };
+    let waiters = match before {
+        0 => None,
+        1 => Some("1 client waits before this one".to_owned()),
+        _ => Some(format!("{before} clients wait before this one")),
+    };
+    let parts: Vec<String> = holders.into_iter().chain(waiters).collect();
+    let blocked_by = (!parts.is_empty()).then(|| parts.join("; "));
+    Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by }
+}
+
+/// "indexer-7 (host db1, pid 42)".
+pub(crate) fn holder(holder: &Holder) -> String {
+    one_line(&format!("{} (host {}, pid {})", holder.client, holder.host, holder.pid))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::lock_pages::examples::{entry, holder, waiter};
+
+    #[test]
+    fn the_holder_and_the_clients_before_this_one_are_named_in_one_line() {
+        let own = SessionId(7);
+        let first = Holder { client: "indexer-7\u{1b}[31m".into(), since_ms: 3200, ..holder(3) };
+        let who = Some("held by indexer-7 [31m (host db1, pid 42) for 3.2 s".to_owned());
+        let held = entry("a", std::slice::from_ref(&first), &[]);
+        assert_eq!(queued(&held, own), Queued { is_queued: false, blocked_by: who });
+        let held = entry("a", &[first, holder(4)], &[5, 6, 7].map(waiter));
+        let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held, own) else { panic!("in the queue") };
+        assert!(who.ends_with("for 3.2 s and 1 more; 2 clients wait before this one"), "{who}");
+    }
+
+    #[test]
+    fn a_lock_that_is_free_or_just_granted_is_not_blocked() {
+        assert_eq!(queued(&entry("a", &[holder(7)], &[]), SessionId(7)), Queued::default());
+    }
+}

@@ -1,0 +1,100 @@
+//! `lockctl completions`, and the hidden command that its scripts call for each completion.
+//!
+//! The scripts for bash, zsh and fish leave the command of `run` to the shell's own completion. All
+//! else is completed here, from the definition of the command line and the names of the locks.
+
+use std::ffi::{OsStr, OsString};
+use std::time::Duration;
+
+use clap::{Arg, Command, CommandFactory, FromArgMatches};
+use clap_complete::Shell;
+use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, complete as candidates};
+
+use crate::cluster::session::{close, connect_to_ask};
+use crate::options::arguments::{Arguments, Common};
+use crate::options::variables;
+use crate::output::failure::{Failure, exit};
+use crate::output::print;
+use crate::process::on_main_thread;
+
+/// Longest wait for the names of locks: a person waits for the completion.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
+/// Commands that take lock names, each with the argument for the names.
+const NAMES: [(&str, &str); 6] = [
+    ("run", "names"),
+    ("acquire", "name"),
+    ("release", "name"),
+    ("inspect", "name"),
+    ("force-release", "name"),
+    ("locks", "prefix"),
+];
+
+/// Prints the script for one shell.
+pub(crate) fn script(shell: Shell) -> Result<u8, Failure> {
+    let script = match shell {
+        Shell::Bash => include_str!("completions/lockctl.bash").to_owned(),
+        Shell::Zsh => include_str!("completions/lockctl.zsh").to_owned(),
+        Shell::Fish => include_str!("completions/lockctl.fish").to_owned(),
+        shell => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut visible_command(), "lockctl", &mut script);
+            String::from_utf8_lossy(&script).into_owned()
+        }
+    };
+    print(&script)?;
+    Ok(exit::OK)
+}
+
+/// The command line without its internal commands.
+fn visible_command() -> Command {
+    let all = Arguments::command();
+    Command::new("lockctl")
+        .args(all.get_arguments())
+        .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()))
+}
+
+/// Prints a line for each completion of the last word: the completion, and its description after a
+/// tab.
+pub(crate) fn complete(words: &[OsString]) -> Result<u8, Failure> {
+    let mut command = NAMES.iter().fold(visible_command(), |command, (name, argument)| {
+        let before = words.to_vec();
+        let completer = ArgValueCompleter::new(move |prefix: &OsStr| lock_names(&before, prefix));
+        // `mut_arg` would move the argument behind the others.
+        let add = |found: Arg| if found.get_id() == *argument { found.add(completer.clone()) } else { found };
+        command.mut_subcommand(name, |command| command.mut_args(add))
+    });
+    let Some(last) = words.len().checked_sub(1) else { return Ok(exit::OK) };
+    let directory = std::env::current_dir().ok();
+    // An incomplete or invalid command line has no completions.
+    let found = candidates(&mut command, words.to_vec(), last, directory.as_deref()).unwrap_or_default();
+    let line = |found: &CompletionCandidate| {
+        let help = found.get_help().map(ToString::to_string).unwrap_or_default();
+        format!("{}\t{}\n", found.get_value().to_string_lossy(), help.lines().next().unwrap_or_default())
+    };
+    print(&found.iter().map(line).collect::<String>())?;
+    Ok(exit::OK)
+}
+
+/// The first locks whose names start with `prefix`. Empty if the cluster does not answer in time.
+fn lock_names(words: &[OsString], prefix: &OsStr) -> Vec<CompletionCandidate> {
+    let Some(prefix) = prefix.to_str() else { return Vec::new() };
+    let Some(common) = common(words) else { return Vec::new() };
+    let ask = async {
+        let client = connect_to_ask(&common).await?;
+        let page = client.locks_page(prefix, None, usize::MAX).await;
+        close(&client).await;
+        Ok::<_, Failure>(page?.0)
+    };
+    let entries = on_main_thread(async { tokio::time::timeout(NAMES_TIMEOUT, ask).await.unwrap_or(Ok(Vec::new())) });
+    entries.unwrap_or_default().iter().map(|entry| CompletionCandidate::new(entry.name.as_str())).collect()
+}
+
+/// Returns the connection options of an incomplete command line.
+fn common(words: &[OsString]) -> Option<Common> {
+    let before = words.split_last()?.1;
+    let matches = Arguments::command().ignore_errors(true).try_get_matches_from(before).ok()?;
+    let mut common = Common::from_arg_matches(&matches).ok()?;
+    variables::complete(&mut common).ok()?;
+    common.connect_timeout = common.connect_timeout.min(NAMES_TIMEOUT);
+    Some(common)
+}

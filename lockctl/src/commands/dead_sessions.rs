@@ -1,0 +1,98 @@
+//! Dead sessions that retain exclusive locks, and the reason.
+
+use lock_client::{LockClient, QueryError, RetainedLocks, SessionId};
+
+use crate::output::table::Layout;
+use crate::output::text::{age, count, one_line};
+
+/// Most lines that are shown. If there are more dead sessions, they usually have one common cause.
+const LINES_MAX: usize = 20;
+
+/// All dead sessions with retained locks, by session. Empty if this client may not list them.
+pub(crate) async fn all(client: &LockClient) -> Result<Vec<RetainedLocks>, QueryError> {
+    let mut all: Vec<RetainedLocks> = Vec::new();
+    loop {
+        let last = all.last().map(|last| last.session);
+        let (page, has_more) = match client.kept_page(last).await {
+            Err(QueryError::Denied(_)) => return Ok(Vec::new()),
+            page => page?,
+        };
+        let is_new = page.first().is_some_and(|first| last.is_none_or(|last| first.session > last));
+        all.extend(page);
+        if !has_more || !is_new {
+            return Ok(all);
+        }
+    }
+}
+
+/// Those of `all` whose session is among `sessions`.
+pub(crate) fn among(mut all: Vec<RetainedLocks>, mut sessions: impl FnMut(SessionId) -> bool) -> Vec<RetainedLocks> {
+    all.retain(|dead| sessions(dead.session));
+    all
+}
+
+/// A line for each session, up to a limit.
+pub(crate) fn text(dead: &[RetainedLocks], layout: Layout) -> String {
+    let mut text: String = dead.iter().take(LINES_MAX).map(|dead| layout.wrap(&line(dead))).collect();
+    if dead.len() > LINES_MAX {
+        text += &format!("{} more dead sessions retain locks\n", dead.len() - LINES_MAX);
+    }
+    text
+}
+
+fn line(dead: &RetainedLocks) -> String {
+    let RetainedLocks { session, client, host, pid, locks, .. } = dead;
+    let who = one_line(&format!("{client} on {host}, pid {pid}"));
+    format!("dead session {session} ({who}) retains {}: {}", count(*locks, "lock"), reason(dead))
+}
+
+fn reason(dead: &RetainedLocks) -> String {
+    let Some(recovery) = &dead.recovery else {
+        return format!("its lock delay ends in {}", age(dead.delay_left_ms));
+    };
+    match &recovery.by {
+        Some(by) => {
+            format!("session {} of group '{}' recovers it with token {}", by.session, recovery.group, by.token)
+        }
+        None => format!("no session of recovery group '{}' is there to recover it", recovery.group),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::{GroupName, PendingRecovery, Recoverer, RecoveryToken};
+
+    use super::*;
+
+    fn dead(delay_left_ms: u64) -> RetainedLocks {
+        RetainedLocks {
+            session: SessionId(3),
+            client: "indexer-7\u{1b}[31m".into(),
+            host: "db1".into(),
+            pid: 42,
+            locks: 12,
+            delay_left_ms,
+            recovery: None,
+        }
+    }
+
+    #[test]
+    fn each_dead_session_has_a_line_with_the_reason_why_its_locks_are_not_free() {
+        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) retains 12 locks: its lock delay ends in 1.5 s\n";
+        assert_eq!(text(&[dead(1_500)], Layout::default()), line);
+        let group = GroupName::new("volume-7").expect("a name");
+        let by = Recoverer { session: SessionId(5), token: RecoveryToken(77), patience_ms: 1 };
+        let recovering =
+            |by| reason(&RetainedLocks { recovery: Some(PendingRecovery { group: group.clone(), by }), ..dead(0) });
+        assert_eq!(recovering(Some(by)), "session 5 of group 'volume-7' recovers it with token 77");
+        assert_eq!(recovering(None), "no session of recovery group 'volume-7' is there to recover it");
+        assert!(text(&[RetainedLocks { locks: 1, ..dead(0) }], Layout::default()).contains("retains 1 lock:"));
+        assert_eq!(among(vec![dead(1)], |session| session == SessionId(4)), []);
+    }
+
+    #[test]
+    fn many_dead_sessions_are_counted_instead_of_listed() {
+        let text = text(&vec![dead(1); 25], Layout::default());
+        assert_eq!((text.lines().count(), text.lines().last()), (21, Some("5 more dead sessions retain locks")));
+    }
+}

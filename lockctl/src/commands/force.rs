@@ -1,0 +1,85 @@
+//! `lockctl force-release`: takes a lock away from its holder.
+
+use std::time::Duration;
+
+use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName};
+use serde::Serialize;
+
+use crate::cluster::session::{close, connect_to_ask};
+use crate::options::arguments::{self, Common};
+use crate::output::failure::{Failure, exit, seconds};
+use crate::output::table::Layout;
+use crate::output::text::{lock_name, quoted, shell_argument};
+use crate::output::{layout, print, print_json, say};
+
+/// What `force-release --json` prints.
+#[derive(Serialize)]
+struct Report<'a> {
+    name: &'a LockName,
+    token: FencingToken,
+    ended: &'a [ForcedGrant],
+}
+
+/// `lockctl force-release`.
+pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) -> Result<u8, Failure> {
+    let arguments::ForceRelease { name, token, now, without_recovery } = options;
+    let (token, now) = (FencingToken(*token), *now);
+    let client = connect_to_ask(common).await?;
+    let ended = match without_recovery {
+        true => client.force_kept(name.as_str(), token).await,
+        false => client.force_release(ForceRelease { name: name.clone(), token, now }).await,
+    };
+    close(&client).await;
+    let ended = ended?;
+    let printed = match common.json {
+        true => print_json(&Report { name, token, ended: &ended }),
+        false => print(&text(name, &ended, layout(false))),
+    };
+    if ended.is_empty() {
+        let who = if *without_recovery { "no dead session retains" } else { "no session holds" };
+        let (name, argument) = (quoted(name.as_str()), shell_argument(name.as_str()));
+        let line = format!("{who} {name} with token {token}; 'lockctl inspect {argument}' shows the holder");
+        return Err(Failure::new(exit::NOT_HELD, line));
+    }
+    if *without_recovery {
+        say("work that the dead session had not finished under this lock may be lost");
+    } else if ended.iter().any(|ended| ended.withheld_ms.is_none()) {
+        say("the old holder may still use the lock until its lease ends: only fencing tokens protect the data");
+    }
+    printed.map(|()| exit::OK)
+}
+
+/// A line for each session that lost the lock.
+fn text(name: &LockName, ended: &[ForcedGrant], layout: Layout) -> String {
+    let line = |ended: &ForcedGrant| {
+        let free = match ended.withheld_ms {
+            Some(ms) => {
+                format!("free when that session confirms, in {} at the latest", seconds(Duration::from_millis(ms)))
+            }
+            None => "free immediately".to_owned(),
+        };
+        layout.wrap(&format!("{}: session {} lost it; {free}", lock_name(name.as_str()), ended.session))
+    };
+    ended.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::SessionId;
+
+    use super::*;
+
+    #[test]
+    fn each_session_that_lost_the_lock_has_a_line_that_says_when_the_lock_is_free() {
+        let name = LockName::new("a").expect("a name");
+        let ended = |withheld_ms| ForcedGrant { session: SessionId(3), withheld_ms };
+        assert_eq!(
+            text(&name, &[ended(Some(2_200)), ended(None)], Layout::default()),
+            "a: session 3 lost it; free when that session confirms, in 2.2 s at the latest\n\
+             a: session 3 lost it; free immediately\n"
+        );
+        let report = Report { name: &name, token: FencingToken(7), ended: &[ended(Some(1))] };
+        let json = serde_json::to_string(&report).expect("plain data");
+        assert_eq!(json, r#"{"name":"a","token":7,"ended":[{"session":3,"withheld_ms":1}]}"#);
+    }
+}

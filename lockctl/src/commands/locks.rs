@@ -1,0 +1,336 @@
+//! `lockctl locks` and `lockctl inspect`: which sessions hold and want which locks.
+
+use std::collections::BTreeSet;
+
+use lock_client::{
+    ForcedGrant, LockClient, LockName, Mode, Query, QueryAnswer, RetainedLocks, SessionId, WatchedHolder, WatchedLock,
+};
+use serde::Serialize;
+
+use crate::cluster::lock_pages::{LockPages, WAITERS_MAX};
+use crate::cluster::session::{close, connect_to_ask};
+use crate::commands::dead_sessions;
+use crate::commands::lock_json::LockJson;
+use crate::commands::screen;
+use crate::options::arguments::{Common, Locks};
+use crate::output::failure::{Failure, exit};
+use crate::output::table::{Align, Layout, Table};
+use crate::output::text::{age, lock_name, quoted};
+use crate::output::{json, layout, print, print_json};
+
+/// `lockctl locks`.
+pub(crate) async fn list(options: &Locks, common: &Common) -> Result<u8, Failure> {
+    if options.watch.watch {
+        return watch(options, common).await;
+    }
+    let client = connect_to_ask(common).await?;
+    let printed = print_all(options, &client, common.json).await;
+    close(&client).await;
+    printed.map(|()| exit::OK)
+}
+
+/// Prints each page as it comes, so a list of any length takes little memory.
+async fn print_all(options: &Locks, client: &LockClient, is_json: bool) -> Result<(), Failure> {
+    let layout = layout(options.wide);
+    let mut pages = LockPages::new(client, &options.prefix);
+    let mut table = LockTable::new(options.wide);
+    let mut holders = BTreeSet::new();
+    let mut is_first = true;
+    while let Some(page) = pages.next().await? {
+        let mut text = String::new();
+        holders.extend(page.iter().flat_map(|entry| &entry.holders).map(|held| held.holder.session));
+        if is_json {
+            for (index, entry) in page.iter().enumerate() {
+                let before = if !is_first || index > 0 { "," } else { "[" };
+                text += &format!("{before}{}", json(&LockJson::from(entry))?);
+            }
+            is_first &= page.is_empty();
+        } else {
+            page.iter().for_each(|entry| table.row(entry));
+            if is_first {
+                text += &table.0.header(layout);
+            }
+            text += &table.0.take_rows(layout);
+            is_first = false;
+        }
+        print(&text)?;
+    }
+    if is_json {
+        return print(if is_first { "[]\n" } else { "]\n" });
+    }
+    let dead = dead_sessions::among(dead_sessions::all(client).await?, |session| holders.contains(&session));
+    print(&dead_sessions::text(&dead, layout))
+}
+
+/// `lockctl locks --watch`: the first page, again and again.
+async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
+    let mut client = None;
+    let look = async || {
+        if client.is_none() {
+            client = Some(connect_to_ask(common).await?);
+        }
+        let Some(connected) = &client else { return Ok(String::new()) };
+        let page = connected.values_page(&options.prefix, None, usize::MAX).await;
+        if page.is_err() {
+            client.take().iter().for_each(LockClient::abandon);
+        }
+        let (page, has_more) = page?;
+        if common.json {
+            return json(&page.iter().map(LockJson::from).collect::<Vec<_>>());
+        }
+        let mut table = LockTable::new(options.wide);
+        page.iter().for_each(|entry| table.row(entry));
+        let more = if has_more { "and more; a prefix shows fewer locks\n" } else { "" };
+        Ok(table.0.render(layout(options.wide)) + more)
+    };
+    let done = screen::watch(options.watch.interval, common, look).await;
+    if let Some(client) = &client {
+        close(client).await;
+    }
+    done
+}
+
+/// A line for each lock, with its first holder and the number of others that share it.
+struct LockTable(Table, bool);
+
+impl LockTable {
+    fn new(is_wide: bool) -> Self {
+        use Align::{Left, Right};
+        LockTable(
+            Table::new(match is_wide {
+                false => {
+                    &[("NAME", Left), ("MODE", Left), ("HOLDER", Left), ("HELD-FOR", Right), ("WAITING", Right)][..]
+                }
+                true => &[
+                    ("NAME", Left),
+                    ("MODE", Left),
+                    ("HOLDER", Left),
+                    ("HELD-FOR", Right),
+                    ("WAITING", Right),
+                    ("HOST", Left),
+                    ("PID", Right),
+                    ("SESSION", Right),
+                    ("TOKEN", Right),
+                ],
+            }),
+            is_wide,
+        )
+    }
+
+    fn row(&mut self, entry: &WatchedLock) {
+        let first = entry.holders.first().map(|held| &held.holder);
+        let more = match entry.holders.len() {
+            0 | 1 => String::new(),
+            holders => format!(" +{} more", holders - 1),
+        };
+        let text = |text: &dyn Fn(&lock_client::Holder) -> String| first.map(text).unwrap_or_default();
+        let short = [
+            lock_name(entry.name.as_str()),
+            text(&|first| first.mode.to_string()),
+            text(&|first| client_on_host(&first.client, &first.host) + &more),
+            text(&|first| age(first.since_ms)),
+            waiters(entry),
+        ];
+        if !self.1 {
+            return self.0.row(short);
+        }
+        let rest = [
+            text(&|first| first.host.clone()),
+            text(&|first| first.pid.to_string()),
+            text(&|first| first.session.to_string()),
+            text(&|first| first.token.to_string()),
+        ];
+        self.0.row(short.into_iter().chain(rest));
+    }
+}
+
+/// "3", or "1000+" if there may be more than the cluster lists.
+fn waiters(entry: &WatchedLock) -> String {
+    let more = if entry.waiters.len() >= WAITERS_MAX { "+" } else { "" };
+    format!("{}{more}", entry.waiters.len())
+}
+
+/// "indexer-7 on db1", or only the client's name if it contains the host.
+fn client_on_host(client: &str, host: &str) -> String {
+    if client.contains(host) { client.to_owned() } else { format!("{client} on {host}") }
+}
+
+/// `lockctl inspect`.
+pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Failure> {
+    let client = connect_to_ask(common).await?;
+    let asked = ask(name, &client).await;
+    close(&client).await;
+    let (entry, forced, dead) = asked?;
+    if common.json {
+        print_json(&Inspected { entry: LockJson::from(&entry), forced: &forced, kept: &dead })?;
+    } else {
+        let layout = layout(false);
+        print(&(details(&entry, layout) + &blocked(&forced, layout) + &dead_sessions::text(&dead, layout)))?;
+    }
+    Ok(exit::OK)
+}
+
+async fn ask(
+    name: &LockName,
+    client: &LockClient,
+) -> Result<(WatchedLock, Vec<ForcedGrant>, Vec<RetainedLocks>), Failure> {
+    // Names are sorted, so the name itself comes before all longer names that start with it.
+    let (page, _) = client.values_page(name.as_str(), None, 1).await?;
+    let entry = page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone()));
+    let QueryAnswer::Forced(forced) = client.query(Query::Forced { name: name.clone() }).await? else {
+        return Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind"));
+    };
+    let is_holder = |session: SessionId| entry.holders.iter().any(|held| held.holder.session == session);
+    let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
+    Ok((entry, forced, dead))
+}
+
+/// What `inspect --json` prints: the entry, and further keys only if they have content.
+#[derive(Serialize)]
+struct Inspected<'a> {
+    #[serde(flatten)]
+    entry: LockJson<'a>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    forced: &'a [ForcedGrant],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    kept: &'a [RetainedLocks],
+}
+
+/// A line for each former holder that lost the lock by force and has not confirmed it. The lock is
+/// blocked until then.
+fn blocked(forced: &[ForcedGrant], layout: Layout) -> String {
+    let line = |forced: &ForcedGrant| {
+        let left = age(forced.withheld_ms.unwrap_or(0));
+        layout.wrap(&format!(
+            "blocked: session {} lost it by force-release and has not confirmed; free in {left} at the latest",
+            forced.session
+        ))
+    };
+    forced.iter().map(line).collect()
+}
+
+/// A line for each holder, then for each waiter in the order of the queue.
+fn details(entry: &WatchedLock, layout: Layout) -> String {
+    if entry.holders.is_empty() && entry.waiters.is_empty() {
+        return format!("{} is free\n", lock_name(entry.name.as_str()));
+    }
+    use Align::{Left, Right};
+    let mut table = Table::new(&[
+        ("STATE", Left),
+        ("MODE", Left),
+        ("CLIENT", Left),
+        ("PID", Right),
+        ("SESSION", Right),
+        ("TOKEN", Right),
+        ("FOR", Right),
+    ]);
+    let mut row = |state: String, mode: Mode, who: (&str, &str, u32, SessionId), token: String, since_ms: u64| {
+        let (client, host, pid, session) = who;
+        let numbers = [pid.to_string(), session.to_string(), token, age(since_ms)];
+        table.row([state, mode.to_string(), client_on_host(client, host)].into_iter().chain(numbers));
+    };
+    for it in entry.holders.iter().map(|held| &held.holder) {
+        row("holds".to_owned(), it.mode, (&it.client, &it.host, it.pid, it.session), it.token.to_string(), it.since_ms);
+    }
+    for (index, it) in entry.waiters.iter().enumerate() {
+        let state = format!("waits, {}", index + 1);
+        row(state, it.mode, (&it.client, &it.host, it.pid, it.session), String::new(), it.since_ms);
+    }
+    let more = if entry.waiters.len() >= WAITERS_MAX { "and possibly more waiters\n" } else { "" };
+    let value = |held: &WatchedHolder| {
+        let value = quoted(held.value.as_ref()?.as_str());
+        Some(layout.wrap(&format!("value of session {}: {value}", held.holder.session)))
+    };
+    table.render(layout) + more + &entry.holders.iter().filter_map(value).collect::<String>()
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::LockValue;
+
+    use super::*;
+    use crate::cluster::lock_pages::examples::{self, holder, waiter};
+
+    fn entry(name: &str) -> WatchedLock {
+        examples::entry(name, &[holder(3), holder(5)], &[waiter(4)]).into()
+    }
+
+    fn free(name: &str) -> WatchedLock {
+        examples::entry(name, &[], &[]).into()
+    }
+
+    fn table(entries: &[WatchedLock], is_wide: bool) -> String {
+        let mut table = LockTable::new(is_wide);
+        entries.iter().for_each(|entry| table.row(entry));
+        table.0.render(Layout::default())
+    }
+
+    fn cells(line: &str) -> Vec<&str> {
+        line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
+    }
+
+    #[test]
+    fn a_lock_is_one_line_with_its_first_holder() {
+        let text = table(&[entry("a")], false);
+        let line = text.lines().nth(1).expect("below the header");
+        assert_eq!(cells(line), ["a", "shared", "indexer-7 on db1 +1 more", "1m 1s", "1"]);
+        let text = table(&[entry("a")], true);
+        let line = text.lines().nth(1).expect("below the header");
+        assert_eq!(cells(line)[5..], ["db1", "42", "3", "17"]);
+        assert_eq!(client_on_host("me@db1/lockctl", "db1"), "me@db1/lockctl");
+    }
+
+    #[test]
+    fn names_that_differ_only_in_blanks_look_different() {
+        let text = table(&[entry("a b"), entry("a  b"), entry("注文")], false);
+        assert!(text.contains("'a b' ") && text.contains("'a  b' ") && text.contains("注文 "), "{text}");
+        assert_eq!(details(&free("a  b"), Layout::default()), "'a  b' is free\n");
+    }
+
+    #[test]
+    fn the_details_have_a_line_for_each_holder_and_waiter() {
+        let lines: Vec<String> = details(&entry("a"), Layout::default()).lines().map(str::to_owned).collect();
+        assert_eq!(lines.len(), 4);
+        assert!(lines[1].starts_with("holds") && lines[1].ends_with("17  1m 1s"), "{lines:?}");
+        assert!(lines[3].starts_with("waits, 1  exclusive  web") && lines[3].ends_with("-  1.5 s"), "{lines:?}");
+        assert_eq!(details(&free("x"), Layout::default()), "x is free\n");
+    }
+
+    #[test]
+    fn a_queue_that_is_longer_than_the_list_is_marked() {
+        let mut entry = entry("a");
+        entry.waiters = vec![entry.waiters[0].clone(); WAITERS_MAX];
+        assert_eq!(waiters(&entry), "1000+");
+        assert!(details(&entry, Layout::default()).ends_with("\nand possibly more waiters\n"));
+    }
+
+    #[test]
+    fn a_blocked_lock_is_explained_and_otherwise_the_json_is_that_of_the_entry() {
+        let forced = [ForcedGrant { session: SessionId(3), withheld_ms: Some(1_500) }];
+        let line = "blocked: session 3 lost it by force-release and has not confirmed; free in 1.5 s at the latest\n";
+        assert_eq!((blocked(&forced, Layout::default()).as_str(), blocked(&[], Layout::default())), (line, "".into()));
+        let json = |forced| {
+            serde_json::to_string(&Inspected { entry: (&entry("a")).into(), forced, kept: &[] }).expect("plain data")
+        };
+        assert_eq!(json(&[]), serde_json::to_string(&LockJson::from(&entry("a"))).expect("plain data"));
+        assert!(json(&forced).ends_with(r#","forced":[{"session":3,"withheld_ms":1500}]}"#));
+    }
+
+    #[test]
+    fn the_json_has_exactly_the_promised_keys() {
+        let json = serde_json::to_string(&LockJson::from(&entry("a"))).expect("plain data");
+        assert!(json.starts_with(concat!(
+            r#"{"name":"a","holders":[{"session":3,"client":"indexer-7","host":"db1","pid":42,"mode":"shared","token":17,"#,
+            r#""since_ms":61000},"#
+        )));
+        let waiters =
+            r#""waiters":[{"session":4,"client":"web","host":"db2","pid":9,"mode":"exclusive","since_ms":1500}]}"#;
+        assert!(json.ends_with(waiters));
+        let mut entry = entry("a");
+        entry.holders[0].value = Some(LockValue::new("10.0.0.7:80\n").expect("a value"));
+        let json = serde_json::to_string(&LockJson::from(&entry)).expect("plain data");
+        assert!(json.contains(r#""since_ms":61000,"value":"10.0.0.7:80\n"},{"session":5"#), "{json}");
+        let text = details(&entry, Layout::default());
+        assert!(text.ends_with("\nvalue of session 3: $'10.0.0.7:80\\x0a'\n"), "{text}");
+    }
+}

@@ -1,0 +1,39 @@
+//! `lockctl man`: man pages, made from the definition of the command line.
+
+use std::path::Path;
+
+use clap::CommandFactory;
+
+use crate::options::arguments::Arguments;
+use crate::output::failure::{Failure, exit};
+
+/// Writes `lockctl.1`, `lockctl-run.1` and so on to `dir`.
+pub(crate) fn pages(dir: &Path) -> Result<u8, Failure> {
+    clap_mangen::generate_to(Arguments::command(), dir)
+        .map_err(|error| Failure::system(format!("cannot write man pages to {}: {error}", dir.display())))?;
+    Ok(exit::OK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_that_the_help_shows_has_a_man_page() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert!(matches!(pages(dir.path()), Ok(exit::OK)));
+        for command in Arguments::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            let page = dir.path().join(format!("lockctl-{}.1", command.get_name()));
+            let text = std::fs::read_to_string(&page).expect("its page is there");
+            assert!(text.contains(".SH SYNOPSIS"), "{}", page.display());
+        }
+        let names = std::fs::read_dir(dir.path()).expect("listed").map(|entry| entry.expect("an entry").file_name());
+        assert!(names.into_iter().all(|name| !name.to_string_lossy().contains("__")), "internal commands have no page");
+    }
+
+    #[test]
+    fn a_directory_that_does_not_exist_is_named() {
+        let failure = pages(Path::new("/nowhere/at/all")).expect_err("it does not exist");
+        assert!(failure.line.contains("/nowhere/at/all"), "{}", failure.line);
+    }
+}

@@ -1,0 +1,154 @@
+//! `lockctl members add`, `remove`, `replace` and `promote`.
+//!
+//! The request is repeated until the primary has answered. It is not repeated if the primary may have
+//! made the change.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use lock_client::{Endpoint, MemberChange, Refusal, change_members};
+
+use crate::cluster::observer::gather;
+use crate::cluster::status::Cluster;
+use crate::options::arguments::{Common, MembersAction};
+use crate::options::values::is_local;
+use crate::output::failure::{Failure, exit, no_cluster};
+use crate::output::{print, print_json};
+
+/// Pause between two rounds over all endpoints.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Asks the primary to make the change.
+pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8, Failure> {
+    if let MembersAction::Add { id, address, .. } | MembersAction::Replace { id, address } = action {
+        check_address(*id, address, &gather(common).await)?;
+    }
+    let (change, begun) = (change_of(action), Instant::now());
+    let endpoints: Vec<String> = common.endpoints.iter().map(ToString::to_string).collect();
+    loop {
+        let mut tried = Vec::new();
+        let mut to_ask: VecDeque<String> = endpoints.clone().into();
+        // Two members may each name the other as the primary. The limit on hints ensures that the
+        // remaining endpoints are asked, too.
+        while let Some(endpoint) = to_ask.pop_front() {
+            let refusal = match change_members(&endpoint, common.tls.as_ref(), change.clone()).await {
+                Ok(Ok(view)) => return report(action, view, common),
+                Ok(Err(refusal)) => refusal,
+                Err(error) => {
+                    tried.push(error.to_string());
+                    continue;
+                }
+            };
+            match &refusal {
+                Refusal::Invalid(why) => return Err(Failure::usage(why)),
+                Refusal::Denied(why) => return Err(Failure::new(exit::DENIED, why)),
+                Refusal::Unknown => {
+                    let line = "it is not known whether the change was made: 'lockctl members' shows it";
+                    return Err(Failure::new(exit::UNAVAILABLE, line));
+                }
+                // A member that has just stopped being the primary may name itself. It is not asked
+                // again at once.
+                Refusal::NotPrimary { hint: Some(hint) } if *hint != endpoint && tried.len() < endpoints.len() => {
+                    to_ask.push_front(hint.clone());
+                }
+                _ => {}
+            }
+            tried.push(format!("{endpoint}: {refusal}"));
+        }
+        if begun.elapsed() > common.connect_timeout {
+            let line = no_cluster("no primary took the change", begun.elapsed(), &tried);
+            return Err(Failure::new(exit::UNAVAILABLE, line));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Refuses an address at which the other members cannot reach member `id`.
+fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), Failure> {
+    let others = || cluster.status.members.iter().filter(|member| member.id != Some(id));
+    if let Some(other) = others().find(|other| other.address == address.to_string()) {
+        let other = other.id.map(|id| format!("member {id}")).unwrap_or_default();
+        return Err(Failure::usage(format!("{address} is the address of {other}")));
+    }
+    let remote = others().find(|other| !is_local(&other.address));
+    match remote {
+        Some(remote) if is_local(&address.to_string()) => Err(Failure::usage(format!(
+            "{address} is reachable only on its own host, and member {} is at {}: name an address that all members reach",
+            remote.id.unwrap_or_default(),
+            remote.address
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn change_of(action: &MembersAction) -> MemberChange {
+    match action {
+        MembersAction::Add { id, address, witness } => {
+            MemberChange::Add { member: *id, address: address.to_string(), witness: *witness }
+        }
+        MembersAction::Remove { id } => MemberChange::Remove { member: *id },
+        MembersAction::Replace { id, address } => MemberChange::Replace { member: *id, address: address.to_string() },
+        MembersAction::Promote { id } => MemberChange::Promote { member: *id },
+    }
+}
+
+fn report(action: &MembersAction, view: u64, common: &Common) -> Result<u8, Failure> {
+    if common.json {
+        print_json(&serde_json::json!({ "view": view }))?;
+    } else {
+        let text = match action {
+            MembersAction::Promote { id } => format!("member {id} is the primary of view {view}\n"),
+            MembersAction::Remove { id } => format!("view {view} is without member {id}; its process stops\n"),
+            MembersAction::Add { id, .. } | MembersAction::Replace { id, .. } => format!(
+                "view {view} lists member {id}\nstart it with an empty directory; 'lockctl members' shows when it is in sync\n"
+            ),
+        };
+        print(&text)?;
+    }
+    Ok(exit::OK)
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::{MemberStatus, Role, ViewMember, ViewSummary};
+
+    use super::*;
+
+    fn cluster(addresses: &[&str]) -> Cluster {
+        let member = |(index, address): (usize, &&str)| ViewMember {
+            id: index as u64 + 1,
+            address: (*address).to_owned(),
+            role: Role::Backup,
+        };
+        let members = addresses.iter().enumerate().map(member).collect();
+        let status = MemberStatus {
+            id: 1,
+            cluster: 7,
+            role: Role::Primary,
+            serving: true,
+            waits_for: None,
+            view: Some(ViewSummary { id: 4, primary: 1, in_sync: vec![1], members }),
+            applied_op: 9,
+            commit_op: 9,
+            last_op: 9,
+            state_hash: String::new(),
+            durability: String::new(),
+            pid: 1,
+        };
+        Cluster::new(vec![(addresses[0].to_owned(), Ok(status))])
+    }
+
+    #[test]
+    fn an_address_that_the_other_members_cannot_use_is_refused() {
+        let check = |id, address: &str, cluster: &Cluster| {
+            check_address(id, &address.parse().expect("an address"), cluster).err().map(|failure| failure.line)
+        };
+        let (spread, local) = (cluster(&["10.0.0.1:7101", "db2:7101"]), cluster(&["127.0.0.1:7101"]));
+        assert_eq!(check(4, "10.0.0.4:7101", &spread), None);
+        assert!(check(4, "127.0.0.1:7104", &spread).is_some_and(|line| line.contains("only on its own host")));
+        assert!(check(4, "unix:/run/4", &spread).is_some_and(|line| line.contains("only on its own host")));
+        assert_eq!(check(4, "10.0.0.1:7101", &spread), Some("10.0.0.1:7101 is the address of member 1".to_owned()));
+        assert_eq!(check(4, "127.0.0.1:7104", &local), None);
+        assert_eq!(check(1, "127.0.0.1:7101", &local), None, "a replaced member may keep its address");
+    }
+}

@@ -1,0 +1,17 @@
+//! The commands other than `run`, `acquire` and `release`, and the output that they share.
+
+pub(crate) mod bench;
+pub(crate) mod completions;
+mod dead_sessions;
+pub(crate) mod force;
+mod lock_json;
+pub(crate) mod locks;
+pub(crate) mod man;
+pub(crate) mod members;
+mod screen;
+pub(crate) mod serve;
+pub(crate) mod sessions;
+pub(crate) mod snapshot;
+pub(crate) mod status;
+pub(crate) mod watch;
+mod watch_lines;

@@ -1,0 +1,194 @@
+//! Output that is renewed until the user ends it.
+//!
+//! At a terminal, each look replaces the previous one on the alternate screen, and `q` ends it. The
+//! terminal gets its modes and its old content back at the end and while the program is suspended.
+//! In a file or pipe, looks follow each other.
+
+use std::io::{IsTerminal, Read, stdin, stdout};
+use std::time::Duration;
+
+use rustix::process::{Signal, getpgrp, getpid, kill_process};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcgetwinsize, tcsetattr};
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
+use tokio::sync::mpsc::{Receiver, channel};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::options::arguments::Common;
+use crate::output::failure::{Failure, exit};
+use crate::output::{is_reader_gone, layout, print, say};
+
+/// Switches to the alternate screen and hides the cursor. [`LEAVE`] undoes both.
+const ENTER: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+/// Rows of a terminal that does not report its height.
+const ROWS: usize = 24;
+
+/// The terminal, while it shows the alternate screen.
+struct Screen {
+    /// Modes of standard input before the start. None if keys are not read.
+    modes: Option<Termios>,
+}
+
+impl Screen {
+    fn enter() -> Result<Self, Failure> {
+        let can_read = stdin().is_terminal() && tcgetpgrp(stdin()) == Ok(getpgrp());
+        let modes = if can_read { tcgetattr(stdin()).ok() } else { None };
+        let screen = Screen { modes };
+        screen.show()?;
+        Ok(screen)
+    }
+
+    /// Keys are read one by one and not shown.
+    fn show(&self) -> Result<(), Failure> {
+        if let Some(mut modes) = self.modes.clone() {
+            modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
+            // If this fails, `q` works only with the return key.
+            tcsetattr(stdin(), OptionalActions::Now, &modes).ok();
+        }
+        print(ENTER)
+    }
+
+    fn hide(&self) {
+        print(LEAVE).ok();
+        if let Some(modes) = &self.modes {
+            tcsetattr(stdin(), OptionalActions::Now, modes).ok();
+        }
+    }
+
+    /// Ctrl-Z: the shell gets the terminal as it was, until the program goes on.
+    fn suspend(&self) -> Result<(), Failure> {
+        self.hide();
+        kill_process(getpid(), Signal::STOP).ok();
+        self.show()
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        self.hide();
+    }
+}
+
+/// What can end a watch or interrupt it.
+struct Events {
+    interrupt: SignalStream,
+    terminate: SignalStream,
+    suspend: SignalStream,
+    keys: Receiver<u8>,
+}
+
+enum Event {
+    End,
+    Suspend,
+}
+
+impl Events {
+    fn listen(reads_keys: bool) -> std::io::Result<Self> {
+        let (sender, keys) = channel(1);
+        if reads_keys {
+            // The thread ends with the process.
+            std::thread::Builder::new().name("keys".to_owned()).spawn(move || {
+                let bytes = stdin().lock().bytes().map_while(Result::ok);
+                bytes.take_while(|key| sender.blocking_send(*key).is_ok()).for_each(drop);
+            })?;
+        }
+        Ok(Events {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            suspend: signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?,
+            keys,
+        })
+    }
+
+    async fn next(&mut self) -> Event {
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => return Event::End,
+                _ = self.terminate.recv() => return Event::End,
+                _ = self.suspend.recv() => return Event::Suspend,
+                Some(key) = self.keys.recv() => if matches!(key, b'q' | b'Q') { return Event::End },
+            }
+        }
+    }
+}
+
+/// Shows the result of `look` at each interval. Ends on `q`, Ctrl-C and SIGTERM, or if the reader
+/// of the output has gone. If the cluster does not answer, shows that and asks again.
+pub(crate) async fn watch(
+    every: Duration,
+    common: &Common,
+    mut look: impl AsyncFnMut() -> Result<String, Failure>,
+) -> Result<u8, Failure> {
+    let is_terminal = stdout().is_terminal() && !common.json;
+    let screen = if is_terminal { Some(Screen::enter()?) } else { None };
+    let reads_keys = screen.as_ref().is_some_and(|screen| screen.modes.is_some());
+    let mut events =
+        Events::listen(reads_keys).map_err(|error| Failure::system(format!("cannot listen for signals: {error}")))?;
+    let mut moments = interval(every);
+    moments.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut text = String::new();
+    loop {
+        let event = tokio::select! {
+            event = events.next() => Some(event),
+            looked = async { moments.tick().await; look().await } => {
+                match looked {
+                    Ok(looked) => text = looked,
+                    Err(failure) if failure.exit != exit::UNAVAILABLE => return Err(failure),
+                    Err(failure) if is_terminal => text = layout(false).wrap(&failure.line),
+                    // Nothing is printed in this case, so only this check notices a closed pipe.
+                    Err(_) if is_reader_gone() => return Ok(exit::OK),
+                    Err(failure) => {
+                        say(&failure.line);
+                        continue;
+                    }
+                }
+                None
+            }
+        };
+        match (event, &screen) {
+            (Some(Event::End), _) => return Ok(exit::OK),
+            (Some(Event::Suspend), Some(screen)) => screen.suspend()?,
+            (Some(Event::Suspend), None) => {
+                kill_process(getpid(), Signal::STOP).ok();
+                continue;
+            }
+            (None, _) => {}
+        }
+        print(&match (&screen, common.json) {
+            (Some(_), _) => frame(&text, tcgetwinsize(stdout()).map_or(ROWS, |size| usize::from(size.ws_row))),
+            (None, true) => format!("{}\n", text.trim_end()),
+            (None, false) => format!("{text}\n"),
+        })?;
+    }
+}
+
+/// `text` in index of the previous one. If lines do not fit, a last line has their number.
+fn frame(text: &str, rows: usize) -> String {
+    let rows = if rows == 0 { ROWS } else { rows };
+    let lines: Vec<&str> = text.lines().collect();
+    let shown = if lines.len() < rows { lines.len() } else { rows.saturating_sub(2) };
+    let mut frame = "\x1b[H".to_owned();
+    for line in &lines[..shown] {
+        frame += &format!("{line}\x1b[K\n");
+    }
+    if shown < lines.len() {
+        frame += &format!("... {} more lines\x1b[K\n", lines.len() - shown);
+    }
+    frame + "\x1b[J"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_look_leaves_nothing_of_a_longer_one_on_the_screen() {
+        assert_eq!(frame("ab\nc\n", 24), "\x1b[Hab\x1b[K\nc\x1b[K\n\x1b[J");
+    }
+
+    #[test]
+    fn a_look_that_is_longer_than_the_screen_does_not_scroll() {
+        let text = frame(&"line\n".repeat(100), 10);
+        assert!(text.contains("... 92 more lines") && text.lines().count() == 10, "{text}");
+    }
+}

@@ -1,0 +1,100 @@
+//! `lockctl serve`: starts the HTTP service of the crate `lock-http`.
+
+use std::time::Duration;
+
+use lock_client::{LockClient, Role};
+use lock_http::{Backend, MemberState, Overview, Server, Settings, StartError};
+use rustix::process::{Signal, getppid};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cluster::observer::{Look, Observer};
+use crate::cluster::session::connect;
+use crate::options::arguments::{Common, Serve};
+use crate::output::failure::{Failure, exit};
+use crate::output::{print, print_json, say};
+use crate::platform::signal_at_end_of_parent;
+
+/// Longest search for a primary, after which the reason is reported.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Serves until SIGTERM or SIGINT.
+pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failure> {
+    if let Some(parent) = options.parent
+        && (signal_at_end_of_parent(Signal::TERM).is_err() || getppid() != Some(parent))
+    {
+        return Err(Failure::system("the program that started the service has ended"));
+    }
+    let https = options.https_cert.zip(options.https_key);
+    let server = Server::bind(Settings { listen: options.listen, token_file: options.token_file, https }).await;
+    let server = server.map_err(|error| match error {
+        StartError::Settings(_) => Failure::usage(error),
+        StartError::Listen(..) => Failure::system(error),
+    })?;
+    let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal).into_iter().flatten();
+    let (Some(mut terminate), Some(mut interrupt)) = (signals.next(), signals.next()) else {
+        return Err(Failure::system("signals cannot be handled"));
+    };
+    if common.json {
+        print_json(&json!({ "address": server.url() }))?;
+    } else {
+        print(&format!("serving at {}\n", server.url()))?;
+    }
+    common.client_name.get_or_insert_with(|| "lockctl serve".to_owned());
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    server.run(Access { common, lease: options.lease, observer: Observer::default() }, stop).await;
+    Ok(exit::OK)
+}
+
+/// The cluster as the options of `lockctl` name it.
+#[derive(Clone)]
+struct Access {
+    common: Common,
+    lease: Duration,
+    observer: Observer,
+}
+
+impl Backend for Access {
+    async fn connect(&self) -> Result<LockClient, String> {
+        connect(&self.common, self.lease, CONNECT_TIMEOUT).await.map_err(|failure| failure.line)
+    }
+
+    async fn overview(&mut self) -> Overview {
+        let Look { cluster, activity, rates } = self.observer.look(&self.common).await;
+        let (verdict, commit_op) = (cluster.verdict(), cluster.commit_op());
+        let summary = match cluster.is_answered() {
+            true => verdict.lines,
+            false => [vec!["no member of the cluster answers".to_owned()], cluster.silent_addresses()].concat(),
+        };
+        let members = cluster.status.members.iter().map(|member| MemberState {
+            id: member.id,
+            address: member.address.clone(),
+            role: member.role,
+            in_sync: cluster.is_in_sync(member),
+            lag_ops: member.applied_op.filter(|_| member.role != Role::Witness).map(|op| commit_op.saturating_sub(op)),
+            durability: member.durability.clone(),
+        });
+        Overview {
+            serving: verdict.serves,
+            summary,
+            warnings: cluster.warnings(),
+            view: cluster.status.view.as_ref().map(|view| view.id),
+            primary: cluster.status.view.as_ref().map(|view| view.primary),
+            members: members.collect(),
+            sessions: activity.map(|activity| activity.sessions),
+            locks: activity.map(|activity| activity.locks),
+            waiters: activity.map(|activity| activity.waiters),
+            ops_per_second: rates.0,
+            grants_per_second: rates.1,
+        }
+    }
+
+    fn say(&self, line: &str) {
+        say(line);
+    }
+}

@@ -1,0 +1,228 @@
+//! `lockctl snapshot save` and `lockctl snapshot show`.
+//!
+//! A backup gets its name only after all of it is on the disk and its checksum is right. The
+//! destination is opened before the member is asked, because a member keeps its state for only one
+//! backup at a time.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use lock_client::{BackupFailure, BackupHeader, Refusal, fetch_backup, input};
+use serde::Serialize;
+use tempfile::NamedTempFile;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cluster::observer::gather;
+use crate::options::arguments::{Common, Save};
+use crate::output::failure::{Failure, exit, no_cluster};
+use crate::output::messages;
+use crate::output::{json, print};
+
+/// Pause between two searches for the primary.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Symbolic links that are followed at most, as in the kernel.
+const LINKS_MAX: usize = 40;
+
+/// Where a backup is written.
+enum Destination {
+    /// Standard output. The description of the backup goes to standard error.
+    StandardOutput,
+    /// A pipe or device, which is written to as it is.
+    Stream(File),
+    /// A file beside the final path. It takes that path when it is complete, and is removed
+    /// otherwise.
+    File { partial: NamedTempFile, path: PathBuf },
+}
+
+/// `lockctl snapshot save`.
+pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
+    let destination = open(save)?;
+    let is_file = matches!(destination, Destination::File { .. });
+    let is_stdout = matches!(destination, Destination::StandardOutput);
+    let work = async {
+        let from = match &save.member {
+            Some(endpoint) => endpoint.to_string(),
+            None => primary(common).await?,
+        };
+        write(&from, destination, save, common).await
+    };
+    // Signals are handled only if there is an incomplete file to remove. Otherwise a signal must
+    // end the program even while a slow reader blocks the output.
+    let header = if is_file { unless_interrupted(work).await? } else { work.await? };
+    let description = describe(&save.file, &header, common)?;
+    match is_stdout {
+        true => messages::write(description),
+        false => print(&description)?,
+    }
+    Ok(exit::OK)
+}
+
+/// `lockctl snapshot show`.
+pub(crate) fn show(file: &Path, common: &Common) -> Result<u8, Failure> {
+    let mut bytes = Vec::new();
+    let read = match is_dash(file) {
+        true => stdin().lock().read_to_end(&mut bytes).map(drop),
+        false => fs::read(file).map(|read| bytes = read),
+    };
+    let failure = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
+    read.map_err(|error| failure(&error))?;
+    let (header, _) = BackupHeader::read(&bytes).map_err(|error| failure(&error))?;
+    print(&describe(file, &header, common)?)?;
+    Ok(exit::OK)
+}
+
+fn is_dash(file: &Path) -> bool {
+    file.as_os_str() == "-"
+}
+
+fn open(save: &Save) -> Result<Destination, Failure> {
+    let file = &save.file;
+    if is_dash(file) || file == Path::new("/dev/stdout") {
+        return match stdout().is_terminal() {
+            true => Err(Failure::usage("a backup is binary data: redirect standard output, or name a file")),
+            false => Ok(Destination::StandardOutput),
+        };
+    }
+    input::path(file.as_os_str()).map_err(Failure::usage)?;
+    match fs::metadata(file) {
+        Ok(found) if found.is_dir() => Err(Failure::usage(format!("{} is a directory: name a file", file.display()))),
+        // A block device is treated like a file, because its content would be lost.
+        Ok(found) if !save.overwrite && (found.is_file() || found.file_type().is_block_device()) => Err(exists(file)),
+        Ok(found) if !found.is_file() => {
+            let stream = File::options().write(true).open(file).map_err(|error| cannot_write(file, &error))?;
+            Ok(Destination::Stream(stream))
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot_write(file, &error)),
+        _ => {
+            let path = follow(file).map_err(|error| cannot_write(file, &error))?;
+            let partial = tempfile::Builder::new().prefix(".lockctl-").suffix(".partial").tempfile_in(directory(&path));
+            Ok(Destination::File { partial: partial.map_err(|error| cannot_write(file, &error))?, path })
+        }
+    }
+}
+
+/// The path behind symbolic links, even if no file is there.
+fn follow(file: &Path) -> io::Result<PathBuf> {
+    let mut path = file.to_owned();
+    for _ in 0..LINKS_MAX {
+        match fs::read_link(&path) {
+            Ok(target) => path = directory(&path).join(target),
+            Err(_) => return Ok(path),
+        }
+    }
+    Err(io::Error::other("too many symbolic links"))
+}
+
+fn directory(file: &Path) -> &Path {
+    file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Result<BackupHeader, Failure> {
+    match to {
+        Destination::StandardOutput => Ok(fetch(from, stdout(), &save.file, common).await?.0),
+        Destination::Stream(stream) => Ok(fetch(from, stream, &save.file, common).await?.0),
+        Destination::File { partial, path } => {
+            let (header, partial) = fetch(from, partial, &save.file, common).await?;
+            partial.as_file().sync_all().map_err(|error| cannot_write(&path, &error))?;
+            let renamed = if save.overwrite { partial.persist(&path) } else { partial.persist_noclobber(&path) };
+            renamed.map_err(|error| match error.error.kind() {
+                ErrorKind::AlreadyExists => exists(&save.file),
+                _ => cannot_write(&path, &error.error),
+            })?;
+            let directory = directory(&path);
+            File::open(directory)
+                .and_then(|directory| directory.sync_all())
+                .map_err(|error| cannot_write(directory, &error))?;
+            Ok(header)
+        }
+    }
+}
+
+async fn fetch<W: Write>(from: &str, to: W, file: &Path, common: &Common) -> Result<(BackupHeader, W), Failure> {
+    let fetched = fetch_backup(from, common.tls.as_ref(), || Ok(to)).await;
+    let (header, mut to) = fetched.map_err(|failure| match failure {
+        BackupFailure::Write(error) => cannot_write(file, &error),
+        BackupFailure::Refused(Refusal::Denied(why)) => Failure::new(exit::DENIED, why),
+        failure => Failure::new(exit::UNAVAILABLE, failure),
+    })?;
+    to.flush().map_err(|error| cannot_write(file, &error))?;
+    Ok((header, to))
+}
+
+/// Drops `work`, and with it the incomplete file, if a signal asks this program to end.
+async fn unless_interrupted<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let no_signal = |error| Failure::system(format!("cannot listen for signals: {error}"));
+    let [mut interrupt, mut terminate, mut hangup] = [
+        signal(kinds[0]).map_err(no_signal)?,
+        signal(kinds[1]).map_err(no_signal)?,
+        signal(kinds[2]).map_err(no_signal)?,
+    ];
+    let kind = tokio::select! {
+        done = work => return done,
+        _ = interrupt.recv() => kinds[0],
+        _ = terminate.recv() => kinds[1],
+        _ = hangup.recv() => kinds[2],
+    };
+    let number = u8::try_from(kind.as_raw_value()).unwrap_or_default();
+    Err(Failure::new(exit::SIGNAL + number, format!("ended by signal {number}: no backup was saved")))
+}
+
+/// The address at which the primary answers.
+async fn primary(common: &Common) -> Result<String, Failure> {
+    let begun = Instant::now();
+    loop {
+        let cluster = gather(common).await;
+        let verdict = cluster.verdict();
+        if let Some(primary) = cluster.primary().filter(|_| verdict.serves) {
+            return Ok(primary.to_owned());
+        }
+        if begun.elapsed() >= common.connect_timeout {
+            let line = match cluster.is_answered() {
+                true => format!("{}; --member ADDRESS saves the state of any replica", verdict.lines.join("; ")),
+                false => no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses()),
+            };
+            return Err(Failure::new(exit::UNAVAILABLE, line));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// What a backup holds, for programs.
+#[derive(Serialize)]
+struct Description<'a> {
+    file: &'a Path,
+    cluster: String,
+    name: &'a str,
+    member: u64,
+    view: u64,
+    op: u64,
+    state_bytes: u64,
+}
+
+fn describe(file: &Path, header: &BackupHeader, common: &Common) -> Result<String, Failure> {
+    let BackupHeader { cluster, name, member, view, op, state_bytes, .. } = header;
+    let cluster = format!("{cluster:032x}");
+    if common.json {
+        let (member, view, op, state_bytes) = (*member, *view, *op, *state_bytes);
+        return Ok(json(&Description { file, cluster, name, member, view, op, state_bytes })? + "\n");
+    }
+    let file = if is_dash(file) { "backup".into() } else { file.display().to_string() };
+    Ok(format!(
+        "{file}: cluster {name} ({cluster})\nop {op} of view {view}, from member {member}, {state_bytes} bytes\n"
+    ))
+}
+
+fn exists(file: &Path) -> Failure {
+    Failure::usage(format!("{} exists: choose another name, or use --overwrite", file.display()))
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+    let error = error.to_string();
+    // The error names the incomplete file, which means nothing to the user.
+    let cause = error.split(" at path ").next().unwrap_or_default();
+    Failure::system(format!("cannot write {}: {cause}", path.display()))
+}

@@ -1,0 +1,154 @@
+//! `lockctl status` and `lockctl members`.
+
+use std::time::{Duration, Instant};
+
+use lock_client::{Activity, Role};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cluster::observer::{Look, Observer, gather, retained_locks};
+use crate::cluster::status::Cluster;
+use crate::commands::dead_sessions;
+use crate::commands::screen;
+use crate::options::arguments::{Common, Status};
+use crate::output::failure::{Failure, exit, no_cluster};
+use crate::output::table::Layout;
+use crate::output::text::one_line;
+use crate::output::{json, layout, print, print_json, say};
+
+/// `lockctl status`.
+pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failure> {
+    if options.watch.watch {
+        return watch(options, common).await;
+    }
+    let begun = Instant::now();
+    let mut cluster = gather(common).await;
+    let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
+    if common.json {
+        cluster.status.kept = dead;
+        print_json(&cluster.status)?;
+    } else if cluster.is_answered() {
+        let layout = layout(options.wide);
+        let more = if has_more { "and more dead sessions\n" } else { "" };
+        let verdict = cluster.verdict().render(layout);
+        print(&(table(&cluster, options, layout) + &verdict + &dead_sessions::text(&dead, layout) + more))?;
+        cluster.warnings().iter().for_each(|warning| say(warning));
+    }
+    check_answered(&cluster, begun.elapsed())?;
+    let verdict = cluster.verdict();
+    match (verdict.serves, common.json) {
+        (true, _) => Ok(exit::OK),
+        (false, true) => Err(Failure::new(exit::UNAVAILABLE, &verdict.lines[0])),
+        (false, false) => Err(Failure::quiet(exit::UNAVAILABLE)),
+    }
+}
+
+fn table(cluster: &Cluster, options: &Status, layout: Layout) -> String {
+    let hidden = if options.wide { &[][..] } else { &["STATE-HASH", "DURABILITY"] };
+    cluster.table(hidden).render(layout)
+}
+
+/// `lockctl members`.
+pub(crate) async fn members(common: &Common) -> Result<u8, Failure> {
+    let begun = Instant::now();
+    let cluster = gather(common).await;
+    if common.json {
+        let listed = cluster.status.members.iter().map(|member| Listed {
+            id: member.id,
+            address: &member.address,
+            role: member.role,
+            in_sync: cluster.is_in_sync(member),
+            durability: member.durability.as_deref(),
+            pid: member.pid,
+        });
+        print_json(&listed.collect::<Vec<_>>())?;
+    } else if cluster.is_answered() {
+        print(&cluster.table(&["APPLIED-OP", "STATE-HASH"]).render(layout(false)))?;
+    }
+    check_answered(&cluster, begun.elapsed()).map(|()| exit::OK)
+}
+
+/// A member as `members --json` lists it.
+#[derive(Debug, Serialize)]
+struct Listed<'a> {
+    id: Option<u64>,
+    address: &'a str,
+    role: Role,
+    in_sync: bool,
+    durability: Option<&'a str>,
+    pid: Option<u32>,
+}
+
+fn check_answered(cluster: &Cluster, waited: Duration) -> Result<(), Failure> {
+    match cluster.is_answered() {
+        true => Ok(()),
+        false => {
+            let line = no_cluster("no member answered", waited, &cluster.silent_addresses());
+            Err(Failure::new(exit::UNAVAILABLE, line))
+        }
+    }
+}
+
+/// `lockctl status --watch`.
+async fn watch(options: &Status, common: &Common) -> Result<u8, Failure> {
+    let mut observer = Observer::default();
+    let look = async || {
+        let Look { cluster, activity, rates } = observer.look(common).await;
+        if common.json {
+            json(&object(&cluster, activity, rates))
+        } else {
+            Ok(text(&cluster, activity, rates, options))
+        }
+    };
+    screen::watch(options.watch.interval, common, look).await
+}
+
+fn object(
+    cluster: &Cluster,
+    activity: Option<Activity>,
+    (ops, grants): (Option<u64>, Option<u64>),
+) -> serde_json::Value {
+    let activity = activity.map(|activity| {
+        json!({
+            "sessions": activity.sessions, "locks": activity.locks, "waiters": activity.waiters,
+            "grants": activity.grants, "expired": activity.expired,
+        })
+    });
+    json!({
+        "view": cluster.status.view, "members": cluster.status.members, "activity": activity,
+        "ops_per_second": ops, "grants_per_second": grants,
+    })
+}
+
+fn text(
+    cluster: &Cluster,
+    activity: Option<Activity>,
+    (ops, grants): (Option<u64>, Option<u64>),
+    options: &Status,
+) -> String {
+    let layout = layout(options.wide);
+    let mut text = format!("{}\n{}\n", cluster.verdict().render(layout), table(cluster, options, layout));
+    if let Some(Activity { sessions, locks, waiters, expired, .. }) = activity {
+        text += &format!("locks {locks}   waiters {waiters}   sessions {sessions}   expired {expired}\n");
+    }
+    let shown = |rate: Option<u64>| rate.map_or("-".to_owned(), |rate| rate.to_string());
+    text += &format!("ops/s {}   grants/s {}\n", shown(ops), shown(grants));
+    for warning in cluster.warnings() {
+        text += &layout.wrap(&format!("warning: {}", one_line(&warning)));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_an_answer_the_failure_names_each_endpoint() {
+        let cluster = Cluster::new(vec![("h:1".into(), Err("refused".into())), ("h:2".into(), Err("silent".into()))]);
+        let failure = check_answered(&cluster, Duration::from_secs(1)).expect_err("no answer");
+        assert_eq!(failure.exit, 69);
+        assert!(failure.line.contains("within 1.0 s (h:1: refused; h:2: silent)"), "{}", failure.line);
+        assert_eq!((&cluster.status.view, cluster.status.members.len()), (&None, 2));
+    }
+}

@@ -1,0 +1,99 @@
+//! From the command line to an exit status.
+
+use std::ffi::OsString;
+use std::io::{IsTerminal, stderr};
+use std::process::ExitCode;
+
+use clap::Parser;
+use clap::error::ErrorKind;
+use lock_client::input::variable;
+use tracing_subscriber::EnvFilter;
+
+use crate::acquire::holder;
+use crate::commands::{bench, completions, force, locks, man, members, serve, sessions, snapshot, status, watch};
+use crate::options::arguments::{Action, Arguments, SnapshotAction};
+use crate::options::usage;
+use crate::options::variables;
+use crate::output::failure::{Failure, exit};
+use crate::output::messages;
+use crate::output::{allows_colour, output_result, say};
+use crate::process::on_main_thread;
+use crate::run::launch;
+use crate::run::watchdog;
+use crate::{acquire, run};
+
+/// Runs the command line. Returns the exit status of the process.
+pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let done = match Arguments::try_parse_from(&arguments) {
+        Ok(arguments) => dispatch(arguments),
+        Err(error) if is_help(error.kind()) => {
+            let exit = if error.use_stderr() { exit::USAGE } else { exit::OK };
+            output_result(error.print()).map(|()| exit)
+        }
+        Err(error) => Err(Failure::usage(usage::explain(&arguments, &error))),
+    };
+    let exit = done.unwrap_or_else(|failure| {
+        if !failure.line.is_empty() {
+            say(&failure.line);
+        }
+        failure.exit
+    });
+    messages::finish();
+    exit.into()
+}
+
+fn is_help(kind: ErrorKind) -> bool {
+    use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
+    matches!(kind, DisplayHelp | DisplayVersion | DisplayHelpOnMissingArgumentOrSubcommand)
+}
+
+fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
+    let mut common = arguments.common;
+    // For `run`, `RUST_LOG` is meant for the command and not for `lockctl`.
+    if common.verbose || !matches!(arguments.action, Action::Run(_)) && variable("RUST_LOG").is_some() {
+        log_to_stderr();
+    }
+    if arguments.action.asks_the_cluster() {
+        variables::complete(&mut common).map_err(Failure::usage)?;
+    }
+    match arguments.action {
+        Action::Run(mut options) => {
+            options.complete().map_err(Failure::usage)?;
+            run::run(&options, &common)
+        }
+        Action::Acquire(options) => match holder::holds_for() {
+            None => on_main_thread(acquire::acquire(&options, &common)),
+            Some(owner) => holder::hold(&options, &owner?, &common),
+        },
+        Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
+        Action::Locks(options) => on_main_thread(locks::list(&options, &common)),
+        Action::Inspect { name } => on_main_thread(locks::inspect(&name, &common)),
+        Action::Watch { prefix } => on_main_thread(watch::watch(&prefix, &common)),
+        Action::Sessions => on_main_thread(sessions::list(&common)),
+        Action::Serve(options) => on_main_thread(serve::run(options, common)),
+        Action::ForceRelease(options) => on_main_thread(force::release(&options, &common)),
+        Action::Status(options) => on_main_thread(status::show(&options, &common)),
+        Action::Members { change: None } => on_main_thread(status::members(&common)),
+        Action::Members { change: Some(change) } => on_main_thread(members::change(&change, &common)),
+        Action::Snapshot(SnapshotAction::Save(save)) => on_main_thread(snapshot::save(&save, &common)),
+        Action::Snapshot(SnapshotAction::Show { file }) => snapshot::show(&file, &common),
+        Action::Bench(options) => on_main_thread(bench::run(&options, &common)),
+        Action::Completions { shell } => completions::script(shell),
+        Action::Complete { words } => completions::complete(&words),
+        Action::Man { dir } => man::pages(&dir),
+        Action::Exec(exec) => Err(launch::become_command(&exec)),
+        Action::Watchdog(watch) => watchdog::watch(&watch),
+    }
+}
+
+/// Logs the client, as selected by RUST_LOG.
+fn log_to_stderr() {
+    let filter = variable("RUST_LOG").and_then(|filter| EnvFilter::try_new(filter.to_string_lossy()).ok());
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(filter.unwrap_or_else(|| EnvFilter::new("info,lockctl=debug,lock_client=debug,tarpc=warn")))
+        .with_ansi(stderr().is_terminal() && allows_colour())
+        .with_writer(|| messages::Stderr);
+    // It fails only if a test in the same process has set a subscriber.
+    subscriber.try_init().ok();
+}

@@ -1,0 +1,501 @@
+//! The command line: commands, options and what they accept.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+use lock_client::input::{Endpoints, find_character};
+use lock_client::{Endpoint, LockName, LockValue, Tls};
+use rustix::process::Pid;
+
+use crate::options::help;
+use crate::options::values::{
+    bench_prefix, duration, endpoint, interval, lease, lock_name, lock_value, member_address, process,
+};
+
+/// The hidden subcommand that becomes the command.
+pub(crate) const EXEC: &str = "__exec";
+/// The hidden subcommand that ends the command when `lockctl` dies.
+pub(crate) const WATCHDOG: &str = "__watchdog";
+
+/// Runs commands under locks, and shows locks and members of a Plumeria cluster.
+#[derive(Debug, Parser)]
+#[command(name = "lockctl", version, after_help = help::LOCKCTL, max_term_width = 80, arg_required_else_help = true)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    pub(crate) action: Action,
+}
+
+/// Options of every command.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Options of all commands")]
+pub(crate) struct Common {
+    /// Addresses of one or more members: HOST:PORT or unix:PATH, separated by commas
+    /// [env: LOCK_ENDPOINTS] [default: ports 7101 to 7103 of this host]
+    #[arg(long = "endpoints", global = true, value_name = "ADDRESS,...", value_parser = clap::value_parser!(Endpoints))]
+    pub(crate) given_endpoints: Vec<Endpoints>,
+    /// Print JSON. 'run' prints one JSON object on standard error at its end
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Name that others see as the holder of the lock [default: USER@HOST/lockctl]
+    #[arg(long = "name", global = true, value_name = "TEXT")]
+    pub(crate) client_name: Option<String>,
+    /// Longest search for a member that serves
+    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    pub(crate) connect_timeout: Duration,
+    /// Log the client's connections and requests on standard error
+    #[arg(short, long, global = true)]
+    pub(crate) verbose: bool,
+    #[command(flatten)]
+    pub(crate) tls_options: TlsOptions,
+    /// From the option, the variable or the default; set by `variables`.
+    #[arg(skip)]
+    pub(crate) endpoints: Vec<Endpoint>,
+    /// Content of the certificate files; set by `variables`.
+    #[arg(skip)]
+    pub(crate) tls: Option<Tls>,
+}
+
+/// `tls_cert`, `tls_key` and `tls_ca` must be given together. With them, the client uses only TLS.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TlsOptions {
+    /// Certificate of this client, a PEM file. TLS also needs --tls-key and --tls-ca
+    /// [env: LOCK_TLS_CERT]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// Private key of this client, a PEM file [env: LOCK_TLS_KEY]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// CA of the members' certificates, a PEM file [env: LOCK_TLS_CA]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// Cluster name in the members' certificates [env: LOCK_TLS_CLUSTER] [default: plumeria]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) tls_cluster: Option<String>,
+}
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Run a command while holding locks
+    #[command(after_help = help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
+    Run(Run),
+    /// Acquire a lock for the calling script and print its fencing token
+    #[command(after_help = help::ACQUIRE)]
+    Acquire(Acquire),
+    /// Release a lock that the same script acquired with 'acquire'
+    #[command(after_help = help::RELEASE)]
+    Release {
+        /// Name of the lock
+        #[arg(value_parser = lock_name)]
+        name: LockName,
+        /// Process for which the lock was acquired [default: the calling script]
+        #[arg(long, value_name = "PID", value_parser = process)]
+        pid: Option<Pid>,
+    },
+    /// List the locks that are held or waited for
+    #[command(after_help = help::LOCKS)]
+    Locks(Locks),
+    /// Show the holders and waiters of one lock
+    #[command(after_help = help::INSPECT)]
+    Inspect {
+        /// Name of the lock
+        #[arg(value_parser = lock_name)]
+        name: LockName,
+    },
+    /// Print each change of the locks that start with a text, until Ctrl-C
+    #[command(after_help = help::WATCH)]
+    Watch {
+        /// Watch only names that start with this text
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
+    /// List the sessions that hold or wait for locks
+    #[command(after_help = help::SESSIONS)]
+    Sessions,
+    /// Serve an HTTP API for programs in any language, and a web page that shows the cluster
+    #[command(after_help = help::SERVE)]
+    Serve(Serve),
+    /// Take a lock away from a holder that does not release it
+    #[command(after_help = help::FORCE_RELEASE)]
+    ForceRelease(ForceRelease),
+    /// Show whether the cluster serves, and the state of each member
+    #[command(after_help = help::STATUS)]
+    Status(Status),
+    /// List the members of the cluster, or change the list
+    #[command(after_help = help::MEMBERS)]
+    Members {
+        #[command(subcommand)]
+        change: Option<MembersAction>,
+    },
+    /// Save a backup of the cluster's state, or describe one
+    #[command(subcommand, after_help = help::SNAPSHOT)]
+    Snapshot(SnapshotAction),
+    /// Measure latency, throughput and fail-over of the cluster
+    #[command(after_help = help::BENCH)]
+    Bench(Bench),
+    /// Print a completion script for a shell
+    #[command(after_help = help::COMPLETIONS)]
+    Completions {
+        /// The shell
+        #[arg(value_enum)]
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// Existing directory for the pages
+        #[arg(value_name = "DIRECTORY")]
+        dir: PathBuf,
+    },
+    /// Prints the completions of the last word of a command line.
+    #[command(name = "__complete", hide = true)]
+    Complete {
+        #[arg(last = true)]
+        words: Vec<OsString>,
+    },
+    /// Becomes the command that `run` guards.
+    #[command(name = EXEC, hide = true)]
+    Exec(Exec),
+    /// Ends the command when `lockctl` dies.
+    #[command(name = WATCHDOG, hide = true)]
+    Watchdog(Watch),
+}
+
+impl Action {
+    /// Whether the command connects to the cluster.
+    pub(crate) fn asks_the_cluster(&self) -> bool {
+        use Action::{Complete, Completions, Exec, Man, Release, Snapshot, Watchdog};
+        !matches!(
+            self,
+            Complete { .. }
+                | Completions { .. }
+                | Man { .. }
+                | Exec(_)
+                | Watchdog(_)
+                | Release { .. }
+                | Snapshot(SnapshotAction::Show { .. })
+        )
+    }
+}
+
+/// `lockctl locks`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Locks {
+    /// List only names that start with this text
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    /// Also show host, process, session and fencing token of the holder
+    #[arg(long)]
+    pub(crate) wide: bool,
+    #[command(flatten)]
+    pub(crate) watch: WatchOptions,
+}
+
+/// `lockctl status`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Status {
+    /// Also show the state's hash and the durability of each member
+    #[arg(long)]
+    pub(crate) wide: bool,
+    #[command(flatten)]
+    pub(crate) watch: WatchOptions,
+}
+
+/// How output is renewed.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct WatchOptions {
+    /// Renew the output until 'q' or Ctrl-C
+    #[arg(long)]
+    pub(crate) watch: bool,
+    /// Time between two updates of --watch, at least 100ms
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval, requires = "watch")]
+    pub(crate) interval: Duration,
+}
+
+/// `lockctl serve`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Serve {
+    /// Where the service listens: HOST:PORT or unix:PATH
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7180", value_parser = endpoint)]
+    pub(crate) listen: Endpoint,
+    /// File with the token for operators, created if it does not exist. Addresses that other hosts
+    /// can reach need it for all requests
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Certificate for HTTPS, a PEM file
+    #[arg(long, value_name = "FILE", requires = "https_key")]
+    pub(crate) https_cert: Option<PathBuf>,
+    /// Private key for HTTPS, a PEM file
+    #[arg(long, value_name = "FILE", requires = "https_cert")]
+    pub(crate) https_key: Option<PathBuf>,
+    /// How long the cluster keeps the locks of all callers if it does not hear from the service
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = lease)]
+    pub(crate) lease: Duration,
+    /// Process with which the service ends.
+    #[arg(long, hide = true, value_parser = process)]
+    pub(crate) parent: Option<Pid>,
+}
+
+/// `lockctl force-release`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ForceRelease {
+    /// Name of the lock
+    #[arg(value_parser = lock_name)]
+    pub(crate) name: LockName,
+    /// Fencing token of the holder, as 'inspect' shows it
+    #[arg(long, value_name = "TOKEN")]
+    pub(crate) token: u64,
+    /// Free the lock before the holder has confirmed that it lost it
+    #[arg(long)]
+    pub(crate) now: bool,
+    /// Free a lock that a dead session retains, although its work is not recovered
+    #[arg(long, conflicts_with = "now")]
+    pub(crate) without_recovery: bool,
+}
+
+/// `lockctl members ...`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum MembersAction {
+    /// Add a member. It counts after it has caught up
+    Add {
+        /// Unused member number
+        id: u64,
+        /// HOST:PORT at which the other members reach it
+        #[arg(value_parser = member_address)]
+        address: Endpoint,
+        /// It votes and stores the end of the log, but has no state and is never primary
+        #[arg(long)]
+        witness: bool,
+    },
+    /// Remove a member for good. Its process stops; after that you can delete its directory
+    Remove {
+        /// Member number
+        id: u64,
+    },
+    /// Replace a member whose data directory is lost. It starts again with an empty one
+    Replace {
+        /// Member number
+        id: u64,
+        /// HOST:PORT at which the other members reach the new process
+        #[arg(value_parser = member_address)]
+        address: Endpoint,
+    },
+    /// Make an in-sync member the primary. Clients notice a pause of some milliseconds
+    Promote {
+        /// Member number
+        id: u64,
+    },
+}
+
+/// `lockctl snapshot ...`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum SnapshotAction {
+    /// Save the committed state to a file while the cluster serves
+    Save(Save),
+    /// Check a backup, and show its cluster and op
+    Show {
+        /// The backup, or '-' for standard input
+        file: PathBuf,
+    },
+}
+
+/// `lockctl snapshot save`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Save {
+    /// The file to write, or '-' for standard output. Only its owner can read it
+    pub(crate) file: PathBuf,
+    /// Address of the replica whose state is saved [default: the primary]
+    #[arg(long, value_name = "ADDRESS", value_parser = endpoint)]
+    pub(crate) member: Option<Endpoint>,
+    /// Replace an existing file
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+}
+
+/// Mode, wait and lease of `run` and `acquire`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LockOptions {
+    /// Share the lock with other shared holders
+    #[arg(long)]
+    pub(crate) shared: bool,
+    /// Wait at most this long, such as 500ms, 30s or 5m, then exit with status 75
+    /// [default: no limit]
+    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
+    pub(crate) wait: Option<Duration>,
+    /// Do not wait: exit with status 75 if the lock is in use
+    #[arg(long = "try", conflicts_with = "wait")]
+    pub(crate) try_only: bool,
+    /// How long the cluster keeps the lock if it does not hear from this client
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = lease)]
+    pub(crate) lease: Duration,
+    /// Publish this text with the lock, at most 1024 bytes. 'lockctl watch' shows it
+    #[arg(long, value_name = "TEXT", value_parser = lock_value)]
+    pub(crate) value: Option<LockValue>,
+}
+
+/// `lockctl acquire`.
+#[derive(Debug, Args)]
+pub(crate) struct Acquire {
+    #[command(flatten)]
+    pub(crate) how: LockOptions,
+    /// Hold the lock until this process ends [default: the calling script]
+    #[arg(long, value_name = "PID", value_parser = process)]
+    pub(crate) pid: Option<Pid>,
+    /// Name of the lock
+    #[arg(value_parser = lock_name)]
+    pub(crate) name: LockName,
+}
+
+/// `lockctl run`.
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) how: LockOptions,
+    /// Time between SIGTERM and SIGKILL [default: a fifth of the lease]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) grace: Option<Duration>,
+    /// Names of the locks
+    #[arg(value_name = "NAME", value_parser = lock_name)]
+    pub(crate) names: Vec<LockName>,
+    /// The command and its arguments
+    #[arg(required = true, last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+impl Run {
+    /// Accepts `run -- NAME... -- COMMAND`, the form for names that start with a dash. The parser
+    /// puts all these words into `command`. Returns an error message if the names or the command
+    /// are missing.
+    pub(crate) fn complete(&mut self) -> Result<(), String> {
+        if !self.names.is_empty() {
+            return Ok(());
+        }
+        let Some(end) = self.command.iter().position(|word| word == "--").filter(|end| *end > 0) else {
+            return Err("the name of the lock is missing: lockctl run NAME -- COMMAND".to_owned());
+        };
+        let names = self.command.drain(..=end).take(end);
+        self.names = names.map(|name| lock_name(&name.to_string_lossy())).collect::<Result<_, _>>()?;
+        match self.command.is_empty() {
+            true => Err("the command is missing: lockctl run -- NAME -- COMMAND".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns a warning if a text editor has replaced the dash of an option, as in `–try`. The
+    /// parser treats such a word as one more lock name.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let is_dash = |character| matches!(character, '\u{2010}'..='\u{2015}' | '\u{2212}');
+        let name = self.names.iter().map(LockName::as_str).find(|name| name.starts_with(is_dash))?;
+        let dash = find_character(name, is_dash)?;
+        Some(format!("'{name}' is the name of a lock and not an option, because it has {dash} instead of '-'"))
+    }
+}
+
+/// `lockctl bench`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Bench {
+    /// Length of each measurement
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
+    pub(crate) duration: Duration,
+    /// Sessions that use the cluster at once, in the measurements with several
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub(crate) clients: u16,
+    /// Locks that each session acquires at once
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) in_flight: u16,
+    /// Start of the names of its locks
+    #[arg(long, value_name = "TEXT", default_value = "bench", value_parser = bench_prefix)]
+    pub(crate) prefix: LockName,
+    /// Also kill the primary with SIGKILL and measure the fail-over. It must run on this host
+    #[arg(long)]
+    pub(crate) kill_primary: bool,
+}
+
+/// The hidden command that ends the guarded command when `lockctl` dies.
+#[derive(Debug, Args)]
+pub(crate) struct Watch {
+    /// The command's process group.
+    pub(crate) group: i32,
+    /// The mark of the command's processes.
+    pub(crate) mark: String,
+}
+
+/// The hidden command that becomes the guarded command.
+#[derive(Debug, Args)]
+pub(crate) struct Exec {
+    /// The `lockctl` that guards it.
+    #[arg(long)]
+    pub(crate) parent: i32,
+    /// The command and its arguments.
+    #[arg(required = true, last = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    fn parsed(line: &[&str]) -> Arguments {
+        Arguments::try_parse_from(line).expect("a valid command line")
+    }
+
+    #[test]
+    fn the_definition_has_no_conflicts() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn what_follows_the_two_dashes_is_the_command_with_all_its_flags() {
+        let line = ["lockctl", "run", "--shared", "a", "b", "--wait", "2s", "--", "cmd", "--json", "--", "x"];
+        let Action::Run(mut run) = parsed(&line).action else { panic!("run") };
+        assert_eq!(run.complete(), Ok(()));
+        assert_eq!(run.names.iter().map(LockName::as_str).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(run.command, ["cmd", "--json", "--", "x"]);
+        let how = run.how;
+        assert!(how.shared && how.wait == Some(Duration::from_secs(2)) && how.lease == Duration::from_secs(15));
+    }
+
+    #[test]
+    fn an_option_with_a_typographic_dash_causes_a_warning() {
+        for (word, warning) in [("\u{2013}-try", Some("has '\u{2013}' (U+2013)")), ("a\u{2013}b", None), ("a-b", None)]
+        {
+            let Action::Run(run) = parsed(&["lockctl", "run", "a", word, "--", "true"]).action else { panic!("run") };
+            let found = run.warning();
+            assert_eq!(found.is_some(), warning.is_some(), "{found:?}");
+            assert!(found.unwrap_or_default().contains(warning.unwrap_or_default()));
+        }
+    }
+
+    #[test]
+    fn names_that_start_with_a_dash_stand_between_two_pairs_of_dashes() {
+        let run = |line: &[&str]| {
+            let Action::Run(mut run) = parsed(&[&["lockctl", "run"], line].concat()).action else { panic!("run") };
+            run.complete().map(|()| (run.names.iter().map(ToString::to_string).collect::<Vec<_>>(), run.command))
+        };
+        let expected = (vec!["-x".to_owned(), "b".to_owned()], vec!["cmd".into(), "--".into(), "y".into()]);
+        assert_eq!(run(&["--", "-x", "b", "--", "cmd", "--", "y"]), Ok(expected));
+        for line in [&["--", "./job.sh"][..], &["--", "--", "job"]] {
+            assert!(run(line).expect_err("no name").contains("name of the lock is missing"));
+        }
+        assert!(run(&["--", "-x", "--"]).expect_err("no command").contains("command is missing"));
+    }
+
+    #[test]
+    fn global_flags_stand_before_or_after_the_command_and_addresses_can_be_repeated() {
+        for line in [
+            ["lockctl", "--json", "--endpoints", "h:1,h:2", "status"],
+            ["lockctl", "status", "--json", "--endpoints", "h:1,h:2"],
+        ] {
+            let common = parsed(&line).common;
+            assert!(common.json);
+            assert_eq!(common.given_endpoints.iter().map(|list| list.0.len()).sum::<usize>(), 2);
+        }
+        let twice = parsed(&["lockctl", "--endpoints", "h:1", "--endpoints", "h:2", "status"]);
+        assert_eq!(twice.common.given_endpoints.len(), 2);
+    }
+}

@@ -1,0 +1,243 @@
+//! Text below the options in the help of each command. Lines have at most 80 columns.
+
+pub(crate) const LOCKCTL: &str = "\
+Examples:
+  lockctl run backup -- ./backup.sh        run it while no other host does
+  lockctl run --try backup -- ./backup.sh  skip it if another host runs it
+  lockctl locks orders/                    show which clients hold which locks
+  lockctl status                           show whether the cluster serves
+
+Exit status:
+  0   success
+  1   the lock is not held as the command line says
+  2   error in the command line or in a variable
+  69  the cluster or its majority does not answer
+  71  an operation of this host failed
+  77  the access rules of the cluster do not allow it
+'lockctl run --help', 'acquire --help' and 'release --help' list further ones.";
+
+pub(crate) const RUN: &str = "\
+lockctl waits until it holds all locks, runs the command, and releases the locks
+after the command has ended. Several locks are acquired in one step, so two runs
+cannot block each other.
+
+The command gets these variables:
+  LOCK_NAME, LOCK_TOKEN    name and fencing token of the first lock
+  LOCK_NAMES, LOCK_TOKENS  the same of all locks, one per line, if there are
+                           several
+
+If the lease cannot be renewed, lockctl ends the command before another client
+can get the lock: first with SIGTERM, and after --grace with SIGKILL. Processes
+that the command leaves running are ended before the lock is released. Signals
+to lockctl are forwarded to the command. Ctrl-Z does not suspend it, because it
+would lose the lock.
+
+lockctl cannot end processes with their own session (daemons, setsid) or of
+another user: write 'sudo lockctl run ...', not 'lockctl run ... sudo'. It
+cannot act while it is stopped or its host is suspended. If two writers at once
+would do damage, send LOCK_TOKEN with each write, and let the storage refuse a
+token that is smaller than an earlier one.
+
+Name all locks that the command needs. A run inside a run can wait for ever.
+
+With --value, others see the text while the lock is held, for example the
+address of a leader.
+
+A lock name that starts with '-' needs a '--' before it:
+  lockctl run -- -x -- ./job.sh
+
+Exit status: that of the command, 128 + N if signal N ended it, or
+  2    error in the command line or in a variable
+  69   the cluster or its majority does not answer
+  71   an operation of this host failed
+  75   the lock was in use for too long
+  76   the lock was lost or about to be lost, and the command was ended
+  77   the access rules of the cluster do not allow it
+  126  the command is not executable
+  127  the command does not exist
+
+Examples:
+  lockctl run backup -- ./backup.sh
+  lockctl run --try nightly -- make report || echo 'runs elsewhere'
+  lockctl run --wait 30s --lease 1m deploy/web -- ./deploy.sh
+  lockctl run --value \"$(hostname):8080\" leader -- ./serve
+  lockctl run --shared data -- ./read.sh
+  lockctl run a b -- sh -c 'echo \"$LOCK_NAMES\"'";
+
+pub(crate) const ACQUIRE: &str = "\
+For scripts that cannot be one command. Prefer 'lockctl run' where possible: it
+ends the command if the lock is lost. 'acquire' ends nothing. So send the token
+with each write, and check the exit status of 'lockctl release'.
+
+A background process holds the lock until 'lockctl release NAME', or until the
+script that called lockctl ends. If the script ends directly after 'acquire', as
+sh -c 'lockctl acquire NAME' does, the lock is held for the program that called
+the script, such as make.
+
+Use --pid if the lock must belong to another process, for example in the steps
+of a CI job. 'release' then needs the same --pid. SIGTERM to the background
+process also releases the lock. It ignores all other signals.
+
+Exit status:
+  0   the lock is held
+  2   error in the command line, the lock is already acquired, or no process
+      stays that could hold it
+  69  the cluster or its majority does not answer
+  75  the lock was in use for too long
+  77  the access rules of the cluster do not allow it
+
+Examples:
+  token=$(lockctl acquire --wait 30s deploy/web) || exit
+  ./build.sh && ./deploy.sh --token \"$token\"
+  lockctl release deploy/web || echo 'lock lost: check the deployment'";
+
+pub(crate) const RELEASE: &str = "\
+It releases only a lock that the same script, or the program that called the
+script, acquired. 'lockctl inspect' shows the holder of any lock, and
+'lockctl force-release' takes a lock from its holder.
+
+Exit status:
+  0   the lock was held until now, and is released
+  1   the caller did not acquire the lock
+  76  the lock was lost earlier: another client may have held it since";
+
+pub(crate) const LOCKS: &str = "\
+A client may keep a lock for its next use. Such a lock is listed, too. Names
+with blanks or quotes are shown as a shell takes them.
+
+Examples:
+  lockctl locks orders/
+  lockctl locks --watch --interval 2s
+  lockctl locks --json | jq -r '.[] | select(.waiters != []) | .name'";
+
+pub(crate) const INSPECT: &str = "\
+Examples:
+  lockctl inspect deploy/web
+  lockctl inspect -- -x                    a name that starts with '-'";
+
+pub(crate) const WATCH: &str = "\
+It first prints the current state, then each change with the number of its op.
+After an outage it prints the state again, because changes may be missing.
+
+A client may keep a lock for its next use. The lock is then held without a
+change, until another client wants it. A lock with a value is never kept.
+
+Events: granted, downgraded, value, released, lost, waiting, left (the queue).
+
+Examples:
+  lockctl watch leader
+  lockctl watch --json leader | jq -r 'select(.event == \"value\") | .value'";
+
+pub(crate) const SESSIONS: &str = "\
+A session is one client program or one call of lockctl. HELD includes locks that
+the client only keeps for its next use. Sessions that neither hold nor wait for
+a lock are not listed.
+
+Examples:
+  lockctl sessions
+  lockctl sessions --json | jq '.[] | select(.host == \"db1\")'";
+
+pub(crate) const SERVE: &str = "\
+The service runs beside the programs of a host. All its callers share one
+session with the cluster. If the service dies, its callers lose their locks.
+
+Only programs on this host can reach the default address. A unix socket accepts
+only programs of the same user. Other addresses need --https-cert, --https-key
+and --token-file.
+
+Examples:
+  lockctl serve                            then open http://127.0.0.1:7180
+  lockctl serve --listen unix:/run/user/1000/locks --token-file token
+  curl -X POST http://127.0.0.1:7180/v1/session";
+
+pub(crate) const FORCE_RELEASE: &str = "\
+The cluster tells the holder that it lost the lock. Other clients can get the
+lock when the holder has confirmed, or when its lease would have ended. With
+--now they can get it immediately, while the old holder may still use it. Then
+only fencing tokens protect your data.
+
+A dead session retains its locks for its lock delay, or until a client of its
+recovery group has recovered its work. --without-recovery frees such a lock.
+Work that the dead client had not finished may be lost.
+
+Exit status: 1 if no session holds the lock with that token.
+
+Examples:
+  lockctl inspect deploy/web               shows the token
+  lockctl force-release deploy/web --token 4711";
+
+pub(crate) const STATUS: &str = "\
+Exit status:
+  0   the cluster serves
+  69  it does not: no majority answers, it has no primary, or no member answers
+
+Examples:
+  lockctl status
+  lockctl status --watch
+  lockctl status --json | jq '.view.primary'";
+
+pub(crate) const MEMBERS: &str = "\
+Examples:
+  lockctl members                          list all members
+  lockctl members add 4 10.0.0.4:7101      then start member 4 with an empty
+                                           directory and this cluster's members
+  lockctl members add 5 10.0.0.5:7101 --witness
+  lockctl members promote 2                before you stop the primary
+  lockctl members remove 1";
+
+pub(crate) const SNAPSHOT: &str = "\
+A backup contains no sessions, so all locks are free in a cluster that is
+restored from it. Its fencing tokens continue above those of the old cluster.
+
+Examples:
+  lockctl snapshot save locks.backup
+  lockctl snapshot save - | gzip > locks.backup.gz
+  lockctl snapshot show locks.backup
+  lock-server show locks.backup            the locks at that time
+  lock-server restore locks.backup --id 1 --cluster 1=HOST:PORT --data-dir DIR
+                                           the first member of a new cluster";
+
+pub(crate) const COMPLETIONS: &str = "\
+bash, zsh and fish also complete the names of locks, and the command of 'run'.
+
+Examples:
+  lockctl completions bash > /etc/bash_completion.d/lockctl
+  lockctl completions zsh > \"${fpath[1]}/_lockctl\"
+  lockctl completions fish > ~/.config/fish/completions/lockctl.fish";
+
+pub(crate) const BENCH: &str = "\
+Each measurement takes --duration:
+  cached      acquire and release a lock that the session already has
+  uncached    acquire a new lock, one at a time
+  throughput  acquire new locks with --clients sessions, --in-flight in each
+  hand-over   pass one lock between --clients sessions
+  fail-over   with --kill-primary: longest time in which no lock is granted
+
+The names of all locks start with --prefix. All are released at the end.
+
+Examples:
+  lockctl bench
+  lockctl bench --duration 1s --json
+  lockctl bench --kill-primary             only for test clusters";
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use crate::options::arguments::Arguments;
+    use crate::output::text::width;
+
+    #[test]
+    fn every_help_text_fits_into_80_columns() {
+        let mut command = Arguments::command();
+        command.build();
+        let mut commands = vec![command];
+        while let Some(command) = commands.pop() {
+            let below = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for line in below.lines() {
+                assert!(width(line) <= 80, "{}: {line}", command.get_name());
+            }
+            commands.extend(command.get_subcommands().filter(|command| !command.is_hide_set()).cloned());
+        }
+    }
+}

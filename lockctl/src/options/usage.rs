@@ -1,0 +1,104 @@
+//! Errors in the command line, as one line with the cause and the remedy.
+
+use std::ffi::OsString;
+
+use clap::CommandFactory;
+use clap::error::{ContextKind, ErrorKind};
+
+use crate::options::arguments::Arguments;
+use crate::output::text::shell_argument;
+
+/// Commands whose positional argument is a lock name.
+const TAKE_A_NAME: [&str; 5] = ["acquire", "release", "inspect", "force-release", "locks"];
+
+/// One line for an error that the parser found in `arguments`.
+pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
+    let known = Arguments::command();
+    let mut command = "";
+    let (mut path, mut subcommands) = ("lockctl".to_owned(), &known);
+    for argument in arguments.iter().skip(1) {
+        if let Some(found) = subcommands.find_subcommand(argument) {
+            command = if command.is_empty() { found.get_name() } else { command };
+            path += &format!(" {}", found.get_name());
+            subcommands = found;
+        }
+    }
+    let unknown = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(argument)) => Some(argument.to_string()),
+        _ => None,
+    };
+    let has_dashes = arguments.iter().any(|argument| argument == "--");
+    let is_incomplete = unknown.is_some() || error.kind() == ErrorKind::MissingRequiredArgument;
+    let remedy = match &unknown {
+        _ if command == "run" && !has_dashes && is_incomplete => {
+            Some("write '--' before the command: lockctl run NAME -- COMMAND".to_owned())
+        }
+        // A word with two dashes is probably a mistyped option, and a word without a dash is one
+        // argument too many. Neither is meant as a lock name.
+        Some(name) if name.starts_with("--") || !name.starts_with('-') => None,
+        Some(name) if command == "run" => {
+            Some(format!("for a lock of that name write: lockctl run {} -- COMMAND", shell_argument(name)))
+        }
+        Some(name) if TAKE_A_NAME.contains(&command) => {
+            // No option can follow `--`.
+            let options = if command == "force-release" { " --token TOKEN" } else { "" };
+            Some(format!("for a lock of that name write: lockctl {command}{options} {}", shell_argument(name)))
+        }
+        _ => None,
+    };
+    let cause = match unknown {
+        Some(argument) if !argument.starts_with('-') => format!("unexpected argument '{argument}'"),
+        Some(argument) => match error.get(ContextKind::SuggestedArg) {
+            Some(similar) => format!("unknown option '{argument}'; did you mean '{similar}'?"),
+            None => format!("unknown option '{argument}'"),
+        },
+        None => match (error.kind(), error.get(ContextKind::InvalidArg)) {
+            (ErrorKind::MissingRequiredArgument, Some(missing)) => format!("missing argument: {missing}"),
+            _ => cause(&error.render().to_string()),
+        },
+    };
+    let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+    format!("{cause}{remedy}; see '{path} --help'")
+}
+
+/// The parser's message without usage and help, on one line.
+fn cause(message: &str) -> String {
+    let message = message.split("\n\nUsage:").next().unwrap_or(message).split("\n\nFor more").next().unwrap_or(message);
+    let lines = message.trim_start_matches("error: ").replace("\n\n", "; ");
+    lines.lines().map(str::trim).collect::<Vec<_>>().join(" ").replace(";  ", "; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn an_error_is_one_line_with_cause_and_remedy() {
+        for (line, expected) in [
+            (&["run", "a"][..], "write '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"),
+            (&["run", "mylock", "./job.sh"], "write '--' before the command"),
+            (&["run", "mylock", "./job.sh", "--fast"], "unknown option '--fast'; write '--' before the command"),
+            (
+                &["run", "-x", "--", "true"],
+                "unknown option '-x'; for a lock of that name write: lockctl run -- -x -- COMMAND",
+            ),
+            (&["run", "--shard", "a", "--", "true"], "unknown option '--shard'; did you mean '--shared'?"),
+            (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),
+            (&["inspect", "-x"], "lockctl inspect -- -x; see 'lockctl inspect --help'"),
+            (&["force-release", "-x", "--token", "3"], "write: lockctl force-release --token TOKEN -- -x;"),
+            (&["snapshot", "save"], "missing argument: <FILE>; see 'lockctl snapshot save --help'"),
+            (&["inspect", "a", "b"], "unexpected argument 'b'; see 'lockctl inspect --help'"),
+            (&["--nonsense"], "'--nonsense'"),
+            (&["nonsense"], "see 'lockctl --help'"),
+            (&["--json", "inspect", "a\nb"], "see 'lockctl inspect --help'"),
+        ] {
+            let line = [&["lockctl"], line].concat();
+            let error = Arguments::try_parse_from(&line).expect_err("an invalid line");
+            let line: Vec<OsString> = line.iter().map(OsString::from).collect();
+            let text = crate::output::text::one_line(&explain(&line, &error));
+            assert!(text.contains(expected) && !text.contains("Usage"), "{text}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Values of options: what is accepted, and what a refusal says.
+
+use core::net::IpAddr;
+use std::time::Duration;
+
+use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue};
+use rustix::process::Pid;
+
+use crate::platform::processes;
+
+/// More frequent updates of `--watch` would put load on the cluster.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Longest duration. A longer one is reduced to it, because it could overflow the clock.
+const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+
+pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
+    text.trim().parse().map_err(|error: lock_client::EndpointError| error.to_string())
+}
+
+/// An address at which other members can reach a member.
+pub(crate) fn member_address(text: &str) -> Result<Endpoint, String> {
+    if let Some((id, address)) = text.split_once('=') {
+        return Err(format!("write the address without '{id}=': {address}"));
+    }
+    if let Some(address) = text.strip_suffix("/witness") {
+        return Err(format!("write {address} --witness"));
+    }
+    let address = endpoint(text)?;
+    match &address {
+        Endpoint::Unix(path) if path.is_relative() => Err("the path of the socket must start with '/'".to_owned()),
+        Endpoint::Tcp(text) if text.ends_with(":0") => Err("port 0 cannot be reached: name the port".to_owned()),
+        Endpoint::Tcp(text) if ["0.0.0.0", "[::]", "*"].contains(&host(text)) => {
+            Err(format!("{} stands for all addresses of a host: name one that all members reach", host(text)))
+        }
+        _ => Ok(address),
+    }
+}
+
+/// The part before the port.
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Whether an address is reachable only on its own host: loopback, or a local socket.
+pub(crate) fn is_local(address: &str) -> bool {
+    if address.starts_with("unix:") {
+        return true;
+    }
+    let host = host(address).trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+pub(crate) fn lock_name(text: &str) -> Result<LockName, String> {
+    LockName::new(text).map_err(|error| error.to_string())
+}
+
+pub(crate) fn lock_value(text: &str) -> Result<LockValue, String> {
+    LockValue::new(text).map_err(|error| error.to_string())
+}
+
+pub(crate) fn process(text: &str) -> Result<Pid, String> {
+    processes::pid(text).ok_or_else(|| "write the number of a process".to_owned())
+}
+
+pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
+    match text.len() {
+        0..=128 => lock_name(text),
+        _ => Err("at most 128 bytes, because the names of its locks start with it".to_owned()),
+    }
+}
+
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    const EXAMPLES: &str = "write 500ms, 30s, 5m or 2h";
+    // `M` means months to the parser.
+    if text.contains('M') {
+        return Err(format!("unknown time unit \"M\"; {EXAMPLES}"));
+    }
+    let duration = humantime::parse_duration(text.trim());
+    duration.map(|duration| duration.min(DURATION_MAX)).map_err(|error| format!("{error}; {EXAMPLES}"))
+}
+
+pub(crate) fn interval(text: &str) -> Result<Duration, String> {
+    match duration(text)? {
+        interval if interval < INTERVAL_MIN => {
+            Err(format!("an interval has at least {}", humantime::format_duration(INTERVAL_MIN)))
+        }
+        interval => Ok(interval),
+    }
+}
+
+pub(crate) fn lease(text: &str) -> Result<Duration, String> {
+    let lease = duration(text)?;
+    if (LEASE_MIN..=LEASE_MAX).contains(&lease) {
+        return Ok(lease);
+    }
+    let (min, max) = (humantime::format_duration(LEASE_MIN), humantime::format_duration(LEASE_MAX));
+    Err(format!("a lease has {min} to {max}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_has_a_unit_that_cannot_be_mistaken() {
+        assert_eq!(duration("1m"), Ok(Duration::from_secs(60)));
+        assert_eq!(duration("1h 30m"), Ok(Duration::from_secs(5400)));
+        assert_eq!(duration("9999y"), Ok(DURATION_MAX));
+        for text in ["1M", "1H", "2M 3s", "30", "-1s", ""] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+        assert!(duration("1M").expect_err("months").contains("write 500ms, 30s, 5m"));
+    }
+
+    #[test]
+    fn a_member_address_is_one_that_others_can_reach() {
+        for text in ["10.0.0.4:7101", "db4.example:7101", "[2001:db8::4]:7101", "unix:/run/plumeria/4"] {
+            assert!(member_address(text).is_ok(), "{text}");
+        }
+        for (text, expected) in [
+            ("4=127.0.0.1:7104", "without '4='"),
+            ("10.0.0.4:7101/witness", "10.0.0.4:7101 --witness"),
+            ("0.0.0.0:7101", "all addresses"),
+            ("[::]:7101", "all addresses"),
+            ("10.0.0.4:0", "port 0"),
+            ("unix:run/4", "start with '/'"),
+        ] {
+            let error = member_address(text).expect_err(text);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_loopback_addresses_and_local_sockets_are_local() {
+        for here in ["127.0.0.1:7101", "127.8.0.1:1", "[::1]:7101", "localhost:7101", "unix:/run/x"] {
+            assert!(is_local(here), "{here}");
+        }
+        for elsewhere in ["10.0.0.1:7101", "db1:7101", "[2001:db8::1]:7101", "127.evil.example:1", "0.0.0.0:7101"] {
+            assert!(!is_local(elsewhere), "{elsewhere}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Failures: one line for people and an exit status for scripts.
+
+use std::fmt;
+use std::time::Duration;
+
+use lock_client::{AcquireError, CloseError, ConnectError, PublishError, QueryError};
+
+use crate::output::text::one_line;
+
+/// Exit statuses of `lockctl`. `run` ends with the status of its command, or with 128 and the
+/// number of the signal that ended it.
+pub mod exit {
+    /// Success.
+    pub const OK: u8 = 0;
+    /// No session holds the lock with that token, or this shell did not acquire it.
+    pub const NOT_HELD: u8 = 1;
+    /// Error in the command line or in a variable.
+    pub const USAGE: u8 = 2;
+    /// The cluster does not answer or does not serve (EX_UNAVAILABLE of sysexits).
+    pub const UNAVAILABLE: u8 = 69;
+    /// An operation of this host failed (EX_OSERR).
+    pub const SYSTEM: u8 = 71;
+    /// The lock was in use for too long (EX_TEMPFAIL).
+    pub const NOT_HAD: u8 = 75;
+    /// The lock was lost while it was held.
+    pub const LOST: u8 = 76;
+    /// The access rules of the cluster do not allow it (EX_NOPERM).
+    pub const DENIED: u8 = 77;
+    /// The command exists but cannot be executed, as in shells.
+    pub const NOT_EXECUTABLE: u8 = 126;
+    /// The command does not exist, as in shells.
+    pub const NOT_FOUND: u8 = 127;
+    /// Added to the number of the signal that ended a command, as in shells.
+    pub const SIGNAL: u8 = 128;
+}
+
+/// An exit status and the reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) exit: u8,
+    pub(crate) line: String,
+}
+
+impl Failure {
+    pub(crate) fn new(exit: u8, line: impl fmt::Display) -> Self {
+        Failure { exit, line: one_line(&line.to_string()) }
+    }
+
+    pub(crate) fn usage(line: impl fmt::Display) -> Self {
+        Failure::new(exit::USAGE, line)
+    }
+
+    pub(crate) fn system(line: impl fmt::Display) -> Self {
+        Failure::new(exit::SYSTEM, line)
+    }
+
+    /// An end without a message.
+    pub(crate) fn quiet(exit: u8) -> Self {
+        Failure { exit, line: String::new() }
+    }
+
+    /// A signal ended the wait for a lock.
+    pub(crate) fn signal(number: i32) -> Self {
+        let exit = u8::try_from(number).ok().and_then(|number| number.checked_add(exit::SIGNAL)).unwrap_or(u8::MAX);
+        Failure::new(exit, format!("ended by signal {number} before the lock was acquired"))
+    }
+}
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Endpoint(error) => Failure::usage(error),
+            ConnectError::NoEndpoint => Failure::usage("no endpoint: use --endpoints HOST:PORT,HOST:PORT"),
+            ConnectError::NoPrimary { waited, tried } => {
+                let tried: Vec<_> = tried.iter().map(|tried| format!("{}: {}", tried.endpoint, tried.answer)).collect();
+                Failure::new(exit::UNAVAILABLE, no_cluster("no primary opened a session", waited, &tried))
+            }
+            ConnectError::Refused(tried) => Failure::new(exit::UNAVAILABLE, tried),
+            ConnectError::Group(_) => Failure::usage(error),
+            ConnectError::Thread(_) | ConnectError::ThreadEnded => Failure::system(error),
+        }
+    }
+}
+
+impl From<QueryError> for Failure {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Name(error) => Failure::usage(error),
+            QueryError::Denied(_) => Failure::new(exit::DENIED, error),
+            QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {
+                Failure::new(exit::UNAVAILABLE, format!("{error}; 'lockctl status' shows what the cluster waits for"))
+            }
+        }
+    }
+}
+
+impl From<AcquireError> for Failure {
+    fn from(error: AcquireError) -> Self {
+        match error {
+            AcquireError::Name(error) => Failure::usage(error),
+            AcquireError::Set(error) => Failure::usage(error),
+            AcquireError::Timeout { .. } | AcquireError::Limit(_) => Failure::new(exit::NOT_HAD, error),
+            AcquireError::Denied(_) => Failure::new(exit::DENIED, error),
+            AcquireError::SessionLost | AcquireError::Closed => Failure::new(exit::UNAVAILABLE, error),
+        }
+    }
+}
+
+impl From<PublishError> for Failure {
+    fn from(error: PublishError) -> Self {
+        match error {
+            PublishError::Value(error) => Failure::usage(error),
+            PublishError::NotHeld => Failure::new(exit::LOST, error),
+            PublishError::Limit(_) => Failure::new(exit::NOT_HAD, error),
+            PublishError::Query(error) => error.into(),
+            _ => Failure::new(exit::UNAVAILABLE, error),
+        }
+    }
+}
+
+impl From<CloseError> for Failure {
+    fn from(error: CloseError) -> Self {
+        Failure::new(exit::UNAVAILABLE, error)
+    }
+}
+
+/// The message for a cluster that does not answer or does not serve, with the result for each
+/// endpoint.
+pub(crate) fn no_cluster(what: &str, waited: Duration, tried: &[String]) -> String {
+    format!(
+        "{what} within {} ({}); check that the cluster runs and that --endpoints or LOCK_ENDPOINTS name its members",
+        seconds(waited),
+        tried.join("; ")
+    )
+}
+
+/// "0.3 s", "12.0 s".
+pub(crate) fn seconds(duration: Duration) -> String {
+    format!("{:.1} s", duration.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_error_has_the_exit_status_that_the_help_promises() {
+        let timeout = AcquireError::Timeout { waited: Duration::from_secs(1), reason: "others hold it" };
+        assert_eq!(Failure::from(timeout).exit, 75);
+        assert_eq!(Failure::from(AcquireError::Limit("full".into())).exit, 75);
+        assert_eq!(Failure::from(AcquireError::Denied("client a may not".into())).exit, 77);
+        assert_eq!(Failure::from(QueryError::Denied("client a may not".into())).exit, 77);
+        assert_eq!(Failure::from(AcquireError::SessionLost).exit, 69);
+        assert_eq!(Failure::from(ConnectError::NoEndpoint).exit, 2);
+        assert_eq!(Failure::from(QueryError::Closed).exit, 69);
+        let unreachable = ConnectError::NoPrimary { waited: Duration::from_secs(5), tried: vec![] };
+        assert_eq!(Failure::from(unreachable).exit, 69);
+        assert_eq!(Failure::signal(15).exit, 143);
+    }
+}

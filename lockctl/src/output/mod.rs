@@ -1,0 +1,84 @@
+//! What `lockctl` prints for people and programs.
+
+pub(crate) mod failure;
+pub(crate) mod messages;
+pub(crate) mod table;
+pub(crate) mod text;
+
+use std::io::{ErrorKind, IsTerminal, Write, stdout};
+use std::os::fd::AsFd;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::termios::tcgetwinsize;
+
+use crate::output::failure::{Failure, exit};
+use crate::output::table::Layout;
+
+/// Columns of a terminal that does not report its width.
+const COLUMNS: usize = 80;
+/// A terminal that reports fewer columns is treated as this wide.
+const COLUMNS_MIN: usize = 40;
+
+/// Layout for standard output. Lines have any length in files and pipes, and if `is_wide`.
+pub(crate) fn layout(is_wide: bool) -> Layout {
+    if !stdout().is_terminal() {
+        return Layout::default();
+    }
+    Layout { columns: (!is_wide).then(|| columns(stdout())), has_colour: allows_colour() }
+}
+
+/// The width of a terminal.
+pub(crate) fn columns(terminal: impl AsFd) -> usize {
+    match tcgetwinsize(terminal).map_or(0, |size| usize::from(size.ws_col)) {
+        0 => COLUMNS,
+        columns => columns.max(COLUMNS_MIN),
+    }
+}
+
+/// Whether the environment allows colour at a terminal: <https://no-color.org>.
+pub(crate) fn allows_colour() -> bool {
+    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
+}
+
+/// One line on standard error. It never blocks.
+pub(crate) fn say(line: &str) {
+    messages::write(format!("lockctl: {line}\n"));
+}
+
+/// Text on standard output.
+///
+/// # Errors
+/// See [`output_result`].
+pub(crate) fn print(text: &str) -> Result<(), Failure> {
+    let mut stdout = stdout().lock();
+    output_result(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()))
+}
+
+/// The failure for an error of standard output. If the reader has closed the pipe, as `head` does,
+/// the failure has no message and the exit status 0.
+pub(crate) fn output_result(written: std::io::Result<()>) -> Result<(), Failure> {
+    written.map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => Failure::quiet(exit::OK),
+        _ => Failure::system(format!("cannot write to standard output: {error}")),
+    })
+}
+
+/// Whether the reader of standard output has closed its pipe.
+pub(crate) fn is_reader_gone() -> bool {
+    let stdout = stdout();
+    let mut output = [PollFd::new(&stdout, PollFlags::empty())];
+    // For a closed pipe, Linux reports `ERR` and other systems report `HUP`.
+    poll(&mut output, Some(&Timespec::default())).is_ok()
+        && output[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+}
+
+/// One JSON value on a line of standard output.
+pub(crate) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
+    print(&format!("{}\n", json(value)?))
+}
+
+/// One JSON value without a line end.
+pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
+    serde_json::to_string(value).map_err(|error| Failure::system(format!("cannot write JSON: {error}")))
+}

@@ -1,0 +1,201 @@
+//! Aligned columns for people.
+//!
+//! Widths are terminal columns, so wide characters keep the alignment. The last column is not
+//! padded.
+
+use clap::builder::styling::{AnsiColor, Style};
+
+use crate::output::text::{cut, one_line, width, wrap};
+
+/// Blanks between two columns.
+const GAP: usize = 2;
+/// A column is not cut to fewer terminal columns than this.
+const CUT_MIN: usize = 8;
+/// A column of at most this width is never cut. The word "exclusive" fits.
+const WHOLE_MAX: usize = 9;
+
+/// How text is laid out for its reader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// Terminal columns per line; none if lines may have any length.
+    pub(crate) columns: Option<usize>,
+    pub(crate) has_colour: bool,
+}
+
+impl Layout {
+    /// `text` in this style, if there is colour.
+    pub(crate) fn paint(self, style: Style, text: &str) -> String {
+        if self.has_colour { format!("{style}{text}{style:#}") } else { text.to_owned() }
+    }
+
+    /// Wraps `text` into lines that fit. Each line ends with a line break.
+    pub(crate) fn wrap(self, text: &str) -> String {
+        wrap(text, self.columns.unwrap_or(usize::MAX))
+    }
+}
+
+pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
+pub(crate) const WARNING: Style = AnsiColor::Yellow.on_default();
+pub(crate) const BAD: Style = AnsiColor::Red.on_default();
+const TITLE: Style = Style::new().bold();
+
+/// Side of a column to which its text is aligned. Only text that is aligned to the left is cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Align {
+    Left,
+    Right,
+}
+
+/// Rows under a header.
+#[derive(Debug)]
+pub(crate) struct Table {
+    columns: Vec<(&'static str, Align)>,
+    rows: Vec<(Style, Vec<String>)>,
+    /// Width of the widest text of each column.
+    widths: Vec<usize>,
+}
+
+impl Table {
+    pub(crate) fn new(columns: &[(&'static str, Align)]) -> Self {
+        let widths = columns.iter().map(|(title, _)| width(title)).collect();
+        Table { columns: columns.to_vec(), rows: Vec::new(), widths }
+    }
+
+    /// Adds a row. Unprintable characters become blanks, an empty cell becomes a dash.
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+        self.styled_row(Style::new(), cells);
+    }
+
+    /// Adds a row with a colour.
+    pub(crate) fn styled_row(&mut self, style: Style, cells: impl IntoIterator<Item = String>) {
+        let cell = |text: String| if text.is_empty() { "-".to_owned() } else { one_line(&text) };
+        let cells: Vec<String> = cells.into_iter().map(cell).collect();
+        assert_eq!(cells.len(), self.columns.len(), "a row has a cell for each column");
+        for (widest, cell) in self.widths.iter_mut().zip(&cells) {
+            *widest = width(cell).max(*widest);
+        }
+        self.rows.push((style, cells));
+    }
+
+    /// The header and all rows. Each line ends with a line break.
+    pub(crate) fn render(&self, layout: Layout) -> String {
+        self.header(layout) + &self.lines(layout, &self.rows)
+    }
+
+    /// The header line with its line break.
+    pub(crate) fn header(&self, layout: Layout) -> String {
+        let titles = self.columns.iter().map(|(title, _)| (*title).to_owned()).collect();
+        self.lines(layout, &[(TITLE, titles)])
+    }
+
+    /// Renders the rows without the header, and removes them. The widths stay, so later rows are
+    /// aligned with these.
+    pub(crate) fn take_rows(&mut self, layout: Layout) -> String {
+        let text = self.lines(layout, &self.rows);
+        self.rows.clear();
+        text
+    }
+
+    fn lines(&self, layout: Layout, rows: &[(Style, Vec<String>)]) -> String {
+        let widths = self.widths_within(layout.columns);
+        let mut text = String::new();
+        for (style, row) in rows {
+            let mut line = String::new();
+            for ((cell, columns), (_, align)) in row.iter().zip(&widths).zip(&self.columns) {
+                let cell = cut(cell, *columns);
+                let padding = " ".repeat(columns - width(&cell));
+                match align {
+                    Align::Left => line += &format!("{cell}{padding}"),
+                    Align::Right => line += &format!("{padding}{cell}"),
+                }
+                line += &" ".repeat(GAP);
+            }
+            text += &layout.paint(*style, line.trim_end());
+            text.push('\n');
+        }
+        text
+    }
+
+    /// The widths of the columns, with the widest text columns cut until a line fits. The first
+    /// text column, which names the row, is cut last.
+    fn widths_within(&self, limit: Option<usize>) -> Vec<usize> {
+        let mut widths = self.widths.clone();
+        let Some(limit) = limit else { return widths };
+        let name = self.columns.iter().position(|(_, align)| *align == Align::Left);
+        while widths.iter().sum::<usize>() + GAP * (widths.len() - 1) > limit {
+            let can_shrink = |at: &usize| {
+                self.columns[*at].1 == Align::Left && widths[*at] > CUT_MIN && self.widths[*at] > WHOLE_MAX
+            };
+            let widest = (0..widths.len()).filter(can_shrink).max_by_key(|at| (Some(*at) != name, widths[*at]));
+            match widest {
+                Some(widest) => widths[widest] -= 1,
+                None => break,
+            }
+        }
+        widths
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLAIN: Layout = Layout { columns: None, has_colour: false };
+
+    #[test]
+    fn columns_are_aligned_by_display_width_and_no_line_ends_in_blanks() {
+        let mut table = Table::new(&[("NAME", Align::Left), ("TOKEN", Align::Right), ("BY", Align::Left)]);
+        table.row(["orders/42".into(), "7".into(), "x".into()]);
+        table.row(["倉庫".into(), "123456".into(), String::new()]);
+        table.row(["o\u{308}".into(), "1".into(), "y".into()]);
+        let expected =
+            "NAME        TOKEN  BY\norders/42       7  x\n倉庫       123456  -\no\u{308}               1  y\n";
+        assert_eq!(table.render(PLAIN), expected);
+    }
+
+    #[test]
+    fn a_cell_with_control_characters_stays_on_its_line() {
+        let mut table = Table::new(&[("NAME", Align::Left)]);
+        table.row(["a\n\u{1b}[31mb".into()]);
+        assert_eq!(table.render(PLAIN), "NAME\na  [31mb\n");
+    }
+
+    #[test]
+    fn a_table_fits_the_terminal_and_cuts_the_name_of_a_row_last() {
+        let mut table = Table::new(&[("NAME", Align::Left), ("HOLDER", Align::Left), ("FOR", Align::Right)]);
+        table.row(["orders/42".into(), "h".repeat(100), "1m 1s".into()]);
+        let text = table.render(Layout { columns: Some(40), has_colour: false });
+        assert!(text.lines().all(|line| width(line) <= 40), "{text}");
+        assert!(text.contains("orders/42  hhh") && text.contains("h…  1m 1s"), "{text}");
+        table.row(["n".repeat(300), String::new(), String::new()]);
+        let text = table.render(Layout { columns: Some(40), has_colour: false });
+        assert!(text.lines().all(|line| width(line) <= 40), "{text}");
+    }
+
+    #[test]
+    fn a_long_name_does_not_cut_the_mode_of_a_lock() {
+        let mut table = Table::new(&[("NAME", Align::Left), ("MODE", Align::Left)]);
+        table.row(["n".repeat(100), "exclusive".into()]);
+        let text = table.render(Layout { columns: Some(80), has_colour: false });
+        assert!(text.ends_with("n…  exclusive\n"), "{text}");
+    }
+
+    #[test]
+    fn later_rows_keep_the_widths_of_earlier_ones() {
+        let mut table = Table::new(&[("NAME", Align::Left), ("FOR", Align::Right)]);
+        table.row(["orders/42".into(), "1".into()]);
+        assert_eq!(table.take_rows(PLAIN), "orders/42    1\n");
+        table.row(["a".into(), "2".into()]);
+        assert_eq!(table.take_rows(PLAIN), "a            2\n");
+    }
+
+    #[test]
+    fn colour_surrounds_a_line_only_where_it_is_wanted() {
+        let mut table = Table::new(&[("A", Align::Left)]);
+        table.styled_row(BAD, ["x".into()]);
+        assert_eq!(
+            table.render(Layout { columns: None, has_colour: true }),
+            "\u{1b}[1mA\u{1b}[0m\n\u{1b}[31mx\u{1b}[0m\n"
+        );
+    }
+}

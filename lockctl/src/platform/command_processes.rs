@@ -1,0 +1,48 @@
+//! The processes that belong to a command.
+//!
+//! These are the processes of the command's process group, and those that moved to another group of
+//! the same session, as under `timeout` and interactive shells. The latter are recognized by a mark
+//! in their environment. A process that has its own session is a daemon, and does not belong to the
+//! command.
+//!
+//! `platform` finds the processes. Only on Linux does it find those outside the group.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use nix::unistd::getpgid;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process_group};
+
+/// The variable that holds the mark. A run inside a run adds its own.
+pub(crate) const MARK: &str = "LOCKCTL_RUN";
+
+/// The marks of the runs around this one, followed by a mark that no other run has.
+pub(crate) fn new_mark() -> String {
+    let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    let outer = std::env::var(MARK).map(|outer| format!("{outer},")).unwrap_or_default();
+    format!("{outer}{}.{started}", std::process::id())
+}
+
+/// The processes of one command. They are in the session of this process.
+#[derive(Clone, Debug)]
+pub(crate) struct CommandProcesses {
+    pub(crate) group: Pid,
+    pub(crate) mark: String,
+}
+
+impl CommandProcesses {
+    /// Sends a signal to the process group. Returns false if all of it belongs to another user, as
+    /// under `sudo`. Call this only while the group has a process, which can be one that waits to
+    /// be reaped.
+    pub(crate) fn signal_group(&self, signal: Signal) -> bool {
+        kill_process_group(self.group, signal) != Err(Errno::PERM)
+    }
+}
+
+/// The process group of a process. `None` if the process is gone, or if its group belongs to the
+/// kernel or to another PID namespace.
+pub(crate) fn group_of(process: Pid) -> Option<Pid> {
+    // `getpgid` of rustix panics if the group belongs to the kernel or to another PID namespace.
+    let group = getpgid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid()))).ok()?;
+    Pid::from_raw(group.as_raw())
+}

@@ -1,0 +1,112 @@
+//! Other processes: what they execute, and when they end.
+
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fd::OwnedFd;
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
+
+use crate::platform::processes::{self, Process, Processes, STANDARD_INPUT, Unread};
+
+/// PF_FORKNOEXEC among the flags of `/proc/PID/stat`.
+const FORKED: u64 = 0x40;
+/// Size of the largest script that is read. A shell can have any file as its standard input.
+const SCRIPT_BYTES_MAX: u64 = 1 << 20;
+
+/// The process that called `lockctl`.
+pub(crate) fn caller() -> Option<Pid> {
+    getppid()
+}
+
+/// The name of the program that a process executes, at most 15 bytes.
+pub(crate) fn program_name(pid: Pid) -> Option<String> {
+    Some(fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
+}
+
+/// The processes of this machine.
+pub(crate) struct RunningProcesses;
+
+impl Processes for RunningProcesses {
+    /// A process that is gone or invisible has no parent.
+    fn process(&self, pid: Pid) -> Process {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let (parent, is_fork) = parent(&stat).unwrap_or_default();
+        let variable = |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let variables = strings(pid, "environ").iter().filter_map(variable).collect();
+        Process { parent, is_fork, arguments: strings(pid, "cmdline"), variables }
+    }
+
+    fn file(&self, pid: Pid, path: &str) -> Result<String, Unread> {
+        let folder = if path.starts_with('/') { "root" } else { "cwd" };
+        let file = match path {
+            STANDARD_INPUT => format!("/proc/{pid}/fd/0").into(),
+            _ => open_file(pid, path).unwrap_or_else(|| format!("/proc/{pid}/{folder}/{path}").into()),
+        };
+        let metadata = fs::metadata(&file).map_err(|_| Unread::default())?;
+        if !metadata.is_file() || metadata.len() > SCRIPT_BYTES_MAX {
+            return Err(Unread { is_pipe: metadata.file_type().is_fifo() || metadata.file_type().is_socket() });
+        }
+        // A shell accepts scripts in any encoding.
+        fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(|_| Unread::default())
+    }
+}
+
+/// Reads a file in `/proc/PID` in which a zero byte ends each string.
+fn strings(pid: Pid, file: &str) -> Vec<String> {
+    let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let strings = bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0);
+    strings.map(|string| String::from_utf8_lossy(string).into_owned()).collect()
+}
+
+/// Finds a file that the process has open by the last part of its path. This finds the script of a
+/// shell even after `cd`.
+fn open_file(pid: Pid, path: &str) -> Option<PathBuf> {
+    let name = Path::new(path).file_name()?;
+    let mut open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path());
+    open.find(|link| fs::read_link(link).is_ok_and(|file| file.file_name() == Some(name)))
+}
+
+/// Reads `PID (NAME) STATE PARENT GROUP SESSION TERMINAL FOREGROUND FLAGS ...`. The name can
+/// contain any character, so the last parenthesis ends it.
+fn parent(stat: &str) -> Option<(Option<Pid>, bool)> {
+    let (_, rest) = stat.rsplit_once(')')?;
+    let fields: Vec<&str> = rest.split_ascii_whitespace().take(7).collect();
+    let flags: u64 = fields.get(6)?.parse().ok()?;
+    Some((processes::pid(fields.get(1)?), flags & FORKED != 0))
+}
+
+/// A process whose end can be waited for.
+#[derive(Debug)]
+pub(crate) struct WatchedProcess(OwnedFd);
+
+impl WatchedProcess {
+    /// Returns `None` if there is no such process.
+    pub(crate) fn open(pid: Pid) -> io::Result<Option<Self>> {
+        match pidfd_open(pid, PidfdFlags::empty()) {
+            Ok(process) => Ok(Some(WatchedProcess(process))),
+            Err(Errno::SRCH) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits until the process has ended.
+    pub(crate) fn wait(&self) {
+        while poll(&mut [PollFd::new(&self.0, PollFlags::IN)], None).is_err() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parent_and_the_fork_flag_are_read_whatever_the_name_is() {
+        assert_eq!(parent("42 (a) (b) S 40 7 7 0 -1 4194368 5"), Some((Pid::from_raw(40), true)));
+        assert_eq!(parent("42 (a) S 40 7 7 0 -1 4194304 5"), Some((Pid::from_raw(40), false)));
+        assert_eq!(parent("42 (a) S 0 7 7 0 -1 4194368 5"), Some((None, true)), "in another container");
+        assert_eq!(parent(""), None);
+    }
+}

@@ -1,0 +1,25 @@
+//! The code that depends on the operating system.
+//!
+//! `lockctl` is made for Linux. The fallback for other Unix systems, such as macOS, differs in these
+//! points:
+//!
+//! | function | Linux | fallback |
+//! |---|---|---|
+//! | `run`: processes that belong to the command | process group, and marked processes outside it | process group |
+//! | `run`: end of the command if `lockctl` is killed | by the kernel and the watchdog | by the watchdog |
+//! | `acquire`, `release`: process that holds the lock | found, or named with `--pid` | named with `--pid` |
+//! | `acquire`: end of that process | reported by the kernel | polled |
+//!
+//! `--cfg plumeria_portable` selects the fallback on Linux, too.
+
+pub(crate) mod command_processes;
+#[cfg(all(target_os = "linux", not(plumeria_portable)))]
+mod linux;
+#[cfg(any(plumeria_portable, not(target_os = "linux")))]
+mod portable;
+pub(crate) mod processes;
+
+#[cfg(all(target_os = "linux", not(plumeria_portable)))]
+pub(crate) use linux::*;
+#[cfg(any(plumeria_portable, not(target_os = "linux")))]
+pub(crate) use portable::*;

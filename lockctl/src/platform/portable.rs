@@ -1,0 +1,197 @@
+//! The fallback, which needs only what macOS and the BSDs have in common.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{fs, thread};
+
+use nix::sys::signal::{SigSet, Signal as NamedSignal};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, getpgrp, test_kill_process};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::output::failure::Failure;
+use crate::platform::command_processes::CommandProcesses;
+use crate::platform::processes::{Process, Processes, Unread};
+
+/// The program that lists processes.
+const PS: &str = "/bin/ps";
+/// The directory of the sockets. `TMPDIR` can differ between two calls of `lockctl`.
+const SOCKETS: &str = "/tmp";
+/// The directory that lists the open files of this process.
+pub(crate) const OPEN_FILES: &str = "/dev/fd";
+/// Time between two looks at a process whose end is waited for.
+const END_POLL: Duration = Duration::from_millis(100);
+
+/// This program. If its file was replaced, it is the new one.
+pub(crate) fn this_program() -> PathBuf {
+    std::env::current_exe().unwrap_or_else(|_| "lockctl".into())
+}
+
+/// Does nothing, because the system has no such signal. The watchdog ends a command whose `lockctl`
+/// was killed.
+pub(crate) fn signal_at_end_of_parent(_: Signal) -> io::Result<()> {
+    Ok(())
+}
+
+/// Fails unless `ps` shows the running processes.
+pub(crate) fn check_visible() -> Result<(), Failure> {
+    group_runs(getpgrp()).map(drop).map_err(|error| Failure::system(format!("{PS}: {error}")))
+}
+
+/// Does nothing: processes outside the command's group are unknown.
+pub(crate) fn signal_others(_: &CommandProcesses, _: Signal) {}
+
+/// Does nothing: the system gives orphans to its own first process.
+pub(crate) fn reap_orphans(_: &[Pid]) {}
+
+/// Whether a process of the command's group runs. If this cannot be found out, the command counts
+/// as running.
+pub(crate) fn is_running(command: &CommandProcesses) -> bool {
+    group_runs(command.group).unwrap_or(true)
+}
+
+fn group_runs(group: Pid) -> io::Result<bool> {
+    let mut ps = Command::new(PS);
+    ps.args(["-A", "-o", "pgid=", "-o", "stat="]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut ps = ps.spawn()?;
+    let processes = ps.stdout.take().map(io::read_to_string).transpose();
+    // If the caller of `lockctl` ignores SIGCHLD, the status of `ps` is lost. So only its output is
+    // used.
+    ps.wait().ok();
+    let processes = processes?.unwrap_or_default();
+    match shows(&processes, getpgrp()) {
+        true => Ok(shows(&processes, group)),
+        false => Err(io::Error::other("it does not show this process")),
+    }
+}
+
+/// Whether a process of the group runs. Each line has the group and the state of a process. "Z" is
+/// a process that only waits to be reaped.
+fn shows(processes: &str, group: Pid) -> bool {
+    let group = group.to_string();
+    processes.lines().any(|line| {
+        let mut fields = line.split_whitespace();
+        fields.next() == Some(&group) && fields.next().is_some_and(|state| !state.starts_with('Z'))
+    })
+}
+
+/// Signals that are blocked, read one by one.
+#[derive(Debug)]
+pub(crate) struct SignalSource(SigSet);
+
+impl SignalSource {
+    pub(crate) fn open(blocked: &SigSet) -> io::Result<Self> {
+        // Without a handler, the system discards this signal although it is blocked.
+        drop(signal(SignalKind::window_change())?);
+        let mut awaited: SigSet = NamedSignal::iterator().filter(|signal| blocked.contains(*signal)).collect();
+        // This process can cause SIGXFSZ itself when it writes output, and the sender of a signal
+        // is unknown here.
+        awaited.remove(NamedSignal::SIGXFSZ);
+        Ok(SignalSource(awaited))
+    }
+
+    /// Waits for a signal. The system discards those that the caller of `lockctl` ignores.
+    pub(crate) fn next(&self) -> io::Result<Option<Signal>> {
+        Ok(Signal::from_named_raw(self.0.wait()? as i32))
+    }
+}
+
+/// The process that called `lockctl` can be a shell that ends at once, and its program is unknown.
+/// So the caller has to name a process.
+pub(crate) fn caller() -> Option<Pid> {
+    None
+}
+
+/// Always `None`. Servers run only on Linux, so no process here is one.
+pub(crate) fn program_name(_: Pid) -> Option<String> {
+    None
+}
+
+/// Processes of which nothing is known.
+pub(crate) struct RunningProcesses;
+
+impl Processes for RunningProcesses {
+    fn process(&self, _: Pid) -> Process {
+        Process::default()
+    }
+
+    fn file(&self, _: Pid, _: &str) -> Result<String, Unread> {
+        Err(Unread::default())
+    }
+}
+
+/// A process whose end can be waited for.
+#[derive(Debug)]
+pub(crate) struct WatchedProcess(Pid);
+
+impl WatchedProcess {
+    /// Returns `None` if there is no such process.
+    pub(crate) fn open(pid: Pid) -> io::Result<Option<Self>> {
+        Ok(exists(pid).then_some(WatchedProcess(pid)))
+    }
+
+    /// Waits until the process has ended and its parent has reaped it.
+    pub(crate) fn wait(&self) {
+        while exists(self.0) {
+            thread::sleep(END_POLL);
+        }
+    }
+}
+
+fn exists(pid: Pid) -> bool {
+    test_kill_process(pid) != Err(Errno::SRCH)
+}
+
+fn socket_file(name: &str) -> PathBuf {
+    Path::new(SOCKETS).join(name.replace('/', "-"))
+}
+
+/// Whether the socket's process was killed, so that no process listens on it. A datagram socket
+/// cannot connect to a stream socket, so a process that listens does not notice this check.
+fn is_abandoned(file: &Path) -> bool {
+    let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(file));
+    connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+}
+
+/// Listens on the socket with this name. Fails with [`ErrorKind::AddrInUse`] if another process
+/// does.
+pub(crate) fn bind(name: &str) -> io::Result<UnixListener> {
+    let file = socket_file(name);
+    if is_abandoned(&file) {
+        fs::remove_file(&file)?;
+    }
+    UnixListener::bind(file)
+}
+
+/// Connects to the socket with this name. Fails with [`ErrorKind::ConnectionRefused`] if no process
+/// listens.
+pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
+    UnixStream::connect(socket_file(name)).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => ErrorKind::ConnectionRefused.into(),
+        _ => error,
+    })
+}
+
+/// The names of all sockets that begin with `prefix`.
+pub(crate) fn socket_names(prefix: &str) -> Vec<String> {
+    let files = fs::read_dir(SOCKETS).into_iter().flatten().flatten();
+    let names = files.filter_map(|file| Some(file.file_name().to_str()?.replace('-', "/")));
+    names.filter(|name| name.starts_with(prefix) && !is_abandoned(&socket_file(name))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_runs_unless_all_of_its_processes_wait_to_be_reaped() {
+        let group = |number| Pid::from_raw(number).expect("not 0");
+        let processes = "    1 Ss\n   42 Z\n   42 S+\n  420 Z+\n";
+        assert!(shows(processes, group(42)));
+        assert!(!shows(processes, group(420)));
+        assert!(!shows(processes, group(4)));
+    }
+}

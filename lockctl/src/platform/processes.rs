@@ -1,0 +1,41 @@
+//! What the operating system shows of other processes.
+
+use std::collections::BTreeMap;
+
+use rustix::process::Pid;
+
+/// The values of variables and arguments, by name.
+pub(crate) type Variables = BTreeMap<String, String>;
+
+/// The path by which a process names its standard input.
+pub(crate) const STANDARD_INPUT: &str = "/dev/stdin";
+
+/// Reads the number of a process.
+pub(crate) fn pid(text: &str) -> Option<Pid> {
+    text.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
+}
+
+/// What is known of a running process.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Process {
+    pub(crate) parent: Option<Pid>,
+    /// It has executed no program since it was forked.
+    pub(crate) is_fork: bool,
+    pub(crate) arguments: Vec<String>,
+    /// Environment with which it has started.
+    pub(crate) variables: Variables,
+}
+
+/// A file of a process was not read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Unread {
+    /// It is a pipe or a socket. Reading would take the text away from the process.
+    pub(crate) is_pipe: bool,
+}
+
+/// Access to the running processes.
+pub(crate) trait Processes {
+    fn process(&self, pid: Pid) -> Process;
+    /// The text of a file that the process names.
+    fn file(&self, pid: Pid, path: &str) -> Result<String, Unread>;
+}

@@ -1,0 +1,161 @@
+//! Signals to this process, read one by one instead of handled.
+//!
+//! Every signal that could end or stop `lockctl` is blocked before the first thread starts. So no
+//! signal ends `lockctl` without its command, and neither background output nor a change of the
+//! terminal's foreground group stops it. Only SIGKILL, SIGSTOP and faults of the process itself
+//! still act. The watchdog ends the command if they end `lockctl`.
+
+use std::future::pending;
+use std::io;
+
+use nix::sys::signal::Signal::{SIGCHLD, SIGTSTP, SIGTTIN, SIGTTOU};
+use nix::sys::signal::{SigSet, raise};
+use rustix::process::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc::{Receiver, channel};
+
+use crate::output::failure::Failure;
+use crate::platform::SignalSource;
+
+/// Requests that can wait. Further signals wait in the kernel.
+const REQUESTS_MAX: usize = 16;
+
+/// What a signal asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Request {
+    /// A signal whose default action ends a process.
+    End(Signal),
+    /// Ctrl-Z.
+    Suspend,
+    /// The terminal has another size.
+    Resize,
+}
+
+/// The signals that are blocked: all except SIGCHLD, which [`Children`] receives. A fault of this
+/// process still ends it.
+fn blocked() -> SigSet {
+    let mut set = SigSet::all();
+    set.remove(SIGCHLD);
+    set
+}
+
+/// Blocks the signals. Call this before any thread starts: a signal acts if one thread does not
+/// block it.
+pub(crate) fn block() -> Result<(), Failure> {
+    blocked().thread_set_mask().map_err(|error| Failure::system(format!("signals cannot be blocked: {error}")))
+}
+
+/// Unblocks all signals for the program that this process executes next.
+pub(crate) fn unblock() -> Result<(), Failure> {
+    let unblocked = SigSet::empty().thread_set_mask();
+    unblocked.map_err(|error| Failure::system(format!("signals cannot be unblocked: {error}")))
+}
+
+/// Ensures that SIGTTIN and SIGTTOU stop the programs that this process starts, if they use the
+/// terminal while another group has it. `lockctl` then lends them the terminal.
+///
+/// In `$(...)`, an interactive shell starts `lockctl` with both signals ignored. An executed
+/// program inherits ignored signals, so its read would fail at once. It does not inherit handlers,
+/// so this function handles the signals.
+pub(crate) fn stop_without_terminal() -> io::Result<()> {
+    for number in [SIGTTIN, SIGTTOU] {
+        drop(signal(SignalKind::from_raw(number as i32))?);
+    }
+    Ok(())
+}
+
+/// Requests by signals that are blocked.
+#[derive(Debug)]
+pub(crate) struct Signals(Receiver<Request>);
+
+impl Signals {
+    /// Call [`block`] first.
+    pub(crate) fn listen() -> io::Result<Self> {
+        let source = SignalSource::open(&blocked())?;
+        let (requests, receiver) = channel(REQUESTS_MAX);
+        let read = move || {
+            while let Ok(signal) = source.next() {
+                if signal.and_then(request).is_some_and(|request| requests.blocking_send(request).is_err()) {
+                    return;
+                }
+            }
+        };
+        std::thread::Builder::new().name("signals".to_owned()).spawn(read)?;
+        Ok(Signals(receiver))
+    }
+
+    /// The next request. No request is lost if the future is dropped.
+    pub(crate) async fn next(&mut self) -> Request {
+        match self.0.recv().await {
+            Some(request) => request,
+            None => pending().await,
+        }
+    }
+
+    /// Waits for SIGTERM, and ignores all other signals.
+    pub(crate) async fn termination(&mut self) {
+        while self.next().await != Request::End(Signal::TERM) {}
+    }
+
+    /// Waits for a signal that must end `lockctl` before it holds the locks. Meanwhile, Ctrl-Z
+    /// stops `lockctl` until a shell continues it.
+    pub(crate) async fn interruption(&mut self) -> Failure {
+        loop {
+            match self.next().await {
+                Request::End(signal) => return Failure::signal(signal.as_raw()),
+                Request::Suspend => suspend(),
+                Request::Resize => {}
+            }
+        }
+    }
+}
+
+/// Does what Ctrl-Z does by default: stops this process, unless no shell could continue it.
+fn suspend() {
+    let suspension = SigSet::from(SIGTSTP);
+    // An error leaves the process running.
+    if suspension.thread_unblock().is_ok() {
+        raise(SIGTSTP).ok();
+        suspension.thread_block().ok();
+    }
+}
+
+fn request(signal: Signal) -> Option<Request> {
+    match signal {
+        Signal::TSTP => Some(Request::Suspend),
+        Signal::WINCH => Some(Request::Resize),
+        Signal::CONT | Signal::TTIN | Signal::TTOU | Signal::URG => None,
+        signal => Some(Request::End(signal)),
+    }
+}
+
+/// Changes of child processes.
+#[derive(Debug)]
+pub(crate) struct Children(tokio::signal::unix::Signal);
+
+impl Children {
+    /// Call this before the first child starts. If the caller of `lockctl` ignores SIGCHLD, the
+    /// kernel would otherwise discard the exit status of the child.
+    pub(crate) fn listen() -> io::Result<Self> {
+        signal(SignalKind::child()).map(Children)
+    }
+
+    /// The next change. Several changes can be reported as one.
+    pub(crate) async fn next(&mut self) {
+        self.0.recv().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signals_that_end_a_process_by_default_ask_for_an_end() {
+        for signal in [Signal::HUP, Signal::USR1, Signal::ALARM, Signal::TERM] {
+            assert_eq!(request(signal), Some(Request::End(signal)));
+        }
+        assert_eq!(request(Signal::TSTP), Some(Request::Suspend));
+        assert_eq!(request(Signal::CONT), None);
+    }
+}

@@ -1,0 +1,61 @@
+//! Starts this program again: to become the command, or as the watchdog.
+//!
+//! The command must die when `lockctl` does. The kernel offers this (PR_SET_PDEATHSIG), but the
+//! process has to ask for it itself, between fork and exec. In Rust, code that runs at this point
+//! is unsafe. So the child first executes `lockctl`, which asks, stops until the watchdog runs, and
+//! then executes the command under the same process number.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
+
+use crate::options::arguments::{EXEC, Exec, WATCHDOG};
+use crate::output::failure::Failure;
+use crate::platform::command_processes::CommandProcesses;
+use crate::platform::{signal_at_end_of_parent, this_program};
+use crate::process::signals;
+use crate::run::program;
+
+/// Returns a call that starts the command as a child. The child dies with this process.
+pub(crate) fn command(command: &[OsString]) -> Command {
+    let mut child = Command::new(this_program());
+    child.arg0("lockctl").arg(EXEC).arg("--parent").arg(std::process::id().to_string()).arg("--").args(command);
+    child
+}
+
+/// Returns a call that starts the watchdog of a command. Its name and its process group differ from
+/// those of `lockctl`, so that one signal to "all of lockctl" does not end both.
+pub(crate) fn watchdog(processes: &CommandProcesses) -> Command {
+    let mut child = Command::new(this_program());
+    child.arg0("plumeria-watchdog").arg(WATCHDOG).arg(processes.group.as_raw_pid().to_string()).arg(&processes.mark);
+    child.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    child
+}
+
+/// Becomes the command. Returns only if that fails.
+pub(crate) fn become_command(options: &Exec) -> Failure {
+    if let Err(error) = signal_at_end_of_parent(Signal::KILL) {
+        return Failure::system(format!("the kernel refuses to end the command together with lockctl: {error}"));
+    }
+    let has_parent = || getppid() == Pid::from_raw(options.parent);
+    let alone = || Failure::system("lockctl ended before the command began");
+    if !has_parent() {
+        return alone();
+    }
+    // `lockctl` continues this process when the watchdog runs and the terminal is ready.
+    if let Err(error) = kill_process(getpid(), Signal::STOP) {
+        return Failure::system(format!("the command cannot wait for lockctl: {error}"));
+    }
+    // This process also continues if `lockctl` ends, unless the kernel has killed it then.
+    if !has_parent() {
+        return alone();
+    }
+    if let Err(failure) = signals::unblock() {
+        return failure;
+    }
+    let [program, arguments @ ..] = options.command.as_slice() else { return Failure::usage("no command") };
+    let error = Command::new(program).args(arguments).exec();
+    program::exec_failed(program, &error)
+}

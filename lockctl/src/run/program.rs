@@ -1,0 +1,184 @@
+//! Checks that the command exists and is executable, before a lock is acquired for it.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, access};
+
+use crate::output::failure::{Failure, exit};
+
+/// The kernel reads this much of the first line of a script.
+const FIRST_LINE_MAX_BYTES: u64 = 256;
+const WINDOWS_LINE_ENDS: &str = "its lines end with CR LF, as on Windows: save it with LF";
+
+/// Fails unless the kernel and `execvp` will find the command.
+pub(crate) fn check(command: &OsStr) -> Result<(), Failure> {
+    let path = std::env::var_os("PATH");
+    check_in(command, path.as_deref())
+}
+
+fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
+    if command.as_bytes().contains(&b'/') {
+        return match state(Path::new(command)) {
+            FileState::Executable => check_line_end(command, Path::new(command)),
+            FileState::NotExecutable => Err(not_executable(command)),
+            FileState::Absent => Err(not_found(command, "there is no such file")),
+        };
+    }
+    // Without PATH, `execvp` uses a default of the system.
+    let Some(path) = path else { return Ok(()) };
+    let states: Vec<FileState> = candidates(command, path).map(|file| state(&file)).collect();
+    if command.is_empty() {
+        Err(not_found(command, "its name is empty"))
+    } else if let Some((file, _)) =
+        candidates(command, path).zip(&states).find(|(_, state)| **state == FileState::Executable)
+    {
+        check_line_end(command, &file)
+    } else if states.contains(&FileState::NotExecutable) {
+        Err(not_executable(command))
+    } else {
+        Err(not_found(command, "no directory of PATH contains it"))
+    }
+}
+
+/// Refuses a script that begins with `#!/usr/bin/env NAME` and CR LF. `env` would report only that
+/// it cannot find NAME.
+fn check_line_end(command: &OsStr, file: &Path) -> Result<(), Failure> {
+    let line = interpreter_line(file).unwrap_or_default();
+    match line.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
+        [env, name] if env.ends_with("/env") && !name.starts_with('-') && name.ends_with('\r') => {
+            Err(Failure::new(exit::NOT_FOUND, format!("{}: {WINDOWS_LINE_ENDS}", command.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The files that `execvp` tries for a command without a slash.
+fn candidates(command: &OsStr, path: &OsStr) -> impl Iterator<Item = PathBuf> {
+    std::env::split_paths(path).map(move |folder| folder.join(command))
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum FileState {
+    Executable,
+    NotExecutable,
+    Absent,
+}
+
+fn state(file: &Path) -> FileState {
+    match std::fs::metadata(file) {
+        Ok(about) if about.is_file() && access(file, Access::EXEC_OK).is_ok() => FileState::Executable,
+        Ok(_) => FileState::NotExecutable,
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => FileState::NotExecutable,
+        Err(_) => FileState::Absent,
+    }
+}
+
+fn not_found(command: &OsStr, why: &str) -> Failure {
+    Failure::new(exit::NOT_FOUND, format!("{}: command not found: {why}", command.display()))
+}
+
+fn not_executable(command: &OsStr) -> Failure {
+    Failure::new(
+        exit::NOT_EXECUTABLE,
+        format!("{}: not executable: use 'chmod +x', or name its interpreter", command.display()),
+    )
+}
+
+/// The failure of an attempt to execute the command.
+pub(crate) fn exec_failed(command: &OsStr, error: &std::io::Error) -> Failure {
+    if error.kind() != ErrorKind::NotFound {
+        return Failure::new(exit::NOT_EXECUTABLE, format!("{}: {error}", command.display()));
+    }
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let file = match command.as_bytes().contains(&b'/') {
+        true => Some(PathBuf::from(command)),
+        false => candidates(command, &path).find(|file| state(file) == FileState::Executable),
+    };
+    // The kernel reports a missing interpreter as if the script itself were missing.
+    let cause = file.and_then(|file| missing_interpreter(&file)).unwrap_or_else(|| error.to_string());
+    Failure::new(exit::NOT_FOUND, format!("{}: {cause}", command.display()))
+}
+
+/// Says why the interpreter of a script cannot be found. `None` if the file is not a script.
+fn missing_interpreter(file: &Path) -> Option<String> {
+    let line = interpreter_line(file)?;
+    if line.ends_with('\r') {
+        return Some(WINDOWS_LINE_ENDS.into());
+    }
+    Some(format!("its interpreter {} does not exist", line.split_whitespace().next()?))
+}
+
+/// The first line of a script after `#!`. `None` if the file is not a script.
+fn interpreter_line(file: &Path) -> Option<String> {
+    let mut start = Vec::new();
+    File::open(file).ok()?.take(FIRST_LINE_MAX_BYTES).read_to_end(&mut start).ok()?;
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    Some(String::from_utf8_lossy(line).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_missing_or_unusable_command_has_the_exit_status_that_shells_report() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for (name, mode) in [("good", 0o755), ("bad", 0o644)] {
+            let file = directory.path().join(name);
+            std::fs::write(&file, "#!/bin/sh\n").expect("a file in it");
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("a file in it");
+        }
+        let path = directory.path().as_os_str();
+        let exit_of = |command: &OsStr| check_in(command, Some(path)).err().map(|failure| failure.exit);
+        assert_eq!(exit_of("good".as_ref()), None);
+        assert_eq!(exit_of("bad".as_ref()), Some(126));
+        assert_eq!(exit_of("none".as_ref()), Some(127));
+        assert_eq!(exit_of("".as_ref()), Some(127));
+        assert_eq!(exit_of(directory.path().join("good").as_ref()), None);
+        assert_eq!(exit_of(directory.path().join("bad").as_ref()), Some(126));
+        assert_eq!(exit_of(directory.path().join("none").as_ref()), Some(127));
+        assert_eq!(exit_of(path), Some(126), "a directory");
+    }
+
+    #[test]
+    fn a_script_with_windows_line_ends_is_refused_if_env_cannot_find_its_interpreter() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let script = directory.path().join("script");
+        for (text, is_refused) in [
+            ("#!/usr/bin/env bash\r\n", true),
+            ("#!/usr/bin/env bash\n\r\n", false),
+            ("#!/usr/bin/env -S perl -w \r\n", false),
+            ("#!/usr/bin/perl -w\r\n", false),
+        ] {
+            std::fs::write(&script, text).expect("a file in it");
+            std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("a file in it");
+            for command in [script.as_os_str(), "script".as_ref()] {
+                let failure = check_in(command, Some(directory.path().as_os_str())).err();
+                let is_explained = |failure: Failure| failure.exit == 127 && failure.line.contains("CR LF");
+                assert_eq!(failure.map(is_explained), is_refused.then_some(true), "{text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_script_without_its_interpreter_is_reported_with_the_cause() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let script = directory.path().join("script");
+        let missing = std::io::Error::from(ErrorKind::NotFound);
+        for (text, cause) in [
+            ("#!/bin/sh\r\necho a\r\n", "script: its lines end with CR LF, as on Windows: save it with LF"),
+            ("#! /no/such/shell -e\necho a\n", "script: its interpreter /no/such/shell does not exist"),
+            ("\u{7f}ELF", "script: entity not found"),
+        ] {
+            std::fs::write(&script, text).expect("a file in it");
+            let failure = exec_failed(script.as_os_str(), &missing);
+            assert!(failure.exit == 127 && failure.line.ends_with(cause), "wanted: {cause}\n{failure:?}");
+        }
+    }
+}

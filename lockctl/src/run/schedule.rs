@@ -1,0 +1,300 @@
+//! Decides when a command must end because its lock may be lost soon. This core does not access
+//! clocks, processes or locks.
+//!
+//! ```text
+//!   now                        SIGTERM              SIGKILL         deadline    server's deadline
+//!    ├──── the command runs ──────┼────── grace ───────┼─ kill margin ──┤ ............... ┤
+//! ```
+//! The local deadline lies before the moment from which the server may grant the lock to another
+//! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
+//! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
+//! SIGTERM back, and SIGKILL follows after the grace.
+
+use std::time::Duration;
+
+use lock_client::lease_margin;
+
+use crate::output::failure::seconds;
+
+/// Time between SIGKILL and the deadline. On a loaded machine, `lockctl` wakes up late and
+/// processes die slowly.
+pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(250);
+/// Renewals that the client sends within a lease.
+const RENEWALS_PER_LEASE: u32 = 5;
+/// Number of renewals for which there must be time before SIGTERM. With only one, a lost packet
+/// would end the command.
+const RENEWALS_BEFORE_END: u32 = 2;
+/// Spare time below which a fail-over of the cluster can end the command.
+const FAIL_OVER: Duration = Duration::from_secs(2);
+/// Time after which a process that got SIGKILL should have ended, however much memory it used.
+pub(crate) const DYING_MAX: Duration = Duration::from_secs(5);
+/// Longest time between two looks at the deadline, so that `lockctl` notices soon that the machine
+/// was suspended.
+const LOOK_MAX: Duration = Duration::from_secs(1);
+/// Shortest time between two looks at the deadline.
+const LOOK_MIN: Duration = Duration::from_millis(5);
+
+/// The lease and the grace of one run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Schedule {
+    lease: Duration,
+    grace: Duration,
+}
+
+/// The lease leaves no time for the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a lease of {} is too short: it must cover a safety margin of {}, the grace of {} after SIGTERM, {} for SIGKILL and {} for \
+     two renewals; take a longer --lease{}",
+    hundredths(*lease), hundredths(lease_margin(*lease)), hundredths(*grace), hundredths(KILL_MARGIN),
+    hundredths(*lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
+    if *grace > *lease / 5 { " or a shorter --grace" } else { "" }
+)]
+pub(crate) struct TooShort {
+    lease: Duration,
+    grace: Duration,
+}
+
+fn hundredths(duration: Duration) -> String {
+    format!("{:.2} s", duration.as_secs_f64())
+}
+
+impl Schedule {
+    /// The default `grace` is a fifth of the lease.
+    pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
+        let grace = grace.unwrap_or(lease / 5);
+        let schedule = Schedule { lease, grace };
+        match schedule.spare() {
+            Some(_) => Ok(schedule),
+            None => Err(TooShort { lease, grace }),
+        }
+    }
+
+    /// Part of the lease that remains after the safety margins, the grace and two renewals. `None`
+    /// if the lease is too short for them.
+    fn spare(&self) -> Option<Duration> {
+        let before_end =
+            self.lease.checked_sub(lease_margin(self.lease))?.checked_sub(self.grace)?.checked_sub(KILL_MARGIN)?;
+        before_end.checked_sub(self.lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END)
+    }
+
+    /// One line if a change of the primary can take longer than the lease allows.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let spare = self.spare().unwrap_or_default();
+        (spare < FAIL_OVER).then(|| {
+            let remedy = match self.grace > self.lease / 5 {
+                true => "a longer lease or a shorter grace",
+                false => "a lease of 8 s or more",
+            };
+            let lease = seconds(self.lease);
+            format!("with a lease of {lease}, a fail-over of the cluster can end the command; {remedy} avoids this")
+        })
+    }
+
+    /// Time between SIGTERM and SIGKILL.
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace
+    }
+}
+
+/// What to do to the command's process group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Send SIGTERM.
+    Terminate,
+    /// Send SIGKILL.
+    Kill,
+}
+
+/// The last step that was taken to end a command. A step is never taken back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Running,
+    Terminated { at: Duration },
+    Killed,
+}
+
+/// Decides when to take which step to end a command. Times count from the start of the command.
+#[derive(Debug)]
+pub(crate) struct Countdown {
+    schedule: Schedule,
+    stage: Stage,
+}
+
+impl Countdown {
+    pub(crate) fn new(schedule: Schedule) -> Self {
+        Countdown { schedule, stage: Stage::Running }
+    }
+
+    /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
+    /// certainly still held.
+    pub(crate) fn on_time(&mut self, now: Duration, valid_for: Duration) -> Option<Step> {
+        if self.until_kill(now, valid_for).is_zero() {
+            return self.kill();
+        }
+        if valid_for <= KILL_MARGIN + self.schedule.grace && self.stage == Stage::Running {
+            self.stage = Stage::Terminated { at: now };
+            return Some(Step::Terminate);
+        }
+        None
+    }
+
+    /// Time until SIGKILL is due, if no renewal comes.
+    fn until_kill(&self, now: Duration, valid_for: Duration) -> Duration {
+        let by_lease = valid_for.saturating_sub(KILL_MARGIN);
+        match self.stage {
+            Stage::Terminated { at } => by_lease.min(self.schedule.grace.saturating_sub(now.saturating_sub(at))),
+            Stage::Running | Stage::Killed => by_lease,
+        }
+    }
+
+    /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a
+    /// grace.
+    pub(crate) fn on_lost(&mut self) -> Option<Step> {
+        self.kill()
+    }
+
+    fn kill(&mut self) -> Option<Step> {
+        (self.stage != Stage::Killed).then(|| {
+            self.stage = Stage::Killed;
+            Step::Kill
+        })
+    }
+
+    /// Time until the next call of [`Countdown::on_time`].
+    pub(crate) fn look_again(&self, now: Duration, valid_for: Duration) -> Duration {
+        let next = match self.stage {
+            Stage::Running => valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace),
+            Stage::Terminated { .. } => self.until_kill(now, valid_for),
+            Stage::Killed => LOOK_MAX,
+        };
+        next.clamp(LOOK_MIN, LOOK_MAX)
+    }
+
+    /// Whether a step was taken to end the command because of its lock.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.stage != Stage::Running
+    }
+
+    /// Whether SIGKILL, the last step, was taken.
+    pub(crate) fn is_over(&self) -> bool {
+        self.stage == Stage::Killed
+    }
+}
+
+/// What to do about processes that live on after SIGKILL. They run as another user or hang in the
+/// kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SurvivorStep {
+    /// Report them once and keep the lock: they may still use what it protects.
+    Report,
+    /// Stop waiting for them. The lock is lost, so it cannot be kept for them.
+    GiveUp,
+}
+
+/// Decides about processes that live on after SIGKILL.
+#[derive(Debug, Default)]
+pub(crate) struct Survivors {
+    is_reported: bool,
+}
+
+impl Survivors {
+    /// Returns what to do, if anything. `since_kill` is the time since SIGKILL. `valid_for` is the
+    /// time for which the lock is certainly still held.
+    pub(crate) fn on_time(&mut self, since_kill: Duration, valid_for: Duration) -> Option<SurvivorStep> {
+        if since_kill < DYING_MAX {
+            return None;
+        }
+        if valid_for.is_zero() {
+            return Some(SurvivorStep::GiveUp);
+        }
+        (!std::mem::replace(&mut self.is_reported, true)).then_some(SurvivorStep::Report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds)
+    }
+
+    fn countdown(lease: Duration) -> Countdown {
+        Countdown::new(Schedule::new(lease, None).expect("long enough"))
+    }
+
+    #[test]
+    fn l22_term_comes_a_grace_before_the_kill_and_the_kill_before_the_deadline() {
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        assert_eq!(countdown.on_time(now, ms(13_500)), None);
+        assert_eq!(countdown.on_time(now, ms(3251)), None);
+        assert_eq!(countdown.look_again(now, ms(3251)), LOOK_MIN);
+        assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(2000)), None, "once");
+        assert_eq!(countdown.look_again(now, ms(1000)), ms(750));
+        assert_eq!(countdown.on_time(now, ms(251)), None);
+        assert_eq!(countdown.on_time(now, ms(250)), Some(Step::Kill));
+        assert_eq!(countdown.on_time(now, ms(0)), None, "once");
+    }
+
+    #[test]
+    fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        assert_eq!(countdown.on_time(now, Duration::ZERO), Some(Step::Kill));
+        assert!(countdown.has_begun() && countdown.is_over());
+    }
+
+    #[test]
+    fn a_renewal_after_the_term_does_not_take_it_back() {
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        assert_eq!(countdown.on_time(now, ms(3000)), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now, ms(13_000)), None);
+        assert!(countdown.has_begun());
+        assert_eq!(countdown.on_lost(), Some(Step::Kill));
+        assert_eq!(countdown.on_lost(), None);
+    }
+
+    #[test]
+    fn a_renewal_after_the_term_does_not_extend_the_grace() {
+        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        assert_eq!(countdown.on_time(now, ms(3250)), Some(Step::Terminate));
+        assert_eq!(countdown.on_time(now + ms(2900), ms(13_000)), None);
+        assert_eq!(countdown.look_again(now + ms(2900), ms(13_000)), ms(100));
+        assert_eq!(countdown.on_time(now + ms(3000), ms(13_000)), Some(Step::Kill));
+    }
+
+    #[test]
+    fn survivors_of_sigkill_are_reported_once_and_given_up_only_when_the_lock_is_lost() {
+        let mut survivors = Survivors::default();
+        assert_eq!(survivors.on_time(DYING_MAX - ms(1), ms(0)), None);
+        assert_eq!(survivors.on_time(DYING_MAX, ms(1)), Some(SurvivorStep::Report));
+        assert_eq!(survivors.on_time(ms(3_600_000), ms(1)), None);
+        assert_eq!(survivors.on_time(ms(3_600_000), ms(0)), Some(SurvivorStep::GiveUp));
+    }
+
+    #[test]
+    fn a_lease_without_time_for_two_renewals_is_refused_with_its_parts() {
+        assert!(Schedule::new(ms(834), None).is_ok());
+        let error = Schedule::new(ms(832), None).expect_err("too short").to_string();
+        assert!(error.contains("0.83 s is too short") && error.contains("longer --lease"), "{error}");
+        assert!(!error.contains("--grace"), "{error}");
+        let error = Schedule::new(ms(15_000), Some(ms(14_000))).expect_err("too short").to_string();
+        assert!(error.contains("shorter --grace"), "{error}");
+        assert!(Schedule::new(ms(15_000), Some(Duration::MAX)).is_err());
+    }
+
+    #[test]
+    fn a_lease_shorter_than_a_fail_over_causes_a_warning() {
+        assert!(Schedule::new(ms(7_400), None).expect("long enough").warning().is_some());
+        assert_eq!(Schedule::new(ms(8_000), None).expect("long enough").warning(), None);
+        assert_eq!(Schedule::new(ms(15_000), None).expect("long enough").warning(), None);
+        let warning = Schedule::new(ms(8_000), Some(ms(3_000))).expect("long enough").warning();
+        assert!(warning.is_some_and(|line| line.contains("a shorter grace")));
+    }
+
+    #[test]
+    fn the_deadline_is_checked_at_least_once_a_second() {
+        assert_eq!(countdown(ms(3_600_000)).look_again(ms(7), ms(3_000_000)), LOOK_MAX);
+    }
+}

@@ -1,0 +1,261 @@
+//! Watches over a running command, and ends it before its locks can be lost.
+//!
+//! `schedule` decides when the command must end. This module signals its processes, and returns
+//! only when all of them have ended. The caller releases the locks after that.
+
+use std::ffi::OsString;
+use std::mem::replace;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::cluster::lock_request::HeldLocks;
+use crate::output::failure::{Failure, exit};
+use crate::output::say;
+use crate::process::signals::{Children, Request, Signals, stop_without_terminal};
+use crate::run::command::RunningCommand;
+use crate::run::schedule::{Countdown, DYING_MAX, KILL_MARGIN, Schedule, Step, SurvivorStep, Survivors};
+use crate::run::terminal::{self, Terminal};
+
+const OTHER_USER: &str =
+    "the command runs as another user and takes no signals from lockctl: it may continue after the lock is lost";
+const SURVIVORS: &str = "processes of the command do not end on SIGKILL: they run as another user or hang in the kernel; lockctl keeps \
+                         the lock while its lease can be renewed";
+const SURVIVORS_LEFT: &str = "the lock is lost while processes of the command still run: another client may hold it";
+const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
+                           command's input and output";
+/// Time after which a signal has reached all processes of a group.
+const SIGNAL_DELAY: Duration = Duration::from_millis(50);
+/// Time between two tries to give the terminal to a command that waits for it.
+const TERMINAL_POLL: Duration = Duration::from_millis(100);
+/// Time between two checks of the processes that still run after the command's first process.
+const REST_POLL: Duration = Duration::from_millis(10);
+/// Time between two such checks for processes that live on after SIGKILL.
+const SURVIVOR_POLL: Duration = Duration::from_secs(1);
+
+/// Runs the command until all of its processes have ended. Returns the exit status, and whether the
+/// locks were lost.
+pub(crate) async fn supervise(
+    command: &[OsString],
+    environment: Vec<(&'static str, String)>,
+    schedule: Schedule,
+    held: &HeldLocks,
+    signals: &mut Signals,
+) -> Result<(u8, bool), Failure> {
+    let children = Children::listen().map_err(|error| Failure::system(format!("no SIGCHLD: {error}")))?;
+    let terminal = Terminal::of_this_process();
+    if terminal.as_ref().is_some_and(Terminal::is_in_foreground) {
+        stop_without_terminal().map_err(|error| Failure::system(format!("no signals from the terminal: {error}")))?;
+    }
+    let command = RunningCommand::start(command, environment)?;
+    let mut supervisor = Supervisor {
+        held,
+        terminal,
+        command,
+        countdown: Countdown::new(schedule),
+        survivors: Survivors::default(),
+        wants_terminal: false,
+        started: Instant::now(),
+        killed_at: None,
+        reported: Reported::default(),
+    };
+    if let Some(terminal) = supervisor.terminal.as_ref().filter(|terminal| terminal.is_unshared()) {
+        terminal.lend(supervisor.command.group());
+    }
+    supervisor.command.resume();
+    let has_ended = supervisor.until_first_ends(signals, children).await;
+    // If the first process cannot be killed, `lockctl` does not wait for the others either.
+    if !matches!(has_ended, Ok(false)) {
+        supervisor.end_rest(schedule.grace(), signals).await;
+    }
+    let Supervisor { command, countdown, terminal, reported, .. } = supervisor;
+    if let Some(terminal) = terminal {
+        terminal.take_back(command.group());
+    }
+    let exit = command.release();
+    has_ended?;
+    if !countdown.has_begun() && !held.valid_for().is_zero() {
+        return Ok((exit.unwrap_or(exit::SYSTEM), false));
+    }
+    say(match countdown.has_begun() && !reported.other_user {
+        true if held.valid_for() > KILL_MARGIN => "the lease was not renewed in time, so lockctl ended the command",
+        true => "the lock was lost, so lockctl ended the command",
+        false => "the lease ended before the command did: another client may have held the lock during its last work",
+    });
+    Ok((exit::LOST, true))
+}
+
+/// Which reports were written. Each is written only once.
+#[derive(Debug, Default)]
+struct Reported {
+    other_user: bool,
+    suspension: bool,
+    terminal: bool,
+}
+
+struct Supervisor<'a> {
+    held: &'a HeldLocks,
+    command: RunningCommand,
+    terminal: Option<Terminal>,
+    countdown: Countdown,
+    survivors: Survivors,
+    /// The command is stopped until it has the terminal.
+    wants_terminal: bool,
+    started: Instant,
+    killed_at: Option<Instant>,
+    reported: Reported,
+}
+
+impl Supervisor<'_> {
+    /// Returns false if the command's first process cannot be killed.
+    async fn until_first_ends(&mut self, signals: &mut Signals, mut children: Children) -> Result<bool, Failure> {
+        loop {
+            match self.command.has_ended() {
+                Ok(false) => {}
+                Ok(true) => return Ok(true),
+                Err(error) => {
+                    self.command.kill();
+                    return Err(Failure::system(format!("killed the command, which cannot be watched: {error}")));
+                }
+            }
+            let valid_for = self.held.valid_for();
+            if self.gives_up(valid_for) {
+                return Ok(false);
+            }
+            if let Some(step) = self.countdown.on_time(self.started.elapsed(), valid_for) {
+                self.take(step);
+            }
+            if self.wants_terminal {
+                self.offer_terminal();
+            }
+            let mut pause = self.countdown.look_again(self.started.elapsed(), valid_for);
+            if self.wants_terminal {
+                pause = pause.min(TERMINAL_POLL);
+            }
+            tokio::select! {
+                () = children.next() => {
+                    self.command.reap_orphans();
+                    self.on_stopped();
+                }
+                request = signals.next() => self.on_request(request),
+                () = self.held.lost(), if !self.countdown.is_over() => {
+                    if let Some(step) = self.countdown.on_lost() {
+                        self.take(step);
+                    }
+                }
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    fn take(&mut self, step: Step) {
+        let (is_ours, report) = match step {
+            Step::Terminate => {
+                let is_ours = self.command.terminate();
+                (is_ours, "the lease is not renewed: sent SIGTERM to the command before the lock is lost")
+            }
+            Step::Kill => {
+                self.killed_at = Some(Instant::now());
+                let is_ours = self.command.kill();
+                match self.held.valid_for() > KILL_MARGIN {
+                    true => (is_ours, "the grace is over: sent SIGKILL to the command"),
+                    false => (is_ours, "the lock is lost: sent SIGKILL to the command"),
+                }
+            }
+        };
+        if is_ours {
+            say(report);
+        } else if !replace(&mut self.reported.other_user, true) {
+            say(OTHER_USER);
+        }
+    }
+
+    /// Whether to stop waiting for processes that live on after SIGKILL, because the lock is lost
+    /// anyway.
+    fn gives_up(&mut self, valid_for: Duration) -> bool {
+        match self.killed_at.and_then(|at| self.survivors.on_time(at.elapsed(), valid_for)) {
+            Some(SurvivorStep::Report) => say(SURVIVORS),
+            Some(SurvivorStep::GiveUp) => {
+                say(SURVIVORS_LEFT);
+                return true;
+            }
+            None => {}
+        }
+        false
+    }
+
+    fn on_request(&mut self, request: Request) {
+        match request {
+            Request::End(signal) => {
+                self.command.forward(signal);
+                // A stopped process sees the signal only when it continues.
+                self.command.resume();
+            }
+            Request::Resize => self.command.forward(Signal::WINCH),
+            Request::Suspend => {
+                // Waits, because the same signal may still be on its way to the other programs of
+                // the pipeline.
+                tokio::spawn(async {
+                    tokio::time::sleep(SIGNAL_DELAY).await;
+                    terminal::resume_pipeline();
+                });
+                self.report_suspension();
+            }
+        }
+    }
+
+    /// Continues a command that Ctrl-Z has stopped, because it would hold its lock for ever. If the
+    /// command was stopped because it wants the terminal, notes that.
+    fn on_stopped(&mut self) {
+        match self.command.stopped() {
+            Some(Signal::TSTP) if self.terminal.as_ref().is_some_and(|terminal| terminal.has(self.command.group())) => {
+                self.command.resume();
+                self.report_suspension();
+            }
+            Some(Signal::TTIN | Signal::TTOU) => self.wants_terminal = true,
+            _ => {}
+        }
+    }
+
+    fn offer_terminal(&mut self) {
+        if self.terminal.as_ref().is_some_and(|terminal| terminal.lend(self.command.group())) {
+            self.wants_terminal = false;
+            self.command.resume();
+        } else if !replace(&mut self.reported.terminal, true) {
+            say(NO_TERMINAL);
+        }
+    }
+
+    fn report_suspension(&mut self) {
+        if !replace(&mut self.reported.suspension, true) {
+            say("the command holds a lock, so it is not suspended: it continues");
+        }
+    }
+
+    /// Ends the processes that still run after the command's first process.
+    async fn end_rest(&mut self, grace: Duration, signals: &mut Signals) {
+        if !self.command.runs() {
+            return;
+        }
+        self.command.terminate();
+        let begun = Instant::now();
+        while self.command.runs() {
+            let valid_for = self.held.valid_for();
+            if self.killed_at.is_some() || begun.elapsed() >= grace || valid_for <= KILL_MARGIN {
+                // Repeated in each round, because processes outside the group can start others
+                // meanwhile.
+                self.command.kill();
+                self.killed_at.get_or_insert_with(Instant::now);
+            }
+            if self.gives_up(valid_for) {
+                return;
+            }
+            let is_dying = self.killed_at.is_none_or(|at| at.elapsed() < DYING_MAX);
+            tokio::select! {
+                request = signals.next() => self.on_request(request),
+                () = tokio::time::sleep(if is_dying { REST_POLL } else { SURVIVOR_POLL }) => {}
+            }
+            self.command.reap_orphans();
+        }
+    }
+}

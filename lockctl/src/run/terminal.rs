@@ -1,0 +1,69 @@
+//! Lends the terminal to the command and takes it back.
+//!
+//! The command has a process group of its own, which the terminal treats as a background job: it
+//! would be stopped when it reads. So its group becomes the terminal's foreground group. If
+//! `lockctl` is part of a pipeline, its other programs may need the terminal, too. Then the command
+//! gets the terminal only when it tries to use it.
+//!
+//! `lockctl` can take the terminal back from the background because it blocks SIGTTOU (see
+//! `signals`).
+
+use std::fs::File;
+use std::io::{stdin, stdout};
+
+use rustix::process::{Pid, Signal, getpgrp, getppid, kill_process_group};
+use rustix::termios::{isatty, tcgetpgrp, tcsetpgrp};
+
+use crate::platform::command_processes::group_of;
+
+/// Continues the other programs of this process's pipeline. If the calling shell is in the same
+/// group, as for a script, it was stopped together with them, and its user decides when they
+/// continue.
+pub(crate) fn resume_pipeline() {
+    let job = getpgrp();
+    if getppid().and_then(group_of) != Some(job) {
+        kill_process_group(job, Signal::CONT).ok();
+    }
+}
+
+/// The terminal that controls this process.
+#[derive(Debug)]
+pub(crate) struct Terminal {
+    device: File,
+    own_group: Pid,
+}
+
+impl Terminal {
+    /// Returns `None` if no terminal controls this process.
+    pub(crate) fn of_this_process() -> Option<Self> {
+        Some(Terminal { device: File::open("/dev/tty").ok()?, own_group: getpgrp() })
+    }
+
+    /// Whether no other program of a pipeline can need the terminal.
+    pub(crate) fn is_unshared(&self) -> bool {
+        isatty(stdin()) && isatty(stdout())
+    }
+
+    /// Whether this process's group is the terminal's foreground group.
+    pub(crate) fn is_in_foreground(&self) -> bool {
+        self.has(self.own_group)
+    }
+
+    /// Whether `group` is the terminal's foreground group.
+    pub(crate) fn has(&self, group: Pid) -> bool {
+        tcgetpgrp(&self.device) == Ok(group)
+    }
+
+    /// Gives the terminal to `group`. Returns false if this process's job does not have it.
+    pub(crate) fn lend(&self, group: Pid) -> bool {
+        self.has(group) || self.has(self.own_group) && tcsetpgrp(&self.device, group).is_ok()
+    }
+
+    /// Takes the terminal back, if `group` has it.
+    pub(crate) fn take_back(&self, group: Pid) {
+        if self.has(group) && tcsetpgrp(&self.device, self.own_group).is_ok() {
+            // Other programs of the pipeline are stopped if they wanted the terminal meanwhile.
+            resume_pipeline();
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! A process that ends the command if `lockctl` dies before it has done so, for example by SIGKILL.
+//!
+//! Its standard input is a pipe that only `lockctl` has open for writing. When the pipe closes, the
+//! watchdog sends SIGKILL to the command's processes. `lockctl` ends the watchdog before it gives
+//! up the number of their process group.
+
+use std::io::{self, Read, stdin};
+use std::process::Child;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal};
+
+use crate::options::arguments::Watch;
+use crate::output::failure::{Failure, exit};
+use crate::platform;
+use crate::platform::command_processes::CommandProcesses;
+use crate::process::descriptors;
+use crate::run::launch;
+
+/// Most attempts to kill the processes outside the group. One may not be enough, because they can
+/// start others meanwhile.
+const KILLS_MAX: usize = 500;
+/// Time between two attempts.
+const KILL_PAUSE: Duration = Duration::from_millis(10);
+
+/// The watchdog, seen from `lockctl`.
+#[derive(Debug)]
+pub(crate) struct Watchdog(Child);
+
+impl Watchdog {
+    /// Watches over these processes from now on.
+    pub(crate) fn start(processes: &CommandProcesses) -> io::Result<Self> {
+        launch::watchdog(processes).spawn().map(Watchdog)
+    }
+
+    /// The number of its process.
+    pub(crate) fn id(&self) -> Pid {
+        Pid::from_child(&self.0)
+    }
+
+    /// Ends the watchdog. Call this after the processes have ended and while the number of their
+    /// group is still in use.
+    pub(crate) fn stop(mut self) {
+        // Both fail only if the watchdog has ended and its status is gone.
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+/// The watchdog's own work. It inherits that signals are blocked, so that only SIGKILL ends it.
+pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
+    let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is no process group"))?;
+    let processes = CommandProcesses { group, mark: options.mark.clone() };
+    descriptors::leave_caller().ok();
+    stdin().read_to_end(&mut Vec::new()).ok();
+    // Only once: after the end of `lockctl`, the kernel can reuse the group's number.
+    processes.signal_group(Signal::KILL);
+    for _ in 0..KILLS_MAX {
+        platform::signal_others(&processes, Signal::KILL);
+        if !platform::is_running(&processes) {
+            break;
+        }
+        sleep(KILL_PAUSE);
+    }
+    Ok(exit::OK)
+}
