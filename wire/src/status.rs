@@ -14,7 +14,8 @@ pub struct MemberStatus {
     /// Whether the member serves: a primary whose barrier is committed, or a backup that hears from
     /// one.
     pub serving: bool,
-    /// What the member waits for while it does not serve, for people.
+    /// What the member waits for while it does not serve, for people. A primary that serves
+    /// says here why it refuses new clients, if it does.
     pub waits_for: Option<String>,
     /// View that the member has entered. `None` before the bootstrap.
     pub view: Option<ViewSummary>,

@@ -21,9 +21,11 @@ mod files;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
@@ -89,6 +91,7 @@ struct Inner {
 pub(crate) struct Sides {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+    validity: RangeInclusive<SystemTime>,
 }
 
 /// Which member must answer a dial.
@@ -164,6 +167,12 @@ impl Tls {
             }
             Err(problem) => tracing::warn!(%problem, "the new TLS files are wrong; the old ones stay in use"),
         }
+    }
+
+    /// Returns the period in which others accept the certificate in use, with its intermediate
+    /// certificates.
+    pub fn validity(&self) -> RangeInclusive<SystemTime> {
+        self.0.sides.read().validity.clone()
     }
 
     /// Returns the name that the certificate of this member contains.

@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -13,7 +15,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use webpki::EndEntityCert;
 
 use super::{Sides, TlsError, TlsFiles, any_member_name, member_name};
@@ -44,6 +46,7 @@ impl TlsFiles {
             self.check_names(&chain[0], member)?;
             self.check_server_use(&chain, &roots)?;
         }
+        let validity = validity(&chain, &*verifier);
 
         let unfit = |error: Error| content(&self.key, error.to_string());
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
@@ -55,7 +58,7 @@ impl TlsFiles {
         let client = client.map_err(unfit)?.with_root_certificates(roots);
         let mut client = client.with_client_auth_cert(chain, key).map_err(unfit)?;
         client.resumption = Resumption::disabled();
-        Ok(Sides { server: Arc::new(server), client: Arc::new(client) })
+        Ok(Sides { server: Arc::new(server), client: Arc::new(client), validity })
     }
 
     fn check_client_use(
@@ -152,6 +155,23 @@ fn check_key(
             Err(content(key_path, problem))
         }
     }
+}
+
+/// Returns the period in which the verifier accepts the chain. The verifier has no call for the
+/// dates, but its errors contain them: each refusal names the limit of one more certificate.
+fn validity(chain: &[CertificateDer<'static>], verifier: &dyn ClientCertVerifier) -> RangeInclusive<SystemTime> {
+    /// The last second of the year 9999, which is the last date that a certificate can have.
+    const LAST_S: u64 = 253_402_300_799;
+    let nearest_valid = |seconds| {
+        let step = |time, _| match verifier.verify_client_cert(&chain[0], &chain[1..], time) {
+            Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => not_before,
+            Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => not_after,
+            _ => time,
+        };
+        let time = chain.iter().fold(UnixTime::since_unix_epoch(Duration::from_secs(seconds)), step);
+        SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs())
+    };
+    nearest_valid(0)..=nearest_valid(LAST_S)
 }
 
 /// Returns whether the certificate is valid for the name.

@@ -345,3 +345,22 @@ fn a_chain_that_does_not_begin_with_the_own_certificate_is_refused_with_its_plac
     let line = Tls::member(files(dir.path()), 1).expect_err("refused").to_string();
     assert!(line.contains("the private key is number 2 in the file; put it first"), "{line}");
 }
+
+#[test]
+fn the_validity_ends_with_the_first_certificate_of_the_chain_that_expires() {
+    let (root, dir) = (ca("root"), tempfile::tempdir().expect("a directory"));
+    let start_of = |year| std::time::SystemTime::from(rcgen::date_time_ymd(year, 1, 1));
+    for (own_year, intermediate_year) in [(3000, 3001), (3001, 3000)] {
+        let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::default());
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.not_before = rcgen::date_time_ymd(2000, 1, 1);
+        params.not_after = rcgen::date_time_ymd(intermediate_year, 1, 1);
+        let pem = params.signed_by(&key, &root.issuer).expect("a certificate").pem();
+        let intermediate = Ca { issuer: Issuer::new(params, key), pem: root.pem.clone() };
+        let (own, key) = intermediate.issue(&["nightly"], false, own_year);
+        write(dir.path(), &intermediate, &(own + &pem, key));
+        let [certificate, key, authority] = ["it.crt", "it.key", "ca.crt"].map(|name| dir.path().join(name));
+        let tls = Tls::client(TlsFiles { certificate, key, authority, cluster: "plumeria".into() }).expect("valid");
+        assert_eq!(tls.validity(), start_of(2000)..=start_of(3000));
+    }
+}
