@@ -1,7 +1,7 @@
 # Alerts for Plumeria clusters. Name this file under `rule_files` in the configuration of Prometheus.
 #
 # All members of a cluster must have the same label `job`, and each cluster another one.
-# lock-server/tests/alerts.rs evaluates the expressions on the metrics of real members.
+# After a change, run: promtool test rules alerts-test.yaml
 groups:
   - name: plumeria
     rules:
@@ -14,13 +14,16 @@ groups:
           summary: No member of {{ $labels.job }} serves.
           description: A majority of the members is missing. Clients cannot acquire locks, and their leases do not end.
 
+      # Fires for each cluster that has reported in the last 7 days, and without a `job` if none has.
       - alert: PlumeriaNoMetrics
-        expr: absent(plumeria_serving)
+        expr: >
+          max by (job) (last_over_time(plumeria_serving[7d])) unless on (job) plumeria_serving
+          or absent_over_time(plumeria_serving[7d])
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: No Plumeria member reports metrics.
+          summary: No member of {{ or $labels.job "any Plumeria cluster" }} reports metrics.
           description: All members are down, or Prometheus cannot reach their metrics ports.
 
       - alert: PlumeriaMemberUnreachable
@@ -42,7 +45,7 @@ groups:
           description: Its readiness probe, /readyz, says what it waits for. The next failure can stop the service.
 
       - alert: PlumeriaMemberNotInSync
-        expr: max by (job) (plumeria_members{standing="syncing"}) > 0
+        expr: max by (job) (plumeria_members{standing=~"syncing|learner"}) > 0
         for: 15m
         labels:
           severity: warning
@@ -60,7 +63,7 @@ groups:
           description: At three quarters of its capacity, clients are refused.
 
       - alert: PlumeriaPrimaryUnstable
-        expr: increase(plumeria_view_changes_total[10m]) > 3
+        expr: max by (job) (increase(plumeria_view_changes_total[10m])) > 3
         labels:
           severity: warning
         annotations:
@@ -84,6 +87,36 @@ groups:
           summary: The disk of {{ $labels.instance }} returned damaged data.
           description: The member has repaired the data. Replace the disk soon.
 
+      # In the last 30 days, or in the last quarter of a shorter validity.
+      - alert: PlumeriaCertificateExpiring
+        expr: >
+          plumeria_certificate_validity_seconds{limit="end"} - time() < ignoring (limit) clamp_max(
+            (plumeria_certificate_validity_seconds{limit="end"}
+              - ignoring (limit) plumeria_certificate_validity_seconds{limit="start"}) / 4,
+            30 * 86400)
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
+          description: Renew it, and the certificates of the clients. docs/security.md has the commands.
+
+      - alert: PlumeriaCertificateExpired
+        expr: plumeria_certificate_validity_seconds{limit="end"} < time()
+        labels:
+          severity: critical
+        annotations:
+          summary: The certificate of {{ $labels.instance }} has expired.
+          description: New connections of clients and members fail. Renew it. No restart is needed.
+
+      - alert: PlumeriaSessionsRefused
+        expr: max by (job, reason) (plumeria_refuses_sessions) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} opens no sessions ({{ $labels.reason }})."
+          description: New clients cannot connect. `lockctl status` explains the reason.
+
       - alert: PlumeriaLocksLost
         expr: max by (job) (increase(plumeria_tenures_lost_total[5m])) > 0
         labels:
@@ -101,11 +134,11 @@ groups:
           summary: Locks of {{ $labels.job }} wait for the recovery of dead clients.
           description: Start a client of their recovery group. `lockctl status` names it.
 
+      # Holders that have published a value, as leaders do, are left out.
       - alert: PlumeriaLockStuck
-        expr: plumeria_waiters > 0 and on (job, instance) sum by (job, instance) (increase(plumeria_grants_total[10m])) == 0
-        for: 10m
+        expr: max by (job) (plumeria_oldest_revoke_seconds) > 600
         labels:
           severity: warning
         annotations:
-          summary: Clients of {{ $labels.job }} wait for locks, and no lock was granted for 10 minutes.
+          summary: A client of {{ $labels.job }} has not released a lock for {{ $value | humanizeDuration }} while others wait.
           description: Use `lockctl locks` and `lockctl inspect NAME` to find the holder.

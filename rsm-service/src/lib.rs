@@ -37,6 +37,7 @@ mod connections;
 mod control;
 mod credentials;
 mod data_dir;
+mod expiry;
 mod member;
 mod options;
 mod output;

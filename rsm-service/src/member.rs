@@ -17,6 +17,7 @@ use wire::{Endpoint, Listener};
 
 use crate::connections::{Edge, accept_all};
 use crate::credentials::watch_files;
+use crate::expiry::warn_in_advance;
 use crate::status::MemberWatch;
 use crate::telemetry::metrics::{Probe, answer_all};
 use crate::{Clients, Collector, ConnectionCounters, Families, LogFormat, Program};
@@ -160,6 +161,7 @@ impl Member {
             counters: Arc::clone(&counters),
             watch: Arc::clone(&watch),
             started: SystemTime::now(),
+            tls: tls.clone(),
             handle: OnceLock::new(),
             families,
         });
@@ -177,6 +179,9 @@ impl Member {
         let mut member = Member { handle, node, address, watch, counters, tasks };
         let clients = Arc::new(clients(&mut member)?);
         member.spawn(watch_files(tls.clone(), Arc::clone(&clients)));
+        if let Some(tls) = &tls {
+            member.spawn(warn_in_advance(tls.clone()));
+        }
         member.spawn(accept_all(listener, Arc::new(Edge::new(&member, tls, clients))));
         let Member { handle, watch, .. } = &member;
         let (mode, durability) = (watch.mode(), handle.durability());

@@ -9,7 +9,8 @@ use crate::Program;
 
 /// The member or a write has failed. A service manager may start the program again.
 pub const EXIT_FAULT: u8 = 1;
-/// The command line, the configuration or the store is wrong. A restart does not help.
+/// The command line, the configuration or the store is wrong, or the member was removed. A restart
+/// does not help.
 pub const EXIT_USAGE: u8 = 2;
 
 impl Program {

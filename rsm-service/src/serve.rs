@@ -2,8 +2,8 @@
 //!
 //! If a start fails because of a fault that can disappear by itself, the process does not end, but
 //! repeats the start. Such faults are a name server or an address that comes late at boot, and a
-//! full disk. Any other fault at the start ends the process with [`EXIT_USAGE`](crate::EXIT_USAGE),
-//! after which a service manager must not restart it.
+//! full disk. Any other fault at the start ends the process with [`EXIT_USAGE`], after which a
+//! service manager must not restart it. A member that was removed or replaced ends in the same way.
 
 use std::convert::Infallible;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::service_manager::ServiceManager;
 use crate::telemetry::logging::FILTER;
 use crate::telemetry::metrics::status_text;
 use crate::telemetry::spans::Spans;
-use crate::{EXIT_FAULT, Member, MemberSettings, Program, ServeError, StopSignals};
+use crate::{EXIT_FAULT, EXIT_USAGE, Member, MemberSettings, Program, ServeError, StopSignals};
 
 /// Pause before the next attempt to start.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ impl Program {
             Some(Err(line)) => {
                 manager.failed(&line);
                 self.warn(&line);
-                ExitCode::from(EXIT_FAULT)
+                ExitCode::from(if member.handle().status().is_leaving { EXIT_USAGE } else { EXIT_FAULT })
             }
         }
     }

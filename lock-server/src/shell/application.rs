@@ -27,7 +27,7 @@ pub struct LockApplication {
     terms: u64,
 }
 
-/// What the ticker needs to know.
+/// What the ticker and the edge need to know without a visit to the replica thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pulse {
     /// Present while this member serves as primary.
@@ -36,6 +36,10 @@ pub(crate) struct Pulse {
     pub(crate) shortest_lease: Option<Duration>,
     /// Whether a sweep op has something to do.
     pub(crate) needs_sweep: bool,
+    /// Service time until a restored cluster opens sessions.
+    pub(crate) restore_wait: Option<Duration>,
+    /// Whether the limit on sessions is reached.
+    pub(crate) is_at_session_limit: bool,
 }
 
 /// A period in which this member serves.
@@ -80,8 +84,16 @@ impl LockApplication {
 
     fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
         let (shortest_lease, needs_sweep) = (self.machine.shortest_lease(), self.machine.needs_sweep());
+        let (restore_wait, is_at_session_limit) =
+            (self.machine.waits_after_restore(), self.machine.is_at_session_limit());
         self.outlets.pulse.send_if_modified(|pulse| {
-            let next = Pulse { serving: serving(pulse.serving), shortest_lease, needs_sweep };
+            let next = Pulse {
+                serving: serving(pulse.serving),
+                shortest_lease,
+                needs_sweep,
+                restore_wait,
+                is_at_session_limit,
+            };
             let differs = *pulse != next;
             *pulse = next;
             differs

@@ -80,7 +80,7 @@ pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> R
         counters: Arc::clone(&counters),
         watches: Arc::clone(&watches),
     });
-    let families = LockFamilies(Arc::clone(&counters));
+    let families = LockFamilies { counters: Arc::clone(&counters), pulse: pulse.clone() };
     let edge = |member: &mut Member| {
         access.iter().for_each(Access::log_warnings);
         let (handle, runtime) = (member.handle().clone(), runtime::Handle::current());

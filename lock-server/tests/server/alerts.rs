@@ -1,130 +1,109 @@
-//! The alerts in `contrib/prometheus/alerts.yaml` and the dashboard in `contrib/grafana`, evaluated on
-//! the metrics of real members.
+//! The alerts in `contrib/prometheus` and the dashboard in `contrib/grafana`.
+//!
+//! `promtool` evaluates the expressions on written series. The other tests check that real members
+//! report such series.
 
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
 
-use crate::cluster::metrics::{started, try_get};
-use crate::cluster::{Cluster, DEADLINE, run};
-use crate::promql::{Evaluator, Scrape};
+use serde_json::{Value, json};
+
+use crate::cluster::metrics::{get, started, wait_for};
+use crate::cluster::{directory, run};
 
 const ALERTS: &str = include_str!("../../../contrib/prometheus/alerts.yaml");
+const ALERT_TESTS: &str = include_str!("../../../contrib/prometheus/alerts-test.yaml");
 const DASHBOARD: &str = include_str!("../../../contrib/grafana/plumeria.json");
-/// The alerts about members. The others depend on the load and the disk of the test machine.
-const OF_MEMBERS: [&str; 5] = [
-    "PlumeriaNotServing",
-    "PlumeriaNoMetrics",
-    "PlumeriaMemberUnreachable",
-    "PlumeriaMemberNotServing",
-    "PlumeriaMemberNotInSync",
-];
 
-/// Name and expression of each alert.
-fn alerts() -> Vec<(&'static str, &'static str)> {
-    let of = |key: &'static str| ALERTS.lines().filter_map(move |line| line.trim_start().strip_prefix(key));
-    let alerts: Vec<_> = of("- alert: ").zip(of("expr: ")).collect();
-    assert_eq!((alerts.len(), of("- alert: ").count()), (12, 12));
-    alerts
-}
-
-async fn scrape(ports: &[u16]) -> Scrape {
-    let mut scrape = Scrape::default();
-    for (id, port) in (1..).zip(ports) {
-        if let Some((_, page)) = try_get(*port, "/metrics").await {
-            scrape.add(&format!("member-{id}"), &page);
+/// Runs a file with tests of rules.
+fn promtool(test: &str, file: &Path) {
+    match Command::new("promtool").args(["test", "rules"]).arg(file).output() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => eprintln!("SKIPPED: {test} (no promtool)"),
+        output => {
+            let output = output.expect("it runs");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
         }
     }
-    scrape
 }
 
-/// Waits until exactly these alerts about members would fire.
-async fn wait_for_alerts(ports: &[u16], expected: &[&str]) {
-    let begun = Instant::now();
-    let first = scrape(ports).await;
-    loop {
-        let last = scrape(ports).await;
-        let evaluator = Evaluator { first: &first, last: &last, between: begun.elapsed() };
-        let firing = alerts().into_iter().filter(|(_, expression)| !evaluator.evaluate(expression).is_empty());
-        let firing: Vec<_> = firing.map(|(name, _)| name).filter(|name| OF_MEMBERS.contains(name)).collect();
-        if firing == expected {
-            return;
+/// Returns the title and the expression of each query of the dashboard, for the cluster `a`.
+fn queries() -> Vec<(String, String)> {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).expect("JSON");
+    let mut queries = Vec::new();
+    for panel in dashboard["panels"].as_array().expect("panels") {
+        for target in panel["targets"].as_array().into_iter().flatten() {
+            let expression = target["expr"].as_str().expect("an expression");
+            let expression = expression.replace("$job", "a").replace("$__rate_interval", "5m");
+            queries.push((panel["title"].as_str().expect("a title").to_owned(), expression));
         }
-        assert!(begun.elapsed() < DEADLINE, "firing: {firing:?}, expected: {expected:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
     }
-}
-
-async fn in_sync(cluster: &Cluster, id: usize) -> Vec<u64> {
-    cluster.status(id).await.and_then(|status| status.view).map(|view| view.in_sync).unwrap_or_default()
+    queries
 }
 
 #[test]
-fn when_one_of_three_members_is_killed_an_alert_fires_and_status_reports_two_in_sync() {
-    run(async {
-        let (mut cluster, ports) = started(3).await;
-        wait_for_alerts(&ports, &[]).await;
-        let primary = cluster.primary().await;
-        assert_eq!(in_sync(&cluster, primary).await, [1, 2, 3]);
-
-        let killed = primary % 3 + 1;
-        cluster.kill(killed);
-        wait_for_alerts(&ports, &["PlumeriaMemberUnreachable"]).await;
-        let survivors: Vec<u64> = (1..=3).filter(|id| *id != killed as u64).collect();
-        assert_eq!(in_sync(&cluster, primary).await, survivors);
-
-        cluster.spawn(killed);
-        wait_for_alerts(&ports, &[]).await;
-        assert_eq!(in_sync(&cluster, primary).await, [1, 2, 3]);
-    });
+fn each_alert_fires_in_its_situation_and_only_then() {
+    let guide = include_str!("../../../docs/monitoring.md");
+    for alert in ALERTS.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")) {
+        assert!(ALERT_TESTS.contains(&format!("alertname=\"{alert}\"")), "{alert} has no test");
+        assert!(guide.contains(&format!("| `{alert}` |")), "{alert} is not in the guide");
+    }
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/prometheus/alerts-test.yaml");
+    promtool("each_alert_fires_in_its_situation_and_only_then", &file);
 }
 
 #[test]
-fn without_a_majority_the_alert_for_a_service_that_is_down_fires() {
-    run(async {
-        let (mut cluster, ports) = started(3).await;
-        cluster.kill(2);
-        cluster.kill(3);
-        wait_for_alerts(&ports, &["PlumeriaNotServing", "PlumeriaMemberUnreachable", "PlumeriaMemberNotServing"]).await;
-        cluster.kill(1);
-        wait_for_alerts(&ports, &["PlumeriaNoMetrics"]).await;
-    });
+fn the_queries_of_the_dashboard_are_valid_and_a_cluster_that_is_down_does_not_serve() {
+    let mut checks = Vec::new();
+    for (title, expression) in queries() {
+        let check = |time, samples| json!({ "expr": expression, "eval_time": time, "exp_samples": samples });
+        match title.as_str() {
+            "Serving" => checks.extend(
+                [("1m", 1), ("9m", 0)].map(|(time, value)| check(time, json!([{ "labels": "{}", "value": value }]))),
+            ),
+            _ => checks.push(check("1m", json!([]))),
+        }
+    }
+    let series = |job, values| json!({ "series": format!("plumeria_serving{{job=\"{job}\"}}"), "values": values });
+    let input = [series("a", "1 1 stale"), series("b", "1x10")];
+    let dir = directory();
+    let (file, tests) = (
+        dir.path().join("test.json"),
+        json!([{ "interval": "1m", "input_series": input, "promql_expr_test": checks }]),
+    );
+    std::fs::write(&file, json!({ "tests": tests }).to_string()).expect("written");
+    promtool("the_queries_of_the_dashboard_are_valid_and_a_cluster_that_is_down_does_not_serve", &file);
 }
 
 #[test]
-fn the_alerts_use_only_metrics_that_members_report() {
+fn the_alerts_and_the_dashboard_use_only_metrics_that_members_report() {
     run(async {
         let (_cluster, ports) = started(1).await;
-        crate::cluster::metrics::wait_for(ports[0], "plumeria_terms_total", |_| true).await;
-        let (_, page) = try_get(ports[0], "/metrics").await.expect("an answer");
-        for (name, expression) in alerts() {
-            let metrics = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            for metric in metrics.filter(|word| word.starts_with("plumeria_")) {
-                assert!(page.contains(&format!("\n{metric}")), "{name}: {metric}");
-            }
+        wait_for(ports[0], "plumeria_terms_total", |_| true).await;
+        let (_, page) = get(ports[0], "/metrics").await;
+        let words = [ALERTS, DASHBOARD].map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+        let metrics: Vec<_> = words.into_iter().flatten().filter(|word| word.starts_with("plumeria_")).collect();
+        assert!(metrics.len() > 30, "{metrics:?}");
+        for metric in metrics {
+            let family = metric.strip_suffix("_bucket").unwrap_or(metric);
+            assert!(page.contains(&format!("\n# TYPE {family} ")), "{metric}");
         }
     });
 }
 
 #[test]
-fn every_panel_of_the_dashboard_has_data() {
+fn a_killed_member_is_reported_as_unreachable_until_it_returns() {
     run(async {
-        let (_cluster, ports) = started(3).await;
-        wait_for_alerts(&ports, &[]).await;
-        let (begun, first) = (Instant::now(), scrape(&ports).await);
-        let dashboard: serde_json::Value = serde_json::from_str(DASHBOARD).expect("JSON");
-        let panels = dashboard["panels"].as_array().expect("panels").iter();
-        let mut targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten().collect::<Vec<_>>();
-        assert!(targets.len() >= 12, "{}", targets.len());
-        while !targets.is_empty() {
-            let last = scrape(&ports).await;
-            let evaluator = Evaluator { first: &first, last: &last, between: begun.elapsed() };
-            targets.retain(|target| {
-                let expression = target["expr"].as_str().expect("an expression");
-                let known = expression.replace("$job", "plumeria").replace("$__rate_interval", "5m");
-                // Without clients, a histogram has buckets, but no percentiles.
-                let buckets = known.strip_prefix("histogram_quantile(0.99, ").and_then(|rest| rest.strip_suffix(')'));
-                evaluator.evaluate(buckets.unwrap_or(&known)).is_empty()
-            });
-            assert!(begun.elapsed() < DEADLINE, "without data: {targets:?}");
-        }
+        let (mut cluster, ports) = started(3).await;
+        let primary = cluster.primary().await;
+        let (killed, port) = (primary % 3 + 1, ports[primary - 1]);
+        cluster.kill(killed);
+        wait_for(port, "plumeria_members{standing=\"unreachable\"}", |count| count == 1.0).await;
+        let view = cluster.status(primary).await.and_then(|status| status.view).expect("a view");
+        assert_eq!(view.in_sync, (1..=3).filter(|id| *id != killed as u64).collect::<Vec<_>>());
+        cluster.spawn(killed);
+        wait_for(port, "plumeria_members{standing=\"in_sync\"}", |count| count == 3.0).await;
+
+        (1..=3).filter(|id| *id != primary).for_each(|id| cluster.kill(id));
+        wait_for(port, "plumeria_serving", |serving| serving == 0.0).await;
     });
 }

@@ -74,10 +74,10 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         // Not the primary, which would hand over first.
         let removed = (1..=3).find(|id| *id != primary).expect("there are three");
         change(&cluster, MemberChange::Remove { member: removed as u64 }).await.expect("it is removed");
-        assert!(!ended(&mut cluster, removed).await.success(), "its status shows that it was removed");
+        assert_eq!(ended(&mut cluster, removed).await.code(), Some(2), "systemd must not restart it");
         assert!(cluster.logged(removed).contains(&format!("lists no member {removed}")));
         cluster.spawn(removed);
-        assert!(!ended(&mut cluster, removed).await.success(), "it ends at each start");
+        assert_eq!(ended(&mut cluster, removed).await.code(), Some(2), "it ends at each start");
 
         let replaced = (1..=3).find(|id| ![primary, removed].contains(id)).expect("there are three");
         cluster.kill(replaced);

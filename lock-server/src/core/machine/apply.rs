@@ -70,6 +70,11 @@ impl Machine {
         self.sessions.len()
     }
 
+    /// Whether the limit on sessions is reached.
+    pub(crate) fn is_at_session_limit(&self) -> bool {
+        !self.has_place(&SessionOptions::default())
+    }
+
     /// Whether the session is live and was opened with this nonce. The nonce is how a client proves
     /// that a session is its own.
     pub fn is_opened_by(&self, session: SessionId, nonce: u128) -> bool {

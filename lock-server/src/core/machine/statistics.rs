@@ -4,7 +4,9 @@
 //! depends on them. Durations are in service time, so their resolution is a tick, and outages are
 //! not included.
 
-use super::Machine;
+use std::time::Duration;
+
+use super::{Machine, Revoke};
 
 /// Upper bounds of the classes of [`Durations`], µs. The last class has no upper bound.
 pub const DURATION_BOUNDS_US: [u64; 20] = [
@@ -66,6 +68,14 @@ impl Machine {
     /// What the executed ops did.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
+    }
+
+    /// Service time for which the holder has had the lock while its first waiter waited. `None` if the
+    /// holder has published a value: a leader keeps its lock on purpose while candidates wait.
+    pub(crate) fn revoke_age(&self, revoke: &Revoke) -> Option<Duration> {
+        let lock = self.table.get(&revoke.name).filter(|lock| lock.value(revoke.session).is_none())?;
+        let (grant, (_, waiter)) = (lock.holder(revoke.session)?, lock.queue()?.head()?);
+        Some(Duration::from_millis(self.time.ms_since(grant.since_us.max(waiter.since_us))))
     }
 }
 

@@ -42,7 +42,7 @@ pub use ticker::{Renewal, Renewals, Ticker, notices_of};
 /// Pause before a rejected sweep is submitted again.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout of a call to a client. During the call, the client only receives the notices. It acts on
-/// them later.
+/// them later. With a longer round trip the notices still arrive, and are only repeated.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the end of a call is not reported within this time, the call counts as failed.
 const CALL_LOST: Duration = CALL_TIMEOUT.saturating_add(Duration::from_millis(250));

@@ -23,6 +23,7 @@ use super::owners::CertificateNames;
 use crate::core::machine::Op;
 use crate::core::primary::answers;
 use crate::shell::activity::activity;
+use crate::shell::admission::Obstacle;
 use crate::shell::application::LockApplication;
 use crate::shell::metrics::Request;
 use crate::shell::options::access::{Action, Caller};
@@ -136,7 +137,10 @@ impl LockService for Service {
 
     async fn status(self, _: Context) -> MemberStatus {
         self.edge.counters.request(Request::Status);
-        self.edge.members.status(&self.edge.handle)
+        let mut status = self.edge.members.status(&self.edge.handle);
+        let obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status());
+        status.waits_for = status.waits_for.or(obstacle.map(|obstacle| obstacle.to_string()));
+        status
     }
 
     async fn activity(self, _: Context) -> Option<Activity> {
@@ -216,6 +220,9 @@ impl LockService for Service {
         let view = self.count(Request::ChangeMembers, work).await;
         match &view {
             Ok(view) => tracing::warn!(view, asked, client = %self.caller, "an operator changed the members"),
+            Err(Refusal::Unknown) => {
+                tracing::warn!(asked, client = %self.caller, "an operator's change of the members is not decided yet")
+            }
             Err(refusal) => {
                 tracing::warn!(%refusal, asked, client = %self.caller, "an operator's change of the members was refused")
             }

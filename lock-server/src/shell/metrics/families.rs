@@ -6,6 +6,7 @@ rsm_service::families! {
     LOCKS: Gauge "locks" "Locks that are held or waited for.";
     WAITERS: Gauge "waiters" "Acquires that wait, over all locks.";
     DEAD_SESSIONS: Gauge "dead_sessions" "Dead sessions with retained locks, by what these wait for: the end of a lock delay, the end of a recovery, or a session that can recover them.";
+    REFUSES_SESSIONS: Gauge "refuses_sessions" "1 for the reason for which the primary opens no sessions: the wait after a restore, a full log, or the limit on sessions.";
     OPENED: Counter "sessions_opened_total" "Sessions opened.";
     CLOSED: Counter "sessions_closed_total" "Sessions that their clients ended.";
     EXPIRED: Counter "sessions_expired_total" "Sessions whose lease expired.";
@@ -15,6 +16,7 @@ rsm_service::families! {
     WAIT: Histogram "wait_seconds" "Service time between an acquire and its grant, for acquires that had to wait and were granted.";
     HOLD: Histogram "hold_seconds" "Service time for which sessions held a lock, in use or cached.";
     REVOKES: Counter "revokes_total" "Holders that were asked to release a lock for another session; only from the primary.";
+    OLDEST_REVOKE: Gauge "oldest_revoke_seconds" "Longest service time for which a holder without a value has not released a lock that another session waits for; only from the primary.";
 
     REQUESTS: Counter "requests_total" "Requests of clients by kind, including repeated ones.";
     REFUSALS: Counter "refusals_total" "Refused requests, by reason.";

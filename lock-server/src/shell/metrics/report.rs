@@ -5,18 +5,26 @@ use std::time::Duration;
 
 use rsm::Handle;
 use rsm_service::{Families, Family, Page};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::counters::Counters;
 use super::families::*;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, RetainedCounts, Statistics};
-use crate::shell::application::LockApplication;
+use crate::shell::admission::Obstacle;
+use crate::shell::application::{LockApplication, Pulse};
 
 /// The page leaves out the machine's metrics if the replica thread does not answer within this
 /// time.
 const VISIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most revokes that one visit to the replica thread looks at. This takes about a millisecond.
+const VISIT_MAX_REVOKES: usize = 1024;
 
 /// The source of the metrics of locks and sessions.
-pub(crate) struct LockFamilies(pub(crate) Arc<Counters>);
+pub(crate) struct LockFamilies {
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) pulse: watch::Receiver<Pulse>,
+}
 
 /// What the machine reports.
 struct MachineReport {
@@ -38,16 +46,47 @@ impl Families for LockFamilies {
                 retained: application.machine().retained_counts(),
                 terms: application.terms(),
             });
-            if let Some(report) = tokio::time::timeout(VISIT_TIMEOUT, visit).await.ok().flatten() {
+            let (report, oldest) =
+                tokio::join!(timeout(VISIT_TIMEOUT, visit), timeout(VISIT_TIMEOUT, oldest_revoke(handle)));
+            if let Ok(Some(report)) = report {
                 machine(page, &report);
             }
+            if let Ok(Some(oldest)) = oldest {
+                page.value(&OLDEST_REVOKE, oldest.as_secs_f64());
+            }
+            let obstacle = Obstacle::find(&self.pulse.borrow(), &handle.status()).map(Obstacle::label);
+            page.labelled(
+                &REFUSES_SESSIONS,
+                "reason",
+                Obstacle::LABELS.map(|label| (label, u8::from(obstacle == Some(label)))),
+            );
         }
-        let counters = &self.0;
+        let counters = &self.counters;
         page.value(&REVOKES, counters.revoke_count());
         page.labelled(&REQUESTS, "kind", counters.requests.iter());
         page.labelled(&REFUSALS, "reason", counters.refusals.iter());
         add_durations(page, &ACQUIRE, &counters.acquires());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());
+    }
+}
+
+/// Returns the greatest [`Machine::revoke_age`](crate::core::machine::Machine::revoke_age). `None` if
+/// the replica thread is too busy.
+async fn oldest_revoke(handle: &Handle) -> Option<Duration> {
+    let (mut oldest, mut after) = (Duration::ZERO, None);
+    loop {
+        let look = move |application: &mut LockApplication| {
+            let machine = application.machine();
+            let revokes = machine.outstanding_revokes(after.as_ref(), VISIT_MAX_REVOKES);
+            let age = revokes.iter().filter_map(|revoke| machine.revoke_age(revoke)).max();
+            let last = revokes.get(VISIT_MAX_REVOKES - 1).map(|last| (last.session, last.name.clone()));
+            (age.unwrap_or_default(), last)
+        };
+        let (age, last) = handle.visit(look).await?;
+        (oldest, after) = (oldest.max(age), last);
+        if after.is_none() {
+            return Some(oldest);
+        }
     }
 }
 

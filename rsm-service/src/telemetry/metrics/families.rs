@@ -15,8 +15,10 @@ families! {
     START: Gauge "start_time_seconds" "Start of the process, seconds since 1970.";
     MEMORY: Gauge "resident_memory_bytes" "Memory of the process in RAM.";
     LINES_DROPPED: Counter "log_lines_dropped_total" "Lines of output that were dropped because stderr or stdout could not be written.";
+    CERTIFICATE: Gauge "certificate_validity_seconds" "Start and end of the validity of the member's certificate, seconds since 1970; only with TLS.";
 
     SERVING: Gauge "serving" "1 if the member serves: as a primary that answers, or as a backup that hears from one.";
+    READY: Gauge "ready" "1 if /readyz answers 200.";
     ROLE: Gauge "role" "1 for the member's role in its view, 0 for the others.";
     VIEW: Gauge "view" "Number of the last view that the member knows; 0 before the cluster is bootstrapped.";
     VIEW_CHANGES: Counter "view_changes_total" "Views that the member has learned of.";

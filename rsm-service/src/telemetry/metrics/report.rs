@@ -4,11 +4,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use rsm::{Handle, MemberId, SlotState, Status};
+use wire::Tls;
 use wire::status::Role;
 
 use super::counters::ConnectionCounters;
 use super::families::*;
 use super::page::Page;
+use crate::expiry;
 use crate::status::{MemberWatch, own_role};
 
 /// The replica thread begins a round every few milliseconds. If it has begun none for this long,
@@ -46,6 +48,7 @@ pub(crate) struct Probe<F> {
     pub(crate) counters: Arc<ConnectionCounters>,
     pub(crate) watch: Arc<MemberWatch>,
     pub(crate) started: SystemTime,
+    pub(crate) tls: Option<Tls>,
     /// Empty until the store is open.
     pub(crate) handle: OnceLock<Handle>,
     pub(crate) families: F,
@@ -65,14 +68,21 @@ impl<F: Families> Probe<F> {
         }
     }
 
-    /// Whether the member serves in its role, in one line.
+    /// Whether the cluster can rely on this member, in one line. A rolling restart stops the next
+    /// member as soon as this is true, so the member must count for commits and have the data.
     pub(crate) fn readiness(&self) -> Result<String, String> {
         self.health()?;
-        let Some(handle) = self.handle.get() else { return Err("not ready: opening the store".into()) };
+        self.ready_status().map(|status| status_text(&status)).map_err(|reason| format!("not ready: {reason}"))
+    }
+
+    fn ready_status(&self) -> Result<Arc<Status>, String> {
+        let handle = self.handle.get().ok_or("opening the store")?;
+        self.tls.iter().try_for_each(expiry::check)?;
         let status = handle.status();
         match &status.waits_for {
-            None => Ok(status_text(&status)),
-            Some(reason) => Err(format!("not ready: {reason}")),
+            Some(reason) => Err(reason.clone()),
+            None if !status.is_in_sync() => Err(format!("copies the state: {}", status_text(&status))),
+            None => Ok(status),
         }
     }
 
@@ -99,8 +109,12 @@ impl<F: Families> Probe<F> {
         let (version, member) = (env!("CARGO_PKG_VERSION"), self.member.to_string());
         let own = [("version", version), ("member", member.as_str()), ("cluster", &self.cluster)];
         page.facts(&INFO, &[&own[..], &[("durability", self.watch.mode()), ("medium", medium)]].concat());
-        let started = self.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        page.value(&START, started.as_secs_f64());
+        let seconds = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        page.value(&START, seconds(self.started));
+        page.value(&READY, u8::from(self.readiness().is_ok()));
+        let limits =
+            self.tls.iter().map(Tls::validity).flat_map(|valid| [("start", *valid.start()), ("end", *valid.end())]);
+        page.labelled(&CERTIFICATE, "limit", limits.map(|(limit, time)| (limit, seconds(time))));
         page.value(&MEMORY, resident_bytes());
         page.value(&LINES_DROPPED, daemon::output::dropped_lines());
     }

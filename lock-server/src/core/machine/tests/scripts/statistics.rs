@@ -1,6 +1,6 @@
 //! Statistics of the executed ops.
 
-use lock_protocol::{Command, Outcome};
+use lock_protocol::{Command, LockValue, Outcome, Publish};
 
 use super::{S, Script, X, name, token};
 use crate::core::machine::{Durations, Op};
@@ -70,4 +70,26 @@ fn after_a_restore_the_counts_continue_and_include_the_current_waiters() {
     assert_eq!((script.machine.statistics().waiters, script.machine.statistics().opened), (3, 4));
     script.restart_from_snapshot();
     assert_eq!((script.machine.statistics().waiters, script.machine.statistics().opened), (3, 0));
+}
+
+#[test]
+fn a_revoke_ages_while_its_lock_stays_with_one_holder_that_has_no_value() {
+    let mut script = Script::new();
+    let all = [1, 2, 3].map(|nonce| script.open(nonce, 60_000));
+    let ages_ms = |script: &Script| {
+        let revokes = script.machine.outstanding_revokes(None, 9);
+        revokes.iter().filter_map(|revoke| Some(script.machine.revoke_age(revoke)?.as_millis())).collect::<Vec<_>>()
+    };
+    let [job, leader] = ["job", "leader"].map(|lock| token(&script.acquire(all[0], lock, X)));
+    let value = LockValue::new("host:8080").expect("a value");
+    script.apply(&Op::Publish(Publish { session: all[0], name: name("leader"), token: leader, number: 1, value }));
+    script.pass(100, &all);
+    for (session, lock) in [(all[1], "job"), (all[2], "job"), (all[1], "leader")] {
+        assert_eq!(script.acquire(session, lock, X), Outcome::Queued);
+    }
+    script.pass(300, &all);
+    assert_eq!(ages_ms(&script), [300]);
+    script.release(all[0], "job", job, None);
+    script.pass(100, &all);
+    assert_eq!(ages_ms(&script), [100], "the queue has moved");
 }

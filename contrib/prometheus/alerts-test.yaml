@@ -1,0 +1,232 @@
+# Tests of the alerts: promtool test rules alerts-test.yaml
+#
+# Each check lists all alerts that fire at its time. `a` and `b` are clusters.
+rule_files: [alerts.yaml]
+evaluation_interval: 30s
+tests:
+  - name: one of two clusters is down
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1 1 stale}
+      - {series: 'plumeria_serving{job="a", instance="a2"}', values: 1 1 stale}
+      - {series: 'plumeria_serving{job="b", instance="b1"}', values: 1x30}
+    promql_expr_test:
+      - expr: &firing group by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaNoMetrics", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaNoMetrics", job="a"}', value: 1}
+
+  - name: no cluster has ever reported
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_locks{job="a", instance="a1"}', values: 0}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaNoMetrics"}', value: 1}
+
+  - name: one of two clusters has no majority
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1 0x9}
+      - {series: 'plumeria_serving{job="b", instance="b1"}', values: 1x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 0m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaNotServing", job="a"}', value: 1}
+          - {labels: '{alertname="PlumeriaMemberNotServing", job="a"}', value: 1}
+
+  - name: a member is unreachable for some minutes
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_members{job="a", instance="a1", standing="unreachable"}', values: 0 1x3 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaMemberUnreachable", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: []
+
+  - name: a learner does not catch up
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_members{job="a", instance="a1", standing="learner"}', values: 1x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaMemberNotInSync", job="a"}', value: 1}
+
+  - name: the log fills up
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_log_bytes{job="a", instance="a1"}', values: 50 50 70x9}
+      - {series: 'plumeria_log_capacity_bytes{job="a", instance="a1"}', values: 100x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaLogFull", job="a"}', value: 1}
+
+  - name: one fail-over, and later many
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_view_changes_total{job="a", instance="a1"}', values: 1 2x14 3+1x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 22m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaPrimaryUnstable", job="a"}', value: 1}
+
+  - name: flushes become slow
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_flush_seconds_bucket{job="a", instance="a1", le="0.01"}', values: 0+100x10 1000x19}
+      - {series: 'plumeria_flush_seconds_bucket{job="a", instance="a1", le="1"}', values: 0+100x30}
+      - {series: 'plumeria_flush_seconds_bucket{job="a", instance="a1", le="+Inf"}', values: 0+100x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaDiskSlow", job="a"}', value: 1}
+
+  - name: the disk returns damaged data
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_scrub_findings_total{job="a", instance="a1"}', values: 0 0 1x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaDiskDamaged", job="a"}', value: 1}
+
+  - name: certificates for a year with 31 and 29 days left
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_certificate_validity_seconds{job="a", instance="a1", limit="start"}', values: -30000000x9}
+      - {series: 'plumeria_certificate_validity_seconds{job="a", instance="a1", limit="end"}', values: 2678400 2678400 2505600x7}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaCertificateExpiring", job="a"}', value: 1}
+
+  - name: a certificate for 20 minutes
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_certificate_validity_seconds{job="a", instance="a1", limit="start"}', values: 0x30}
+      - {series: 'plumeria_certificate_validity_seconds{job="a", instance="a1", limit="end"}', values: 1200x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaCertificateExpiring", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaCertificateExpiring", job="a"}', value: 1}
+          - {labels: '{alertname="PlumeriaCertificateExpired", job="a"}', value: 1}
+
+  - name: a restored cluster waits
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_refuses_sessions{job="a", instance="a1", reason="restore"}', values: 1x4 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaSessionsRefused", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: []
+
+  - name: a client dies with locks that wait for their recovery
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_tenures_lost_total{job="a", instance="a1"}', values: 0 0 3x20}
+      - {series: 'plumeria_dead_sessions{job="a", instance="a1", waits_for="recoverer"}', values: 0 0 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaLocksLost", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaRecoveryMissing", job="a"}', value: 1}
+
+  - name: a candidate waits for a leader in an idle cluster
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_waiters{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_grants_total{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_oldest_revoke_seconds{job="a", instance="a1"}', values: 0x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: []
+
+  - name: one lock is stuck in a busy cluster
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_waiters{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_grants_total{job="a", instance="a1"}', values: 0+1000x30}
+      - {series: 'plumeria_oldest_revoke_seconds{job="a", instance="a1"}', values: 0+60x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaLockStuck", job="a"}', value: 1}

@@ -1,0 +1,56 @@
+//! Why a primary that serves opens no sessions, for its status and its metrics.
+
+use std::fmt;
+use std::time::Duration;
+
+use rsm::Status;
+
+use crate::shell::application::Pulse;
+
+/// A reason for which the primary refuses new sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// The cluster was restored, and leases of the old cluster can last for this time.
+    Restore(Duration),
+    LogFull,
+    SessionLimit,
+}
+
+impl Obstacle {
+    /// Values of the label `reason`.
+    pub(crate) const LABELS: [&str; 3] = ["restore", "log_full", "session_limit"];
+
+    /// Returns `None` if this member opens sessions, or does not serve as primary.
+    pub(crate) fn find(pulse: &Pulse, status: &Status) -> Option<Obstacle> {
+        pulse.serving?;
+        let log_full = (!status.has_room()).then_some(Obstacle::LogFull);
+        let session_limit = pulse.is_at_session_limit.then_some(Obstacle::SessionLimit);
+        pulse.restore_wait.map(Obstacle::Restore).or(log_full).or(session_limit)
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        let [restore, log_full, session_limit] = Obstacle::LABELS;
+        match self {
+            Obstacle::Restore(_) => restore,
+            Obstacle::LogFull => log_full,
+            Obstacle::SessionLimit => session_limit,
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::Restore(wait) => write!(
+                f,
+                "opens no sessions for {} s: restored from a backup, and leases of the old cluster may still run",
+                wait.as_millis().div_ceil(1000)
+            ),
+            Obstacle::LogFull => f.write_str(
+                "opens no sessions and grants no locks: the log is full until a snapshot is written; check the free \
+                 space on the members' disks",
+            ),
+            Obstacle::SessionLimit => f.write_str("opens no sessions: the limit on sessions is reached"),
+        }
+    }
+}

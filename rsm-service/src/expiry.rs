@@ -1,0 +1,76 @@
+//! The end of a member's certificate.
+//!
+//! Open connections outlive their certificates. So a member with an expired certificate serves
+//! until a connection breaks, and nothing else would show the fault before that.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant, SystemTime};
+
+use wire::Tls;
+
+use crate::certificates::DAY;
+
+/// Longest time before the end at which warnings begin. `contrib/prometheus/alerts.yaml` has the same
+/// rule.
+const NOTICE_MAX: Duration = DAY.saturating_mul(30);
+/// Warnings begin no earlier than in the last quarter of the validity. Tools that renew
+/// certificates automatically do so before that.
+const NOTICE_PART: u32 = 4;
+/// Time between two equal warnings.
+const WARNING_INTERVAL: Duration = DAY;
+/// Time between two looks at the clock.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Checks that others accept the certificate.
+///
+/// # Errors
+/// One line says that it has expired.
+pub(crate) fn check(tls: &Tls) -> Result<(), String> {
+    let end = *tls.validity().end();
+    if SystemTime::now() <= end { Ok(()) } else { Err(expired(end)) }
+}
+
+/// Logs a warning each day while the certificate is near its end or has expired.
+pub(crate) async fn warn_in_advance(tls: Tls) {
+    let mut logged: Option<(String, Instant)> = None;
+    loop {
+        let is_new =
+            |line: &String| logged.as_ref().is_none_or(|(last, at)| last != line || at.elapsed() >= WARNING_INTERVAL);
+        if let Some(line) = warning(&tls.validity(), SystemTime::now()).filter(is_new) {
+            tracing::warn!("{line}");
+            logged = Some((line, Instant::now()));
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn warning(validity: &RangeInclusive<SystemTime>, now: SystemTime) -> Option<String> {
+    let end = *validity.end();
+    let Ok(left) = end.duration_since(now) else { return Some(expired(end)) };
+    let notice = NOTICE_MAX.min(end.duration_since(*validity.start()).unwrap_or_default() / NOTICE_PART);
+    (left < notice).then(|| {
+        let end = humantime::format_rfc3339_seconds(end);
+        format!("the certificate of this member expires at {end}; renew it, and those of the clients")
+    })
+}
+
+fn expired(end: SystemTime) -> String {
+    let end = humantime::format_rfc3339_seconds(end);
+    format!("the certificate of this member expired at {end}, so new connections fail; renew it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_begin_30_days_before_the_end_or_in_the_last_quarter_of_a_short_validity() {
+        let day = |number: u32| SystemTime::UNIX_EPOCH + number * DAY;
+        for (days, last_quiet) in [(365, 335), (8, 6)] {
+            let on = |number| warning(&(day(0)..=day(days)), day(number));
+            assert_eq!(on(last_quiet), None);
+            assert!(on(last_quiet + 1).expect("a warning").contains("expires at"));
+            assert!(on(days + 1).expect("a warning").contains("expired at"));
+        }
+    }
+}
