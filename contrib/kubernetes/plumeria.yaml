@@ -14,7 +14,8 @@
 #
 #   LOCK_ENDPOINTS=plumeria-1.plumeria:7101,plumeria-2.plumeria:7101,plumeria-3.plumeria:7101
 #
-# To add a member, first follow docs/members.md, then raise `replicas`.
+# To add a member, put its certificate into the secret, follow docs/members.md, add it to
+# LOCK_SERVER_CLUSTER, and raise `replicas`. After you remove the last member, lower `replicas`.
 ---
 # Gives each member a name of its own. Clients find the primary themselves.
 apiVersion: v1
@@ -72,17 +73,16 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Two members on one node would fail together. For a test on a single node, write
-      # ScheduleAnyway.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: plumeria}
+      # Two members on one node would fail together. For a test on fewer than three nodes, remove this.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: plumeria}
       containers:
         - name: lock-server
-          image: plumeria:0.1.0
+          image: plumeria:0.1.2
           # Replaces the arguments of the image, which name a configuration file.
           command: [/usr/bin/lock-server]
           env:
@@ -91,8 +91,9 @@ spec:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - name: LOCK_SERVER_CLUSTER
               value: 1=plumeria-1.plumeria:7101,2=plumeria-2.plumeria:7101,3=plumeria-3.plumeria:7101
-            - {name: LOCK_SERVER_LISTEN, value: "0.0.0.0:7101"}
-            - {name: LOCK_SERVER_METRICS_LISTEN, value: "0.0.0.0:7111"}
+            # [::] accepts IPv4 and IPv6. If the kernel of the nodes has no IPv6, write 0.0.0.0.
+            - {name: LOCK_SERVER_LISTEN, value: "[::]:7101"}
+            - {name: LOCK_SERVER_METRICS_LISTEN, value: "[::]:7111"}
             - {name: LOCK_SERVER_DATA_DIR, value: /var/lib/plumeria/data}
             - {name: LOCK_SERVER_TLS_CA, value: /etc/plumeria/tls/ca.crt}
             - {name: LOCK_SERVER_TLS_CERT, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).crt}
@@ -110,6 +111,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+          # A rolling update stops the next member when this one has caught up.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
