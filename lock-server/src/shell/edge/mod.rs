@@ -1,5 +1,6 @@
 //! The connections of clients: their requests, and the calls of this member to them.
 
+pub(crate) mod access;
 mod next_primary;
 mod owners;
 mod service;
@@ -19,10 +20,10 @@ use crate::core::primary::{RetryerEvent, RevokerEvent};
 use crate::shell::application::{LockApplication, Pulse};
 use crate::shell::backup::Backups;
 use crate::shell::callbacks::Callbacks;
+use crate::shell::edge::access::{Access, Caller};
 use crate::shell::edge::owners::{CertificateNames, Owners};
 use crate::shell::edge::service::Service;
 use crate::shell::metrics::Counters;
-use crate::shell::options::access::{Access, Caller};
 use crate::shell::outlet::Outlet;
 use crate::shell::tick::{KeepAlives, not_serving};
 use crate::shell::watches::Watches;

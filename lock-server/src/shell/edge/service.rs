@@ -25,8 +25,8 @@ use crate::core::primary::answers;
 use crate::shell::activity::activity;
 use crate::shell::admission::Obstacle;
 use crate::shell::application::LockApplication;
+use crate::shell::edge::access::{Action, Caller};
 use crate::shell::metrics::Request;
-use crate::shell::options::access::{Action, Caller};
 
 /// The handler of one request.
 #[derive(Clone)]

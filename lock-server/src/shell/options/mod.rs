@@ -1,5 +1,4 @@
-//! The command line, the settings of a lock server, and its access rules.
+//! The command line and the settings of a lock server.
 
-pub(crate) mod access;
 pub(crate) mod flags;
 pub(crate) mod settings;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rsm_service::{MemberSettings, ServeFlags};
 
-use crate::shell::options::access::Access;
+use crate::shell::edge::access::Access;
 use crate::shell::program::PROGRAM;
 
 /// Combines flags, variables and the configuration file, in this order of precedence.

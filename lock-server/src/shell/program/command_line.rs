@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use rsm_service::{EXIT_FAULT, ServeFlags};
 
-use crate::shell::options::access::Access;
+use crate::shell::edge::access::Access;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
 use crate::shell::program::{PROGRAM, dev, help_files, restore};
