@@ -7,12 +7,12 @@
 //! releases that can work together. Some of them are replaced by clearer ones here; see
 //! `REWORDED`.
 
-use lock_protocol::{
-    ForcedGrant, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal, SUBMISSION_MAX_REQUESTS, Submission,
-};
-use rsm::{MemberId, Rejection, View, limits::COMMAND_MAX_BYTES};
+use lock_protocol::{ForcedGrant, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal};
+use rsm::{MemberId, Rejection, View};
 
-use crate::core::machine::{Op, Reply};
+#[doc(hidden)]
+pub use super::commands::{bounded, command, commands};
+use crate::core::machine::Reply;
 
 /// Parts of texts in replies, and what clients see instead.
 const REWORDED: [(&str, &str); 5] = [
@@ -38,39 +38,6 @@ const REWORDED: [(&str, &str); 5] = [
 /// Replaces parts of a text as listed in [`REWORDED`].
 fn reword(text: String) -> String {
     REWORDED.iter().fold(text, |text, (old, new)| text.replace(old, new))
-}
-
-/// Checks that a submission is not too large.
-///
-/// # Errors
-/// It has too many requests.
-pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
-    match submission.requests.len() <= SUBMISSION_MAX_REQUESTS {
-        true => Ok(()),
-        false => Err(Refusal::Invalid(format!("a submission has at most {SUBMISSION_MAX_REQUESTS} requests"))),
-    }
-}
-
-/// The commands of a submission, in order.
-///
-/// # Errors
-/// It has too many requests.
-pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
-    bounded(&submission)?;
-    let Submission { session, floor, requests } = submission;
-    Ok(requests.into_iter().map(|request| Op::Request { session, floor, request }.encode()).collect())
-}
-
-/// The op as a command.
-///
-/// # Errors
-/// It is too large.
-pub fn command(op: &Op) -> Result<Vec<u8>, Refusal> {
-    let command = op.encode();
-    match command.len() <= COMMAND_MAX_BYTES {
-        true => Ok(command),
-        false => Err(Refusal::Invalid(format!("a request has at most {COMMAND_MAX_BYTES} bytes"))),
-    }
 }
 
 /// The outcomes of a submission. If a command has no outcome, the whole submission gets an error.

@@ -11,6 +11,7 @@
 //!   grants             ─▶ Retryer ──▶ calls to waiters
 //!   machine's effects  ─▶ news() ───▶ Revoker, Retryer
 //!   machine's changes  ─▶ ChangeLog ▶ answers to watchers
+//!   requests           ─▶ commands ─▶ the replica
 //!   replies, rejections ▶ answers ──▶ clients
 //! ```
 //!
@@ -23,6 +24,7 @@
 
 pub mod answers;
 mod change_log;
+pub mod commands;
 mod raw_time;
 mod retryer;
 mod revoker;

@@ -21,7 +21,7 @@ use tracing::Instrument;
 use super::Edge;
 use super::owners::CertificateNames;
 use crate::core::machine::Op;
-use crate::core::primary::answers;
+use crate::core::primary::{answers, commands};
 use crate::shell::activity::activity;
 use crate::shell::admission::Obstacle;
 use crate::shell::application::LockApplication;
@@ -237,12 +237,12 @@ impl Service {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
         let acquires = counters.commands(submission.requests.iter().map(|request| &request.command));
-        counters.answer(answers::bounded(&submission))?;
+        counters.answer(commands::bounded(&submission))?;
         counters.answer(self.check_owner(submission.session).await)?;
         let denied = self.caller.denied(&submission.requests);
         let mut places = denied.iter();
         submission.requests.retain(|_| places.next().is_some_and(Option::is_none));
-        let commands = counters.answer(answers::commands(submission))?;
+        let commands = counters.answer(commands::commands(submission))?;
         let executed = counters.answer(answers::outcomes(self.edge.handle.submit_all(commands).await))?;
         let outcomes = answers::in_place(denied, executed);
         counters.outcomes(&outcomes);
@@ -272,7 +272,7 @@ impl Service {
     async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
-        let command = answers::command(&op)?;
+        let command = commands::command(&op)?;
         self.edge.handle.submit(command, false).await.map_err(answers::refusal_of)
     }
 }
