@@ -32,6 +32,7 @@
 mod calls;
 mod certificate_files;
 pub mod certificates;
+mod compat;
 mod connections;
 #[cfg(feature = "break-points")]
 mod control;

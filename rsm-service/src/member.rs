@@ -87,12 +87,6 @@ impl ServeError {
             ServeError::NotLoopback { .. } => false,
         }
     }
-
-    /// See [`ServeError::is_temporary`].
-    #[deprecated = "use is_temporary"]
-    pub fn may_pass(&self) -> bool {
-        self.is_temporary()
-    }
 }
 
 impl MemberSettings {

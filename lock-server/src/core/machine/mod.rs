@@ -69,6 +69,7 @@
 
 mod apply;
 mod changes;
+mod compat;
 mod effects;
 mod force;
 mod limits;
@@ -96,6 +97,8 @@ mod window;
 mod tests;
 
 pub use apply::Machine;
+#[expect(deprecated, reason = "the name was released")]
+pub use compat::KeptCounts;
 pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
@@ -103,7 +106,3 @@ pub use op::{FormatError, Op, Reply};
 pub use retained::RetainedCounts;
 pub use statistics::{DURATION_BOUNDS_US, Durations, Statistics};
 pub use sweep::SWEEP_MAX_STEPS;
-
-/// An alias of [`RetainedCounts`].
-#[deprecated = "use RetainedCounts"]
-pub type KeptCounts = RetainedCounts;

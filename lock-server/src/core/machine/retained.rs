@@ -193,12 +193,6 @@ impl Machine {
         counts
     }
 
-    /// An alias of [`Machine::retained_counts`].
-    #[deprecated = "use retained_counts"]
-    pub fn kept_counts(&self) -> RetainedCounts {
-        self.retained_counts()
-    }
-
     pub(super) fn on_read_retained(&self, after: Option<SessionId>, limit: u32) -> QueryAnswer {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).clamp(1, PAGE_MAX_ENTRIES);
         let mut retained = self.sessions.retaining_after(after).map(|(id, session, retention)| RetainedLocks {
