@@ -13,7 +13,8 @@
 //! - One socket accepts members, clients and callback connections. The first frame of a connection
 //!   says which of them it is.
 //! - The **edge** turns each request into an op, waits until the op is executed, and returns the
-//!   answer. It keeps no state between requests.
+//!   answer. It checks the access rules first. Between requests, it remembers which certificate owns
+//!   each session.
 //! - The **ticker** advances service time and renews leases.
 //! - The **revoker** tells the holders of a lock that another client wants it. It repeats the
 //!   message until the lock is released.

@@ -158,15 +158,15 @@ impl Application for LockApplication {
     }
 
     fn executed(&mut self) {
-        let News { revokes, crowds, has_lost, grants, notices } = news(self.machine.take_effects());
-        let asked = revokes.len() + crowds.iter().map(|(_, holders)| holders).sum::<usize>();
+        let News { revokes, crowds: widely_held, has_lost, grants, notices } = news(self.machine.take_effects());
+        let asked = revokes.len() + widely_held.iter().map(|(_, holders)| holders).sum::<usize>();
         if asked > 0 {
             self.outlets.counters.revokes(asked);
         }
         self.outlets.retryer.give_all(grants, RetryerEvent::Granted);
         self.outlets.revoker.give_all(notices, RevokerEvent::Notices);
         self.outlets.revoker.give_all(revokes, RevokerEvent::Revokes);
-        self.outlets.revoker.give_all(crowds.into_iter().map(|(name, _)| name).collect(), RevokerEvent::Crowds);
+        self.outlets.revoker.give_all(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::Crowds);
         if has_lost {
             self.outlets.revoker.lose();
         }

@@ -43,7 +43,7 @@ pub enum Effect {
     },
     /// A widely held lock has to be given up. [`Machine::outstanding_revokes`] names its holders.
     Crowd {
-        /// The lock.
+        /// Name of the widely held lock.
         name: LockName,
         /// Number of holders.
         holders: usize,
@@ -55,7 +55,7 @@ pub enum Effect {
     Granted {
         /// The new holder.
         session: SessionId,
-        /// The lock.
+        /// Name of the granted lock.
         name: LockName,
         /// Number of the acquire, or of the release with the requeue.
         acquire: RequestNumber,
@@ -67,9 +67,9 @@ pub enum Effect {
     /// An operator took a lock by force. Cannot be derived again, but each answer to a keep-alive
     /// reports it.
     Forced {
-        /// The holder.
+        /// Session that held the lock.
         session: SessionId,
-        /// The lock.
+        /// Name of the lock that was taken.
         name: LockName,
         /// Fencing token of the grant.
         token: FencingToken,
@@ -87,9 +87,9 @@ pub enum Effect {
 /// A grant that has to be given up or downgraded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revoke {
-    /// The holder.
+    /// Session that holds the lock.
     pub session: SessionId,
-    /// The lock.
+    /// Name of the lock that others wait for.
     pub name: LockName,
     /// Fencing token of the grant.
     pub token: FencingToken,

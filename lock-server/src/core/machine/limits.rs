@@ -23,7 +23,7 @@ const _: () = assert!(ENTRIES_MAX * ENTRY_MAX_BYTES < rsm::limits::SNAPSHOT_MAX_
 /// these are at most 6.4 million outcomes of about 60 bytes.
 pub(super) const WINDOW_WITHOUT_ROOM: u64 = 64;
 
-/// The limits.
+/// Limits on the size of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Most sessions, including dead ones that are not swept yet.

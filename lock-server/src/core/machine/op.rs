@@ -22,11 +22,11 @@ pub enum Op {
     Open(Open),
     /// Executes a session's request once. Reply: `Outcome`.
     Request {
-        /// The session.
+        /// Session that sent the request.
         session: SessionId,
         /// The client's floor when it sent the request.
         floor: RequestNumber,
-        /// The request.
+        /// The command with its request number.
         request: Request,
     },
     /// Advances service time, then renews leases. Reply: `Ticked` or `TickedForced`.
@@ -42,7 +42,7 @@ pub enum Op {
     /// Ends a session. Reply: `Closed`, even if it has ended before; `Refused` if its death may
     /// require a recovery.
     Close {
-        /// The session.
+        /// Session to end.
         session: SessionId,
     },
     /// Answers a query. Reply: `Answer`.
@@ -54,7 +54,7 @@ pub enum Op {
     OpenWith(OpenWith),
     /// Ends a session in the given way. Reply: `Closed`, even if it has ended before.
     End {
-        /// The session.
+        /// Session to end.
         session: SessionId,
         /// Whether its locks were flushed.
         end: SessionEnd,
@@ -63,7 +63,7 @@ pub enum Op {
     Recovery(RecoveryReport),
     /// Frees a retained lock, whatever it waits for. Reply: `Forced`.
     ForceKept {
-        /// The lock.
+        /// Name of the retained lock.
         name: LockName,
         /// The fencing token of the dead session's grant.
         token: FencingToken,

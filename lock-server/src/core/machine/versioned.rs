@@ -35,7 +35,7 @@ pub(super) trait Object<K> {
     fn write(&self, key: &K, format: Format, bytes: &mut Vec<u8>);
 }
 
-/// The map.
+/// An ordered map that a snapshot can read in parts while it changes.
 #[derive(Clone, Debug)]
 pub(super) struct Versioned<K, V> {
     objects: BTreeMap<K, V>,

@@ -62,7 +62,7 @@ struct Watch<N> {
 /// The result of one step of a fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetched<N> {
-    /// The answer.
+    /// The fetch can be answered now.
     Answer(Changes),
     /// No change of the prefix up to this position. The log has more changes to look at.
     More(WatchPosition),
@@ -156,10 +156,10 @@ impl<N: Clone> ChangeLog<N> {
         };
         watch.fetched = now;
         let number = watch.number;
-        let kept = first.max(watch.from)..=next;
+        let stored = first.max(watch.from)..=next;
         let position = match position.next {
-            at if kept.contains(&at) => at,
-            _ if goes_on => *kept.start(),
+            at if stored.contains(&at) => at,
+            _ if goes_on => *stored.start(),
             _ => return Fetched::Answer(Changes::Lost),
         };
         let notifier = watch.notifier.clone();

@@ -77,7 +77,7 @@ pub enum Action {
 /// A page of a session's revokes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The session.
+    /// Session whose revokes are wanted.
     pub session: SessionId,
     /// The last name of the previous page; `None` for the first page.
     pub after: Option<LockName>,

@@ -102,7 +102,8 @@ impl<A> Default for Ticker<A> {
 }
 
 impl<A> Ticker<A> {
-    /// A keep-alive has arrived. The next tick that is closed renews its session.
+    /// A keep-alive has arrived. The tick op from the next call of [`Ticker::close`] renews its
+    /// session.
     pub fn take_in(&mut self, keep_alive: KeepAlive, who: A) {
         self.waiting.push(Waiting { keep_alive, who });
     }

@@ -110,8 +110,8 @@ impl Primary {
         let reply = self.machine.apply(self.op, &op.encode());
         let news = news(self.machine.take_effects());
         self.revoker.on_event(self.now, RevokerEvent::Revokes(news.revokes));
-        let crowds = news.crowds.into_iter().map(|(name, _)| name).collect();
-        self.revoker.on_event(self.now, RevokerEvent::Crowds(crowds));
+        let widely_held = news.crowds.into_iter().map(|(name, _)| name).collect();
+        self.revoker.on_event(self.now, RevokerEvent::Crowds(widely_held));
         if news.has_lost {
             self.revoker.on_event(self.now, RevokerEvent::Lost);
         }

@@ -94,7 +94,7 @@ impl LockService for Service {
         let work = async {
             self.caller.may_ask(&query)?;
             // This limits queries. Other requests do not wait for them.
-            let _place = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+            let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
             answers::answer(&self.submit_one(Op::Read(query)).await?)
         };
         self.count(Request::Query, work).await
@@ -104,7 +104,7 @@ impl LockService for Service {
         let (name, op) = (force.name.clone(), force.token.0);
         let work = async {
             self.caller.may(Action::ForceRelease, force.name.as_str())?;
-            let _place = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+            let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
             answers::forced(&self.submit_one(Op::ForceRelease(force)).await?)
         };
         let ended = self.count(Request::ForceRelease, work).await;
@@ -170,7 +170,7 @@ impl LockService for Service {
         self.call.large.take().await;
         let work = async {
             self.caller.may(Action::List, &read.prefix)?;
-            let _place = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+            let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
             // This op changes nothing. When it is executed, this member is still the primary, and
             // its state is not older than the call.
             answers::answer(&self.submit_one(Op::Read(Query::Kept { after: None, limit: 1 })).await?)?;

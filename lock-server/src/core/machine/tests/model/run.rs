@@ -355,7 +355,7 @@ impl Run {
             forced.sort();
             assert_eq!(told.collect::<Vec<_>>(), forced, "the notices are the unconfirmed forced grants");
         }
-        let (mut granted, mut told, mut crowds) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut granted, mut told, mut widely_held) = (Vec::new(), Vec::new(), BTreeSet::new());
         for effect in self.primary.take_effects() {
             match effect {
                 Effect::Granted { session, name, acquire, token, others_waiting } => {
@@ -375,7 +375,7 @@ impl Run {
                     granted.push(ModelEntry { name, session: session.0, mode: held.mode, acquire, token, set });
                 }
                 Effect::Revoke { revoke, .. } => told.push(revoke),
-                Effect::Crowd { name, .. } => drop(crowds.insert(name)),
+                Effect::Crowd { name, .. } => drop(widely_held.insert(name)),
                 Effect::Lost => panic!("there are few of them"),
                 Effect::Forced { session, name, token } => {
                     let forced = self.model.forced(session.0, &name).expect("it was forced");
@@ -395,7 +395,7 @@ impl Run {
         let asked = self.model.revokes();
         for revoke in asked.iter().filter(|revoke| !self.asked.contains(revoke)) {
             assert!(
-                told.contains(revoke) || crowds.contains(&revoke.name),
+                told.contains(revoke) || widely_held.contains(&revoke.name),
                 "{revoke:?} is new, and no effect reports it"
             );
         }
