@@ -4,12 +4,14 @@
 //! end of its reported validity if that is earlier. This also holds for a client that was killed or
 //! cut off. The session of a killed client may end at any time after the validity of its last
 //! guard. Until the session ends, the service may grant its open calls.
+//!
+//! The latest validity that a guard reported is also recorded as its promise.
 
 use std::collections::BTreeMap;
 
 use lock_client::{FencingToken, Mode, SessionId};
 
-use super::diary::Said;
+use super::diary::{Ask, Said};
 use crate::linearizability::locks::{Call, Guard, History, Recorder};
 
 /// A call without an answer, or a guard that is not dropped.
@@ -79,7 +81,7 @@ impl Calls {
                     call.withdrawn_at(at);
                 }
             }
-            Said::Valid { op, until } => {
+            Said::Valid { op, until } | Said::Ask(Ask { op, until, .. }) => {
                 if let Some(UnderWay::Held(held)) = self.under_way.get_mut(&(client, op)) {
                     held.until = held.until.max(until);
                 }
@@ -92,10 +94,11 @@ impl Calls {
             Said::Dropped { op, at } => {
                 if let Some(UnderWay::Held(held)) = self.under_way.remove(&(client, op)) {
                     let last_valid = held.last_valid();
+                    held.guard.promised(held.until, held.freed);
                     held.guard.lapsed_at(last_valid, at);
                 }
             }
-            Said::Opened { .. } | Said::Ask(_) | Said::Trouble(_) | Said::Ended => {}
+            Said::Opened { .. } | Said::Trouble(_) | Said::Ended => {}
         }
     }
 
@@ -119,6 +122,7 @@ impl Calls {
                     let last: &mut u64 = promised.entry(held.session).or_default();
                     *last = held.last_valid().max(*last);
                     let last_valid = held.last_valid();
+                    held.guard.promised(held.until, held.freed);
                     held.guard.lost(last_valid);
                 }
             }
@@ -166,8 +170,8 @@ mod tests {
 
     #[test]
     fn a_grant_before_the_lease_of_a_killed_holder_ends_is_found() {
-        let violation = judged(&[(1, true, 5, (10, 90), None), (2, true, 6, (89, 200), None)]).expect_err("held twice");
-        assert!(violation.contains("\"campaign/7\" is held twice"), "{violation}");
+        let violation = judged(&[(1, true, 5, (10, 90), None), (2, true, 6, (89, 200), None)]).expect_err("too early");
+        assert!(violation.contains("\"campaign/7\" was granted against a promise"), "{violation}");
         assert_eq!(judged(&[(1, true, 5, (10, 90), None), (2, true, 6, (91, 200), None)]), Ok(()));
         assert!(judged(&[(1, false, 5, (10, 90), None), (2, true, 6, (50, 200), None)]).is_err());
         assert!(judged(&[(1, true, 5, (10, 90), None), (2, false, 6, (50, 200), None)]).is_err());

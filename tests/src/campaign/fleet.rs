@@ -47,6 +47,7 @@ impl Books {
         let mut book = self.open();
         match said {
             Said::Ask(ask) => {
+                book.calls.enter(client, said);
                 let now = monotonic().as_nanos() as u64;
                 let value = book.stores.serve(client, ask, now).unwrap_or_else(|why| {
                     book.violation.get_or_insert(why);

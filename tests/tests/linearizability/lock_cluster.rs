@@ -74,14 +74,18 @@ impl User {
         let mut last_valid = Recorder::now();
         let held = call.granted(guard.token());
         self.course.grants.fetch_add(1, Ordering::Relaxed);
+        let mut until = 0;
         for _ in 0..1 + self.chance.next_u64() % 50 {
             // An invalid guard never becomes valid again. If it is valid after the clock was read,
             // it was valid at that time too.
             let now = Recorder::now();
-            if guard.is_valid() {
+            let left = guard.valid_for();
+            if !left.is_zero() {
                 last_valid = now;
+                until = until.max(now + left.as_nanos() as u64);
             }
         }
+        held.promised(until, Some(Recorder::now()));
         held.lapsed(last_valid);
         drop(guard);
     }

@@ -14,6 +14,7 @@ use lock_protocol::Mode;
 
 use super::View;
 use super::operation::{Action, Answer, History, Operation};
+use super::promises::Promise;
 
 /// An error, with the operations that show it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,6 +28,16 @@ pub enum CertainViolation {
         first: String,
         /// Second grant.
         second: String,
+    },
+    /// A lock was granted while an earlier guard's promise was in force.
+    #[error("lock {lock:?} was granted against a promise:\n  {promise:?}\n  {grant}")]
+    BrokenPromise {
+        /// Name of the lock.
+        lock: String,
+        /// The promise.
+        promise: Promise,
+        /// The grant that came too early.
+        grant: String,
     },
     /// The token of a grant is not greater than that of an earlier grant.
     #[error("lock {lock:?} was granted with a token that is not above {above}:\n  {grant}")]

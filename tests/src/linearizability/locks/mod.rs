@@ -18,8 +18,9 @@
 //! Mutual exclusion needs no separate check. No valid order contains a grant while another session
 //! uses the lock in a conflicting mode.
 //!
-//! [`check`] runs two passes. [`check_certain`] finds certain errors without a search, in O(n log
-//! n). The search is exact.
+//! [`check`] runs three passes. [`check_promises`] compares what guards reported as `valid_for()`
+//! with the following grants. [`check_certain`] finds certain errors without a search. Both take
+//! O(n log n). The search is exact.
 //!
 //! # Limits of this implementation
 //!
@@ -30,11 +31,13 @@
 
 mod certain;
 mod operation;
+mod promises;
 mod recorder;
 mod specification;
 
 pub use certain::{CertainViolation, check_certain};
 pub use operation::{Action, Answer, FormatError, History, Operation};
+pub use promises::{Promise, check_promises};
 pub use recorder::{Call, Guard, Recorder};
 pub use specification::View;
 
@@ -53,7 +56,7 @@ pub enum Violation {
 }
 
 impl Violation {
-    /// Whether only the search gave up. The first pass found no error.
+    /// Whether only the search gave up. The other passes found no error.
     pub fn is_undecided(&self) -> bool {
         matches!(self, Violation::Order(search::Violation::Undecided { .. }))
     }
@@ -62,9 +65,10 @@ impl Violation {
 /// Checks whether the history is linearizable.
 ///
 /// # Errors
-/// The history is not linearizable, or the search gave up. The search runs only if
-/// [`check_certain`] finds no error. Both check the locks in the order of their names.
+/// A promise was broken, the history is not linearizable, or the search gave up. The search runs
+/// only if the other passes find no error. All check the locks in the order of their names.
 pub fn check(history: &History, view: View) -> Result<(), Violation> {
+    check_promises(history)?;
     check_certain(history, view)?;
     check_order(history, view)
 }

@@ -7,6 +7,8 @@ use std::io::{self, BufRead, Write};
 use lock_protocol::Mode;
 use serde::{Deserialize, Serialize};
 
+use super::promises::Promise;
+
 /// An operation on a lock, or on a session with all its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -87,7 +89,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// A line of a file.
+/// A line of a file with an operation.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
     /// `None` for the end of a session, which concerns all its locks.
@@ -95,6 +97,13 @@ struct Line {
     lock: Option<String>,
     #[serde(flatten)]
     operation: Operation,
+}
+
+/// A line of a file with a promise.
+#[derive(Debug, Serialize, Deserialize)]
+struct PromiseLine {
+    lock: String,
+    promise: Promise,
 }
 
 /// Why a file is not a history.
@@ -113,12 +122,13 @@ pub enum FormatError {
     },
 }
 
-/// Operations by lock, in no order.
+/// Operations and promises by lock, in no order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     locks: BTreeMap<String, Vec<Operation>>,
     /// Ends of sessions.
     ends: Vec<Operation>,
+    promises: BTreeMap<String, Vec<Promise>>,
 }
 
 impl History {
@@ -144,6 +154,16 @@ impl History {
         }
     }
 
+    /// Adds the promise of a guard.
+    pub fn add_promise(&mut self, lock: impl Into<String>, promise: Promise) {
+        self.promises.entry(lock.into()).or_default().push(promise);
+    }
+
+    /// Promises of a lock's guards.
+    pub fn promises(&self, lock: &str) -> &[Promise] {
+        self.promises.get(lock).map_or(&[], Vec::as_slice)
+    }
+
     fn try_add(&mut self, lock: Option<String>, operation: Operation) -> Result<(), String> {
         if operation.returned.as_ref().is_some_and(|(returned, _)| *returned < operation.called) {
             return Err(format!("it returned before it was called: {operation}"));
@@ -160,6 +180,9 @@ impl History {
     pub fn merge(&mut self, other: History) {
         for (lock, operations) in other.locks {
             self.locks.entry(lock).or_default().extend(operations);
+        }
+        for (lock, promises) in other.promises {
+            self.promises.entry(lock).or_default().extend(promises);
         }
         self.ends.extend(other.ends);
     }
@@ -183,7 +206,7 @@ impl History {
         })
     }
 
-    /// Writes one operation per line.
+    /// Writes one operation or promise per line.
     ///
     /// # Errors
     /// Writing failed.
@@ -192,6 +215,10 @@ impl History {
         for (lock, operation) in on_locks.chain(self.ends.iter().map(|end| (None, end))) {
             let line = Line { lock: lock.cloned(), operation: operation.clone() };
             serde_json::to_writer(&mut *to, &line)?;
+            to.write_all(b"\n")?;
+        }
+        for (lock, promise) in self.promises.iter().flat_map(|(lock, all)| all.iter().map(move |one| (lock, one))) {
+            serde_json::to_writer(&mut *to, &PromiseLine { lock: lock.clone(), promise: *promise })?;
             to.write_all(b"\n")?;
         }
         to.flush()
@@ -206,8 +233,15 @@ impl History {
         let mut history = History::default();
         for (at, text) in from.lines().enumerate() {
             let wrong = |reason: String| FormatError::Line { line: at + 1, reason };
-            let line: Line = serde_json::from_str(&text?).map_err(|error| wrong(error.to_string()))?;
-            history.try_add(line.lock, line.operation).map_err(wrong)?;
+            let malformed = |error: serde_json::Error| wrong(error.to_string());
+            let value: serde_json::Value = serde_json::from_str(&text?).map_err(malformed)?;
+            if value.get("promise").is_some() {
+                let line: PromiseLine = serde_json::from_value(value).map_err(malformed)?;
+                history.add_promise(line.lock, line.promise);
+            } else {
+                let line: Line = serde_json::from_value(value).map_err(malformed)?;
+                history.try_add(line.lock, line.operation).map_err(wrong)?;
+            }
         }
         Ok(history)
     }

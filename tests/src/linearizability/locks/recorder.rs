@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use lock_protocol::{FencingToken, Mode, SessionId};
 
 use super::operation::{Action, Answer, History, Operation};
+use super::promises::Promise;
 
 /// Records one history. All clones record the same one.
 #[derive(Clone, Debug, Default)]
@@ -85,8 +86,15 @@ impl Call {
 
     /// The acquire was granted and returned at this time.
     pub fn granted_at(mut self, token: FencingToken, returned: u64) -> Guard {
+        let Action::Acquire { mode } = self.operation.action else { panic!("only an acquire is granted") };
         let lock = self.finish(Answer::Granted { token: token.0 }, returned);
-        Guard { recorder: self.recorder.clone(), lock: Some(lock), session: self.operation.session, token: token.0 }
+        Guard {
+            recorder: self.recorder.clone(),
+            lock: Some(lock),
+            session: self.operation.session,
+            token: token.0,
+            mode,
+        }
     }
 
     /// The acquire was given up or refused, and will never be granted.
@@ -129,9 +137,18 @@ pub struct Guard {
     lock: Option<String>,
     session: u64,
     token: u64,
+    mode: Mode,
 }
 
 impl Guard {
+    /// The guard reported that it is valid until this time. `dropped` is the time before its user
+    /// dropped it, or `None` if it never did.
+    pub fn promised(&self, until: u64, dropped: Option<u64>) {
+        let lock = self.lock.clone().expect("a guard ends once, by a method that consumes it");
+        let promise = Promise { session: self.session, token: self.token, mode: self.mode, until, dropped };
+        self.recorder.history_mut(|history| history.add_promise(lock, promise));
+    }
+
     /// The user drops its guard after this call.
     pub fn release(self) {
         let now = Recorder::now();

@@ -1,0 +1,79 @@
+//! Checks what guards promised against the following grants.
+//!
+//! A guard that reports `valid_for()` promises that no conflicting grant follows its own before this
+//! time has passed or its user has dropped it. The promise also holds if the guard becomes invalid
+//! earlier or its process dies. Only an operator who takes the grant by force ends it.
+
+use std::collections::BTreeSet;
+
+use lock_protocol::Mode;
+use serde::{Deserialize, Serialize};
+
+use super::certain::CertainViolation;
+use super::operation::{Action, Answer, History, Operation};
+
+/// The latest end of validity that one guard reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promise {
+    /// Session of the guard.
+    pub session: u64,
+    /// Token of its grant.
+    pub token: u64,
+    /// Mode of the guard.
+    pub mode: Mode,
+    /// Time before the call of `valid_for()`, plus its result.
+    pub until: u64,
+    /// Time before the user dropped the guard, or `None` if it never did.
+    pub dropped: Option<u64>,
+}
+
+/// Checks that every promise was kept, in O(n log n).
+///
+/// # Errors
+/// The first broken promise. The locks are checked in the order of their names.
+pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
+    for (lock, operations) in history.locks() {
+        let forced = operations.iter().filter_map(|operation| match operation.action {
+            Action::ForceRelease { token, .. } => Some(token),
+            _ => None,
+        });
+        let forced: BTreeSet<u64> = forced.collect();
+        let any = Grants::new(&operations, |_| true);
+        let exclusive = Grants::new(&operations, |mode| mode == Mode::Exclusive);
+        for promise in history.promises(lock).iter().filter(|promise| !forced.contains(&promise.token)) {
+            let conflicting = if promise.mode == Mode::Exclusive { &any } else { &exclusive };
+            let end = promise.until.min(promise.dropped.unwrap_or(u64::MAX));
+            if let Some((_, grant)) = conflicting.first_above(promise.token).filter(|(returned, _)| *returned < end) {
+                let (lock, grant) = (lock.to_owned(), grant.to_string());
+                return Err(CertainViolation::BrokenPromise { lock, promise: *promise, grant });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Tokens in ascending order. Each has the grant that returned first among those from its index
+/// on, with the time of that return.
+struct Grants<'a>(Vec<(u64, (u64, &'a Operation))>);
+
+impl<'a> Grants<'a> {
+    fn new(operations: &[&'a Operation], counts: impl Fn(Mode) -> bool) -> Self {
+        let grants = operations.iter().filter_map(|operation| match (operation.action, &operation.returned) {
+            (Action::Acquire { mode }, Some((returned, Answer::Granted { token }))) if counts(mode) => {
+                Some((*token, (*returned, *operation)))
+            }
+            _ => None,
+        });
+        let mut grants: Vec<_> = grants.collect();
+        grants.sort_by_key(|(token, _)| *token);
+        for index in (1..grants.len()).rev() {
+            grants[index - 1].1 = std::cmp::min_by_key(grants[index - 1].1, grants[index].1, |(returned, _)| *returned);
+        }
+        Grants(grants)
+    }
+
+    /// The grant that returned first among those with a greater token.
+    fn first_above(&self, token: u64) -> Option<(u64, &'a Operation)> {
+        self.0.get(self.0.partition_point(|(other, _)| *other <= token)).map(|(_, first)| *first)
+    }
+}
