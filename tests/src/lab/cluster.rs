@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::durability::StorageSettings;
 use super::failure::{Checked, Failure, wrong};
+use super::output::Output;
 
 pub(crate) use test_cluster::DEADLINE;
 
@@ -94,7 +95,9 @@ pub struct Cluster {
     pub(super) launcher: Launcher<Placed>,
     /// Members of the cluster. The others are spares.
     listed: BTreeSet<u64>,
-    /// Durability mode and log size.
+    /// Pipes from the members to their logs. Empty if they write to the files directly.
+    outputs: BTreeMap<u64, Output>,
+    /// Durability mode.
     pub(super) storage: StorageSettings,
 }
 
@@ -142,7 +145,7 @@ impl Cluster {
         let listed = places.keys().copied().collect();
         let mut launcher = Launcher::new(Placed { server: server.into(), files: above.into(), places }, endpoints)?;
         (launcher.witnesses, launcher.log_mib) = (witnesses, LOG_MIB);
-        Ok(Cluster { launcher, listed, storage: StorageSettings::default() })
+        Ok(Cluster { launcher, listed, outputs: BTreeMap::new(), storage: StorageSettings::default() })
     }
 
     /// Sets the command that starts this member.
@@ -194,8 +197,12 @@ impl Cluster {
         self.launcher.disk(id as usize)
     }
 
-    /// Path of a member's log.
+    /// Path of a member's log. It contains what the member has written so far, unless its output is
+    /// blocked.
     pub fn log(&self, id: u64) -> PathBuf {
+        if let Some(output) = self.outputs.get(&id) {
+            output.copy();
+        }
         self.launcher.log(id as usize)
     }
 
@@ -211,8 +218,35 @@ impl Cluster {
         arguments.push(format!("--metrics-listen={host}:{}", port(METRICS_PORT, id)));
         arguments.extend(["--allow-volatile", "--insecure-listen-anywhere"].map(str::to_owned));
         arguments.extend(self.storage.flags(id));
-        let log = self.launcher.open_log(id as usize)?;
-        Ok(self.launcher.try_spawn(id as usize, &arguments, log.into())?)
+        let stderr = match self.outputs.get(&id) {
+            Some(output) => output.stderr()?,
+            None => self.launcher.open_log(id as usize)?.into(),
+        };
+        Ok(self.launcher.try_spawn(id as usize, &arguments, stderr)?)
+    }
+
+    /// Lets the members write their logs through pipes, before the first start.
+    ///
+    /// # Errors
+    /// The system refuses a pipe.
+    pub fn pipe_outputs(&mut self) -> Checked<()> {
+        for id in self.launcher.program.places.keys() {
+            self.outputs.insert(*id, Output::new(self.launcher.open_log(*id as usize)?)?);
+        }
+        Ok(())
+    }
+
+    /// Fills a member's stderr and stops reading it. Needs [`Cluster::pipe_outputs`].
+    ///
+    /// # Errors
+    /// The system refuses to open the pipe.
+    pub fn block_output(&self, id: u64) -> Checked<()> {
+        Ok(self.outputs[&id].block()?)
+    }
+
+    /// Reads a member's stderr again.
+    pub fn unblock_output(&self, id: u64) {
+        self.outputs[&id].unblock();
     }
 
     /// Removes a dead member's directory and the memory of its host.
@@ -358,6 +392,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        self.outputs.values().for_each(Output::unblock);
         LAST_WORDS.set(self.launcher.last_words());
     }
 }

@@ -5,6 +5,7 @@ mod backup;
 mod benchmark;
 mod campaign;
 mod features;
+mod hosts;
 mod kill_loops;
 mod recovery;
 mod ring;

@@ -1,0 +1,80 @@
+//! Faults of a process's host: slow flushes and steps of the time of day.
+//!
+//! A preloaded library (`host.c`) injects them, so they affect only the chosen processes and work
+//! with the binaries of any release. It reaches only calls that go through the C library.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use super::failure::{Checked, wrong};
+
+/// Offsets of the fields of `faults` in `host.c`, and its size, in bytes.
+const FLUSH_MS_AT: u64 = 0;
+const STEP_S_AT: u64 = 8;
+const FAULTS_BYTES: u64 = 16;
+
+/// The compiled library, and the faults of each numbered host.
+#[derive(Debug)]
+pub struct Hosts {
+    dir: TempDir,
+}
+
+impl Hosts {
+    /// Compiles the library with `cc`, which Rust also needs as its linker.
+    ///
+    /// # Errors
+    /// The compiler fails, or the system refuses a file.
+    pub fn new() -> Checked<Hosts> {
+        // Beside the running binary, because the temporary directory may forbid executables.
+        let binary = std::env::current_exe()?;
+        let dir = TempDir::with_prefix_in("plumeria-hosts-", binary.parent().unwrap_or(Path::new(".")))?;
+        std::fs::write(dir.path().join("host.c"), include_str!("host.c"))?;
+        let flags = ["-shared", "-fPIC", "-O1", "-o", "host.so", "host.c", "-ldl"];
+        let compiled = Command::new("cc").args(flags).current_dir(&dir).output()?;
+        match compiled.status.success() {
+            true => Ok(Hosts { dir }),
+            false => wrong(format!("cc cannot compile host.c: {}", String::from_utf8_lossy(&compiled.stderr))),
+        }
+    }
+
+    /// Returns the start of a command line that runs a program on this host.
+    ///
+    /// # Errors
+    /// The system refuses a file.
+    pub fn entrance(&self, host: u8) -> Checked<Vec<String>> {
+        self.open(host)?;
+        let library = format!("LD_PRELOAD={}", self.dir.path().join("host.so").display());
+        Ok(vec!["env".into(), library, format!("PLUMERIA_HOST={}", self.path(host).display())])
+    }
+
+    /// Lets each `fsync` and `fdatasync` on this host take this much longer.
+    ///
+    /// # Errors
+    /// The system refuses a file.
+    pub fn delay_flushes(&self, host: u8, delay: Duration) -> Checked<()> {
+        Ok(self.open(host)?.write_all_at(&(delay.as_millis() as i64).to_ne_bytes(), FLUSH_MS_AT)?)
+    }
+
+    /// Sets the time of day on this host to that of this machine plus `seconds`.
+    ///
+    /// # Errors
+    /// The system refuses a file.
+    pub fn step_clock(&self, host: u8, seconds: i64) -> Checked<()> {
+        Ok(self.open(host)?.write_all_at(&seconds.to_ne_bytes(), STEP_S_AT)?)
+    }
+
+    fn open(&self, host: u8) -> Checked<File> {
+        let file = File::options().create(true).write(true).truncate(false).open(self.path(host))?;
+        file.set_len(FAULTS_BYTES)?;
+        Ok(file)
+    }
+
+    fn path(&self, host: u8) -> PathBuf {
+        self.dir.path().join(host.to_string())
+    }
+}
