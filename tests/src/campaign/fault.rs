@@ -41,6 +41,8 @@ pub enum Fault {
     Flap,
     /// Links are slow and narrow.
     Slow,
+    /// The round trip to one member or to all takes up to 1 s, also for the driver.
+    FarLinks,
     /// Packets are lost on all links.
     Loss,
     /// Packets are duplicated on all links.
@@ -49,6 +51,14 @@ pub enum Fault {
     Reorder,
     /// A member's disk is full.
     FullDisk,
+    /// Each flush of one member or of all takes up to 2 s.
+    SlowDisk,
+    /// A member's time of day steps forward or back.
+    ClockStep,
+    /// A client's time of day steps forward or back.
+    ClientClockStep,
+    /// The stderr of one member or of all is a full pipe.
+    BlockedOutput,
     /// The members are stopped with SIGTERM and started again, one after the other.
     RollingRestart,
     /// A member is killed and returns with an empty directory.
@@ -68,8 +78,39 @@ impl Fault {
         use Fault::*;
         matches!(
             self,
-            CutClient | Isolate | IsolatePrimary | Split | OneWay | Chain | Flap | Slow | Loss | Duplicate | Reorder
+            CutClient
+                | Isolate
+                | IsolatePrimary
+                | Split
+                | OneWay
+                | Chain
+                | Flap
+                | Slow
+                | FarLinks
+                | Loss
+                | Duplicate
+                | Reorder
         )
+    }
+
+    /// Whether the cluster must serve while this fault goes on.
+    pub(crate) fn is_lasting(self) -> bool {
+        use Fault::*;
+        matches!(self, SlowDisk | FarLinks | ClockStep | ClientClockStep | BlockedOutput)
+    }
+
+    /// Whether the two faults can be active together.
+    pub(crate) fn goes_with(self, other: Fault) -> bool {
+        let excludes = |one: Fault, other: Fault| match one {
+            // A slow hand-over can time out, and then the member exits with an error.
+            Fault::RollingRestart => matches!(other, Fault::SlowDisk | Fault::FarLinks),
+            // The last log line of a removed member is the proof that it may end.
+            Fault::BlockedOutput if other.is_of_list() => true,
+            _ if one.is_of_network() => other.is_of_network(),
+            _ if one.is_of_stores() => other.is_of_stores(),
+            _ => one.is_lasting() && one == other,
+        };
+        !excludes(self, other) && !excludes(other, self)
     }
 
     /// Whether the fault concerns the member list or a member's store. Only one such fault is

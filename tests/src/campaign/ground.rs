@@ -80,11 +80,14 @@ impl Ground {
     }
 
     /// Places for `size` members and the spares. The last member may be a witness.
-    pub(crate) fn places(&self, size: u64, witness: bool, dice: &mut Dice) -> Checked<BTreeMap<u64, Place>> {
+    pub(crate) fn places(&self, size: u64, witness: bool) -> Checked<BTreeMap<u64, Place>> {
         let all = size + u64::from(SPARES);
         let mut places = match self {
             Ground::Loopback => Cluster::loopback(all)?,
-            Ground::Namespaces { .. } => (1..=all).filter_map(|id| Some((id, self.place(id, dice)?))).collect(),
+            Ground::Namespaces { .. } => {
+                let place = |id| Place { host: address(member_node(id)), through: Vec::new(), witness: false };
+                (1..=all).map(|id| (id, place(id))).collect()
+            }
         };
         if let Some(last) = places.get_mut(&size) {
             last.witness = witness;
@@ -92,15 +95,15 @@ impl Ground {
         Ok(places)
     }
 
-    /// Place for the next start of a member, with new clocks. `None` leaves it where it was.
-    pub(crate) fn place(&self, id: u64, dice: &mut Dice) -> Option<Place> {
-        let Ground::Namespaces { space, .. } = self else { return None };
+    /// Start of a member's command line, with new clocks.
+    pub(crate) fn member_entrance(&self, id: u64, dice: &mut Dice) -> Vec<String> {
+        let Ground::Namespaces { space, .. } = self else { return Vec::new() };
         let mut through = entrance(&namespace(member_node(id)));
         let seconds = dice.below(OLDER_MAX_S);
         if dice.chance(MILLION / 4 * 3) && space.clocks {
             through.extend(older(seconds));
         }
-        Some(Place { host: address(member_node(id)), through, witness: false })
+        through
     }
 
     /// Start of a client's command line. The client has the monotonic clock of this machine,

@@ -5,8 +5,11 @@
 //! stopped and cut off. The checks look at the service from outside:
 //!
 //! - Client processes report their calls ([`Said`]) with times of a shared clock. `calls.rs` turns
-//!   the reports into a history, which must be linearizable.
+//!   the reports into a history, which must be linearizable. No grant may break the promise of an
+//!   earlier guard.
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
+//! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
+//!   is granted a lock within a bounded number of flushes and round trips (`endurance.rs`).
 //! - After the faults, all members get in sync with the same state, and every client is granted a
 //!   lock. No member may have ended without reason or logged an error (`round.rs`).
 //!
@@ -18,8 +21,8 @@
 //! # Limits of this implementation
 //!
 //! - The same seed chooses the same faults, but real processes do not repeat a run exactly.
-//! - Monotonic clocks of members differ by a constant that is chosen at each start. No clock jumps
-//!   while a process runs, because Linux does not allow it. The simulator covers such jumps.
+//! - Monotonic clocks of members differ by a constant that is chosen at each start. They do not
+//!   jump while a process runs. The simulator covers such jumps.
 //! - A change of the member list that is refused by a healthy cluster is given up.
 //! - If the search of the linearizability checker takes too long, the round counts as undecided.
 //!   The checks that need no search always run.
@@ -31,6 +34,7 @@
 mod calls;
 mod client;
 mod diary;
+mod endurance;
 mod fault;
 mod fleet;
 mod ground;

@@ -14,12 +14,13 @@ use rsm::Durability;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::endurance::Delays;
 use super::fault::{Fault, Nodes, shape};
 use super::fleet::{Client, Crew};
 use super::ground::{Disks, Ground, client_node, member_node};
 use super::network::Shape;
 use super::operator::{Errand, farewell};
-use crate::lab::{Blow, Checked, Cluster, Failure, monotonic};
+use crate::lab::{Blow, Checked, Cluster, Failure, Hosts, monotonic};
 use crate::simulator::dice::{Dice, MILLION};
 
 /// Shortest and longest time in ms between two changes of a flapping link.
@@ -32,12 +33,15 @@ const MEMBERS_MIN: usize = 3;
 
 /// How to end a fault.
 #[derive(Clone, Copy, Debug)]
-enum Undo {
+pub(super) enum Undo {
     Heal,
     Launch(u64),
     Continue(u64),
     ContinueClient(usize),
     EmptyDisk(u64),
+    SpeedUpDisk(u64),
+    ResetClock(u8),
+    UnblockOutput(u64),
 }
 
 /// Cluster and clients of a round, and the faults so far.
@@ -47,6 +51,13 @@ pub(crate) struct Scene<'a> {
     // Dropped before the cluster, whose directory contains the disks.
     pub(crate) disks: Disks,
     pub(crate) cluster: Cluster,
+    /// Faults of each node's host.
+    pub(super) hosts: Hosts,
+    pub(super) delays: Delays,
+    /// Number of passed checks that a new client is served.
+    pub(super) endured: u64,
+    /// Planned duration of the faults.
+    pub(super) time: Duration,
     pub(crate) crew: Crew,
     pub(crate) clients: Vec<Client>,
     pub(crate) dice: Dice,
@@ -77,12 +88,23 @@ pub(crate) struct Scene<'a> {
 }
 
 impl<'a> Scene<'a> {
-    pub(crate) fn new(ground: &'a Ground, disks: Disks, cluster: Cluster, crew: Crew, dice: Dice) -> Scene<'a> {
+    pub(crate) fn new(
+        ground: &'a Ground,
+        disks: Disks,
+        cluster: Cluster,
+        hosts: Hosts,
+        crew: Crew,
+        dice: Dice,
+    ) -> Scene<'a> {
         Scene {
             joined: cluster.listed().clone(),
             ground,
             disks,
             cluster,
+            hosts,
+            delays: Delays::default(),
+            endured: 0,
+            time: Duration::ZERO,
             crew,
             clients: Vec::new(),
             dice,
@@ -107,7 +129,8 @@ impl<'a> Scene<'a> {
     pub(crate) fn start_client(&mut self, slot: usize) -> Checked<Client> {
         let (number, seed) = (self.next_client, self.dice.number());
         self.next_client += 1;
-        let through = self.ground.client_entrance(slot, &mut self.dice);
+        let mut through = self.ground.client_entrance(slot, &mut self.dice);
+        through.extend(self.hosts.entrance(client_node(slot))?);
         self.crew.start(number, seed, &through)
     }
 
@@ -119,11 +142,15 @@ impl<'a> Scene<'a> {
             return Ok(());
         }
         let first = *self.dice.pick(&among);
+        let others: Vec<Fault> = among.iter().copied().filter(|other| first.goes_with(*other)).collect();
+        if first.is_lasting() && self.dice.chance(MILLION / 3 * 2) {
+            let second = (!others.is_empty()).then(|| *self.dice.pick(&others)).filter(|other| other.is_lasting());
+            let lasting: Vec<Fault> = second.into_iter().chain([first]).collect();
+            if self.endure(&lasting, &among).await? {
+                return Ok(());
+            }
+        }
         let mut undone = self.strike(first).await?;
-        let is_alike = |other: &Fault| {
-            (first.is_of_network() && other.is_of_network()) || (first.is_of_stores() && other.is_of_stores())
-        };
-        let others: Vec<Fault> = among.into_iter().filter(|other| !is_alike(other)).collect();
         // Changes of the member list are more often combined with another fault.
         let share = if first.is_of_list() { MILLION / 3 * 2 } else { MILLION / 3 };
         if self.dice.chance(share) && !others.is_empty() {
@@ -144,7 +171,7 @@ impl<'a> Scene<'a> {
             Fault::Stop | Fault::StopPrimary | Fault::StopClient | Fault::CutClient => {
                 self.dice.between((lease_ms, lease_ms * 2))
             }
-            fault if fault.is_of_network() => self.dice.spread((500, 8000)),
+            fault if fault.is_of_network() || fault.is_lasting() => self.dice.spread((500, 8000)),
             _ => self.dice.spread((1, 4000)),
         }
     }
@@ -160,7 +187,8 @@ impl<'a> Scene<'a> {
         sleep_until(until).await;
     }
 
-    async fn strike(&mut self, fault: Fault) -> Checked<Vec<Undo>> {
+    /// Injects a fault if the cluster tolerates it at this moment.
+    pub(super) async fn strike(&mut self, fault: Fault) -> Checked<Vec<Undo>> {
         let running: Vec<u64> = self.cluster.live().into_iter().filter(|id| !self.stopped.contains(id)).collect();
         let forgets = fault.forgets(self.cluster.durability());
         if running.is_empty() || (forgets && !self.may_forget().await) {
@@ -171,6 +199,11 @@ impl<'a> Scene<'a> {
             Fault::KillPrimary | Fault::StopPrimary | Fault::IsolatePrimary => self.primary().await.unwrap_or(any),
             _ => any,
         };
+        self.inject(fault, member).await
+    }
+
+    /// Injects a fault. `member` is the victim, if the fault has one.
+    pub(super) async fn inject(&mut self, fault: Fault, member: u64) -> Checked<Vec<Undo>> {
         let slot = self.dice.index(self.clients.len());
         let undo = match fault {
             Fault::Kill | Fault::KillPrimary => {
@@ -204,7 +237,7 @@ impl<'a> Scene<'a> {
             Fault::FullDisk if !self.disks.are_small() => return Ok(Vec::new()),
             Fault::FullDisk => {
                 self.starved.insert(member);
-                if forgets {
+                if fault.forgets(self.cluster.durability()) {
                     self.full.insert(member);
                 }
                 fill(&self.cluster.disk(member).join("filler"))?;
@@ -220,6 +253,7 @@ impl<'a> Scene<'a> {
                 true => Vec::new(),
                 false => return Ok(Vec::new()),
             },
+            lasting if lasting.is_lasting() => self.afflict(lasting, member, slot)?,
             network => self.warp(network, member, slot),
         };
         *self.faults.entry(fault).or_default() += 1;
@@ -299,8 +333,20 @@ impl<'a> Scene<'a> {
     }
 
     /// Whether one member may lose its store: all others have theirs and will not lose it soon.
-    async fn may_forget(&self) -> bool {
+    pub(super) async fn may_forget(&self) -> bool {
         self.cluster.listed().len() >= MEMBERS_MIN && self.full.is_empty() && self.all_in_sync().await
+    }
+
+    /// Waits until all members are in sync. Returns false if this takes longer than `BACK_MAX`.
+    pub(super) async fn await_sync(&self) -> bool {
+        let until = Instant::now() + BACK_MAX;
+        while Instant::now() < until {
+            if self.all_in_sync().await {
+                return true;
+            }
+            sleep(POLL).await;
+        }
+        false
     }
 
     async fn is_back(&self, id: u64) -> bool {
@@ -314,7 +360,7 @@ impl<'a> Scene<'a> {
         false
     }
 
-    async fn undo(&mut self, undone: Vec<Undo>) -> Checked<()> {
+    pub(super) async fn undo(&mut self, undone: Vec<Undo>) -> Checked<()> {
         for undo in undone {
             match undo {
                 Undo::Heal => self.heal_network(),
@@ -328,9 +374,13 @@ impl<'a> Scene<'a> {
                     std::fs::remove_file(self.cluster.disk(id).join("filler"))?;
                     self.full.remove(&id);
                 }
+                Undo::SpeedUpDisk(id) => self.hosts.delay_flushes(member_node(id), Duration::ZERO)?,
+                Undo::ResetClock(node) => self.hosts.step_clock(node, 0)?,
+                Undo::UnblockOutput(id) => self.cluster.unblock_output(id),
             }
             self.note(&format!("over: {undo:?}"));
         }
+        self.delays = Delays::default();
         self.take_in_ends()
     }
 
@@ -369,14 +419,14 @@ impl<'a> Scene<'a> {
 
     pub(super) fn launch(&mut self, id: u64) -> Checked<()> {
         self.starts += 1;
-        if let Some(place) = self.ground.place(id, &mut self.dice) {
-            self.cluster.set_through(id, place.through);
-        }
+        let mut through = self.ground.member_entrance(id, &mut self.dice);
+        through.extend(self.hosts.entrance(member_node(id))?);
+        self.cluster.set_through(id, through);
         self.cluster.launch(id)
     }
 
     /// Primary of the latest known view.
-    async fn primary(&self) -> Option<u64> {
+    pub(super) async fn primary(&self) -> Option<u64> {
         let statuses = self.cluster.statuses().await;
         let latest = statuses.into_values().filter_map(|status| status.view).max_by_key(|view| view.id)?;
         self.cluster.live().contains(&latest.primary).then_some(latest.primary).filter(|id| !self.stopped.contains(id))

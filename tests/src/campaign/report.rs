@@ -23,6 +23,8 @@ pub struct Report {
     pub grants: u64,
     /// Locks that the probe acquired.
     pub probed: u64,
+    /// Passed checks that a new client is served during and after a lasting fault.
+    pub endured: u64,
     /// Sessions that clients opened.
     pub sessions: u64,
     /// Rounds whose history was too long for the search.
@@ -43,7 +45,7 @@ pub struct Report {
     pub reordered: u64,
     /// Changes of the member list.
     pub changes: u64,
-    /// Member starts during the faults.
+    /// Member starts.
     pub starts: u64,
     /// Longest time without service, as seen by the probe.
     pub longest_gap: Duration,
@@ -65,6 +67,7 @@ impl Report {
         self.calls += other.calls;
         self.grants += other.grants;
         self.probed += other.probed;
+        self.endured += other.endured;
         self.sessions += other.sessions;
         self.undecided += other.undecided;
         self.written += other.written;
@@ -87,7 +90,7 @@ impl fmt::Display for Report {
         let faults: Vec<String> = self.faults.iter().map(|(fault, count)| format!("{fault} {count}")).collect();
         write!(
             f,
-            "{} rounds ({}), {} histories linearizable, {} undecided, {} operations; faults: {}; {} calls, {} granted, {} sessions; stores: {} writes, {} refused; probe: {} locks; {} views, {} changes of the list, {} starts; \
+            "{} rounds ({}), {} histories linearizable, {} undecided, {} operations; faults: {}; {} calls, {} granted, {} sessions; stores: {} writes, {} refused; probe: {} locks; {} checks of liveness; {} views, {} changes of the list, {} starts; \
              {} packets, {} dropped, {} duplicated, {} reordered; \
              longest without service {:.1?}, longest until in sync {:.1?}",
             self.rounds,
@@ -102,6 +105,7 @@ impl fmt::Display for Report {
             self.written,
             self.refused,
             self.probed,
+            self.endured,
             self.views,
             self.changes,
             self.starts,

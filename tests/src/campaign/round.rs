@@ -15,7 +15,7 @@ use super::nemesis::Scene;
 use super::network::Network;
 use super::probe::Probe;
 use super::report::Report;
-use crate::lab::{Checked, Cluster, Failure, has_shared_memory, last_words, views};
+use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
 use crate::linearizability::locks::{self, View};
 use crate::simulator::dice::Dice;
 
@@ -97,14 +97,11 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
 
 async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, size: u64, dice: &mut Dice) -> Checked<Scene<'a>> {
     let witness = settings.witness.unwrap_or(dice.below(3) == 0) && size >= 3;
-    let mut cluster = Cluster::new(&settings.server, ground.places(size, witness, dice)?)?;
+    let mut cluster = Cluster::new(&settings.server, ground.places(size, witness)?)?;
     cluster.list(1..=size);
     cluster.set_durability(settings.durability.unwrap_or(draw_mode(dice)))?;
     let disks = ground.disks(&cluster, dice)?;
-    for id in 1..=size {
-        cluster.launch(id)?;
-    }
-    cluster.agree_on_any_view().await.map_err(|failure| Failure::Wrong(format!("{failure}\n{}", last_words())))?;
+    cluster.pipe_outputs()?;
     let crew = Crew {
         program: settings.program.clone(),
         endpoints: cluster.endpoints(),
@@ -112,8 +109,13 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, size: u64, dice
         locks: dice.between(LOCKS),
         books: Books::default(),
     };
-    let mut scene = Scene::new(ground, disks, cluster, crew, Dice::new(dice.number()));
-    scene.verbose = settings.verbose;
+    let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
+    (scene.verbose, scene.time) = (settings.verbose, settings.time);
+    (1..=size).try_for_each(|id| scene.launch(id))?;
+    if let Err(failure) = scene.cluster.agree_on_any_view().await {
+        drop(scene);
+        return Err(Failure::Wrong(format!("{failure}\n{}", last_words())));
+    }
     for slot in 0..usize::from(CLIENTS) {
         let client = scene.start_client(slot)?;
         scene.clients.push(client);
@@ -182,6 +184,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
         calls: book.calls.count,
         grants: book.calls.grants,
         probed,
+        endured: scene.endured,
         sessions: book.sessions.len() as u64,
         undecided,
         written: book.stores.written,
@@ -202,8 +205,7 @@ async fn everybody_is_served(scene: &Scene<'_>, books: &Books) -> Checked<()> {
 
 fn no_bad_words(scene: &Scene<'_>) -> Checked<()> {
     for id in scene.cluster.places().keys().filter(|id| !scene.starved.contains(id)) {
-        // A spare may never have started.
-        let log = fs::read_to_string(scene.cluster.log(*id)).unwrap_or_default();
+        let log = fs::read_to_string(scene.cluster.log(*id))?;
         let is_bad = |line: &&str| BAD_WORDS.iter().any(|word| line.contains(word)) && !scene.expects(*id, line);
         if let Some(line) = log.lines().find(is_bad) {
             return Err(Failure::Wrong(format!("member {id} logs: {line}")));
@@ -219,7 +221,8 @@ fn keep(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Result<()> {
     let mut book = scene.crew.books.open();
     fs::write(evidence.join("sessions.txt"), format!("sessions and their clients: {:?}\n", book.sessions))?;
     book.calls.end().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
-    for id in scene.cluster.places().keys().filter(|id| scene.cluster.log(**id).exists()) {
+    for id in scene.cluster.places().keys() {
+        scene.cluster.unblock_output(*id);
         fs::copy(scene.cluster.log(*id), evidence.join(format!("member-{id}.log")))?;
     }
     Ok(())

@@ -1,0 +1,151 @@
+//! Faults that a cluster must endure without end: slow disks, slow links, steps of the time of day
+//! and blocked output.
+
+use std::time::Duration;
+
+use lock_client::{LockClient, Mode};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::fault::Fault;
+use super::fleet::DEADLINE;
+use super::ground::{client_node, member_node};
+use super::nemesis::{Scene, Undo};
+use super::network::{HUB, Link, Shape};
+use crate::lab::{Checked, wrong};
+use crate::simulator::dice::MILLION;
+
+/// Shortest and longest delay of a flush, in ms.
+const FLUSH_MS: (u64, u64) = (64, 2000);
+/// Shortest and longest round trip of a slow link, in ms.
+const ROUND_TRIP_MS: (u64, u64) = (128, 1000);
+/// A round lasts at least this many of its slowest flushes or round trips. Short rounds get milder
+/// faults, so that they end soon.
+const DELAYS_PER_ROUND: u64 = 20;
+/// Smallest and largest step of the time of day, in seconds.
+const STEP_S: (u64, u64) = (1, 1 << 25);
+/// Flushes and round trips that a fail-over, a new session and a grant may take together, in
+/// addition to [`DEADLINE`].
+const FLUSHES_MAX: u32 = 40;
+const ROUND_TRIPS_MAX: u32 = 60;
+/// Lease of the client that checks the service. It is longer than any check.
+const LEASE: Duration = Duration::from_secs(300);
+/// Pause after a failed attempt of this client.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Delays of the faults that are active.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delays {
+    pub(super) flush: Duration,
+    pub(super) round_trip: Duration,
+}
+
+impl Scene<'_> {
+    /// Injects lasting faults, and perhaps kills or stops the primary. A new client must be granted
+    /// a lock while the faults go on. Returns false if the members were not in sync before.
+    pub(super) async fn endure(&mut self, lasting: &[Fault], among: &[Fault]) -> Checked<bool> {
+        let (true, Some(primary)) = (self.await_sync().await, self.primary().await) else { return Ok(false) };
+        let (members, mode) = (self.cluster.listed().len(), self.cluster.durability());
+        let mut blows: Vec<Fault> = [Fault::KillPrimary, Fault::StopPrimary].into();
+        blows.retain(|blow| members >= 3 && among.contains(blow));
+        let blow = (!blows.is_empty() && self.dice.chance(MILLION / 3 * 2)).then(|| *self.dice.pick(&blows));
+        if blow.is_some_and(|blow| blow.forgets(mode)) && !self.may_forget().await {
+            return Ok(false);
+        }
+        let mut undone = Vec::new();
+        for fault in lasting {
+            undone.extend(self.strike(*fault).await?);
+        }
+        // No time has passed, so all members are still in sync and the cluster tolerates this.
+        if let Some(blow) = blow {
+            undone.extend(self.inject(blow, primary).await?);
+        }
+        self.is_served().await?;
+        let hold = self.dice.spread((500, 4000));
+        sleep(Duration::from_millis(hold)).await;
+        self.undo(undone).await?;
+        self.is_served().await?;
+        Ok(true)
+    }
+
+    /// Checks that a new client is granted a free lock within a time that depends on the delays.
+    async fn is_served(&mut self) -> Checked<()> {
+        let Delays { flush, round_trip } = self.delays;
+        let limit = DEADLINE + FLUSHES_MAX * flush + ROUND_TRIPS_MAX * round_trip;
+        let (began, name) = (Instant::now(), format!("endured/{}", self.endured));
+        let mut last = "no answer".to_owned();
+        let attempts = async {
+            while let Err(error) = acquire(&self.crew.endpoints, &name, limit).await {
+                last = error.to_string();
+                sleep(PAUSE).await;
+            }
+        };
+        let delays = format!("flushes of {flush:?} and round trips of {round_trip:?}");
+        if timeout(limit, attempts).await.is_err() {
+            return wrong(format!("with {delays}, a free lock is not granted within {limit:?}: {last}"));
+        }
+        self.endured += 1;
+        self.note(&format!("served after {:.1?} with {delays}", began.elapsed()));
+        Ok(())
+    }
+
+    /// Injects a fault for which [`Fault::is_lasting`] is true.
+    pub(super) fn afflict(&mut self, fault: Fault, member: u64, slot: usize) -> Checked<Vec<Undo>> {
+        let mut members = vec![member];
+        if self.dice.chance(MILLION / 3 * 2) {
+            members = self.cluster.live();
+        }
+        match fault {
+            Fault::SlowDisk => {
+                let flush = self.draw_delay(FLUSH_MS);
+                members.iter().try_for_each(|id| self.hosts.delay_flushes(member_node(*id), flush))?;
+                self.delays.flush = flush;
+                self.note(&format!("flushes take {flush:?}"));
+                Ok(members.into_iter().map(Undo::SpeedUpDisk).collect())
+            }
+            Fault::FarLinks => {
+                self.delay_links(&members);
+                Ok(vec![Undo::Heal])
+            }
+            Fault::BlockedOutput => {
+                // The last log line of a removed member is the proof that it may end.
+                members.retain(|id| !self.asked_about.contains(id));
+                members.iter().try_for_each(|id| self.cluster.block_output(*id))?;
+                Ok(members.into_iter().map(Undo::UnblockOutput).collect())
+            }
+            _ => {
+                let node = if fault == Fault::ClientClockStep { client_node(slot) } else { member_node(member) };
+                let seconds = self.dice.spread(STEP_S).cast_signed() * *self.dice.pick(&[1, 1, -1]);
+                self.hosts.step_clock(node, seconds)?;
+                self.note(&format!("the time of day of node {node} steps by {seconds} s"));
+                Ok(vec![Undo::ResetClock(node)])
+            }
+        }
+    }
+
+    /// Delays all links of these members, also those to the driver.
+    fn delay_links(&mut self, members: &[u64]) {
+        let Some(network) = self.ground.network() else { return };
+        self.delays.round_trip = self.draw_delay(ROUND_TRIP_MS);
+        let one_way_ms = self.delays.round_trip.as_millis() as u64 / 2;
+        let link = Link { delay_ms: (one_way_ms, one_way_ms), ..Link::default() };
+        let all = self.cluster.places().keys().copied().map(member_node);
+        let all: Vec<u8> = all.chain((0..self.clients.len()).map(client_node)).chain([HUB]).collect();
+        let ends = members.iter().flat_map(|id| all.iter().map(|other| (member_node(*id), *other)));
+        network.shape(&ends.flat_map(|(one, other)| [((one, other), link), ((other, one), link)]).collect::<Shape>());
+        self.note(&format!("round trips of members {members:?} take {:?}", self.delays.round_trip));
+    }
+
+    fn draw_delay(&mut self, (low_ms, high_ms): (u64, u64)) -> Duration {
+        let high_ms = (self.time.as_millis() as u64 / DELAYS_PER_ROUND).clamp(low_ms, high_ms);
+        Duration::from_millis(self.dice.spread((low_ms, high_ms)))
+    }
+}
+
+/// Opens a session, acquires the lock, and closes the session in the background.
+async fn acquire(endpoints: &[String], name: &str, limit: Duration) -> anyhow::Result<()> {
+    let client = LockClient::builder(endpoints).name("endurance").lease(LEASE).connect_timeout(limit).connect().await?;
+    // Shared, because an earlier attempt may still hold it.
+    drop(client.acquire(name, Mode::Shared).await?);
+    tokio::spawn(async move { client.close().await });
+    Ok(())
+}
