@@ -2,7 +2,6 @@
 //! benchmarks.
 
 pub mod campaign;
-pub mod kill_loops;
 pub mod lab;
 pub mod linearizability;
 pub mod model;

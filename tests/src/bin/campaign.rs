@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use plumeria_tests::campaign::{
-    ClientSettings, Entered, Fault, Ground, Report, RoundSettings, enter, run_client, run_round,
+    ClientSettings, Entered, Fault, Ground, KillLoops, Report, RoundSettings, enter, run_client, run_round,
 };
+use plumeria_tests::lab::has_shared_memory;
+use plumeria_tests::program;
 use rsm::Durability;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -27,9 +29,6 @@ struct Arguments {
     /// Duration in minutes.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Seed of the first round. Each following round uses the next number. Random by default.
-    #[arg(long)]
-    seed: Option<u64>,
     /// Number of rounds, instead of a duration.
     #[arg(long, conflicts_with = "minutes")]
     rounds: Option<u64>,
@@ -48,12 +47,21 @@ struct Arguments {
     /// Inject only these faults.
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Fault>,
-    /// Print each fault.
-    #[arg(long, short)]
-    verbose: bool,
     /// Run without network namespaces. Members are killed and stopped, but not cut off.
     #[arg(long)]
     loopback: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Args)]
+struct Common {
+    /// Seed of the first round. Each following round of random faults uses the next number. Random by default.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Print each fault. In kill loops, also what each member reports about its start.
+    #[arg(long, short)]
+    verbose: bool,
     /// Directory for the history, the list of faults and the logs of failed rounds.
     #[arg(long, default_value = "target/campaign-failures")]
     evidence: PathBuf,
@@ -67,6 +75,22 @@ enum Role {
     /// A client process of the campaign.
     #[command(hide = true)]
     Client(ClientFlags),
+    /// Kills members of a cluster under load in each durability mode. No acknowledged op may be lost.
+    KillLoops(LoopFlags),
+}
+
+#[derive(Debug, Args)]
+struct LoopFlags {
+    /// Test only these modes: nvm, full-ss, epoch-ss, ring.
+    #[arg(long, value_delimiter = ',', value_name = "MODE")]
+    durability: Vec<Durability>,
+    #[command(flatten)]
+    loops: KillLoops,
+    /// Test all modes at the same time.
+    #[arg(long)]
+    together: bool,
+    #[command(flatten)]
+    common: Common,
 }
 
 #[derive(Debug, Args)]
@@ -92,18 +116,18 @@ fn main() -> ExitCode {
             Err(error) => complain(&error.to_string()),
         };
     }
-    let space = match (arguments.loopback, if arguments.loopback { None } else { Some(enter()) }) {
-        (_, Some(Entered::Inside(space))) => {
+    let space = match (!arguments.loopback && arguments.role.is_none()).then(enter) {
+        Some(Entered::Inside(space)) => {
             for what in space.missing() {
                 println!("SKIPPED: {what}");
             }
             Some(space)
         }
-        (_, Some(Entered::Impossible(why))) => {
+        Some(Entered::Impossible(why)) => {
             println!("SKIPPED: partitions, slow and lossy links, full disks: namespaces cannot be made here ({why})");
             None
         }
-        (_, None) => None,
+        None => None,
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -114,26 +138,82 @@ fn main() -> ExitCode {
             (Ok(interrupt), Ok(terminate)) => (interrupt, terminate),
             (Err(error), _) | (_, Err(error)) => return complain(&error.to_string()),
         };
+        let work = async {
+            match &arguments.role {
+                Some(Role::KillLoops(flags)) => kill_loops(flags).await,
+                _ => run(&arguments, space).await,
+            }
+        };
         tokio::select! {
-            ended = run(&arguments, space) => ended,
+            ended = work => program::ended("campaign", ended),
             _ = interrupt.recv() => complain("interrupted"),
             _ = terminate.recv() => complain("asked to stop"),
         }
     })
 }
 
-async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Space>) -> ExitCode {
-    let first = arguments.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
+impl Common {
+    /// Settings of the first round, without any fault.
+    fn settings(&self) -> Result<RoundSettings, String> {
+        Ok(RoundSettings {
+            server: program::server(self.server.as_deref())?,
+            program: std::env::current_exe().map_err(|error| error.to_string())?,
+            seed: self.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000)),
+            members: None,
+            witness: None,
+            durability: None,
+            only: Vec::new(),
+            time: Duration::ZERO,
+            kill_loops: None,
+            verbose: self.verbose,
+            evidence: self.evidence.clone(),
+        })
+    }
+}
+
+/// Runs one round of kill loops in each mode.
+async fn kill_loops(flags: &LoopFlags) -> Result<(), String> {
+    let first = flags.common.settings()?;
+    let mut modes = if flags.durability.is_empty() { Durability::ALL.to_vec() } else { flags.durability.clone() };
+    if modes.contains(&Durability::Ring) && !has_shared_memory() {
+        println!("SKIPPED: ring (no /dev/shm)");
+        modes.retain(|mode| *mode != Durability::Ring);
+    }
+    let round = async |mode: &Durability| {
+        let settings = RoundSettings {
+            members: Some(3),
+            witness: Some(false),
+            durability: Some(*mode),
+            kill_loops: Some(flags.loops),
+            evidence: first.evidence.join(mode.to_string()),
+            ..first.clone()
+        };
+        let outcome = run_round(&settings, &Ground::Loopback).await;
+        match &outcome {
+            Ok(report) => println!("{mode}: {report}"),
+            Err(violation) => println!("VIOLATED: {}\nevidence: {}", violation.what, violation.evidence.display()),
+        }
+        outcome.is_ok()
+    };
+    println!("kill loops: seed {}", first.seed);
+    let mut is_right = true;
+    for group in modes.chunks(if flags.together { Durability::ALL.len() } else { 1 }) {
+        is_right &= !futures::future::join_all(group.iter().map(&round)).await.contains(&false);
+    }
+    if !is_right {
+        return Err("a round of the kill loops failed".into());
+    }
+    println!("kill loops: nothing acknowledged was lost");
+    Ok(())
+}
+
+async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Space>) -> Result<(), String> {
+    let common = arguments.common.settings()?;
+    let first = common.seed;
     let ground = match space {
-        None => Ok(Ground::Loopback),
-        Some(space) => Ground::in_namespaces(space, first),
+        None => Ground::Loopback,
+        Some(space) => Ground::in_namespaces(space, first).map_err(|failure| failure.to_string())?,
     };
-    let (ground, program) = match (ground, std::env::current_exe()) {
-        (Ok(ground), Ok(program)) => (ground, program),
-        (Err(failure), _) => return complain(&failure.to_string()),
-        (_, Err(error)) => return complain(&error.to_string()),
-    };
-    let server = arguments.server.clone().unwrap_or_else(|| program.with_file_name("lock-server-under-test"));
     // If namespaces are not possible, the run is short, because most of the requested faults cannot
     // be injected.
     let fell_back = matches!(ground, Ground::Loopback) && !arguments.loopback;
@@ -147,16 +227,13 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
             break;
         }
         let settings = RoundSettings {
-            server: server.clone(),
-            program: program.clone(),
             seed,
             members: arguments.members,
             witness: arguments.witness,
             durability: arguments.durability,
             only: arguments.only.clone(),
             time: Duration::from_secs(arguments.round_seconds),
-            verbose: arguments.verbose,
-            evidence: arguments.evidence.clone(),
+            ..common.clone()
         };
         match run_round(&settings, &ground).await {
             Ok(report) => {
@@ -167,12 +244,12 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
                 println!("VIOLATED: {}", violation.what);
                 println!("repeat it with: tests/campaign --rounds 1 --seed {seed}{}", again(arguments));
                 println!("evidence: {}", violation.evidence.display());
-                return ExitCode::FAILURE;
+                return Err("a round failed".into());
             }
         }
     }
     println!("campaign: no violation found. {total}");
-    ExitCode::SUCCESS
+    Ok(())
 }
 
 /// Flags that change the choices of a seed.

@@ -18,6 +18,8 @@
 //! member list. `network.rs` connects the network namespaces made by `space.rs`. Without
 //! namespaces, a campaign on loopback can still kill and stop processes and change the member list.
 //!
+//! `kill_loops.rs` is a preset with a fixed order of kills and further checks.
+//!
 //! # Limits of this implementation
 //!
 //! - The same seed chooses the same faults, but real processes do not repeat a run exactly.
@@ -38,6 +40,8 @@ mod endurance;
 mod fault;
 mod fleet;
 mod ground;
+mod kill_loops;
+mod ledger;
 mod nemesis;
 mod network;
 mod operator;
@@ -51,6 +55,7 @@ pub use client::{ClientSettings, run_client};
 pub use diary::{AcquireOptions, Ask, Said, Store, ToClient, Value};
 pub use fault::Fault;
 pub use ground::Ground;
+pub use kill_loops::KillLoops;
 pub use report::Report;
 pub use round::{RoundSettings, Violation, run_round};
 pub use space::{Entered, Space, enter};

@@ -5,6 +5,8 @@ use std::fmt;
 use std::time::Duration;
 
 use super::fault::Fault;
+use super::kill_loops::summary;
+use crate::lab::Return;
 
 /// Figures of one round or of all.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +49,8 @@ pub struct Report {
     pub changes: u64,
     /// Member starts.
     pub starts: u64,
+    /// Reports of the members about their starts in kill loops.
+    pub returns: Vec<Return>,
     /// Longest time without service, as seen by the probe.
     pub longest_gap: Duration,
     /// Longest time from the end of all faults until all members were in sync.
@@ -79,6 +83,7 @@ impl Report {
         self.reordered += other.reordered;
         self.changes += other.changes;
         self.starts += other.starts;
+        self.returns.extend_from_slice(&other.returns);
         self.longest_gap = self.longest_gap.max(other.longest_gap);
         self.longest_convergence = self.longest_convergence.max(other.longest_convergence);
     }
@@ -115,6 +120,7 @@ impl fmt::Display for Report {
             self.reordered,
             self.longest_gap,
             self.longest_convergence
-        )
+        )?;
+        if self.returns.is_empty() { Ok(()) } else { write!(f, "; {}", summary(&self.returns)) }
     }
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::fault::Fault;
 use super::fleet::{Books, Crew, all_are_granted};
 use super::ground::{CLIENTS, Ground};
+use super::kill_loops::KillLoops;
 use super::nemesis::Scene;
 use super::network::Network;
 use super::probe::Probe;
@@ -42,8 +43,10 @@ pub struct RoundSettings {
     pub durability: Option<Durability>,
     /// Faults to inject. Empty for all.
     pub only: Vec<Fault>,
-    /// Duration of the faults.
+    /// Duration of the random faults.
     pub time: Duration,
+    /// Kill loops that run before the random faults.
+    pub kill_loops: Option<KillLoops>,
     /// Whether to print each fault.
     pub verbose: bool,
     /// Directory for the data of failed rounds.
@@ -137,6 +140,10 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
     let all = if settings.only.is_empty() { Fault::value_variants() } else { settings.only.as_slice() };
     let among: Vec<Fault> = all.iter().copied().filter(|fault| in_namespaces || !fault.is_of_network()).collect();
     everybody_is_served(scene, &books).await?;
+    let returns = match settings.kill_loops {
+        Some(loops) => scene.kill_loops(loops).await?,
+        None => Vec::new(),
+    };
     let until = Instant::now() + settings.time;
     while Instant::now() < until && !among.is_empty() {
         scene.step(&among).await?;
@@ -166,12 +173,15 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
     let longest_gap = probe.end().await;
     scene.cluster.settle(&anywhere).await?;
     no_bad_words(scene)?;
-    let mut book = books.open();
+    // Other rounds may run on this thread, and the search can take long.
+    let history = books.open().calls.end();
+    let operations = history.len() as u64;
+    let checked = tokio::task::spawn_blocking(move || locks::check(&history, View::Users)).await;
+    let book = books.open();
     if let Some(violation) = book.violation.clone().or(book.stores.lost_element()) {
         return Err(Failure::Wrong(violation));
     }
-    let history = book.calls.end();
-    let undecided = match locks::check(&history, View::Users) {
+    let undecided = match checked.map_err(|error| Failure::Wrong(format!("the checker: {error}")))? {
         Ok(()) => 0,
         Err(violation) if violation.is_undecided() => 1,
         Err(violation) => return Err(Failure::Wrong(violation.to_string())),
@@ -180,7 +190,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
         rounds: 1,
         modes: [(scene.cluster.durability().to_string(), 1)].into(),
         faults: scene.faults.clone(),
-        operations: history.len() as u64,
+        operations,
         calls: book.calls.count,
         grants: book.calls.grants,
         probed,
@@ -192,6 +202,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
         views: agreed.view,
         changes: scene.changes,
         starts: scene.starts,
+        returns,
         longest_gap,
         longest_convergence: converged,
         ..Report::default()

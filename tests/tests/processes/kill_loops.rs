@@ -6,8 +6,15 @@ use plumeria_tests::program::expect_success;
 
 #[test]
 fn in_each_durability_mode_replicas_are_killed_and_nothing_acknowledged_is_lost() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kill-loops"));
-    command.args(["--kills=2", "--at-once=1"]);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
+    command.args([
+        "kill-loops",
+        "--kills=2",
+        "--at-once=1",
+        "--evidence",
+        concat!(env!("CARGO_TARGET_TMPDIR"), "/campaign-failures"),
+    ]);
     let stdout = expect_success(command.args(["--server", env!("CARGO_BIN_EXE_lock-server-under-test")]));
+    assert!(stdout.contains("5 restarts: 5 found a store") && stdout.contains("2 restarts: 0 found"), "{stdout}");
     assert!(stdout.contains("nothing acknowledged was lost"), "{stdout}");
 }

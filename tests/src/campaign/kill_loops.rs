@@ -1,0 +1,125 @@
+//! The preset "kill loops": instead of random faults, members are killed again and again, each
+//! time after all are in sync.
+//!
+//! In addition to the checks of every round:
+//!
+//! - Locks survive a kill with the same session and token (`ledger.rs`).
+//! - Each member logs what it found at its start, how much it replayed and how long it took. These
+//!   figures must fit each other, the mode and the clock ([`Return`]).
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::fault::Fault;
+use super::fleet::DEADLINE;
+use super::ledger::Ledger;
+use super::nemesis::Scene;
+use crate::lab::{Checked, Return, outlives_process, wrong};
+use crate::simulator::dice::MILLION;
+
+/// Grants between two kills.
+const GRANTS: u64 = 20;
+const POLL: Duration = Duration::from_millis(10);
+
+/// Numbers of kills in a round.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct KillLoops {
+    /// Number of times that a random member is killed in each mode.
+    #[arg(long, default_value_t = 100)]
+    pub kills: u64,
+    /// Number of times that all members are killed at once. Not in epoch-ss, which does not survive
+    /// it.
+    #[arg(long, default_value_t = 30)]
+    pub at_once: u64,
+}
+
+impl Scene<'_> {
+    /// Runs both loops. Returns the reports of the members about their starts.
+    pub(super) async fn kill_loops(&mut self, loops: KillLoops) -> Checked<Vec<Return>> {
+        let (all, mode) = (self.cluster.live(), self.cluster.durability());
+        let at_once = if outlives_process(mode) { loops.at_once } else { 0 };
+        let mut ledger = Ledger::start(&self.crew.endpoints).await?;
+        let mut returns = Vec::new();
+        for number in 0..loops.kills + at_once {
+            let (fault, victims) = match number < loops.kills {
+                true => (Fault::Kill, vec![*self.dice.pick(&all)]),
+                false => (Fault::KillAll, all.clone()),
+            };
+            self.progress().await?;
+            ledger.take().await?;
+            *self.faults.entry(fault).or_default() += 1;
+            self.note(&format!("{mode}, kill {}: {victims:?}", number + 1));
+            returns.extend(self.restart(&victims).await?);
+            self.cluster.agree_on_any_view().await?;
+            ledger.is_intact().await?;
+        }
+        ledger.end().await?;
+        Ok(returns)
+    }
+
+    /// Kills these members, starts them again, and checks their reports.
+    async fn restart(&mut self, victims: &[u64]) -> Checked<Vec<Return>> {
+        let before = self.cluster.statuses().await;
+        self.kill(victims).await?;
+        if victims.len() == 1 && self.dice.chance(MILLION / 2) {
+            // The others continue without it.
+            self.progress().await?;
+        }
+        let log_bytes = victims.iter().map(|id| self.cluster.log_bytes(*id)).collect::<Checked<Vec<u64>>>()?;
+        let (began, mode, mut returns) = (Instant::now(), self.cluster.durability(), Vec::new());
+        victims.iter().try_for_each(|id| self.launch(*id))?;
+        for (id, log_bytes) in victims.iter().zip(log_bytes) {
+            let back = loop {
+                if let Some(back) = self.cluster.returned(*id, log_bytes)? {
+                    break back;
+                }
+                self.take_in_ends()?;
+                if began.elapsed() > 2 * DEADLINE {
+                    return wrong(format!("member {id} has not caught up within {:?}", 2 * DEADLINE));
+                }
+                sleep(POLL).await;
+            };
+            let executed_before = before.get(id).map_or(0, |status| status.applied_op);
+            back.is_sane(outlives_process(mode), began.elapsed(), executed_before)?;
+            self.note(&format!("{mode} member {id}: {back:?}"));
+            returns.push(back);
+        }
+        Ok(returns)
+    }
+
+    /// Waits for [`GRANTS`] further grants.
+    async fn progress(&self) -> Checked<()> {
+        let grants = || self.crew.books.open().calls.grants;
+        let (enough, began) = (grants() + GRANTS, Instant::now());
+        while grants() < enough {
+            if began.elapsed() > DEADLINE {
+                return wrong(format!("the clients are not granted {GRANTS} locks within {DEADLINE:?}"));
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Describes the starts of members in one line.
+pub(super) fn summary(returns: &[Return]) -> String {
+    let found = || returns.iter().filter_map(|back| back.found.as_ref());
+    format!(
+        "{} restarts: {} found a store ({} not clean) in {}, {} entries replayed, {} skipped; {} were sent a snapshot; caught up in {}",
+        returns.len(),
+        found().count(),
+        found().filter(|found| found.outcome != "Clean").count(),
+        median_to_longest(found().map(|found| found.elapsed).collect()),
+        found().map(|found| found.replayed_entries).sum::<u64>(),
+        found().map(|found| found.skipped_entries).sum::<u64>(),
+        returns.iter().filter(|back| back.caught_up.installed_op > 0).count(),
+        median_to_longest(returns.iter().map(|back| back.caught_up.elapsed).collect()),
+    )
+}
+
+fn median_to_longest(mut times: Vec<Duration>) -> String {
+    times.sort_unstable();
+    let at = |index: usize| times.get(index).copied().unwrap_or_default();
+    format!("{:.1?} (median) to {:.1?}", at(times.len() / 2), at(times.len().saturating_sub(1)))
+}

@@ -1,0 +1,78 @@
+//! A record of what the service has acknowledged.
+//!
+//! When a lock is granted, it is entered here. Another session then looks it up, which returns the
+//! state of the primary.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use lock_client::{LockClient, LockGuard, Mode};
+
+use crate::lab::{Checked, Failure};
+
+/// Longer than any outage of a loop.
+const LEASE: Duration = Duration::from_secs(120);
+/// Time within which a healthy service must answer everything.
+const DEADLINE: Duration = Duration::from_secs(60);
+/// Number of locks held at a time. Each of them survives this many kills.
+const KEPT_MAX: usize = 16;
+
+/// Locks that one session holds, and a session that looks them up.
+#[derive(Debug)]
+pub(super) struct Ledger {
+    keeper: LockClient,
+    reader: LockClient,
+    kept: VecDeque<LockGuard>,
+    taken: u64,
+}
+
+impl Ledger {
+    pub(super) async fn start(endpoints: &[String]) -> Checked<Ledger> {
+        Ok(Ledger {
+            keeper: connect(endpoints, "keeper").await?,
+            reader: connect(endpoints, "reader").await?,
+            kept: VecDeque::new(),
+            taken: 0,
+        })
+    }
+
+    /// Acquires one more lock and holds it over some kills.
+    pub(super) async fn take(&mut self) -> Checked<()> {
+        self.taken += 1;
+        let name = format!("ledger/{}", self.taken);
+        self.kept.push_back(self.keeper.acquire_timeout(name, Mode::Exclusive, DEADLINE).await?);
+        if self.kept.len() > KEPT_MAX {
+            self.kept.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Checks that the service knows all held locks.
+    pub(super) async fn is_intact(&self) -> Checked<()> {
+        let session = self.keeper.session();
+        for guard in &self.kept {
+            let entry = self.reader.inspect(guard.name().as_str()).await?;
+            let is_right = |holders: &[lock_client::Holder]| {
+                holders.len() == 1 && (holders[0].session, holders[0].token) == (session, guard.token())
+            };
+            if !is_right(&entry.holders) {
+                let (name, token) = (guard.name(), guard.token());
+                return Err(Failure::Wrong(format!(
+                    "{name} was granted to session {session} with token {token}, but the service does not know this grant: {entry:?}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases the locks and closes both sessions.
+    pub(super) async fn end(self) -> Checked<()> {
+        drop(self.kept);
+        self.keeper.close().await?;
+        Ok(self.reader.close().await?)
+    }
+}
+
+async fn connect(endpoints: &[String], name: &str) -> Checked<LockClient> {
+    Ok(LockClient::builder(endpoints).name(name).lease(LEASE).connect_timeout(DEADLINE).connect().await?)
+}
