@@ -35,8 +35,8 @@
 //!   The same holds for a process that clears its environment and changes its process group.
 //! - A `lockctl` that is stopped by SIGSTOP does not end the command in time.
 //! - A script that lost a lock of `acquire` continues. `release` reports the loss.
-//! - `acquire` decides from a script's text whether the script ends directly after `acquire`. If
-//!   it does not recognize this, the lock is released when the script ends.
+//! - `acquire` decides from a script's text for which process it holds a lock. Beyond one rule, it
+//!   guesses and prints a warning.
 //! - `sessions` lists only sessions that hold or wait for locks.
 //! - Made for Linux. On other Unix systems, some guarantees are weaker, and nothing is tested there:
 //!   see `platform`.

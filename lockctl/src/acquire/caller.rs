@@ -7,18 +7,23 @@
 //! for each command. If such a service is the caller, no process stays for which the lock could be
 //! held, and `acquire` fails.
 //!
+//! `rule` says when a script counts as such a caller, and users can rely on it. For other scripts,
+//! `flow` guesses. A guess that can surprise the user comes with a [`Doubt`].
+//!
 //! A shell forks for `$(...)`, for a pipeline and for `( ... )`. The kernel marks processes that
 //! have executed no program since they were forked. Such a process belongs to the shell that forked
 //! it. In all forks of a shell, `$$` is the process number of the shell.
 
 mod flow;
+mod rule;
 mod tokens;
 
 use rustix::process::Pid;
 
-use crate::acquire::caller::flow::{ShellText, file_name};
-use crate::acquire::caller::tokens::tokens_with_sourced;
-use crate::platform::processes::{Process, Processes, STANDARD_INPUT, Unread};
+use crate::acquire::caller::flow::{AfterCall, after_call};
+use crate::acquire::caller::rule::{Calls, ends_with_call};
+use crate::acquire::caller::tokens::{Token, file_name, tokens_with_sourced};
+use crate::platform::processes::{Process, Processes, STANDARD_INPUT, Unread, Variables};
 
 const SHELLS: [&str; 10] = ["sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "mksh", "yash", "zsh"];
 /// Programs that run one command and end with it.
@@ -36,8 +41,32 @@ const ALL_ARGUMENTS: [&str; 3] = ["$@", "${@}", "$*"];
 pub(crate) struct Owning {
     /// The lock is held until all of them have ended.
     pub(crate) processes: Vec<Pid>,
-    /// It is a shell that reads its script from a pipe, so it can end directly after the call.
-    pub(crate) is_piped: bool,
+    pub(crate) doubt: Option<Doubt>,
+}
+
+/// Why the owner of a lock may not be the one that the user expects. The text is the warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Doubt {
+    #[error(
+        "the lock outlives the calling script, because the commands after 'acquire' seem not to need it: \
+         pass --pid $$ to end it with the script, or --pid $PPID to hold it for the script's caller"
+    )]
+    Outlives,
+    #[error(
+        "the lock ends with the calling script, although the commands after 'acquire' may not need it: \
+         pass --pid $$ to confirm this, or --pid $PPID to hold it for the script's caller"
+    )]
+    NoWork,
+    #[error(
+        "the lock ends with the calling script, whose text does not show the call of 'acquire': \
+         pass --pid $$ to confirm this, or --pid $PPID to hold it for the script's caller"
+    )]
+    NoCall,
+    #[error(
+        "the lock is free again when the calling shell ends, because its script comes through a pipe: \
+         pass --pid $$ to confirm this, or name another process"
+    )]
+    Piped,
 }
 
 /// Why `lockctl acquire` has no process to hold the lock for.
@@ -67,15 +96,33 @@ struct Program {
 struct Script {
     /// `None` for the text after `-c` and for standard input.
     file: Option<String>,
-    text: ShellText,
+    text: Vec<Token>,
+    /// Its arguments, and the environment with which it has started.
+    variables: Variables,
     /// One of its arguments is "acquire", as for a script that adds options to `lockctl "$@"`.
     forwards_call: bool,
 }
 
 impl Script {
-    fn ends_after_call(&self, marks: &[String]) -> bool {
-        let forwarded = ALL_ARGUMENTS.iter().filter(|_| self.forwards_call).map(ToString::to_string);
-        self.text.ends_after_call(&marks.iter().cloned().chain(forwarded).collect::<Vec<_>>())
+    /// Whether the lock belongs to the caller of this script, and why the user may not expect that.
+    fn passes_lock_on(&self, calls: &Calls) -> (bool, Option<Doubt>) {
+        let calls = Calls { arguments: if self.forwards_call { &ALL_ARGUMENTS } else { &[] }, ..calls.clone() };
+        if ends_with_call(&self.text, &calls) {
+            return (true, None);
+        }
+        match after_call(&self.text, &self.variables, &calls) {
+            AfterCall::Works => (false, None),
+            AfterCall::Ends => (true, Some(Doubt::Outlives)),
+            AfterCall::MayWork => (false, Some(Doubt::NoWork)),
+            AfterCall::NoCall => (false, Some(Doubt::NoCall)),
+        }
+    }
+
+    /// Adds the name of the script's file, because a shell that calls the script has this name in
+    /// its own text.
+    fn add_to(&self, calls: &mut Calls) {
+        let names = if self.forwards_call { &mut calls.forwarders } else { &mut calls.scripts };
+        names.extend(self.file.as_deref().map(|file| file_name(file).to_owned()));
     }
 }
 
@@ -98,38 +145,25 @@ impl Program {
     fn is_wrapper(&self) -> bool {
         WRAPPERS.contains(&self.name.as_str())
     }
-
-    /// Adds the name of the script file, if there is one. A shell that calls the script has this
-    /// name in its own text. If that text has "acquire", the name would only add other calls of the
-    /// script, such as the release.
-    fn mark(&self, marks: &mut Vec<String>) {
-        let script = self.script.as_ref().ok().filter(|script| !script.forwards_call);
-        let file = script.and_then(|script| script.file.as_deref());
-        marks.extend(file.map(|file| file_name(file).to_owned()));
-    }
-}
-
-/// The word by which a call of `lockctl acquire` is recognized.
-fn acquire() -> Vec<String> {
-    vec!["acquire".to_owned()]
 }
 
 /// Returns the program for which a lock is held if `caller` calls `lockctl acquire`.
 pub(crate) fn owner(caller: Option<Pid>, all: &impl Processes) -> Result<Owning, NoCaller> {
-    let (mut next, mut marks) = (caller, acquire());
+    let (mut next, mut calls, mut earlier_doubt) = (caller, Calls::default(), None);
     while let Some(caller) = next {
         let program = Program::of(caller, all);
         if SERVICES.contains(&program.name.as_str()) {
             return Err(NoCaller::Service(program.name));
         }
-        let ends = program.script.as_ref().is_ok_and(|script| script.ends_after_call(&marks));
-        if !ends && !program.is_wrapper() {
-            return Ok(Owning {
-                processes: program.processes,
-                is_piped: program.script.is_err_and(|unread| unread.is_pipe),
-            });
+        let (passes_on, doubt) = match &program.script {
+            Ok(script) => script.passes_lock_on(&calls),
+            Err(unread) => (program.is_wrapper(), unread.is_pipe.then_some(Doubt::Piped)),
+        };
+        earlier_doubt = earlier_doubt.or(doubt);
+        if !passes_on {
+            return Ok(Owning { processes: program.processes, doubt: earlier_doubt });
         }
-        program.mark(&mut marks);
+        program.script.iter().for_each(|script| script.add_to(&mut calls));
         next = program.parent;
     }
     Err(NoCaller::Invisible)
@@ -143,7 +177,10 @@ pub(crate) fn owners(caller: Option<Pid>, all: &impl Processes) -> Vec<Pid> {
     while let Some(caller) = next {
         let program = Program::of(caller, all);
         owners.push(program.processes[0]);
-        let acquires = |script: &Script| script.text.works_after_call(&acquire()) == Some(true);
+        let acquires = |script: &Script| {
+            let after = after_call(&script.text, &script.variables, &Calls::default());
+            matches!(after, AfterCall::Works | AfterCall::MayWork)
+        };
         let has_own = program.script.as_ref().ok().is_none_or(acquires);
         next = program.parent.filter(|_| program.is_wrapper() || !has_own);
     }
@@ -188,8 +225,8 @@ fn script(shell: Process, read: impl Fn(&str) -> Result<String, Unread>) -> Resu
     // After the text of `-c`, the first argument is `$0`.
     let numbered = (usize::from(!is_text)..).zip(rest);
     variables.extend(numbered.map(|(number, argument)| (number.to_string(), argument.to_owned())));
-    let tokens = tokens_with_sourced(&text, |path| read(path).ok());
-    Ok(Script { file, text: ShellText { tokens, variables }, forwards_call })
+    let text = tokens_with_sourced(&text, |path| read(path).ok());
+    Ok(Script { file, text, variables, forwards_call })
 }
 
 #[cfg(test)]
@@ -263,6 +300,20 @@ mod tests {
         assert_eq!(owner_of(&[&["make"], &["sh", "-c", "./lock.sh; work"], &["bash", "./lock.sh"]]), Ok(vec![2]));
         assert_eq!(owner_of(&[&["bash"], &["bash", "-euo", "pipefail", "-c", shell[2]]]), Ok(vec![1]));
         assert_eq!(owner_of(&[&["bash"], &["sudo", "-u", "x", "lockctl"], &["timeout", "9", "lockctl"]]), Ok(vec![1]));
+    }
+
+    #[test]
+    fn a_doubt_about_any_script_between_lockctl_and_the_owner_is_reported() {
+        for (text, owner_number, doubt) in [
+            ("./lock.sh || exit", 1, None),
+            ("./lock.sh; work", 2, None),
+            ("./lock.sh; echo 1 >> counter", 1, Some(Doubt::Outlives)),
+            ("./lock.sh; set +x", 2, Some(Doubt::NoWork)),
+            ("$(cat step)", 2, Some(Doubt::NoCall)),
+        ] {
+            let (caller, all) = chain(&[&["make"], &["sh", "-c", text], &["sh", "./lock.sh"]]);
+            assert_eq!(owner(caller, &all), Ok(Owning { processes: vec![number(owner_number)], doubt }), "{text}");
+        }
     }
 
     #[test]

@@ -29,7 +29,7 @@ use crate::process::signals::Children;
 
 /// Acquires a lock for the process that called `lockctl`.
 pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Failure> {
-    let owner = Owner::find(options.pid)?;
+    let (owner, doubt) = Owner::find(options.pid)?;
     let cannot = |error| Failure::system(format!("the background process cannot hold the lock: {error}"));
     let _children = Children::listen().map_err(cannot)?;
     let mut holder = again(HOLDS_FOR, &owner.to_string());
@@ -46,6 +46,9 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
         let exit = exit.and_then(|exit| u8::try_from(exit).ok()).filter(|exit| *exit != exit::OK);
         return Ok(exit.unwrap_or(exit::SYSTEM));
     };
+    if let Some(doubt) = doubt {
+        say(&doubt.to_string());
+    }
     let printed = match common.json {
         true => print_json(
             &json!({ "name": options.name, "token": token, "pid": owner.pid().as_raw_pid(), "waited_ms": waited_ms }),

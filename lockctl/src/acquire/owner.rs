@@ -6,9 +6,8 @@ use std::{fmt, io};
 use rustix::process::{Pid, getpid};
 use tokio::sync::watch;
 
-use crate::acquire::caller;
+use crate::acquire::caller::{self, Doubt};
 use crate::output::failure::Failure;
-use crate::output::say;
 use crate::platform::{self, RunningProcesses, WatchedProcess, processes};
 
 /// The owner of a lock: a process, and those of its forks that call `lockctl`.
@@ -17,17 +16,13 @@ pub(crate) struct Owner(Vec<Pid>);
 
 impl Owner {
     /// The process that was named, or else the one that `lockctl` was called for.
-    pub(crate) fn find(named: Option<Pid>) -> Result<Self, Failure> {
+    pub(crate) fn find(named: Option<Pid>) -> Result<(Self, Option<Doubt>), Failure> {
         let Some(pid) = named else {
             let owning = caller::owner(platform::caller(), &RunningProcesses).map_err(Failure::usage)?;
-            if owning.is_piped {
-                say("the lock is free again when the calling shell ends, because its script comes through a pipe: \
-                     pass --pid $$ to confirm this, or name another process");
-            }
-            return Ok(Owner(owning.processes));
+            return Ok((Owner(owning.processes), owning.doubt));
         };
         match WatchedProcess::open(pid) {
-            Ok(Some(_)) => Ok(Owner(vec![pid])),
+            Ok(Some(_)) => Ok((Owner(vec![pid]), None)),
             _ => Err(Failure::usage(format!("there is no process {pid}"))),
         }
     }

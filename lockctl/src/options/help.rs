@@ -70,9 +70,11 @@ ends the command if the lock is lost. 'acquire' ends nothing. So send the token
 with each write, and check the exit status of 'lockctl release'.
 
 A background process holds the lock until 'lockctl release NAME', or until the
-script that called lockctl ends. If the script ends directly after 'acquire', as
-sh -c 'lockctl acquire NAME' does, the lock is held for the program that called
-the script, such as make.
+script that called lockctl ends. If 'acquire' is the script's last command,
+apart from an '||' clause, the lock is held for the program that called the
+script, such as make. If only commands such as echo or set follow, lockctl
+guesses and prints a warning. Then pass --pid $$ for the script, or --pid $PPID
+for its caller.
 
 Use --pid if the lock must belong to another process, for example in the steps
 of a CI job. 'release' then needs the same --pid. SIGTERM to the background

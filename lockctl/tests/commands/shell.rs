@@ -182,6 +182,41 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
 }
 
 #[test]
+fn a_lock_follows_the_rule_or_lockctl_warns() {
+    let (outlives, ends) =
+        (Some("the lock outlives the calling script"), Some("the lock ends with the calling script"));
+    for (job, is_held_after, warning) in [
+        ("lockctl acquire l; ./work.sh", false, None),
+        ("lockctl acquire l; ./acquire-data.sh", false, None),
+        ("./work.sh; lockctl acquire --name \"$(uname)\" l || exit", true, None),
+        ("lockctl acquire l; echo 1 >> counter", true, outlives),
+        ("lockctl acquire l; cat work.sh > shared", true, outlives),
+        ("lockctl acquire l; ./work.sh acquire", true, outlives),
+        ("set -x; lockctl acquire l; set +x", false, ends),
+        ("lockctl acquire l && cat <<END\nYou have the lock.\nEND", false, ends),
+        ("lockctl $(echo acq)uire l", false, ends),
+        ("lockctl acquire --pid $$ l; echo 1 >> counter", false, None),
+        ("lockctl acquire --pid $PPID l; set +x", true, None),
+    ] {
+        let (cluster, dir) = (Cluster::start(1), directory());
+        fs::write(dir.path().join("job.sh"), job).expect("written");
+        let start = "ln -s /bin/true work.sh; ln -s work.sh acquire-data.sh; sh job.sh > /dev/null 2> said";
+        let mut caller = calls_through_shells(&cluster, &dir, start, "true");
+        pid_in(&dir.path().join("ready"));
+        let said = fs::read_to_string(dir.path().join("said")).expect("text");
+        let has_warning = |warning| [warning, "--pid $$", "--pid $PPID"].iter().all(|part| said.contains(part));
+        assert!(warning.map_or(said.is_empty(), has_warning), "{job}: {said}");
+        if is_held_after {
+            // A background process that saw its owner end would release the lock within this time.
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        until(job, || cluster.control.holders("l") == usize::from(is_held_after));
+        fs::remove_file(dir.path().join("ready")).expect("it is there");
+        assert_eq!(exit_of(&mut caller), Some(0));
+    }
+}
+
+#[test]
 fn an_acquire_warns_of_a_script_that_comes_through_a_pipe_and_does_not_consume_it() {
     let (cluster, dir) = (Cluster::start(1), directory());
     for shell in ["sh", "bash /dev/stdin"] {
@@ -209,7 +244,9 @@ fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
     let (cluster, dir) = (Cluster::start(1), directory());
     let work = "lockctl acquire l > /dev/null; mkdir busy && sleep 0.05 && rmdir busy || echo both";
     let text = format!("for i in 1 2 3 4; do sh -c '{work}' & done; wait");
-    assert_eq!(said(script(&cluster, &dir, &text)), (Some(0), String::new()));
+    let (exit, text) = said(script(&cluster, &dir, &text));
+    // On a busy machine, a shell reports that it waits.
+    assert!(exit == Some(0) && text.lines().all(|line| line.starts_with("lockctl: waiting for l")), "{text}");
 }
 
 #[test]

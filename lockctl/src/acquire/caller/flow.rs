@@ -1,14 +1,14 @@
-//! Whether a shell still needs a lock after it has acquired it, judged by the text that it
-//! executes.
+//! Guesses whether a script still needs a lock after it has acquired it.
 //!
-//! `sh -c 'lockctl acquire a'` ends as soon as it has the lock. So the lock must belong to the
-//! program that called the shell, not to the shell. This module parses only as much of the shell
-//! language as that decision needs. If it is unsure, it assumes that the shell still needs the
-//! lock.
+//! Released scripts rely on these guesses, so they stay. **Add no more syntax here.** No parser can
+//! decide the question: after an acquire, `echo "$token" > file` hands the lock to the caller, and
+//! `echo "$count" > file` is the protected work. `rule` is the promise, and `lockctl` warns whenever
+//! a guess goes beyond it.
 
 use std::collections::BTreeMap;
 
-use crate::acquire::caller::tokens::{Token, tokens};
+use crate::acquire::caller::rule::Calls;
+use crate::acquire::caller::tokens::{Token, assignment, file_name, tokens};
 use crate::platform::processes::Variables;
 
 /// Commands that do not use a lock: they only report, choose what runs next, or end the shell.
@@ -19,46 +19,56 @@ const WITHOUT_WORK: [&str; 17] = [
 /// Commands that do not use a lock if they read the output of the call.
 const FILTERS: [&str; 8] = ["awk", "cut", "grep", "head", "jq", "sed", "tail", "tr"];
 
-/// What a shell executes, and the variables with which it has started.
-#[derive(Debug, Default)]
-pub(crate) struct ShellText {
-    pub(crate) tokens: Vec<Token>,
-    pub(crate) variables: Variables,
+/// Characters that end a word inside the argument of `eval` or `sh -c`, or before a redirection.
+const SEPARATORS: [char; 12] = [' ', '\t', '\n', ';', '&', '|', '<', '>', '(', ')', '"', '\''];
+/// Builtins that only change the state of the shell. They count as work, but not as certain work.
+const BUILTINS: [&str; 12] =
+    ["cd", "declare", "popd", "pushd", "readonly", "set", "shift", "shopt", "trap", "typeset", "umask", "unset"];
+
+/// What a script does after its last call of `lockctl acquire`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AfterCall {
+    /// The text shows no call.
+    NoCall,
+    /// It only reports or ends.
+    Ends,
+    /// It runs only builtins, or text that this module cannot read.
+    MayWork,
+    /// It runs another program.
+    Works,
 }
 
-impl ShellText {
-    fn of(text: &str) -> Self {
-        ShellText { tokens: tokens(text), ..ShellText::default() }
-    }
-
-    /// Whether the text has a call, and runs no command after the last call that can need the lock.
-    /// A call is a command with a word that contains one of `marks`: "acquire", or the name of a
-    /// script that acquires.
-    pub(crate) fn ends_after_call(&self, marks: &[String]) -> bool {
-        self.works_after_call(marks) == Some(false)
-    }
-
-    /// Whether a command after the last call can need the lock. `None` if the text has no call.
-    pub(crate) fn works_after_call(&self, marks: &[String]) -> Option<bool> {
-        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let mut reader = Reader { marks, variables, ..Reader::default() };
-        for (at, token) in self.tokens.iter().enumerate() {
-            match token {
-                Token::Word(word) => reader.on_word(word, &self.tokens[..at]),
-                operator => reader.on_operator(operator),
-            }
+/// Follows a script that has started with these variables.
+pub(super) fn after_call(text: &[Token], variables: &Variables, calls: &Calls) -> AfterCall {
+    let variables = variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let mut reader = Reader { calls: calls.clone(), variables, ..Reader::default() };
+    for (at, token) in text.iter().enumerate() {
+        match token {
+            Token::Word(word) => reader.on_word(word, &text[..at]),
+            operator => reader.on_operator(operator),
         }
-        reader.works
+    }
+    match (reader.works, reader.is_certain) {
+        (None, _) => AfterCall::NoCall,
+        (Some(false), _) => AfterCall::Ends,
+        (Some(true), false) => AfterCall::MayWork,
+        (Some(true), true) => AfterCall::Works,
     }
 }
 
 /// Follows the commands of a text, and assumes that each call succeeds.
 #[derive(Default)]
 struct Reader<'a> {
-    marks: &'a [String],
+    calls: Calls,
     variables: BTreeMap<&'a str, &'a str>,
     /// Whether a command can need the lock of the last call. `None` before the first call.
     works: Option<bool>,
+    /// One of these commands is another program.
+    is_certain: bool,
+    /// A here-document follows the last call. Its lines look like commands.
+    has_document: bool,
+    /// Names after the keyword `function`. Their bodies are not followed.
+    unread_functions: Vec<&'a str>,
     /// Name of the current command.
     command: Option<&'a str>,
     /// Commands that continue after the current substitution.
@@ -134,20 +144,28 @@ impl<'a> Reader<'a> {
         let word = self.call_in_variable(word, begins).unwrap_or(word);
         // A report such as `echo "cannot acquire"` is no call.
         let is_report = self.command.is_some_and(|command| WITHOUT_WORK.contains(&command));
-        let is_marked = !is_report && self.marks.iter().any(|mark| word.contains(mark));
+        let is_marked = !is_report && word.split(SEPARATORS).any(|word| self.is_mark(word));
+        self.has_document |= word.contains("<<") && !word.contains("<<<");
+        if before.last().and_then(Token::word) == Some("function") {
+            self.unread_functions.push(word);
+        }
         if is_marked || begins && self.functions.contains(&word) {
             // The word can itself be shell text, as for `eval`.
-            self.on_call(is_text(word) && !ShellText::of(word).ends_after_call(self.marks));
+            self.on_call(is_text(word) && after_call(&tokens(word), &Variables::new(), &self.calls) != AfterCall::Ends);
         } else if begins {
             self.on_command(word);
         }
+    }
+
+    fn is_mark(&self, word: &str) -> bool {
+        self.calls.is_verb(word) || self.calls.is_script(word)
     }
 
     /// The value of `word`, if it is a variable that contains a call. Arguments of other commands are
     /// data, such as a commit message, and do not count.
     fn call_in_variable(&self, word: &str, begins: bool) -> Option<&'a str> {
         let value = self.value(word)?;
-        let is_mark = |word: &str| self.marks.iter().any(|mark| file_name(word) == mark);
+        let is_mark = |word: &str| self.is_mark(word);
         let mut words = value.split_whitespace();
         let is_call = match self.command? {
             command if begins || command == "eval" => words.any(is_mark),
@@ -195,7 +213,7 @@ impl<'a> Reader<'a> {
         let Some(block) = self.blocks.pop().filter(|block| block.has_call) else { return };
         // The next round of a loop runs after the call.
         if word == "done" && block.work_count > 0 {
-            self.works = Some(true);
+            (self.works, self.is_certain) = (Some(true), true);
         }
         self.functions.extend(block.function.filter(|_| self.works == Some(false)));
     }
@@ -204,6 +222,7 @@ impl<'a> Reader<'a> {
         // The work of another branch does not come before this call, so it still counts.
         let has_other_work = self.works == Some(true) && self.blocks.iter().any(|block| block.is_skipped);
         self.works = Some(works || has_other_work);
+        (self.is_certain, self.has_document) = (works || has_other_work, false);
         self.call_status = Some(!self.is_negated);
         // The command's first word, such as `lockctl`, did not show that it is a call.
         let was_work = std::mem::take(&mut self.is_work);
@@ -218,6 +237,8 @@ impl<'a> Reader<'a> {
         let is_skipped = self.is_alternative || self.blocks.iter().any(|block| block.is_skipped);
         if !is_filter && !is_skipped && !WITHOUT_WORK.contains(&command) {
             self.works = self.works.map(|_| true);
+            self.is_certain |=
+                !self.has_document && !BUILTINS.contains(&command) && !self.unread_functions.contains(&command);
             self.blocks.iter_mut().for_each(|block| block.work_count += 1);
             self.is_work = true;
         }
@@ -228,17 +249,6 @@ fn is_text(word: &str) -> bool {
     word.contains([' ', '\n'])
 }
 
-/// The last part of a path.
-pub(crate) fn file_name(path: &str) -> &str {
-    path.rsplit_once('/').map_or(path, |(_, name)| name)
-}
-
-/// The name and the value of a word such as `NAME=value`.
-fn assignment(word: &str) -> Option<(&str, &str)> {
-    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    word.split_once('=').filter(|(name, _)| is_name(name))
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -247,9 +257,10 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
+    use crate::acquire::caller::rule::ends_with_call;
 
-    fn marks() -> Vec<String> {
-        ["acquire", "lock.sh"].map(str::to_owned).into()
+    fn after(text: &str) -> AfterCall {
+        after_call(&tokens(text), &Variables::new(), &Calls { scripts: vec!["lock.sh".into()], ..Calls::default() })
     }
 
     #[test]
@@ -287,7 +298,7 @@ mod tests {
             "verb=acquire ctl=/bin/lockctl; $ctl $verb a",
             "take=./lock.sh; $take",
         ] {
-            assert!(ShellText::of(text).ends_after_call(&marks()), "{text}");
+            assert_eq!(after(text), AfterCall::Ends, "{text}");
         }
     }
 
@@ -333,11 +344,26 @@ mod tests {
             "note='use lockctl acquire'; lockctl acquire a; ./work.sh \"$note\"",
             "note='use lockctl acquire'; lockctl acquire a; lockctl run b -- ./work.sh \"$note\"",
             "work=/acquire/work.sh; lockctl acquire a; $work",
-            "",
-            "./work.sh",
+            "lockctl acquire a; ./acquire-data.sh",
+            "lockctl acquire a; ./work.sh --mode=acquire reacquire ./acquire",
+            "./lock.sh; ./unlock.sh",
+            "lockctl acquire a; set -x; ./work.sh <<END\ntext\nEND",
         ] {
-            assert!(!ShellText::of(text).ends_after_call(&marks()), "{text}");
+            assert_eq!(after(text), AfterCall::Works, "{text}");
         }
+    }
+
+    #[test]
+    fn builtins_and_text_that_cannot_be_read_are_no_certain_work() {
+        for text in [
+            "set -x; lockctl acquire a; set +x",
+            "lockctl acquire a; trap - EXIT; cd ..",
+            "lockctl acquire a && cat <<END\nYou have the lock.\nEND",
+            "function acquire_lock { lockctl acquire a; }; acquire_lock",
+        ] {
+            assert_eq!(after(text), AfterCall::MayWork, "{text}");
+        }
+        assert_eq!([after(""), after("./acquire-data.sh")], [AfterCall::NoCall; 2]);
     }
 
     /// Parts of the shell language, from which the property tests build valid and broken texts.
@@ -384,13 +410,20 @@ mod tests {
         #[test]
         fn only_a_text_with_a_mark_has_a_call(parts in vec(select(&PARTS[..]), 0..16)) {
             let text = parts.join(" ");
-            prop_assert!(ShellText::of(&text).works_after_call(&marks()).is_none() || text.contains("acquire"));
+            prop_assert!(after(&text) == AfterCall::NoCall || text.contains("acquire"));
+        }
+
+        #[test]
+        fn the_rule_applies_only_to_a_text_with_a_call(parts in vec(select(&PARTS[..]), 0..16)) {
+            let text = parts.join(" ");
+            prop_assert!(!ends_with_call(&tokens(&text), &Calls::default()) || text.contains("lockctl acquire"));
         }
 
         #[test]
         fn work_after_any_commands_needs_the_lock(commands in vec(select(&PARTS[..4]), 0..8)) {
             let text = format!("{}\n./work.sh", commands.join("\n"));
-            prop_assert!(!ShellText::of(&text).ends_after_call(&marks()));
+            prop_assert_ne!(after(&text), AfterCall::Ends);
+            prop_assert!(!ends_with_call(&tokens(&text), &Calls::default()));
         }
     }
 }

@@ -17,6 +17,12 @@ pub(crate) enum Token {
     Close,
 }
 
+impl Token {
+    pub(crate) fn word(&self) -> Option<&str> {
+        if let Token::Word(word) = self { Some(word) } else { None }
+    }
+}
+
 /// The quotes and substitutions around the current character.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Context {
@@ -126,4 +132,15 @@ pub(crate) fn tokens_with_sourced(text: &str, read: impl Fn(&str) -> Option<Stri
         }
     }
     all
+}
+
+/// The last part of a path.
+pub(crate) fn file_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+/// The name and the value of a word such as `NAME=value`.
+pub(crate) fn assignment(word: &str) -> Option<(&str, &str)> {
+    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    word.split_once('=').filter(|(name, _)| is_name(name))
 }
