@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::http::Caller;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header;
@@ -36,12 +37,11 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    /// Answers a request. `connected_at` is the service's time at which it accepted the connection.
-    pub(crate) async fn answer(&self, request: Request<Incoming>, connected_at: Duration) -> HttpAnswer {
-        self.try_answer(request, connected_at).await.unwrap_or_else(Problem::into)
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> HttpAnswer {
+        self.try_answer(request).await.unwrap_or_else(Problem::into)
     }
 
-    async fn try_answer(&self, request: Request<Incoming>, connected_at: Duration) -> Result<HttpAnswer, Problem> {
+    async fn try_answer(&self, request: Request<Incoming>) -> Result<HttpAnswer, Problem> {
         let (head, body) = request.into_parts();
         let route = routes::find(head.method.as_str(), head.uri.path()).map_err(|missing| match missing {
             NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/http.md lists all"),
@@ -55,6 +55,12 @@ impl Api {
             return Ok(file(content));
         }
         self.protection.check(protecting(&head.headers), route == Route::ForceRelease)?;
+        let caller = head.extensions.get::<Caller>().expect("the listener adds it to each request");
+        // Such a caller has given up on this request, and may have sent later ones.
+        if !head.method.is_safe() && caller.has_closed() {
+            return Err(bad("the request was not executed, because its connection is closed".to_owned()));
+        }
+        let connected_at = self.service.time_of(caller.accepted_at());
         let query = head.uri.query().unwrap_or_default();
         let session = || session(&head.headers, connected_at);
         let service = &self.service;
@@ -67,18 +73,15 @@ impl Api {
             }
             Route::RenewSession => {
                 let (key, sent) = session()?;
-                unless_closed(body).await?;
                 Ok(json_answer(StatusCode::OK, &service.decide(|sessions, now| sessions.renew(now, key, sent))?))
             }
             Route::CloseSession => {
                 let (key, sent) = session()?;
-                unless_closed(body).await?;
                 let lost = service.decide(|sessions, now| sessions.close(now, key, sent))?;
                 Ok(json_answer(StatusCode::OK, &json!({ "lost": lost })))
             }
             Route::Acquire => {
                 let ((key, sent), asked) = (session()?, requests::acquire(query).map_err(bad)?);
-                unless_closed(body).await?;
                 match service.acquire(key, sent, &asked).await {
                     Acquired::Held(locks) => Ok(json_answer(StatusCode::OK, &json!({ "locks": locks }))),
                     Acquired::InUse(holders) => Ok(json_answer(StatusCode::CONFLICT, &json!({ "holders": holders }))),
@@ -88,7 +91,6 @@ impl Api {
             }
             Route::Release => {
                 let ((key, sent), names) = (session()?, requests::release(query).map_err(bad)?);
-                unless_closed(body).await?;
                 let lost = service.decide(|sessions, now| sessions.release(now, key, sent, &names))?;
                 let status = if lost.is_empty() { StatusCode::OK } else { StatusCode::GONE };
                 Ok(json_answer(status, &json!({ "lost": lost })))
@@ -150,18 +152,6 @@ fn session(headers: &HeaderMap, connected_at: Duration) -> Result<(SessionKey, S
     let id = text(SESSION).ok_or_else(|| bad("the header Lock-Session is missing".to_owned()))?;
     let sequence = text(SEQUENCE).map(requests::sequence).transpose().map_err(bad)?;
     Ok((id.parse().map_err(bad)?, Sent { sequence, connected_at }))
-}
-
-/// Never returns if the caller has closed its connection. Such a caller has given up on its request,
-/// and may have sent later ones.
-///
-/// hyper drops the future of a request when it reads the end of the connection. It reads there only
-/// after the body, and only after the runtime has polled the sockets again.
-async fn unless_closed(body: Incoming) -> Result<(), Problem> {
-    read(body).await?;
-    // In a task of its own, so that no other wake-up ends the wait early.
-    tokio::spawn(tokio::task::yield_now()).await.ok();
-    Ok(())
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Problem> {

@@ -4,7 +4,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `server`, `listen` | the start, the sockets and their limits |
+//! | `server`, `https` | the start, the limits of connections, and the certificate |
 //! | `handlers` | from a request to its response |
 //! | `routes`, `protection`, `requests` | which path it has, whether it is allowed, and what it asks for |
 //! | `sessions` | the sessions of callers with their locks and promises, without I/O |
@@ -25,8 +25,8 @@ mod answers;
 mod cluster;
 mod feed;
 mod handlers;
+mod https;
 mod listed;
-mod listen;
 mod overview;
 mod protection;
 mod requests;

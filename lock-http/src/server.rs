@@ -1,25 +1,43 @@
 //! The start and the end of the service.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use lock_client::{Endpoint, Listener};
+use daemon::files;
+use daemon::http::{self, Limits, TlsSource};
+use lock_client::{Endpoint, Listener, input};
 use rustix::fs::Mode;
-use rustix::process::{Resource, getrlimit, setrlimit, umask};
+use rustix::process::umask;
 
 use crate::Backend;
 use crate::cluster::Cluster;
 use crate::feed::Feed;
 use crate::handlers::Api;
-use crate::listen::{HttpsFiles, serve};
+use crate::https::HttpsFiles;
 use crate::protection::{Protection, is_this_host};
 use crate::service::Service;
 
 /// Shortest token. A shorter one could be guessed.
 const TOKEN_MIN_BYTES: usize = 16;
+/// Largest token file. A longer token would not fit into the head of a request.
+const TOKEN_FILE_MAX_BYTES: u64 = 128 << 10;
+/// File descriptors that callers cannot take, because the connections to the cluster need them.
+const RESERVED_FILES: u64 = 100;
+const LIMITS: Limits = Limits {
+    // A caller that waits for a lock uses one connection.
+    connections_max: 10_000,
+    // Longer than the time for which client libraries reuse an idle connection.
+    head_timeout: Duration::from_secs(75),
+    // 64 names of locks fit in.
+    head_max_bytes: 128 << 10,
+    unread_max: Duration::from_secs(30),
+    lifetime: None,
+    // A caller that has closed its connection stops waiting for locks.
+    half_close: false,
+};
 
 /// Where the service listens, and how it is protected.
 #[derive(Clone, Debug)]
@@ -53,15 +71,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// Reads the files and binds the address. Also sets the umask of this process, and raises its
-    /// limit on open files.
+    /// Reads the files and binds the address. Also sets the umask of this process.
     ///
     /// # Errors
     /// See [`StartError`].
     pub async fn bind(settings: Settings) -> Result<Self, StartError> {
         // The socket and the token are private to this user.
         umask(Mode::RWXG | Mode::RWXO);
-        allow_many_connections();
         let token = settings.token_file.as_deref().map(token).transpose()?;
         let https = settings.https.map(|(certificate, key)| HttpsFiles::new(certificate, key));
         let https = https.transpose().map_err(StartError::Settings)?;
@@ -85,13 +101,19 @@ impl Server {
         }
     }
 
-    /// Serves until `stop` resolves. Run it on a runtime with one thread.
+    /// Serves until `stop` resolves. Run it on a runtime with one thread. It raises the limit on open
+    /// files of this process.
     pub async fn run(self, backend: impl Backend, stop: impl Future<Output = ()>) {
         let cluster = Cluster::new(backend.clone());
         let service = Service::start(cluster.clone());
         let api = Arc::new(Api { service, feed: Feed::start(backend), protection: self.protection });
+        let limits =
+            Limits { connections_max: http::connections_for(RESERVED_FILES, LIMITS.connections_max), ..LIMITS };
+        let tls = self.https.map(|files| Arc::new(move || files.current()) as TlsSource);
+        let answering = Arc::clone(&api);
+        let answer = move |request| Arc::clone(&answering).answer(request);
         tokio::select! {
-            () = serve(self.listener, self.https.map(Arc::new), Arc::clone(&api)) => {}
+            () = http::serve(self.listener, limits, tls, answer) => {}
             () = stop => {}
         }
         if let Endpoint::Unix(path) = &self.address {
@@ -104,30 +126,22 @@ impl Server {
     }
 }
 
-/// Raises the limit on open files, because each caller that waits for a lock needs a connection.
-/// Most systems allow only 1024 files by default.
-fn allow_many_connections() {
-    let limit = getrlimit(Resource::Nofile);
-    // Without a greater limit, the service accepts fewer connections.
-    setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).ok();
-}
-
 /// Reads the token, or creates a random one.
 fn token(file: &Path) -> Result<String, StartError> {
     let wrong = |problem: String| StartError::Settings(format!("{}: {problem}", file.display()));
-    match fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
-        Ok(mut created) => {
-            let token = format!("{:032x}", rand::random::<u128>());
-            created.write_all(format!("{token}\n").as_bytes()).map_err(|error| wrong(error.to_string()))?;
-            Ok(token)
+    if !file.exists() {
+        let token = format!("{:032x}\n", rand::random::<u128>());
+        match files::create(file, token.as_bytes(), 0o600) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(wrong(error.to_string())),
+            // Another service may have created it at the same moment.
+            _ => {}
         }
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let token = fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?.trim().to_owned();
-            if token.len() < TOKEN_MIN_BYTES {
-                return Err(wrong(format!("a token has at least {TOKEN_MIN_BYTES} characters")));
-            }
-            Ok(token)
-        }
-        Err(error) => Err(wrong(error.to_string())),
     }
+    let token = input::read_text(file, TOKEN_FILE_MAX_BYTES).map_err(wrong)?.trim().to_owned();
+    if token.len() < TOKEN_MIN_BYTES {
+        return Err(wrong(format!(
+            "a token has at least {TOKEN_MIN_BYTES} characters; remove the file to get a random one"
+        )));
+    }
+    Ok(token)
 }

@@ -86,16 +86,16 @@ impl Service {
         service
     }
 
-    /// Time since the start of the service.
-    pub(crate) fn now(&self) -> Duration {
-        self.started.elapsed()
+    /// An instant as the time since the start of the service.
+    pub(crate) fn time_of(&self, instant: std::time::Instant) -> Duration {
+        Instant::from_std(instant).duration_since(self.started)
     }
 
     /// Lets the core decide, and carries out its effects.
     pub(crate) fn decide<R>(&self, decide: impl FnOnce(&mut Sessions<Held>, Duration) -> R) -> R {
         let (result, effects) = {
             let mut sessions = self.sessions.lock();
-            let result = decide(&mut sessions, self.now());
+            let result = decide(&mut sessions, self.started.elapsed());
             (result, sessions.take_effects())
         };
         for effect in effects {
