@@ -52,7 +52,11 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     let mut common = arguments.common;
     // For `run`, `RUST_LOG` is meant for the command and not for `lockctl`.
     if common.verbose || !matches!(arguments.action, Action::Run(_)) && variable("RUST_LOG").is_some() {
-        log_to_stderr();
+        let filter = variable("RUST_LOG").and_then(|filter| EnvFilter::try_new(filter.to_string_lossy()).ok());
+        log_to_stderr(filter.unwrap_or_else(|| EnvFilter::new("info,lockctl=debug,lock_client=debug,tarpc=warn")));
+    } else {
+        // Only the reports of dropped lines and of connections that cannot be accepted.
+        log_to_stderr(EnvFilter::new("daemon=warn"));
     }
     if arguments.action.asks_the_cluster() {
         variables::complete(&mut common).map_err(Failure::usage)?;
@@ -87,13 +91,11 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     }
 }
 
-/// Logs the client, as selected by RUST_LOG.
-fn log_to_stderr() {
-    let filter = variable("RUST_LOG").and_then(|filter| EnvFilter::try_new(filter.to_string_lossy()).ok());
+fn log_to_stderr(filter: EnvFilter) {
     let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(filter.unwrap_or_else(|| EnvFilter::new("info,lockctl=debug,lock_client=debug,tarpc=warn")))
+        .with_env_filter(filter)
         .with_ansi(stderr().is_terminal() && allows_colour())
-        .with_writer(|| messages::Stderr);
+        .with_writer(messages::log_line);
     // It fails only if a test in the same process has set a subscriber.
     subscriber.try_init().ok();
 }

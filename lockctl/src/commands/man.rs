@@ -1,17 +1,29 @@
 //! `lockctl man`: man pages, made from the definition of the command line.
 
+use std::io;
 use std::path::Path;
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
+use clap_mangen::Man;
 
 use crate::options::arguments::Arguments;
 use crate::output::failure::{Failure, exit};
 
 /// Writes `lockctl.1`, `lockctl-run.1` and so on to `dir`.
 pub(crate) fn pages(dir: &Path) -> Result<u8, Failure> {
-    clap_mangen::generate_to(Arguments::command(), dir)
+    let mut command = Arguments::command().disable_help_subcommand(true);
+    command.build();
+    write(&command, dir)
         .map_err(|error| Failure::system(format!("cannot write man pages to {}: {error}", dir.display())))?;
     Ok(exit::OK)
+}
+
+/// Writes the pages of a command and its subcommands. A failure leaves no incomplete page.
+fn write(command: &Command, dir: &Path) -> io::Result<()> {
+    let (page, mut text) = (Man::new(command.clone()), Vec::new());
+    page.render(&mut text)?;
+    daemon::files::replace(&dir.join(page.get_filename()), &text, 0o666)?;
+    command.get_subcommands().filter(|command| !command.is_hide_set()).try_for_each(|command| write(command, dir))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::cluster::observer::{Look, Observer};
 use crate::cluster::session::connect;
 use crate::options::arguments::{Common, Serve};
 use crate::output::failure::{Failure, exit};
-use crate::output::{print, print_json, say};
+use crate::output::say;
 use crate::platform::signal_at_end_of_parent;
 
 /// Longest search for a primary, after which the reason is reported.
@@ -35,11 +35,13 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     let (Some(mut terminate), Some(mut interrupt)) = (signals.next(), signals.next()) else {
         return Err(Failure::system("signals cannot be handled"));
     };
-    if common.json {
-        print_json(&json!({ "address": server.url() }))?;
-    } else {
-        print(&format!("serving at {}\n", server.url()))?;
-    }
+    let url = server.url();
+    // Standard output of a service is its log, which may be a full pipe.
+    daemon::output::start();
+    daemon::output::stdout(match common.json {
+        true => format!("{}\n", json!({ "address": url })),
+        false => format!("serving at {url}\n"),
+    });
     common.client_name.get_or_insert_with(|| "lockctl serve".to_owned());
     let stop = async {
         tokio::select! {

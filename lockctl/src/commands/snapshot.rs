@@ -10,9 +10,9 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use daemon::files::NewFile;
 use lock_client::{BackupFailure, BackupHeader, Refusal, fetch_backup, input};
 use serde::Serialize;
-use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::observer::gather;
@@ -34,7 +34,7 @@ enum Destination {
     Stream(File),
     /// A file beside the final path. It takes that path when it is complete, and is removed
     /// otherwise.
-    File { partial: NamedTempFile, path: PathBuf },
+    File { partial: NewFile, path: PathBuf },
 }
 
 /// `lockctl snapshot save`.
@@ -98,7 +98,7 @@ fn open(save: &Save) -> Result<Destination, Failure> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot_write(file, &error)),
         _ => {
             let path = follow(file).map_err(|error| cannot_write(file, &error))?;
-            let partial = tempfile::Builder::new().prefix(".lockctl-").suffix(".partial").tempfile_in(directory(&path));
+            let partial = NewFile::new(&path, 0o600);
             Ok(Destination::File { partial: partial.map_err(|error| cannot_write(file, &error))?, path })
         }
     }
@@ -126,16 +126,11 @@ async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Res
         Destination::Stream(stream) => Ok(fetch(from, stream, &save.file, common).await?.0),
         Destination::File { partial, path } => {
             let (header, partial) = fetch(from, partial, &save.file, common).await?;
-            partial.as_file().sync_all().map_err(|error| cannot_write(&path, &error))?;
-            let renamed = if save.overwrite { partial.persist(&path) } else { partial.persist_noclobber(&path) };
-            renamed.map_err(|error| match error.error.kind() {
+            let renamed = if save.overwrite { partial.replace() } else { partial.create() };
+            renamed.map_err(|error| match error.kind() {
                 ErrorKind::AlreadyExists => exists(&save.file),
-                _ => cannot_write(&path, &error.error),
+                _ => cannot_write(&path, &error),
             })?;
-            let directory = directory(&path);
-            File::open(directory)
-                .and_then(|directory| directory.sync_all())
-                .map_err(|error| cannot_write(directory, &error))?;
             Ok(header)
         }
     }
@@ -221,8 +216,5 @@ fn exists(file: &Path) -> Failure {
 }
 
 fn cannot_write(path: &Path, error: &io::Error) -> Failure {
-    let error = error.to_string();
-    // The error names the incomplete file, which means nothing to the user.
-    let cause = error.split(" at path ").next().unwrap_or_default();
-    Failure::system(format!("cannot write {}: {cause}", path.display()))
+    Failure::system(format!("cannot write {}: {error}", path.display()))
 }

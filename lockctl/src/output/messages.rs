@@ -5,67 +5,23 @@
 //! lost. So messages are queued, and only the end of the program waits for them, after the locks
 //! are released.
 
-use std::io::{self, Write, stderr};
-use std::sync::OnceLock;
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::time::Duration;
+use daemon::output::{self, LogLine};
 
-/// Messages that can wait to be written. Later ones are dropped.
-const QUEUED_MAX: usize = 1024;
-/// Time that the end of the program waits for the messages to be written.
-const FINISH_MAX: Duration = Duration::from_secs(5);
-
-static QUEUE: OnceLock<Option<SyncSender<Entry>>> = OnceLock::new();
-
-enum Entry {
-    Text(Vec<u8>),
-    /// Answered after everything before it is written.
-    Flush(SyncSender<()>),
-}
-
-/// Writes to stderr, in the order of the calls. Never blocks.
+/// Writes to stderr, in the order of the calls. Never blocks. Drops and counts the oldest messages if
+/// too many wait.
 pub(crate) fn write(text: impl Into<Vec<u8>>) {
-    if let Some(queue) = QUEUE.get_or_init(start) {
-        drop(queue.try_send(Entry::Text(text.into())));
-    }
+    // The threads start only now, because `run` blocks its signals before the first thread exists.
+    output::start();
+    output::stderr(text);
 }
 
-/// Waits until everything is written, for at most [`FINISH_MAX`]. Does not wait if the queue is
-/// full.
+/// A writer for one line of the log. Like [`write()`], it never blocks.
+pub(crate) fn log_line() -> LogLine {
+    output::start();
+    LogLine::default()
+}
+
+/// Waits until everything is written, for at most 2 s.
 pub(crate) fn finish() {
-    let Some(Some(queue)) = QUEUE.get() else { return };
-    let (written, wait) = sync_channel(1);
-    if queue.try_send(Entry::Flush(written)).is_ok() {
-        wait.recv_timeout(FINISH_MAX).ok();
-    }
-}
-
-/// Returns `None` if no thread can be started. Then no messages are written.
-fn start() -> Option<SyncSender<Entry>> {
-    let (queue, entries) = sync_channel(QUEUED_MAX);
-    let work = move || {
-        for entry in entries {
-            match entry {
-                // A closed stderr must not end a process that holds a lock.
-                Entry::Text(text) => drop(stderr().write_all(&text)),
-                Entry::Flush(written) => drop(written.send(())),
-            }
-        }
-    };
-    std::thread::Builder::new().name("stderr".to_owned()).spawn(work).ok().map(|_| queue)
-}
-
-/// [`write()`] as a writer.
-#[derive(Debug)]
-pub(crate) struct Stderr;
-
-impl Write for Stderr {
-    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        write(text);
-        Ok(text.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    output::flush();
 }

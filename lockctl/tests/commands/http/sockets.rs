@@ -1,14 +1,16 @@
 //! The service on a local socket and with HTTPS, and the addresses that it refuses.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 
-use super::caller::Process;
+use super::caller::{Process, Service, agent, ask as request};
 use super::has;
-use crate::program::{Lines, NO_SERVER, lockctl, output};
+use crate::program::{Lines, NO_SERVER, lockctl, output, until};
 
 /// Starts a service and returns its address.
 fn start(arguments: &[&str]) -> (Process, String) {
@@ -66,4 +68,33 @@ fn an_address_that_other_hosts_reach_needs_https_and_a_token() {
     let (exit, _, stderr) = output(NO_SERVER, &["serve", "--listen", "192.0.2.1:7180"]);
     assert_eq!(exit, 2);
     assert!(stderr.contains("--https-cert, --https-key and --token-file"), "{stderr}");
+}
+
+#[test]
+fn a_start_that_cannot_write_its_token_can_be_repeated() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("token").display().to_string();
+    // Like a full disk, this limit lets the program create a file but not write it.
+    let script = r#"trap '' XFSZ; ulimit -f 0; exec "$0" serve --listen 127.0.0.1:0 --token-file "$1""#;
+    let mut limited = Command::new("sh");
+    limited.args(["-c", script, env!("CARGO_BIN_EXE_lockctl"), &file]).env("LOCK_ENDPOINTS", NO_SERVER);
+    assert_eq!(limited.output().expect("it runs").status.code(), Some(2));
+    assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
+    let _service = Service::start_with(NO_SERVER, "127.0.0.1:0", &["--token-file", &file]);
+    assert_eq!(fs::metadata(&file).expect("it exists").permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn the_service_answers_although_its_output_is_blocked() {
+    let (mut full, _unread) = UnixStream::pair().expect("two sockets");
+    full.set_nonblocking(true).expect("set");
+    while full.write(b"x").is_ok() {}
+    full.set_nonblocking(false).expect("set");
+    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    let address = free.expect("a free port").to_string();
+    let blocked = || std::os::fd::OwnedFd::from(full.try_clone().expect("a copy"));
+    let mut service = lockctl(NO_SERVER, &["serve", "--verbose", "--listen", &address]);
+    let _service = Process(service.stdout(blocked()).stderr(blocked()).spawn().expect("it starts"));
+    let url = format!("http://{address}");
+    until("it answers", || matches!(request(&agent(), &url, "POST", "/v1/session", &[], ""), Ok((201, _))));
 }
