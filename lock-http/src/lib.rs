@@ -35,6 +35,8 @@ mod server;
 mod service;
 mod sessions;
 
+use std::time::Duration;
+
 use lock_client::LockClient;
 
 pub use crate::overview::{MemberState, Overview};
@@ -44,6 +46,9 @@ pub use crate::server::{Server, Settings, StartError};
 pub trait Backend: Clone + Send + Sync + 'static {
     /// Opens a session with the cluster. The error is a line for the operator.
     fn connect(&self) -> impl Future<Output = Result<LockClient, String>> + Send;
+
+    /// Returns the lease of these sessions.
+    fn lease(&self) -> Duration;
 
     /// Asks the members for their state.
     fn overview(&mut self) -> impl Future<Output = Overview> + Send;

@@ -73,7 +73,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
         Action::Locks(options) => on_main_thread(locks::list(&options, &common)),
         Action::Inspect { name } => on_main_thread(locks::inspect(&name, &common)),
-        Action::Watch { prefix } => on_main_thread(watch::watch(&prefix, &common)),
+        Action::Watch(options) => on_main_thread(watch::watch(&options, &common)),
         Action::Sessions => on_main_thread(sessions::list(&common)),
         Action::Serve(options) => on_main_thread(serve::run(options, common)),
         Action::ForceRelease(options) => on_main_thread(force::release(&options, &common)),

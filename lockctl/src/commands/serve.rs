@@ -66,6 +66,10 @@ impl Backend for Access {
         connect(&self.common, self.lease, CONNECT_TIMEOUT).await.map_err(|failure| failure.line)
     }
 
+    fn lease(&self) -> Duration {
+        self.lease
+    }
+
     async fn overview(&mut self) -> Overview {
         let Look { cluster, activity, rates } = self.observer.look(&self.common).await;
         let (verdict, commit_op) = (cluster.verdict(), cluster.commit_op());

@@ -11,14 +11,14 @@ use crate::commands::lock_json::LockJson;
 use crate::output::text::{lock_name, one_line, quoted};
 
 /// The event as one JSON object on a line. The keys are promised to programs.
-pub(crate) fn event_json(event: &WatchEvent) -> Result<String, serde_json::Error> {
+pub(crate) fn event_json(event: &WatchEvent, time: Option<&str>) -> Result<String, serde_json::Error> {
     match event {
         WatchEvent::State(state) => {
             let locks = state.locks.values().map(LockJson::from).collect();
-            serde_json::to_string(&StateJson { event: "state", op: state.op, locks })
+            timed("state", StateJson { op: state.op, locks }, time)
         }
         WatchEvent::Change(LockEvent { op, name, change }) => {
-            let json = |event, details| serde_json::to_string(&ChangeJson { event, op: *op, name, details });
+            let json = |event, details| timed(event, ChangeJson { op: *op, name, details }, time);
             match change {
                 LockChange::Granted(Holder { session, client, host, pid, mode, token, .. }) => {
                     json("granted", Details::session(session).of(client, host, *pid, *mode).with(token))
@@ -35,20 +35,33 @@ pub(crate) fn event_json(event: &WatchEvent) -> Result<String, serde_json::Error
                 LockChange::Left { session } => json("left", Details::session(session)),
             }
         }
-        _ => Ok(r#"{"event":"unknown"}"#.to_owned()),
+        WatchEvent::Silent => timed("silent", (), time),
+        WatchEvent::Resumed => timed("resumed", (), time),
+        _ => timed("unknown", (), time),
     }
+}
+
+fn timed(event: &'static str, content: impl Serialize, time: Option<&str>) -> Result<String, serde_json::Error> {
+    serde_json::to_string(&EventJson { event, content, time })
+}
+
+#[derive(Serialize)]
+struct EventJson<'a, C> {
+    event: &'static str,
+    #[serde(flatten)]
+    content: C,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<&'a str>,
 }
 
 #[derive(Serialize)]
 struct StateJson<'a> {
-    event: &'static str,
     op: u64,
     locks: Vec<LockJson<'a>>,
 }
 
 #[derive(Serialize)]
 struct ChangeJson<'a> {
-    event: &'static str,
     op: u64,
     name: &'a LockName,
     #[serde(flatten)]
@@ -106,6 +119,8 @@ pub(crate) fn event_text(event: &WatchEvent) -> String {
             };
             line(*op, event, name.as_str(), &details)
         }
+        WatchEvent::Silent => "silent: the cluster does not answer, so the locks may have changed\n".to_owned(),
+        WatchEvent::Resumed => "resumed: the cluster answers again\n".to_owned(),
         _ => String::new(),
     }
 }
@@ -161,7 +176,7 @@ mod tests {
 
     #[test]
     fn each_event_is_one_json_object_with_the_promised_keys() {
-        let json = |event: &WatchEvent| event_json(event).expect("plain data");
+        let json = |event: &WatchEvent| event_json(event, None).expect("plain data");
         let mut state = WatchedState { op: 9, ..WatchedState::default() };
         let lock = WatchedLock::from(entry("a", &[holder(3)], &[]));
         state.locks.insert(lock.name.clone(), lock);

@@ -108,11 +108,7 @@ pub(crate) enum Action {
     },
     /// Print each change of the locks that start with a text, until Ctrl-C
     #[command(after_help = help::WATCH)]
-    Watch {
-        /// Watch only names that start with this text
-        #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
-    },
+    Watch(WatchLocks),
     /// List the sessions that hold or wait for locks
     #[command(after_help = help::SESSIONS)]
     Sessions,
@@ -192,6 +188,20 @@ pub(crate) struct Locks {
     pub(crate) wide: bool,
     #[command(flatten)]
     pub(crate) watch: WatchOptions,
+}
+
+/// `lockctl watch`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct WatchLocks {
+    /// Watch only names that start with this text
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    /// Watch only the lock with exactly this name
+    #[arg(long, requires = "prefix")]
+    pub(crate) exact: bool,
+    /// Add the date and the time in UTC to each event. A terminal always shows the time
+    #[arg(long)]
+    pub(crate) time: bool,
 }
 
 /// `lockctl status`.

@@ -119,7 +119,8 @@ Examples:
 
 pub(crate) const WATCH: &str = "\
 It first prints the current state, then each change with the number of its op.
-After an outage it prints the state again, because changes may be missing.
+If the cluster does not answer, it prints 'silent' within 10 s. After the outage
+it prints the missed changes or the state again, and 'resumed'.
 
 A client may keep a lock for its next use. The lock is then held without a
 change, until another client wants it. A lock with a value is never kept.
@@ -127,8 +128,9 @@ change, until another client wants it. A lock with a value is never kept.
 Events: granted, downgraded, value, released, lost, waiting, left (the queue).
 
 Examples:
-  lockctl watch leader
-  lockctl watch --json leader | jq -r 'select(.event == \"value\") | .value'";
+  lockctl watch orders/
+  lockctl watch --exact leader             not 'leader-test'
+  lockctl watch --json --exact leader | jq -r '.value // empty'";
 
 pub(crate) const SESSIONS: &str = "\
 A session is one client program or one call of lockctl. HELD includes locks that

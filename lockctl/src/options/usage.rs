@@ -6,7 +6,7 @@ use clap::CommandFactory;
 use clap::error::{ContextKind, ErrorKind};
 
 use crate::options::arguments::Arguments;
-use crate::output::text::shell_argument;
+use crate::output::text::{quoted, shell_argument};
 
 /// Commands whose positional argument is a lock name.
 const TAKE_A_NAME: [&str; 5] = ["acquire", "release", "inspect", "force-release", "locks"];
@@ -59,6 +59,13 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     };
     let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
     format!("{cause}{remedy}; see '{path} --help'")
+}
+
+/// A hint for a prefix that selects no lock, if it looks like a pattern.
+pub(crate) fn wildcard_hint(prefix: &str) -> Option<String> {
+    let (start, _) = prefix.split_once(['*', '?'])?;
+    let remedy = if start.is_empty() { "leave it out".to_owned() } else { format!("write {}", shell_argument(start)) };
+    Some(format!("no lock starts with {}: the text is a prefix without wildcards; {remedy}", quoted(prefix)))
 }
 
 /// The parser's message without usage and help, on one line.

@@ -13,3 +13,4 @@ mod service;
 mod shell;
 mod snapshot;
 mod terminal;
+mod watch;

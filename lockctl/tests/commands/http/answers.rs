@@ -230,6 +230,24 @@ fn events_tell_the_state_and_then_each_change() {
 }
 
 #[test]
+fn events_report_that_the_cluster_is_silent_and_that_it_answers_again() {
+    let server = Server::start();
+    let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "4s"]);
+    until("the service is connected", || service.ask("GET", "/v1/locks", &[], "").0 == 200);
+    let mut events = Events::follow(&service, "");
+    events.next("state");
+    test_cluster::signal(server.cluster.pid(1), Signal::STOP);
+    let stopped = Instant::now();
+    events.next("silent");
+    assert!(stopped.elapsed() < Duration::from_secs(8), "one lease, and time for a busy machine");
+    test_cluster::signal(server.cluster.pid(1), Signal::CONT);
+    assert!(events.0.any(|line| line == "event: resumed"));
+
+    let alone = Service::start_with(NO_SERVER, "127.0.0.1:0", &["--lease", "500ms"]);
+    Events::follow(&alone, "").next("silent");
+}
+
+#[test]
 fn events_name_the_callers_that_hold_a_lock() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);

@@ -4,7 +4,7 @@ use std::io::Write;
 
 mod answers;
 mod browser;
-mod caller;
+pub(crate) mod caller;
 mod examples;
 mod faults;
 mod order;

@@ -1,6 +1,7 @@
 //! The web page in a real browser.
 
 use lock_client::Mode;
+use rustix::process::Signal;
 
 use super::browser::Browser;
 use super::caller::Service;
@@ -26,6 +27,19 @@ fn the_page_shows_a_fail_over_and_the_end_of_the_service() {
     assert_eq!(page.errors(), [""; 0]);
     service.process.0.kill().expect("it runs");
     page.wait(&format!("{HEALTH} === 'Disconnected'"));
+}
+
+#[test]
+fn the_page_shows_a_silent_cluster() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
+    page.wait(&format!("{HEALTH} === 'Healthy'"));
+    test_cluster::signal(server.cluster.pid(1), Signal::STOP);
+    page.wait(&format!("{HEALTH} === 'Not serving'"));
+    page.wait("document.getElementById('window').classList.contains('stale')");
+    test_cluster::signal(server.cluster.pid(1), Signal::CONT);
+    page.wait(&format!("{HEALTH} === 'Healthy'"));
 }
 
 #[test]
