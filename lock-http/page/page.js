@@ -143,7 +143,8 @@ async function updateStatus() {
   try {
     const status = await ask('v1/status');
     const isWhole = status.members.every((member) => member.in_sync || member.role === 'witness');
-    setHealth(...(!status.serving ? ['bad', 'Not serving'] : isWhole ? ['good', 'Healthy'] : ['warn', 'Some members are missing']));
+    setHealth(...(!status.serving ? ['bad', 'Not serving'] : !isWhole ? ['warn', 'Some members are missing']
+      : status.summary.length > 1 || status.warnings.length > 0 ? ['warn', 'Needs attention'] : ['good', 'Healthy']));
     showNotices([...(status.serving ? status.summary.slice(1) : status.summary), ...status.warnings], status.serving ? '' : 'bad');
     write($('view'), status.view === null ? '' : `View ${status.view}`);
     $('members').replaceChildren(...status.members.map(showMember));

@@ -5,4 +5,5 @@ pub(crate) mod lock_request;
 pub(crate) mod observer;
 pub(crate) mod session;
 pub(crate) mod status;
+pub(crate) mod unreachable;
 mod waiting;

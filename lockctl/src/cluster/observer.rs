@@ -7,37 +7,47 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
-use lock_client::{Activity, RetainedLocks, Tls, ViewMember, member_activity, member_kept, member_status};
-use tokio::time::timeout;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use lock_client::{
+    Activity, MemberStatus, QueryError, RetainedLocks, Role, Tls, ViewMember, member_activity, member_kept,
+    member_status,
+};
+use tokio::time::{timeout, timeout_at};
 
 use crate::cluster::status::{Cluster, Report, newest_view};
 use crate::options::arguments::Common;
+use crate::output::failure::seconds;
 
-/// A member that takes longer to answer counts as unreachable.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A member counts as unreachable if it takes this many times as long as the slowest answer so far.
+const SLOWER_MAX: u32 = 3;
+/// Lower limit of that timeout.
+const MEMBER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Upper limit of that timeout. An answer needs four round trips, which may take a second each.
+const MEMBER_TIMEOUT_MAX: Duration = Duration::from_millis(4500);
 /// Most members of a view that are asked. The view comes from a member, which may list anything.
 const MEMBERS_MAX: usize = 64;
 
 /// Asks every endpoint, then the other members of the view.
 pub(crate) async fn gather(common: &Common) -> Cluster {
     let endpoints: BTreeSet<String> = common.endpoints.iter().map(ToString::to_string).collect();
-    let mut reports = ask(endpoints.clone(), common.tls.as_ref()).await;
-    let known: BTreeSet<u64> = reports.iter().filter_map(|(_, report)| Some(report.as_ref().ok()?.id)).collect();
-    if let Some(view) = newest_view(&reports) {
+    let mut round = Rounds { tls: common.tls.as_ref(), reports: Vec::new(), timeout: MEMBER_TIMEOUT_MIN };
+    round.ask(endpoints.clone()).await;
+    let known: BTreeSet<u64> = round.answers().map(|status| status.id).collect();
+    if let Some(view) = newest_view(&round.reports) {
         let is_known = |member: &&ViewMember| known.contains(&member.id) || endpoints.contains(&member.address);
         let rest = view.members.iter().filter(|member| !is_known(member));
-        let rest = rest.map(|member| member.address.clone()).take(MEMBERS_MAX).collect();
-        reports.extend(ask(rest, common.tls.as_ref()).await);
+        round.ask(rest.map(|member| member.address.clone()).take(MEMBERS_MAX).collect()).await;
     }
-    let mut cluster = Cluster::new(reports);
+    let mut cluster = Cluster::new(round.reports);
+    cluster.timeout = round.timeout;
     // The primary may reach members that this program does not, for example in a network of
     // containers. It answers a query only after a commit, so an answer proves that it reaches a
     // majority.
     if !cluster.has_majority()
         && let Some(primary) = cluster.primary()
     {
-        let answer = timeout(MEMBER_TIMEOUT, member_kept(primary, common.tls.as_ref())).await;
+        let answer = timeout(cluster.timeout, member_kept(primary, common.tls.as_ref())).await;
         if matches!(answer, Ok(Ok(_))) {
             cluster.on_committed();
         }
@@ -45,26 +55,57 @@ pub(crate) async fn gather(common: &Common) -> Cluster {
     cluster
 }
 
-async fn ask(addresses: BTreeSet<String>, tls: Option<&Tls>) -> Vec<Report> {
-    let asking = addresses.into_iter().map(|address| async move {
-        let report = match timeout(MEMBER_TIMEOUT, member_status(&address, tls)).await {
-            Ok(Ok(status)) => Ok(status),
-            Ok(Err(error)) => {
-                let error = error.to_string();
-                Err(error.strip_prefix(&format!("{address}: ")).unwrap_or(&error).to_owned())
+/// The answers of the rounds so far.
+struct Rounds<'a> {
+    tls: Option<&'a Tls>,
+    reports: Vec<Report>,
+    /// Timeout that fits the slowest answer.
+    timeout: Duration,
+}
+
+impl Rounds<'_> {
+    fn answers(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.reports.iter().filter_map(|(_, report)| report.as_ref().ok())
+    }
+
+    /// A slow link is likely if no member has answered, or if a backup hears from a primary that has
+    /// not answered.
+    fn current_timeout(&self) -> Duration {
+        let is_primary = |status: &MemberStatus| status.role == Role::Primary;
+        let misses_primary = self.answers().any(|status| status.serving) && !self.answers().any(is_primary);
+        if self.answers().next().is_none() || misses_primary { MEMBER_TIMEOUT_MAX } else { self.timeout }
+    }
+
+    async fn ask(&mut self, mut silent: BTreeSet<String>) {
+        let (begun, tls, first) = (Instant::now(), self.tls, self.reports.len());
+        let ask = |address: String| async move { (member_status(&address, tls).await, address) };
+        let mut asking: FuturesUnordered<_> = silent.iter().cloned().map(ask).collect();
+        while let Ok(Some((answer, address))) = timeout_at((begun + self.current_timeout()).into(), asking.next()).await
+        {
+            if answer.is_ok() {
+                self.timeout = (SLOWER_MAX * begun.elapsed()).clamp(self.timeout, MEMBER_TIMEOUT_MAX);
             }
-            Err(_) => Err(format!("no answer within {MEMBER_TIMEOUT:?}")),
-        };
-        (address, report)
-    });
-    join_all(asking).await
+            silent.remove(&address);
+            let answer = answer.map_err(|error| reason(&address, &error));
+            self.reports.push((address, answer));
+        }
+        let reason = format!("no answer within {}", seconds(self.current_timeout()));
+        self.reports.extend(silent.into_iter().map(|address| (address, Err(reason.clone()))));
+        self.reports[first..].sort_by(|(one, _), (other, _)| one.cmp(other));
+    }
+}
+
+/// The text of an error without the address at its start.
+pub(crate) fn reason(address: &str, error: &QueryError) -> String {
+    let error = error.to_string();
+    error.strip_prefix(&format!("{address}: ")).unwrap_or(&error).to_owned()
 }
 
 /// Dead sessions with retained locks, and whether there are more. Empty if the primary does not
 /// answer.
 pub(crate) async fn retained_locks(cluster: &Cluster, tls: Option<&Tls>) -> (Vec<RetainedLocks>, bool) {
     let Some(primary) = cluster.primary().filter(|_| cluster.verdict().serves) else { return Default::default() };
-    match timeout(MEMBER_TIMEOUT, member_kept(primary, tls)).await {
+    match timeout(cluster.timeout, member_kept(primary, tls)).await {
         Ok(Ok(retained)) => retained,
         _ => Default::default(),
     }
@@ -96,7 +137,7 @@ impl Observer {
         let cluster = gather(common).await;
         let activity = match cluster.primary() {
             Some(primary) => {
-                let asked = timeout(MEMBER_TIMEOUT, member_activity(primary, common.tls.as_ref())).await;
+                let asked = timeout(cluster.timeout, member_activity(primary, common.tls.as_ref())).await;
                 asked.ok().and_then(Result::ok).flatten()
             }
             None => None,

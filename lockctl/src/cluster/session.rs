@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use lock_client::LockClient;
+use lock_client::{ConnectError, LockClient};
 
+use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::Common;
 use crate::output::failure::Failure;
 
@@ -20,7 +21,13 @@ pub(crate) async fn connect(common: &Common, lease: Duration, limit: Duration) -
         Some(tls) => builder.tls(tls.clone()),
         None => builder,
     };
-    Ok(builder.connect().await?)
+    match builder.connect().await {
+        Err(ConnectError::NoPrimary { waited, tried }) => {
+            let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
+            Err(no_cluster("no primary opened a session", waited, &tried, common).await)
+        }
+        connected => Ok(connected?),
+    }
 }
 
 /// Opens a session for queries.

@@ -4,6 +4,7 @@
 //! counts, and only its primary is shown as the primary.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use clap::builder::styling::Style;
 use lock_client::{MemberStatus, RetainedLocks, Role, ViewSummary};
@@ -20,6 +21,9 @@ pub(crate) struct ClusterStatus {
     /// Dead sessions with retained locks. Absent if there are none or the primary does not answer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) kept: Vec<RetainedLocks>,
+    /// Problems that need an operator, although the cluster may serve. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The newest view that a member has entered.
@@ -53,6 +57,8 @@ pub(crate) struct Cluster {
     reports: Vec<Report>,
     pub(crate) status: ClusterStatus,
     has_committed: bool,
+    /// Timeout for further requests to these members. `gather` sets it.
+    pub(crate) timeout: Duration,
 }
 
 /// Whether the cluster serves, and why not.
@@ -87,7 +93,7 @@ pub(crate) fn newest_view(reports: &[Report]) -> Option<&ViewSummary> {
 impl Cluster {
     pub(crate) fn new(reports: Vec<Report>) -> Self {
         let status = merge(&reports);
-        Cluster { reports, status, has_committed: false }
+        Cluster { reports, status, has_committed: false, timeout: Duration::ZERO }
     }
 
     /// Notes that the primary has committed a read for this program. This proves that the primary
@@ -104,10 +110,10 @@ impl Cluster {
         statuses(&self.reports).next().is_some()
     }
 
-    /// "ADDRESS: REASON" for each address without an answer.
-    pub(crate) fn silent_addresses(&self) -> Vec<String> {
+    /// Each address without an answer, with the reason.
+    pub(crate) fn silent_addresses(&self) -> Vec<(String, String)> {
         let silent = self.reports.iter().filter_map(|(address, report)| Some((address, report.as_ref().err()?)));
-        silent.map(|(address, why)| format!("{address}: {why}")).collect()
+        silent.map(|(address, why)| (address.clone(), why.clone())).collect()
     }
 
     /// The address at which the primary of the newest view answered. It may differ from the address
@@ -163,7 +169,10 @@ impl Cluster {
             let (in_sync, all) = (view.in_sync.len(), self.status.members.len());
             let summary =
                 format!("serving: view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary);
-            return Verdict { serves: true, lines: [vec![summary], self.silent_members()].concat() };
+            return Verdict {
+                serves: true,
+                lines: [vec![summary], self.restrictions(), self.silent_members()].concat(),
+            };
         }
         let answering = statuses(&self.reports).map(|status| status.id).collect::<BTreeSet<_>>();
         let answering = voters.intersection(&answering).count();
@@ -180,6 +189,15 @@ impl Cluster {
         };
         let lines = [vec![summary], self.silent_members(), self.waits(), self.unreached_primary()].concat();
         Verdict { serves: false, lines }
+    }
+
+    /// What a primary that serves still refuses, such as new sessions after a restore.
+    fn restrictions(&self) -> Vec<String> {
+        let primary = self.status.view.as_ref().map(|view| view.primary);
+        let serving = statuses(&self.reports).filter(|status| status.serving && Some(status.id) == primary);
+        let line =
+            |status: &MemberStatus| Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?)));
+        serving.filter_map(line).take(1).collect()
     }
 
     /// A line for each backup that is in contact with the primary although this program is not.
@@ -213,6 +231,11 @@ impl Cluster {
         let waits = statuses(&self.reports)
             .filter_map(|status| Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?))));
         waits.collect()
+    }
+
+    /// All that needs an operator although the cluster may serve, for output without the verdict.
+    pub(crate) fn restrictions_and_warnings(&self) -> Vec<String> {
+        [self.restrictions(), self.warnings()].concat()
     }
 
     /// Warnings about members whose states differ at the same op, and about endpoints that belong
@@ -275,7 +298,7 @@ fn only<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
 fn merge(reports: &[Report]) -> ClusterStatus {
     let Some(view) = newest_view(reports) else {
         let members = reports.iter().map(member_without_view).collect();
-        return ClusterStatus { view: None, members, kept: Vec::new() };
+        return ClusterStatus { view: None, members, kept: Vec::new(), warnings: Vec::new() };
     };
     let by_id: BTreeMap<u64, &MemberStatus> = statuses(reports).map(|status| (status.id, status)).collect();
     let members = view.members.iter().map(|listed| {
@@ -291,7 +314,12 @@ fn merge(reports: &[Report]) -> ClusterStatus {
     });
     let in_sync = view.in_sync.iter().copied().filter(|id| by_id.contains_key(id)).collect();
     let members = members.collect();
-    ClusterStatus { view: Some(View { id: view.id, primary: view.primary, in_sync }), members, kept: Vec::new() }
+    ClusterStatus {
+        view: Some(View { id: view.id, primary: view.primary, in_sync }),
+        members,
+        kept: Vec::new(),
+        warnings: Vec::new(),
+    }
 }
 
 fn member_without_view((address, report): &Report) -> Member {
@@ -387,6 +415,16 @@ mod tests {
         let lines = ["serving: view 4, primary 2, 2 of 3 members in sync", "member 3 does not answer: refused"];
         assert_eq!(cluster.verdict(), Verdict { serves: true, lines: lines.map(str::to_owned).into() });
         assert!(cluster.warnings().is_empty());
+    }
+
+    #[test]
+    fn a_primary_that_opens_no_sessions_says_so() {
+        let mut reports = vec![report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
+        if let Ok(status) = &mut reports[0].1 {
+            status.waits_for = Some("opens no sessions for 3541 s".to_owned());
+        }
+        let verdict = Cluster::new(reports).verdict();
+        assert!(verdict.serves && verdict.lines[1] == "member 1: opens no sessions for 3541 s", "{verdict:?}");
     }
 
     #[test]

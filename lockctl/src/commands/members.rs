@@ -1,22 +1,25 @@
 //! `lockctl members add`, `remove`, `replace` and `promote`.
 //!
 //! The request is repeated until the primary has answered. It is not repeated if the primary may have
-//! made the change.
+//! made the change, except for a promotion, whose repetition is harmless.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use lock_client::{Endpoint, MemberChange, Refusal, change_members};
 
-use crate::cluster::observer::gather;
+use crate::cluster::observer::{gather, reason};
 use crate::cluster::status::Cluster;
+use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::{Common, MembersAction};
 use crate::options::values::is_local;
-use crate::output::failure::{Failure, exit, no_cluster};
+use crate::output::failure::{Failure, exit};
 use crate::output::{print, print_json};
 
 /// Pause between two rounds over all endpoints.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Longest wait for the result of a promotion that has begun. It needs several flushes on each member.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks the primary to make the change.
 pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8, Failure> {
@@ -25,6 +28,7 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
     }
     let (change, begun) = (change_of(action), Instant::now());
     let endpoints: Vec<String> = common.endpoints.iter().map(ToString::to_string).collect();
+    let mut is_promoting = false;
     loop {
         let mut tried = Vec::new();
         let mut to_ask: VecDeque<String> = endpoints.clone().into();
@@ -35,13 +39,14 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
                 Ok(Ok(view)) => return report(action, view, common),
                 Ok(Err(refusal)) => refusal,
                 Err(error) => {
-                    tried.push(error.to_string());
+                    tried.push((endpoint.clone(), reason(&endpoint, &error)));
                     continue;
                 }
             };
             match &refusal {
                 Refusal::Invalid(why) => return Err(Failure::usage(why)),
                 Refusal::Denied(why) => return Err(Failure::new(exit::DENIED, why)),
+                Refusal::Unknown if matches!(action, MembersAction::Promote { .. }) => is_promoting = true,
                 Refusal::Unknown => {
                     let line = "it is not known whether the change was made: 'lockctl members' shows it";
                     return Err(Failure::new(exit::UNAVAILABLE, line));
@@ -53,11 +58,14 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
                 }
                 _ => {}
             }
-            tried.push(format!("{endpoint}: {refusal}"));
+            tried.push((endpoint, refusal.to_string()));
         }
-        if begun.elapsed() > common.connect_timeout {
-            let line = no_cluster("no primary took the change", begun.elapsed(), &tried);
+        if is_promoting && begun.elapsed() > PROMOTION_TIMEOUT.max(common.connect_timeout) {
+            let line = "the promotion has not finished, but it may still happen: 'lockctl members' shows the primary";
             return Err(Failure::new(exit::UNAVAILABLE, line));
+        }
+        if !is_promoting && begun.elapsed() > common.connect_timeout {
+            return Err(no_cluster("no primary took the change", begun.elapsed(), &tried, common).await);
         }
         tokio::time::sleep(PAUSE).await;
     }

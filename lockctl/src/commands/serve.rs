@@ -10,6 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::observer::{Look, Observer};
 use crate::cluster::session::connect;
+use crate::cluster::unreachable::by_reason;
 use crate::options::arguments::{Common, Serve};
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
@@ -75,7 +76,9 @@ impl Backend for Access {
         let (verdict, commit_op) = (cluster.verdict(), cluster.commit_op());
         let summary = match cluster.is_answered() {
             true => verdict.lines,
-            false => [vec!["no member of the cluster answers".to_owned()], cluster.silent_addresses()].concat(),
+            false => {
+                [vec!["no member of the cluster answers".to_owned()], by_reason(&cluster.silent_addresses())].concat()
+            }
         };
         let members = cluster.status.members.iter().map(|member| MemberState {
             id: member.id,

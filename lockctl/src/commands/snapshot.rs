@@ -16,8 +16,9 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::observer::gather;
+use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::{Common, Save};
-use crate::output::failure::{Failure, exit, no_cluster};
+use crate::output::failure::{Failure, exit};
 use crate::output::messages;
 use crate::output::{json, print};
 
@@ -176,10 +177,12 @@ async fn primary(common: &Common) -> Result<String, Failure> {
             return Ok(primary.to_owned());
         }
         if begun.elapsed() >= common.connect_timeout {
-            let line = match cluster.is_answered() {
-                true => format!("{}; --member ADDRESS saves the state of any replica", verdict.lines.join("; ")),
-                false => no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses()),
-            };
+            if !cluster.is_answered() {
+                return Err(
+                    no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await
+                );
+            }
+            let line = format!("{}; --member ADDRESS saves the state of any replica", verdict.lines.join("; "));
             return Err(Failure::new(exit::UNAVAILABLE, line));
         }
         tokio::time::sleep(PAUSE).await;

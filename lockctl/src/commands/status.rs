@@ -8,10 +8,11 @@ use serde_json::json;
 
 use crate::cluster::observer::{Look, Observer, gather, retained_locks};
 use crate::cluster::status::Cluster;
+use crate::cluster::unreachable::no_cluster;
 use crate::commands::dead_sessions;
 use crate::commands::screen;
 use crate::options::arguments::{Common, Status};
-use crate::output::failure::{Failure, exit, no_cluster};
+use crate::output::failure::{Failure, exit};
 use crate::output::table::Layout;
 use crate::output::text::one_line;
 use crate::output::{json, layout, print, print_json, say};
@@ -26,6 +27,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
     if common.json {
         cluster.status.kept = dead;
+        cluster.status.warnings = cluster.restrictions_and_warnings();
         print_json(&cluster.status)?;
     } else if cluster.is_answered() {
         let layout = layout(options.wide);
@@ -34,7 +36,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         print(&(table(&cluster, options, layout) + &verdict + &dead_sessions::text(&dead, layout) + more))?;
         cluster.warnings().iter().for_each(|warning| say(warning));
     }
-    check_answered(&cluster, begun.elapsed())?;
+    check_answered(&cluster, begun.elapsed(), common).await?;
     let verdict = cluster.verdict();
     match (verdict.serves, common.json) {
         (true, _) => Ok(exit::OK),
@@ -65,7 +67,7 @@ pub(crate) async fn members(common: &Common) -> Result<u8, Failure> {
     } else if cluster.is_answered() {
         print(&cluster.table(&["APPLIED-OP", "STATE-HASH"]).render(layout(false)))?;
     }
-    check_answered(&cluster, begun.elapsed()).map(|()| exit::OK)
+    check_answered(&cluster, begun.elapsed(), common).await.map(|()| exit::OK)
 }
 
 /// A member as `members --json` lists it.
@@ -79,13 +81,10 @@ struct Listed<'a> {
     pid: Option<u32>,
 }
 
-fn check_answered(cluster: &Cluster, waited: Duration) -> Result<(), Failure> {
+async fn check_answered(cluster: &Cluster, waited: Duration, common: &Common) -> Result<(), Failure> {
     match cluster.is_answered() {
         true => Ok(()),
-        false => {
-            let line = no_cluster("no member answered", waited, &cluster.silent_addresses());
-            Err(Failure::new(exit::UNAVAILABLE, line))
-        }
+        false => Err(no_cluster("no member answered", waited, &cluster.silent_addresses(), common).await),
     }
 }
 
@@ -114,10 +113,15 @@ fn object(
             "grants": activity.grants, "expired": activity.expired,
         })
     });
-    json!({
+    let mut object = json!({
         "view": cluster.status.view, "members": cluster.status.members, "activity": activity,
         "ops_per_second": ops, "grants_per_second": grants,
-    })
+    });
+    let warnings = cluster.restrictions_and_warnings();
+    if !warnings.is_empty() {
+        object["warnings"] = warnings.into();
+    }
+    object
 }
 
 fn text(
@@ -137,18 +141,4 @@ fn text(
         text += &layout.wrap(&format!("warning: {}", one_line(&warning)));
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn without_an_answer_the_failure_names_each_endpoint() {
-        let cluster = Cluster::new(vec![("h:1".into(), Err("refused".into())), ("h:2".into(), Err("silent".into()))]);
-        let failure = check_answered(&cluster, Duration::from_secs(1)).expect_err("no answer");
-        assert_eq!(failure.exit, 69);
-        assert!(failure.line.contains("within 1.0 s (h:1: refused; h:2: silent)"), "{}", failure.line);
-        assert_eq!((&cluster.status.view, cluster.status.members.len()), (&None, 2));
-    }
 }

@@ -171,6 +171,9 @@ Examples:
   lockctl force-release deploy/web --token 4711";
 
 pub(crate) const STATUS: &str = "\
+It also says if the cluster serves but opens no sessions, for example after a
+restore or with full logs. With --json, such lines are in 'warnings'.
+
 Exit status:
   0   the cluster serves
   69  it does not: no majority answers, it has no primary, or no member answers

@@ -71,10 +71,7 @@ impl From<ConnectError> for Failure {
         match error {
             ConnectError::Endpoint(error) => Failure::usage(error),
             ConnectError::NoEndpoint => Failure::usage("no endpoint: use --endpoints HOST:PORT,HOST:PORT"),
-            ConnectError::NoPrimary { waited, tried } => {
-                let tried: Vec<_> = tried.iter().map(|tried| format!("{}: {}", tried.endpoint, tried.answer)).collect();
-                Failure::new(exit::UNAVAILABLE, no_cluster("no primary opened a session", waited, &tried))
-            }
+            ConnectError::NoPrimary { .. } => Failure::new(exit::UNAVAILABLE, error),
             ConnectError::Refused(tried) => Failure::new(exit::UNAVAILABLE, tried),
             ConnectError::Group(_) => Failure::usage(error),
             ConnectError::Thread(_) | ConnectError::ThreadEnded => Failure::system(error),
@@ -122,16 +119,6 @@ impl From<CloseError> for Failure {
     fn from(error: CloseError) -> Self {
         Failure::new(exit::UNAVAILABLE, error)
     }
-}
-
-/// The message for a cluster that does not answer or does not serve, with the result for each
-/// endpoint.
-pub(crate) fn no_cluster(what: &str, waited: Duration, tried: &[String]) -> String {
-    format!(
-        "{what} within {} ({}); check that the cluster runs and that --endpoints or LOCK_ENDPOINTS name its members",
-        seconds(waited),
-        tried.join("; ")
-    )
 }
 
 /// "0.3 s", "12.0 s".

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use lock_client::Mode;
 use serde_json::Value;
@@ -104,8 +105,8 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
         let (exit, stdout, stderr) = output(NO_SERVER, &arguments);
         assert_eq!(exit, 69, "{stderr}");
         assert!(stdout.is_empty() && stderr.lines().count() == 1, "{stderr}");
-        for expected in ["127.0.0.1:1: Connection refused", "127.0.0.1:2: Connection refused", " s (", "--endpoints"] {
-            assert!(stderr.contains(expected), "{stderr}");
+        for expected in ["127.0.0.1:1", "127.0.0.1:2", ": Connection refused", " s (", "--endpoints"] {
+            assert_eq!(stderr.matches(expected).count(), 1, "{stderr}");
         }
     }
     let (exit, stdout, _) = output(NO_SERVER, &["status", "--json"]);
@@ -218,6 +219,20 @@ fn a_member_that_names_itself_as_the_primary_is_reported_once() {
     let members = member::start(&[1]);
     let (exit, _, stderr) = output(&members.addresses[0], &["--connect-timeout", "0s", "members", "promote", "2"]);
     assert!(exit == 69 && stderr.matches("not the primary").count() == 1, "{stderr}");
+}
+
+#[test]
+fn a_promotion_whose_result_is_unknown_is_repeated_until_it_has_finished() {
+    let members = member::start(&[1, 2]);
+    let (exit, stdout, stderr) = output(&members.addresses[0], &["members", "promote", "3"]);
+    assert_eq!((exit, stdout.as_str()), (0, "member 3 is the primary of view 5\n"), "{stderr}");
+}
+
+#[test]
+fn status_waits_for_members_behind_slow_links() {
+    let members = member::start_slow(&[1, 2], Duration::from_millis(1500));
+    let (exit, stdout, stderr) = output(&members.addresses.join(","), &["status"]);
+    assert!(exit == 0 && stdout.contains("2 of 3 members in sync"), "{stdout}{stderr}");
 }
 
 #[test]

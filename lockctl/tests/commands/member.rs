@@ -1,6 +1,10 @@
 //! Members in memory: they report their status, list many locks and give backups, but grant
 //! nothing.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
 use futures::StreamExt;
 use lock_protocol::{
     Activity, BackupAnswer, BackupHeader, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease,
@@ -35,19 +39,29 @@ pub(crate) struct Members {
 
 /// Starts the members with these ids. The view lists all three.
 pub(crate) fn start(ids: &[u64]) -> Members {
-    start_listed(ids, |addresses| addresses.to_vec(), ids.len() > 1)
+    start_listed(ids, |addresses| addresses.to_vec(), ids.len() > 1, Duration::ZERO)
+}
+
+/// Starts members that report their status after this delay.
+pub(crate) fn start_slow(ids: &[u64], delay: Duration) -> Members {
+    start_listed(ids, |addresses| addresses.to_vec(), true, delay)
 }
 
 /// Starts members that serve, but whose view lists addresses that only they can reach, as in a
 /// network of containers.
 pub(crate) fn start_behind_published_ports(ids: &[u64]) -> Members {
-    start_listed(ids, |_| vec![NOWHERE.to_owned(); 3], true)
+    start_listed(ids, |_| vec![NOWHERE.to_owned(); 3], true, Duration::ZERO)
 }
 
 /// Port 1 of this host: no program listens there.
 const NOWHERE: &str = "127.0.0.1:1";
 
-fn start_listed(ids: &[u64], listed: impl FnOnce(&[String]) -> Vec<String>, can_commit: bool) -> Members {
+fn start_listed(
+    ids: &[u64],
+    listed: impl FnOnce(&[String]) -> Vec<String>,
+    can_commit: bool,
+    delay: Duration,
+) -> Members {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let any: Endpoint = "127.0.0.1:0".parse().expect("an address");
     let listeners: Vec<Listener> =
@@ -56,7 +70,10 @@ fn start_listed(ids: &[u64], listed: impl FnOnce(&[String]) -> Vec<String>, can_
     addresses.resize(3, NOWHERE.to_owned());
     let listed = listed(&addresses);
     for (id, listener) in ids.iter().zip(listeners) {
-        runtime.spawn(serve(listener, Member { id: *id, addresses: listed.clone(), can_commit }));
+        runtime.spawn(serve(
+            listener,
+            Member { id: *id, addresses: listed.clone(), can_commit, delay, promotions: Arc::default() },
+        ));
     }
     let (stop, stopped) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || drop(runtime.block_on(stopped)));
@@ -86,6 +103,10 @@ struct Member {
     addresses: Vec<String>,
     /// Whether it gets an answer from a majority.
     can_commit: bool,
+    /// Time before it reports its status.
+    delay: Duration,
+    /// Number of requests to promote member 3. Only the third one learns the result.
+    promotions: Arc<AtomicUsize>,
 }
 
 /// The names of the locks on a page, and whether there are more.
@@ -151,7 +172,10 @@ impl LockService for Member {
     }
 
     /// A member that was the primary until now names itself.
-    async fn change_members(self, _: Context, _: MemberChange) -> Result<u64, Refusal> {
+    async fn change_members(self, _: Context, change: MemberChange) -> Result<u64, Refusal> {
+        if matches!(change, MemberChange::Promote { member: 3 }) {
+            return if self.promotions.fetch_add(1, Ordering::SeqCst) < 2 { Err(Refusal::Unknown) } else { Ok(5) };
+        }
         Err(Refusal::NotPrimary { hint: self.addresses.first().cloned() })
     }
 
@@ -184,6 +208,7 @@ impl LockService for Member {
     }
 
     async fn status(self, _: Context) -> MemberStatus {
+        tokio::time::sleep(self.delay).await;
         let listed = |(place, address): (usize, &String)| {
             let id = place as u64 + 1;
             let role = if id == 3 { Role::Syncing } else { Role::Backup };

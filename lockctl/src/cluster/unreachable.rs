@@ -1,0 +1,70 @@
+//! The message for a cluster that does not answer. It states each reason once, with its remedy.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use lock_client::{ConnectionFault, check_connection};
+
+use crate::options::arguments::Common;
+use crate::output::failure::{Failure, exit, seconds};
+
+/// Timeout of the connections that look for a fault of TLS. They delay the message.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The failure after `what` was the result of a search. `tried` has each address with its answer.
+pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, String)], common: &Common) -> Failure {
+    let fault = tokio::time::timeout(CHECK_TIMEOUT, tls_fault(tried, common)).await.ok().flatten();
+    let remedy = match fault {
+        Some(ConnectionFault::CertificateMissing) => {
+            let line = "the cluster accepts only TLS: set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA, or see 'lockctl --help'";
+            return Failure::new(exit::UNAVAILABLE, line);
+        }
+        Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER",
+        None => "check that the cluster runs at --endpoints or LOCK_ENDPOINTS",
+    };
+    Failure::new(
+        exit::UNAVAILABLE,
+        format!("{what} within {} ({}); {remedy}", seconds(waited), by_reason(tried).join("; ")),
+    )
+}
+
+/// The first fault of TLS at these addresses.
+async fn tls_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
+    let check = |(address, _): &(String, String)| {
+        let address = address.clone();
+        async move { check_connection(&address, common.tls.as_ref()).await }
+    };
+    let mut checks: FuturesUnordered<_> = tried.iter().map(check).collect();
+    while let Some(checked) = checks.next().await {
+        if let Err(fault @ (ConnectionFault::CertificateMissing | ConnectionFault::Tls(_))) = checked {
+            return Some(fault);
+        }
+    }
+    None
+}
+
+/// "ADDRESS, ADDRESS: REASON" for each distinct reason.
+pub(crate) fn by_reason(tried: &[(String, String)]) -> Vec<String> {
+    let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
+    for (address, reason) in tried {
+        match groups.iter_mut().find(|(known, _)| known == reason) {
+            Some((_, addresses)) if addresses.contains(&address.as_str()) => {}
+            Some((_, addresses)) => addresses.push(address),
+            None => groups.push((reason, vec![address])),
+        }
+    }
+    groups.into_iter().map(|(reason, addresses)| format!("{}: {reason}", addresses.join(", "))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_and_each_of_its_addresses_is_stated_once() {
+        let tried = [("h:1", "refused"), ("h:2", "silent"), ("h:3", "refused"), ("h:1", "refused")];
+        let tried = tried.map(|(address, reason)| (address.to_owned(), reason.to_owned()));
+        assert_eq!(by_reason(&tried), ["h:1, h:3: refused", "h:2: silent"]);
+    }
+}
