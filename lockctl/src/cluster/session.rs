@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lock_client::{ConnectError, LockClient};
+use nix::unistd::{User, getuid};
 
 use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::Common;
@@ -48,7 +49,8 @@ pub(crate) async fn close(client: &LockClient) -> bool {
 fn client_name(common: &Common) -> String {
     common.client_name.clone().unwrap_or_else(|| {
         let user = user(|name| std::env::var(name).ok());
-        let user = user.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()));
+        let user = user.or_else(|| Some(User::from_uid(getuid()).ok()??.name));
+        let user = user.unwrap_or_else(|| format!("uid-{}", getuid()));
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         format!("{user}@{host}/lockctl")
     })

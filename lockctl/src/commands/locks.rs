@@ -13,10 +13,11 @@ use crate::commands::dead_sessions;
 use crate::commands::lock_json::LockJson;
 use crate::commands::screen;
 use crate::options::arguments::{Common, Locks};
+use crate::options::usage::wildcard_hint;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Layout, Table};
 use crate::output::text::{age, lock_name, quoted};
-use crate::output::{json, layout, print, print_json};
+use crate::output::{json, layout, print, print_json, say};
 
 /// `lockctl locks`.
 pub(crate) async fn list(options: &Locks, common: &Common) -> Result<u8, Failure> {
@@ -36,8 +37,10 @@ async fn print_all(options: &Locks, client: &LockClient, is_json: bool) -> Resul
     let mut table = LockTable::new(options.wide);
     let mut holders = BTreeSet::new();
     let mut is_first = true;
+    let mut hint = wildcard_hint(&options.prefix);
     while let Some(page) = pages.next().await? {
         let mut text = String::new();
+        hint = hint.filter(|_| page.is_empty());
         holders.extend(page.iter().flat_map(|entry| &entry.holders).map(|held| held.holder.session));
         if is_json {
             for (index, entry) in page.iter().enumerate() {
@@ -55,6 +58,7 @@ async fn print_all(options: &Locks, client: &LockClient, is_json: bool) -> Resul
         }
         print(&text)?;
     }
+    hint.iter().for_each(|hint| say(hint));
     if is_json {
         return print(if is_first { "[]\n" } else { "]\n" });
     }
@@ -81,7 +85,9 @@ async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
         let mut table = LockTable::new(options.wide);
         page.iter().for_each(|entry| table.row(entry));
         let more = if has_more { "and more; a prefix shows fewer locks\n" } else { "" };
-        Ok(table.0.render(layout(options.wide)) + more)
+        let layout = layout(options.wide);
+        let hint = wildcard_hint(&options.prefix).filter(|_| page.is_empty()).unwrap_or_default();
+        Ok(table.0.render(layout) + more + &layout.wrap(&hint))
     };
     let done = screen::watch(options.watch.interval, common, look).await;
     if let Some(client) = &client {

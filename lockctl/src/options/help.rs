@@ -58,7 +58,7 @@ Exit status: that of the command, 128 + N if signal N ended it, or
 
 Examples:
   lockctl run backup -- ./backup.sh
-  lockctl run --try nightly -- make report || echo 'runs elsewhere'
+  lockctl run --try nightly -- make report || [ $? -eq 75 ]
   lockctl run --wait 30s --lease 1m deploy/web -- ./deploy.sh
   lockctl run --value \"$(hostname):8080\" leader -- ./serve
   lockctl run --shared data -- ./read.sh

@@ -10,6 +10,15 @@ use crate::output::text::{quoted, shell_argument};
 
 /// Commands whose positional argument is a lock name.
 const TAKE_A_NAME: [&str; 5] = ["acquire", "release", "inspect", "force-release", "locks"];
+/// Commands of other tools, with what to write instead. The parser would suggest similar spellings.
+const OTHER_NAMES: [(&str, &str); 6] = [
+    ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME' in a script"),
+    ("unlock", "'lockctl release NAME', or 'lockctl force-release' for the lock of another program"),
+    ("version", "'lockctl --version'"),
+    ("list", "'lockctl locks'"),
+    ("ls", "'lockctl locks'"),
+    ("exec", "'lockctl run NAME -- COMMAND'"),
+];
 
 /// One line for an error that the parser found in `arguments`.
 pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
@@ -22,6 +31,10 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
             path += &format!(" {}", found.get_name());
             subcommands = found;
         }
+    }
+    let typed = error.get(ContextKind::InvalidSubcommand).filter(|_| command.is_empty()).map(ToString::to_string);
+    if let Some((name, instead)) = OTHER_NAMES.iter().find(|(name, _)| typed.as_deref() == Some(name)) {
+        return format!("there is no command '{name}'; write {instead}");
     }
     let unknown = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(argument)) => Some(argument.to_string()),
@@ -97,6 +110,9 @@ mod tests {
             (&["force-release", "-x", "--token", "3"], "write: lockctl force-release --token TOKEN -- -x;"),
             (&["snapshot", "save"], "missing argument: <FILE>; see 'lockctl snapshot save --help'"),
             (&["inspect", "a", "b"], "unexpected argument 'b'; see 'lockctl inspect --help'"),
+            (&["lock", "a"], "no command 'lock'; write 'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME'"),
+            (&["--json", "unlock", "a"], "write 'lockctl release NAME'"),
+            (&["version"], "write 'lockctl --version'"),
             (&["--nonsense"], "'--nonsense'"),
             (&["nonsense"], "see 'lockctl --help'"),
             (&["--json", "inspect", "a\nb"], "see 'lockctl inspect --help'"),

@@ -117,7 +117,7 @@ impl Table {
     }
 
     /// The widths of the columns, with the widest text columns cut until a line fits. The first
-    /// text column, which names the row, is cut last.
+    /// text column, which names the row, keeps a third of the line as long as others can be cut.
     fn widths_within(&self, limit: Option<usize>) -> Vec<usize> {
         let mut widths = self.widths.clone();
         let Some(limit) = limit else { return widths };
@@ -126,7 +126,9 @@ impl Table {
             let can_shrink = |at: &usize| {
                 self.columns[*at].1 == Align::Left && widths[*at] > CUT_MIN && self.widths[*at] > WHOLE_MAX
             };
-            let widest = (0..widths.len()).filter(can_shrink).max_by_key(|at| (Some(*at) != name, widths[*at]));
+            let widest = (0..widths.len())
+                .filter(can_shrink)
+                .max_by_key(|at| (Some(*at) != name || widths[*at] > limit / 3, widths[*at]));
             match widest {
                 Some(widest) => widths[widest] -= 1,
                 None => break,
@@ -178,6 +180,15 @@ mod tests {
         table.row(["n".repeat(100), "exclusive".into()]);
         let text = table.render(Layout { columns: Some(80), has_colour: false });
         assert!(text.ends_with("n…  exclusive\n"), "{text}");
+    }
+
+    #[test]
+    fn one_long_name_does_not_cut_the_holders() {
+        let columns = [("NAME", Align::Left), ("MODE", Align::Left), ("HOLDER", Align::Left)];
+        let mut table = Table::new(&[&columns[..], &[("HELD-FOR", Align::Right), ("WAITING", Align::Right)]].concat());
+        table.row(["n".repeat(200), "exclusive".into(), "deploy@web-17/lockctl".into(), "1 s".into(), "0".into()]);
+        let text = table.render(Layout { columns: Some(80), has_colour: false });
+        assert!(text.contains("n…  exclusive  deploy@web-17/lockctl "), "{text}");
     }
 
     #[test]

@@ -330,3 +330,12 @@ fn the_benchmark_kills_only_a_server() {
     assert_eq!(exit, 2, "{stderr}");
     assert!(stderr.contains("is no lock-server"), "{stderr}");
 }
+
+#[test]
+fn a_prefix_with_a_wildcard_that_selects_no_lock_gets_a_hint() {
+    let cluster = Cluster::start(1);
+    let _held = ["orders/1", "stars/*"].map(|name| held_elsewhere(&cluster, name));
+    let (exit, stdout, stderr) = output(&endpoints(&cluster), &["locks", "orders/*"]);
+    assert!(exit == 0 && stdout.lines().count() == 1 && stderr.ends_with("; write orders/\n"), "{stdout}{stderr}");
+    assert_eq!(output(&endpoints(&cluster), &["locks", "stars/*"]).2, "");
+}

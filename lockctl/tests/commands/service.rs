@@ -80,3 +80,16 @@ fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_ca
     let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "a", "b", "--", "true"]);
     assert_eq!((exit, stderr.as_str()), (0, ""));
 }
+
+#[test]
+fn without_variables_the_holder_has_the_name_from_the_user_database() {
+    let id = std::process::Command::new("id").arg("-un").output().expect("it runs");
+    let user = String::from_utf8_lossy(&id.stdout).trim().to_owned();
+    let user = if id.status.success() { user } else { format!("uid-{user}") };
+    let server = Server::start();
+    drop(server.connect());
+    let mut run = lockctl(&server.endpoint, &["run", "a", "--", env!("CARGO_BIN_EXE_lockctl"), "locks"]);
+    let listed = run.env_remove("USER").env_remove("LOGNAME").output().expect("it runs").stdout;
+    let listed = String::from_utf8_lossy(&listed);
+    assert!(listed.contains(&format!(" {user}@")), "{listed}");
+}
