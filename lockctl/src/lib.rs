@@ -24,7 +24,7 @@
 //! | `acquire` | `lockctl acquire` and `release`: the background process, and the process for which it holds a lock |
 //! | `commands` | all other commands |
 //! | `cluster` | sessions, requests for locks, and the state of the members |
-//! | `options` | the command line, its help and its errors, and the variables |
+//! | `options` | the command line, its help and its errors, the variables and the configuration files |
 //! | `process` | the runtime, the signals and the open files of this process |
 //! | `platform` | what depends on the operating system, for Linux and for other Unix systems |
 //! | `output` | standard output and error, tables, safe text, and exit statuses |

@@ -37,6 +37,10 @@ pub(crate) struct Common {
     /// [env: LOCK_ENDPOINTS] [default: ports 7101 to 7103 of this host]
     #[arg(long = "endpoints", global = true, value_name = "ADDRESS,...", value_parser = clap::value_parser!(Endpoints))]
     pub(crate) given_endpoints: Vec<Endpoints>,
+    /// Read only this configuration file [env: LOCK_CONFIG] [default:
+    /// ~/.config/plumeria/lockctl.toml, then /etc/plumeria/lockctl.toml]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
     /// Print JSON. 'run' prints one JSON object on standard error at its end
     #[arg(long, global = true)]
     pub(crate) json: bool,

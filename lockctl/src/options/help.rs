@@ -7,10 +7,13 @@ Examples:
   lockctl locks orders/                    show which clients hold which locks
   lockctl status                           show whether the cluster serves
 
+A configuration file is TOML with the keys endpoints, tls-cert, tls-key, tls-ca
+and tls-cluster. Options and variables take precedence over it.
+
 Exit status:
   0   success
   1   the lock is not held as the command line says
-  2   error in the command line or in a variable
+  2   error in the command line, a variable or a configuration file
   69  the cluster or its majority does not answer
   71  an operation of this host failed
   77  the access rules of the cluster do not allow it
@@ -47,7 +50,7 @@ A lock name that starts with '-' needs a '--' before it:
   lockctl run -- -x -- ./job.sh
 
 Exit status: that of the command, 128 + N if signal N ended it, or
-  2    error in the command line or in a variable
+  2    error in the command line, a variable or a configuration file
   69   the cluster or its majority does not answer
   71   an operation of this host failed
   75   the lock was in use for too long

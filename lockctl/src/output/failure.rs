@@ -14,7 +14,7 @@ pub mod exit {
     pub const OK: u8 = 0;
     /// No session holds the lock with that token, or this shell did not acquire it.
     pub const NOT_HELD: u8 = 1;
-    /// Error in the command line or in a variable.
+    /// Error in the command line, a variable or a configuration file.
     pub const USAGE: u8 = 2;
     /// The cluster does not answer or does not serve (EX_UNAVAILABLE of sysexits).
     pub const UNAVAILABLE: u8 = 69;

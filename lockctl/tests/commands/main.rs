@@ -13,4 +13,5 @@ mod service;
 mod shell;
 mod snapshot;
 mod terminal;
+mod tls;
 mod watch;

@@ -20,6 +20,7 @@ pub(crate) const NO_SERVER: &str = "127.0.0.1:1";
 
 pub(crate) fn lockctl(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+    command.env("LOCK_CONFIG", "/dev/null");
     command.env("LOCK_ENDPOINTS", endpoints).env_remove("RUST_LOG").args(arguments).stdin(Stdio::null());
     command
 }

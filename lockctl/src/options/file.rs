@@ -1,0 +1,178 @@
+//! The configuration files of the user and of the host: TOML with the names of the flags as keys.
+
+use std::path::{Path, PathBuf};
+
+use lock_client::input::{self, Endpoints, find_character, line_of, quoted, variable};
+use toml::de::{DeTable, DeValue};
+
+/// The file of the host.
+const HOST_FILE: &str = "/etc/plumeria/lockctl.toml";
+/// The file of the user, below the user's directory for configuration.
+const USER_FILE: &str = "plumeria/lockctl.toml";
+/// Largest file that is read.
+const FILE_MAX_BYTES: u64 = 1 << 20;
+/// Characters that word processors put in place of straight quotes, dashes and spaces.
+const TYPOGRAPHIC: &str = "\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}\u{2013}\u{a0}\u{200b}\u{feff}";
+
+/// The settings of one source. `None` leaves a setting to the next source.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Settings {
+    pub(super) endpoints: Option<Endpoints>,
+    pub(super) tls_cert: Option<PathBuf>,
+    pub(super) tls_key: Option<PathBuf>,
+    pub(super) tls_ca: Option<PathBuf>,
+    pub(super) tls_cluster: Option<String>,
+}
+
+/// The files of the user and of the host that exist, in this order.
+pub(super) fn default_files() -> Vec<PathBuf> {
+    // The XDG Base Directory Specification says to ignore a relative path.
+    let folder = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let user = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
+    user.map(|user| user.join(USER_FILE)).into_iter().chain([HOST_FILE.into()]).filter(|file| file.exists()).collect()
+}
+
+impl Settings {
+    /// Adds the settings of these files. An earlier source wins.
+    pub(super) fn or_files(self, files: &[PathBuf]) -> Result<Self, String> {
+        files.iter().try_fold(self, |first, file| {
+            let text =
+                input::read_text(file, FILE_MAX_BYTES).map_err(|problem| format!("{}: {problem}", file.display()))?;
+            let next = parse(&text, file.parent().unwrap_or(file));
+            let next = next.map_err(|(line, problem)| format!("{}:{line}: {problem}", file.display()))?;
+            Ok(Settings {
+                endpoints: first.endpoints.or(next.endpoints),
+                tls_cert: first.tls_cert.or(next.tls_cert),
+                tls_key: first.tls_key.or(next.tls_key),
+                tls_ca: first.tls_ca.or(next.tls_ca),
+                tls_cluster: first.tls_cluster.or(next.tls_cluster),
+            })
+        })
+    }
+
+    fn set(&mut self, key: &str, value: &DeValue<'_>, folder: &Path) -> Result<(), String> {
+        let text = |value: &DeValue<'_>| {
+            value.as_str().map(str::to_owned).ok_or_else(|| format!("write the value of {key} as a text in quotes"))
+        };
+        let path = || path(&text(value)?, folder);
+        let is_repeated = match key.replace('_', "-").as_str() {
+            "endpoints" => {
+                let items = match value.as_array() {
+                    Some(items) => items.iter().map(|item| text(item.get_ref())).collect::<Result<_, _>>()?,
+                    None => vec![text(value)?],
+                };
+                self.endpoints.replace(items.join(",").parse()?).is_some()
+            }
+            "tls-cert" => self.tls_cert.replace(path()?).is_some(),
+            "tls-key" => self.tls_key.replace(path()?).is_some(),
+            "tls-ca" => self.tls_ca.replace(path()?).is_some(),
+            "tls-cluster" => self.tls_cluster.replace(text(value)?.trim().to_owned()).is_some(),
+            _ => {
+                let known = "endpoints, tls-cert, tls-key, tls-ca and tls-cluster, without a [section]";
+                return Err(format!("unknown key {}; the keys are {known}", quoted(key)));
+            }
+        };
+        if is_repeated { Err(format!("{key} is set twice")) } else { Ok(()) }
+    }
+}
+
+/// Parses a file that lies in `folder`. An error has the number of its line.
+fn parse(text: &str, folder: &Path) -> Result<Settings, (usize, String)> {
+    // TOML knows the line ends of Unix and Windows, but not a carriage return alone.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let table = DeTable::parse(&text).map_err(|error| {
+        let number = line_of(text.as_bytes(), error.span().map_or(0, |span| span.start));
+        let line = text.lines().nth(number - 1).unwrap_or_default();
+        match find_character(line.split('#').next().unwrap_or_default(), |character| TYPOGRAPHIC.contains(character)) {
+            Some(found) => (number, format!("the line has {found}; TOML needs ASCII quotes, dashes and spaces")),
+            None => (number, format!("{}; a line has the form key = \"text\"", error.message())),
+        }
+    })?;
+    let mut settings = Settings::default();
+    for (key, value) in table.get_ref() {
+        let set = settings.set(key.get_ref(), value.get_ref(), folder);
+        set.map_err(|problem| (line_of(text.as_bytes(), key.span().start), problem))?;
+    }
+    Ok(settings)
+}
+
+/// A path of the file. It can begin with `~/`, or be relative to the file's folder.
+fn path(text: &str, folder: &Path) -> Result<PathBuf, String> {
+    match (text.strip_prefix("~/"), variable("HOME")) {
+        (Some(rest), Some(home)) => Ok(Path::new(&home).join(rest)),
+        _ => input::path(text.as_ref()).map(|path| folder.join(path)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    const PLAIN: &str = "endpoints = \"a:1,b:2\"\ntls-cert = \"/etc/me.pem\"\n";
+
+    fn parsed(text: &str) -> Result<Settings, (usize, String)> {
+        parse(text, Path::new("/etc"))
+    }
+
+    #[test]
+    fn a_file_is_accepted_as_people_write_it() {
+        let expected =
+            Settings { endpoints: "a:1,b:2".parse().ok(), tls_cert: Some("/etc/me.pem".into()), ..Settings::default() };
+        assert_eq!(parsed(PLAIN), Ok(expected));
+        for text in [
+            PLAIN.replace('\n', "\r\n"),
+            PLAIN.replace('\n', "\r"),
+            PLAIN.replace('\n', " # note\n\n\t"),
+            PLAIN.replace('"', "'"),
+            PLAIN.replace("tls-", "tls_"),
+            PLAIN.replace("/etc/", ""),
+            PLAIN.replace("\"a:1,b:2\"", "[\n  \"a:1\",\n  \" b:2\",\n]"),
+        ] {
+            assert_eq!(parsed(&text), parsed(PLAIN), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_has_its_line_and_its_cause() {
+        for (line, expected) in [
+            ("tls-crt = \"a\"", "unknown key 'tls-crt'; the keys are endpoints"),
+            ("[lockctl]", "without a [section]"),
+            ("tls-key = /etc/key.pem", "key = \"text\""),
+            ("tls-key = 7", "as a text in quotes"),
+            ("tls-key = \u{201c}a\u{201d}", "(U+201C)"),
+            ("tls-key = \"$HOME/key\"", "variables are not replaced"),
+            ("tls-key = \"\"", "it is empty"),
+            ("tls_cert = \"b\"", "set twice"),
+        ] {
+            let (number, problem) = parsed(&format!("{PLAIN}{line}\n")).expect_err(line);
+            assert!(number == 3 && problem.contains(expected), "{line}: {number}: {problem}");
+        }
+    }
+
+    #[test]
+    fn each_setting_comes_from_the_first_source_that_has_it() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = ["user", "host"].map(|name| dir.path().join(name));
+        std::fs::write(&files[0], "tls-cert = '/user'\ntls-key = '/user'").expect("written");
+        std::fs::write(&files[1], "tls-cert = '/host'\ntls-key = '/host'\ntls-ca = '/host'").expect("written");
+        let all = Settings { tls_cert: Some("/flag".into()), ..Settings::default() }.or_files(&files).expect("valid");
+        assert_eq!([all.tls_cert, all.tls_key, all.tls_ca], ["/flag", "/user", "/host"].map(|path| Some(path.into())));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn any_text_gives_settings_or_an_error_in_one_of_its_lines(
+            parts in prop::collection::vec(select(vec!["endpoints", "tls-ca", "=", "\"", "a:1", "[", "]", ",", "\n", "\r", "#", "ö"]), 0..16),
+        ) {
+            let text = parts.concat();
+            let lines = 1..=text.split(['\n', '\r']).count();
+            prop_assert!(parsed(&text).err().is_none_or(|(line, _)| lines.contains(&line)));
+        }
+    }
+}

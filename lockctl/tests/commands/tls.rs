@@ -1,0 +1,89 @@
+//! `lockctl` with a cluster that accepts only TLS, and the configuration file that makes this easy.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use test_cluster::Launcher;
+
+use crate::program::{NO_SERVER, lockctl, output, until};
+use crate::server::ThisProgram;
+
+/// Starts a cluster of one member. Its directory has `ca.pem`, and `me.pem` and `me.key` for a client.
+/// `adjust` can change the member's certificate.
+fn start(adjust: impl FnOnce(&mut CertificateParams)) -> Launcher<ThisProgram> {
+    let mut cluster = Launcher::<ThisProgram>::stopped(1);
+    let file = |name: &str| cluster.dir.path().join(name).display().to_string();
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "authority");
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().expect("a key")).expect("a CA");
+    fs::write(file("ca.pem"), authority.pem()).expect("written");
+    let names = [wire::member_name(1, "plumeria"), wire::any_member_name("plumeria")];
+    let mut member = CertificateParams::new(names).expect("valid names");
+    adjust(&mut member);
+    for (name, parameters) in [("member", member), ("me", CertificateParams::new(["me".to_owned()]).expect("a name"))] {
+        let key = KeyPair::generate().expect("a key");
+        let certificate = parameters.signed_by(&key, &authority).expect("signed");
+        fs::write(file(&format!("{name}.pem")), certificate.pem()).expect("written");
+        fs::write(file(&format!("{name}.key")), key.serialize_pem()).expect("written");
+    }
+    let flags = [("cert", "member.pem"), ("key", "member.key"), ("ca", "ca.pem")];
+    cluster.extra[0] = flags.map(|(flag, name)| format!("--tls-{flag}={}", file(name))).into();
+    cluster.spawn(1);
+    let text = format!(
+        "endpoints = [\"{}\"]\ntls-cert = '../me.pem'\ntls-key = '../me.key'\ntls-ca = '../ca.pem'\n",
+        cluster.endpoints[0]
+    );
+    fs::create_dir(cluster.dir.path().join("plumeria")).expect("made");
+    fs::write(cluster.dir.path().join("plumeria/lockctl.toml"), text).expect("written");
+    until("the cluster serves", || said(&mut configured(cluster.dir.path(), &["status"])).0 == Some(0));
+    cluster
+}
+
+/// `lockctl` of a user whose configuration is in this directory.
+fn configured(dir: &Path, arguments: &[&str]) -> Command {
+    let mut command = lockctl("", arguments);
+    command.env_remove("LOCK_CONFIG").env("XDG_CONFIG_HOME", dir);
+    command
+}
+
+fn said(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.output().expect("it runs");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
+    let cluster = start(|_| {});
+    let (dir, endpoint) = (cluster.dir.path(), cluster.endpoints[0].to_string());
+    assert_eq!(said(&mut configured(dir, &["run", "a", "--", "echo", "done"])), (Some(0), "done\n".to_owned()));
+    let (exit, text) = said(configured(dir, &["status"]).env("LOCK_ENDPOINTS", NO_SERVER));
+    assert!(exit == Some(69) && text.contains(NO_SERVER), "{text}");
+    assert_eq!(
+        said(configured(dir, &["status", "--endpoints", &endpoint]).env("LOCK_ENDPOINTS", NO_SERVER)).0,
+        Some(0)
+    );
+    let (exit, text) =
+        said(configured(dir, &["status", "--endpoints", &endpoint]).env("LOCK_CONFIG", dir.join("none")));
+    assert!(exit == Some(2) && text.contains("none: there is no such file"), "{text}");
+}
+
+#[test]
+fn a_connection_error_of_tls_is_short_and_names_the_variables() {
+    let cluster = start(|_| {});
+    let endpoint = cluster.endpoints[0].to_string();
+    for command in [
+        &["status"][..],
+        &["locks"],
+        &["run", "a", "--", "true"],
+        &["members", "promote", "1"],
+        &["snapshot", "save", "-"],
+    ] {
+        let (exit, _, stderr) = output(&endpoint, &[&["--connect-timeout", "200ms"], command].concat());
+        assert!(exit == 69 && stderr.contains("set LOCK_TLS_CERT") && stderr.len() < 130, "{stderr}");
+    }
+    let (exit, text) = said(&mut configured(cluster.dir.path(), &["status", "--tls-cluster", "other"]));
+    assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster runs"), "{text}");
+}
