@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The certificate of the service.
 #[derive(Debug)]
@@ -36,12 +34,9 @@ impl HttpsFiles {
 }
 
 fn read(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
-    let wrong = |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| wrong(certificate, &error))?;
-    let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, &error))?;
+    let (chain, private_key) = wire::read_identity(certificate, key).map_err(|error| error.to_string())?;
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let config = config.with_no_client_auth().with_single_cert(chain, private_key);
-    config.map(Arc::new).map_err(|error| wrong(certificate, &error))
+    config.map(Arc::new).map_err(|error| format!("{}: {error}", certificate.display()))
 }

@@ -51,11 +51,14 @@ fn with_a_certificate_the_service_speaks_https() {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
     let [certificate, key] = ["certificate", "key"].map(|name| dir.path().join(name).display().to_string());
-    fs::write(&certificate, cert.pem()).expect("written");
+    // As it is copied out of a YAML file on Windows.
+    fs::write(&certificate, format!("\u{feff}  {}", cert.pem().replace('\n', "\r\n  "))).expect("written");
     fs::write(&key, signing_key.serialize_pem()).expect("written");
     let (service, address) = start(&["--listen", "127.0.0.1:0", "--https-cert", &certificate, "--https-key", &key]);
     let port = address.rsplit(':').next().expect("a port");
-    let answer = ask(&["--cacert", &certificate, &format!("https://localhost:{port}/v1/status")]);
+    let trusted = dir.path().join("trusted").display().to_string();
+    fs::write(&trusted, cert.pem()).expect("written");
+    let answer = ask(&["--cacert", &trusted, &format!("https://localhost:{port}/v1/status")]);
     assert!(answer.starts_with(r#"{"serving":false"#), "{answer}");
     let answer = ask(&[&format!("http://localhost:{port}/v1/status")]);
     assert!(answer.starts_with("curl: "), "{answer}");
