@@ -58,6 +58,10 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         // Only the reports of dropped lines and of connections that cannot be accepted.
         log_to_stderr(EnvFilter::new("daemon=warn"));
     }
+    // `lock-server dev` starts the service for a cluster of its own, to which the files do not apply.
+    if matches!(&arguments.action, Action::Serve(options) if options.parent.is_some()) {
+        common.config = Some("/dev/null".into());
+    }
     if arguments.action.asks_the_cluster() {
         variables::complete(&mut common).map_err(Failure::usage)?;
     }
