@@ -1,5 +1,6 @@
 //! Sessions with the cluster, requests for locks, and the state of the members.
 
+pub(crate) mod expiry;
 pub(crate) mod lock_pages;
 pub(crate) mod lock_request;
 pub(crate) mod observer;

@@ -15,6 +15,7 @@ use lock_client::{
 };
 use tokio::time::{timeout, timeout_at};
 
+use crate::cluster::expiry;
 use crate::cluster::status::{Cluster, Report, newest_view};
 use crate::options::arguments::Common;
 use crate::output::failure::seconds;
@@ -134,7 +135,8 @@ pub(crate) struct Look {
 
 impl Observer {
     pub(crate) async fn look(&mut self, common: &Common) -> Look {
-        let cluster = gather(common).await;
+        let mut cluster = gather(common).await;
+        cluster.expiring = expiry::warnings(common);
         let activity = match cluster.primary() {
             Some(primary) => {
                 let asked = timeout(cluster.timeout, member_activity(primary, common.tls.as_ref())).await;

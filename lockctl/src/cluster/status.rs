@@ -59,6 +59,8 @@ pub(crate) struct Cluster {
     has_committed: bool,
     /// Timeout for further requests to these members. `gather` sets it.
     pub(crate) timeout: Duration,
+    /// Warnings about certificates. Only the commands that show warnings ask for them.
+    pub(crate) expiring: Vec<String>,
 }
 
 /// Whether the cluster serves, and why not.
@@ -93,7 +95,7 @@ pub(crate) fn newest_view(reports: &[Report]) -> Option<&ViewSummary> {
 impl Cluster {
     pub(crate) fn new(reports: Vec<Report>) -> Self {
         let status = merge(&reports);
-        Cluster { reports, status, has_committed: false, timeout: Duration::ZERO }
+        Cluster { reports, status, has_committed: false, timeout: Duration::ZERO, expiring: Vec::new() }
     }
 
     /// Notes that the primary has committed a read for this program. This proves that the primary
@@ -238,10 +240,10 @@ impl Cluster {
         [self.restrictions(), self.warnings()].concat()
     }
 
-    /// Warnings about members whose states differ at the same op, and about endpoints that belong
-    /// to several clusters.
+    /// Warnings about certificates, about members whose states differ at the same op, and about
+    /// endpoints that belong to several clusters.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.expiring.clone();
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         for status in statuses(&self.reports) {
             hashes.entry(status.applied_op).or_default().insert(&status.state_hash, status.id);

@@ -6,6 +6,7 @@ use lock_client::{Activity, Role};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::cluster::expiry;
 use crate::cluster::observer::{Look, Observer, gather, retained_locks};
 use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::no_cluster;
@@ -24,6 +25,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     }
     let begun = Instant::now();
     let mut cluster = gather(common).await;
+    cluster.expiring = expiry::warnings(common);
     let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
     if common.json {
         cluster.status.kept = dead;

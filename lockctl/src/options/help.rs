@@ -175,7 +175,8 @@ Examples:
 
 pub(crate) const STATUS: &str = "\
 It also says if the cluster serves but opens no sessions, for example after a
-restore or with full logs. With --json, such lines are in 'warnings'.
+restore or with full logs. It warns of certificates that expire within 30 days.
+With --json, such lines are in 'warnings'.
 
 Exit status:
   0   the cluster serves

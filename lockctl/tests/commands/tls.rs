@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use test_cluster::Launcher;
@@ -11,8 +12,8 @@ use crate::program::{NO_SERVER, lockctl, output, until};
 use crate::server::ThisProgram;
 
 /// Starts a cluster of one member. Its directory has `ca.pem`, and `me.pem` and `me.key` for a client.
-/// `adjust` can change the member's certificate.
-fn start(adjust: impl FnOnce(&mut CertificateParams)) -> Launcher<ThisProgram> {
+/// The certificate with the name `expiring` is valid for ten more days.
+fn start(expiring: &str) -> Launcher<ThisProgram> {
     let mut cluster = Launcher::<ThisProgram>::stopped(1);
     let file = |name: &str| cluster.dir.path().join(name).display().to_string();
     let mut authority = CertificateParams::default();
@@ -21,9 +22,13 @@ fn start(adjust: impl FnOnce(&mut CertificateParams)) -> Launcher<ThisProgram> {
     let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().expect("a key")).expect("a CA");
     fs::write(file("ca.pem"), authority.pem()).expect("written");
     let names = [wire::member_name(1, "plumeria"), wire::any_member_name("plumeria")];
-    let mut member = CertificateParams::new(names).expect("valid names");
-    adjust(&mut member);
-    for (name, parameters) in [("member", member), ("me", CertificateParams::new(["me".to_owned()]).expect("a name"))] {
+    let member = CertificateParams::new(names).expect("valid names");
+    for (name, mut parameters) in
+        [("member", member), ("me", CertificateParams::new(["me".to_owned()]).expect("a name"))]
+    {
+        if name == expiring {
+            parameters.not_after = (SystemTime::now() + Duration::from_secs(10 * 24 * 3600)).into();
+        }
         let key = KeyPair::generate().expect("a key");
         let certificate = parameters.signed_by(&key, &authority).expect("signed");
         fs::write(file(&format!("{name}.pem")), certificate.pem()).expect("written");
@@ -56,7 +61,7 @@ fn said(command: &mut Command) -> (Option<i32>, String) {
 
 #[test]
 fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
-    let cluster = start(|_| {});
+    let cluster = start("");
     let (dir, endpoint) = (cluster.dir.path(), cluster.endpoints[0].to_string());
     assert_eq!(said(&mut configured(dir, &["run", "a", "--", "echo", "done"])), (Some(0), "done\n".to_owned()));
     let (exit, text) = said(configured(dir, &["status"]).env("LOCK_ENDPOINTS", NO_SERVER));
@@ -72,7 +77,7 @@ fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
 
 #[test]
 fn a_connection_error_of_tls_is_short_and_names_the_variables() {
-    let cluster = start(|_| {});
+    let cluster = start("");
     let endpoint = cluster.endpoints[0].to_string();
     for command in [
         &["status"][..],
@@ -86,4 +91,16 @@ fn a_connection_error_of_tls_is_short_and_names_the_variables() {
     }
     let (exit, text) = said(&mut configured(cluster.dir.path(), &["status", "--tls-cluster", "other"]));
     assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster runs"), "{text}");
+}
+
+#[test]
+fn status_warns_of_a_certificate_that_expires_soon() {
+    for (expiring, owner) in [("me", "this client")] {
+        let cluster = start(expiring);
+        for arguments in [&["status"][..], &["status", "--json"]] {
+            let (exit, text) = said(&mut configured(cluster.dir.path(), arguments));
+            assert!(exit == Some(0) && text.contains(&format!("the certificate of {owner} expires at 2")), "{text}");
+            assert_eq!(text.matches("the certificate of").count(), 1, "{text}");
+        }
+    }
 }

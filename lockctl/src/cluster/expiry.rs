@@ -1,0 +1,38 @@
+//! Warnings about certificates that expire soon.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, SystemTime};
+
+use crate::options::arguments::Common;
+
+/// Time before its end from which a certificate causes a warning. For a certificate with a short
+/// life, it is a quarter of that life. Members log their warnings by the same rule.
+const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// A warning for each certificate that expires soon.
+pub(crate) fn warnings(common: &Common) -> Vec<String> {
+    let Some(tls) = &common.tls else { return Vec::new() };
+    warning("this client", &tls.validity(), SystemTime::now()).into_iter().collect()
+}
+
+fn warning(owner: &str, validity: &RangeInclusive<SystemTime>, now: SystemTime) -> Option<String> {
+    let life = validity.end().duration_since(*validity.start()).unwrap_or_default();
+    let left = validity.end().duration_since(now).unwrap_or_default();
+    let verb = if left.is_zero() { "expired" } else { "expires" };
+    (left <= WARNING_BEFORE.min(life / 4)).then(|| {
+        format!("the certificate of {owner} {verb} at {}: renew it", humantime::format_rfc3339_seconds(*validity.end()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_comes_30_days_before_the_end_or_in_the_last_quarter_of_a_short_life() {
+        let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(number * 24 * 3600);
+        for (end, now, expected) in [(365, 334, false), (365, 336, true), (8, 5, false), (8, 7, true), (8, 9, true)] {
+            assert_eq!(warning("member 1", &(day(0)..=day(end)), day(now)).is_some(), expected, "day {now} of {end}");
+        }
+    }
+}
