@@ -152,27 +152,30 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod compat;
 mod core;
 #[doc(hidden)]
 pub mod cores;
+mod error;
+mod fork;
 #[doc(hidden)]
 pub mod mutant;
 mod shell;
 
-pub use crate::api::acquire::TRY_WAIT;
 pub use crate::api::backup::{BackupFailure, fetch_backup};
 pub use crate::api::blocking;
-pub use crate::api::client::watch::Watch;
 pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};
 pub use crate::api::connect::Builder;
-pub use crate::api::error::{
-    AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError,
-    Tried, UpgradeError,
-};
 pub use crate::api::fenced::{FencedStore, StaleToken};
-pub use crate::api::guard::LockGuard;
 pub use crate::api::members::{change_members, check_connection, member_activity, member_kept, member_status};
+pub use crate::api::watch::Watch;
+pub use crate::compat::*;
 pub use crate::core::watch::{WatchEvent, WatchedState};
+pub use crate::error::{
+    AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError, Tried,
+};
+pub use crate::shell::acquire::TRY_WAIT;
+pub use crate::shell::guard::{LockGuard, UpgradeError};
 pub use crate::shell::releaser::Revocation;
 pub use lock_protocol::{
     Activity, BackupError, BackupHeader, ClientIdentity, DeadSession, FencingToken, ForceRelease, ForcedGrant,
@@ -181,8 +184,6 @@ pub use lock_protocol::{
     Recoverer, RecoveryToken, Refusal, RetainedLocks, Role, SessionId, ValueError, ViewMember, ViewSummary, Waiter,
     WatchedHolder, WatchedLock, lease_margin,
 };
-#[allow(deprecated, reason = "the former names keep working")]
-pub use lock_protocol::{Answer, ForcedTenure, KeptLocks, Recovering};
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};
 #[doc(hidden)]
 pub use wire::{Listener, input};

@@ -74,7 +74,7 @@
 //! - **L17, flush first.** The client gives back a used lock only after the owner's flush hook has
 //!   succeeded. (`lock-client/src/core/cache.rs`)
 //! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
-//!   server has queued the client. (`lock-client/src/api/acquire.rs`)
+//!   server has queued the client. (`lock-client/src/shell/acquire.rs`)
 //! - **L19, lock sets.** A lock set has one place in all its queues, holds nothing while it waits,
 //!   and is granted in one op. (`lock-server/src/core/machine/sets.rs`)
 //! - **L20, request window.** The server executes a request number at most once, and only if it
@@ -83,7 +83,7 @@
 //!   refuse smaller fencing tokens. (`lock-client/src/api/fenced.rs`)
 //! - **L22, command under a lock.** `lockctl run` kills the command before the lease ends and
 //!   releases the lock after the command's processes have ended.
-//!   (`lockctl/src/core/schedule.rs`)
+//!   (`lockctl/src/run/schedule.rs`)
 //! - **L23, force.** A lock taken by force is blocked until the old holder confirms or its
 //!   lease would have ended, unless the operator skips the wait. (`lock-server/src/core/machine/force.rs`)
 //! - **L24, restore.** A restored cluster grants only greater fencing tokens, and it opens no
@@ -100,7 +100,7 @@
 //! - **L28, promise.** The client gives up a grant in use only when its guards are dropped, or the
 //!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
 //! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
-//!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/shell/fork.rs`)
+//!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/fork.rs`)
 //!
 //! # Limits
 //!
@@ -111,6 +111,7 @@
 
 mod backup;
 mod command;
+mod compat;
 mod force;
 mod ids;
 mod lock_set;
@@ -125,6 +126,7 @@ mod watch;
 
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
+pub use compat::*;
 pub use force::{ForceRelease, ForcedGrant};
 pub use ids::{FencingToken, LockName, Mode, NameError, RequestNumber, SessionId};
 pub use lock_set::{LOCK_SET_MAX, LockSet, LockSetError};
@@ -149,16 +151,3 @@ pub use watch::{
     WatchedHolder, WatchedLock,
 };
 pub use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};
-
-/// Former name of [`QueryAnswer`]. Programs can use its variants under this name, too.
-#[doc(hidden)]
-pub use query::QueryAnswer as Answer;
-/// Former name of [`ForcedGrant`].
-#[deprecated(note = "renamed to `ForcedGrant`")]
-pub type ForcedTenure = ForcedGrant;
-/// Former name of [`RetainedLocks`].
-#[deprecated(note = "renamed to `RetainedLocks`")]
-pub type KeptLocks = RetainedLocks;
-/// Former name of [`PendingRecovery`].
-#[deprecated(note = "renamed to `PendingRecovery`")]
-pub type Recovering = PendingRecovery;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_protocol::{BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
 use wire::{Endpoint, Tls};
 
-use crate::api::error::QueryError;
+use crate::error::QueryError;
 use crate::shell::dial::{SLOW_DIAL_TIMEOUT, context, dial_service};
 
 /// Longest wait for the member to collect its state. It does so in small parts and serves clients

@@ -27,9 +27,9 @@ use lock_protocol::{
 };
 
 use crate::api::connect::Builder;
-use crate::api::error::{AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError, UpgradeError};
-use crate::api::guard::LockGuard;
 use crate::core::watch::WatchEvent;
+use crate::error::{AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError};
+use crate::shell::guard::{LockGuard, UpgradeError};
 use crate::shell::releaser::Revocation;
 
 /// A session with the lock service; see [`crate::LockClient`].
@@ -442,12 +442,8 @@ mod tests {
     #[test]
     fn the_blocking_client_has_every_function_of_the_async_client() {
         let here = include_str!("blocking.rs");
-        let parts = [
-            include_str!("client/hooks.rs"),
-            include_str!("client/operators.rs"),
-            include_str!("client/sets.rs"),
-            include_str!("client/watch.rs"),
-        ];
+        let parts =
+            [include_str!("hooks.rs"), include_str!("operators.rs"), include_str!("sets.rs"), include_str!("watch.rs")];
         let client = include_str!("client.rs").to_owned() + &parts.concat();
         for (of, only_here) in [("LockClient", &["as_async", "connect"][..]), ("Lock", &[])] {
             let mut expected = methods(&client, of);
@@ -455,7 +451,7 @@ mod tests {
             expected.extend(only_here);
             assert_eq!(methods(here, of), expected);
         }
-        let of_guards = declared(include_str!("guard.rs").lines(), "    pub async fn ");
+        let of_guards = declared(include_str!("../shell/guard.rs").lines(), "    pub async fn ");
         assert_eq!(declared(here.lines(), "pub fn "), of_guards);
     }
 }

@@ -1,10 +1,5 @@
 //! The client, and the handle of one lock.
 
-mod hooks;
-mod operators;
-mod sets;
-pub(crate) mod watch;
-
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -14,16 +9,14 @@ use lock_protocol::{LockName, Mode, SessionId};
 use tokio::runtime::Runtime;
 use wire::Tls;
 
-use crate::api::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
 use crate::api::connect::Builder;
-use crate::api::error::{AcquireError, CloseError};
-use crate::api::guard::LockGuard;
 use crate::core::session_events::Stage;
+use crate::error::{AcquireError, CloseError};
+use crate::shell::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
+use crate::shell::guard::LockGuard;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 
-/// Longest wait for the answer to a question to the primary or a member.
-pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most locks that [`LockClient::locks`] returns.
 pub const LOCKS_MAX: usize = 1_000_000;
 
@@ -66,10 +59,10 @@ impl Drop for ClientHandle {
             std::mem::forget((Arc::clone(&self.shared), Arc::clone(&self.runtime)));
         } else if !self.shared.is_over() {
             self.shared.lease.set_orphaned();
-            self.shared.drop_wait.begin();
+            self.shared.closing.drop_wait.begin();
             let shared = Arc::clone(&self.shared);
             drop(self.shared.handle.spawn(async move { shared.close_when_unused().await }));
-            self.shared.drop_wait.wait();
+            self.shared.closing.drop_wait.wait();
         }
     }
 }
@@ -108,8 +101,12 @@ impl LockClient {
         LockClient { handle: Arc::new(ClientHandle { shared, tls, runtime }) }
     }
 
-    fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
+    }
+
+    pub(super) fn tls(&self) -> Option<&Tls> {
+        self.handle.tls.as_ref()
     }
 
     /// Returns a handle of one lock, which makes repeated acquires faster.
@@ -120,7 +117,7 @@ impl LockClient {
         Ok(Lock { local: self.local(name.as_ref())?, client: self.clone() })
     }
 
-    fn local(&self, name: &str) -> Result<Arc<LocalLock>, AcquireError> {
+    pub(super) fn local(&self, name: &str) -> Result<Arc<LocalLock>, AcquireError> {
         if self.is_inherited() {
             return Err(AcquireError::SessionLost);
         }
@@ -220,7 +217,7 @@ impl LockClient {
 
     /// Lease that the server granted.
     pub fn lease(&self) -> Duration {
-        self.shared().opened.1
+        self.shared().lease_length()
     }
 
     /// Whether this process has inherited the client through `fork()`, and so cannot use it. This

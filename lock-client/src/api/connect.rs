@@ -13,14 +13,14 @@ use wire::route::Route;
 use wire::{Endpoint, Tls};
 
 use crate::api::client::{Background, LockClient};
-use crate::api::error::{ConnectError, RecoveryError};
 use crate::core::opening::Opening;
 use crate::core::session::nanoseconds;
 use crate::core::session_events::CacheLimits;
+use crate::error::{ConnectError, RecoveryError};
+use crate::fork::Origin;
 use crate::shell::clerk::Clerk;
 use crate::shell::clock::Clock;
 use crate::shell::drop_wait::mark_clerk;
-use crate::shell::fork::Origin;
 use crate::shell::platform::host_name;
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::releaser::Releaser;

@@ -9,8 +9,8 @@ use lock_protocol::{
 use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, EndpointError, HelloError, Tls};
 
-use crate::api::client::QUERY_TIMEOUT;
-use crate::api::error::{ConnectionFault, QueryError};
+use crate::error::{ConnectionFault, QueryError};
+use crate::shell::calls::QUERY_TIMEOUT;
 use crate::shell::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service};
 
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.

@@ -1,11 +1,14 @@
-//! What a program uses: clients, guards, errors and the operator calls.
+//! What a program calls: clients, lock handles, watches and the operator calls.
+//!
+//! This folder uses `shell`, and `shell` uses `core`. No import points the other way.
 
-pub(crate) mod acquire;
 pub(crate) mod backup;
 pub mod blocking;
 pub(crate) mod client;
 pub(crate) mod connect;
-pub(crate) mod error;
 pub(crate) mod fenced;
-pub(crate) mod guard;
+mod hooks;
 pub(crate) mod members;
+mod operators;
+mod sets;
+pub(crate) mod watch;

@@ -90,6 +90,11 @@ impl Session {
         self.id
     }
 
+    /// The answer that opened the session.
+    pub(crate) fn as_opened(&self) -> Opened {
+        Opened { session: self.id, lease_ms: self.lease_ns / 1_000_000 }
+    }
+
     /// Whether the lease was in force at the last event.
     pub fn is_live(&self) -> bool {
         self.live

@@ -47,7 +47,7 @@ impl Clerk {
     pub(crate) async fn run(self, opened: (Endpoint, LockServiceClient, Ends)) {
         let Clerk { shared, route, round_trip, nonce, tls } = self;
         let (endpoint, service, ends) = opened;
-        let mut over = shared.over.subscribe();
+        let mut over = shared.closing.over.subscribe();
         let mut core = Core::new(&*shared, endpoint, route, round_trip);
         let calls = Calls::new();
         let (revision, cluster) = (ends.revision, ends.cluster);
@@ -87,13 +87,13 @@ impl Clerk {
                 Some(done) = line.calls.next() => Some(line.event_of(done)),
                 view = line.other.view() => Some(ClerkEvent::OtherView(view)),
                 event = line.standby.event() => Some(ClerkEvent::Standby(event)),
-                () = shared.callback_heard.notified() => Some(ClerkEvent::CallbackHeard),
-                () = shared.work.notified() => None,
+                () = shared.signals.callback_heard.notified() => Some(ClerkEvent::CallbackHeard),
+                () = shared.signals.work.notified() => None,
                 () = &mut timer => None,
             };
             if let Some(event) = event {
                 if matches!(event, ClerkEvent::CallbackConnected) {
-                    shared.server.send_replace(line.server.clone());
+                    shared.calls.server.send_replace(line.server.clone());
                 }
                 core.on_event(&*shared, shared.lease.clock.now(), event);
             }
@@ -106,7 +106,7 @@ impl Clerk {
 /// suspended.
 fn until_next(core: &Core, shared: &Shared) -> Duration {
     let now_ns = shared.lease.clock.boot_ns();
-    let most = shared.session.lock().lease() / 10;
+    let most = shared.lease_length() / 10;
     let next_ns = core.next_ns(shared, now_ns).unwrap_or(u64::MAX);
     Duration::from_nanos(next_ns.saturating_sub(now_ns)).min(most).max(Duration::from_millis(1))
 }
@@ -134,7 +134,7 @@ impl Line<'_> {
         match effect {
             ClerkEffect::Disconnect { endpoint, answer } => {
                 tracing::debug!(%endpoint, %answer, "looking for the primary");
-                self.shared.server.send_replace(None);
+                self.shared.calls.server.send_replace(None);
                 (self.server, self.calls, self.callback) = (None, Calls::new(), empty().boxed());
                 (self.begun, self.other) = (None, OtherMember::default());
             }
@@ -149,7 +149,7 @@ impl Line<'_> {
                 self.calls.push(dial);
             }
             ClerkEffect::DialCallback { endpoint, pause, timeout } => {
-                if self.shared.server.borrow().is_some() {
+                if self.shared.calls.server.borrow().is_some() {
                     tracing::warn!(%endpoint, "the callback connection is silent or broken: dialling it again");
                 }
                 let dial = self.begun.take().unwrap_or_else(|| self.dial_callback(endpoint, pause, timeout));

@@ -1,17 +1,42 @@
 //! How a client closes its session: it flushes the locks, asks the server to end the session, and
 //! then ends it on this side.
+//!
+//! The end of a session sets the stage first, and then visits every lock. A waiter is added while
+//! the mutex of its lock is held, and the stage is read then. So either the waiter sees the stage,
+//! or the visit finds the waiter.
 
 use std::sync::Arc;
 
 use futures::future::select;
 use lock_protocol::{Refusal, SessionEnd};
+use tokio::sync::watch;
 
-use crate::api::error::{AcquireError, CloseError, QueryError};
 use crate::core::cache::CachedLock;
 use crate::core::session_events::{self, Locks, Stage};
+use crate::error::{AcquireError, CloseError, QueryError};
+use crate::shell::drop_wait::DropWait;
 use crate::shell::local_lock::Reply;
 use crate::shell::shared::Shared;
-use crate::shell::sync::atomic::Ordering;
+use crate::shell::sync::Mutex;
+use crate::shell::sync::atomic::{AtomicU8, Ordering};
+
+/// How far the end of the session has come.
+#[derive(Debug)]
+pub(crate) struct Closing {
+    /// Number of the [`Stage`].
+    pub(super) stage: AtomicU8,
+    pub(super) leaving: Mutex<Leaving>,
+    /// Becomes true when the session has ended and its locks know that.
+    pub(super) over: watch::Sender<bool>,
+    pub(crate) drop_wait: DropWait,
+}
+
+impl Closing {
+    pub(super) fn new() -> Self {
+        let (stage, leaving) = (AtomicU8::new(Stage::Open as u8), Mutex::new(Leaving::default()));
+        Closing { stage, leaving, over: watch::Sender::new(false), drop_wait: DropWait::new() }
+    }
+}
 
 /// How the client asks the server to end the session.
 #[derive(Debug, Default)]
@@ -26,6 +51,47 @@ fn has_stale_users(cache: &CachedLock<Reply>) -> bool {
 }
 
 impl Shared {
+    /// Why no lock can be acquired. `None` while the session is in use.
+    pub(crate) fn ending(&self) -> Option<AcquireError> {
+        match self.stage() {
+            Stage::Open => None,
+            Stage::Lost => Some(AcquireError::SessionLost),
+            Stage::Closing | Stage::Leaving | Stage::Closed => Some(AcquireError::Closed),
+        }
+    }
+
+    /// Whether the session has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.stage().is_over()
+    }
+
+    /// Ends the session on this side, with its guards and waiters. The clerk stops.
+    pub(crate) fn end(&self, stage: Stage) {
+        // A session ends once. A later loss does not change how it ended.
+        let end = |before: u8| (before < Stage::Closed as u8).then(|| Stage::of(before).ended_as(stage) as u8);
+        let Ok(before) = self.closing.stage.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end) else { return };
+        // First, because the rest takes time in proportion to the cache.
+        self.closing.drop_wait.end();
+        let stage = Stage::of(before).ended_as(stage);
+        self.end_locks(|locks| session_events::end(locks, stage));
+        self.recoverer.end();
+        self.releaser.end();
+        self.closing.over.send_replace(true);
+    }
+
+    /// Ends the locks with `end`, and then stops the running hooks. The notification must come
+    /// last: a hook's task that checks its lock before the lock has ended would not check again.
+    fn end_locks(&self, end: impl FnOnce(&Shared)) {
+        end(self);
+        self.lease.changed.notify_waiters();
+    }
+
+    /// Waits until the session has ended.
+    pub(crate) async fn ended(&self) {
+        // The channel cannot close before, because `self` has its sender.
+        drop(self.closing.over.subscribe().wait_for(|over| *over).await.map(|over| *over));
+    }
+
     /// Flushes everything, then ends the session at the server.
     pub(crate) async fn close(&self) -> Result<(), CloseError> {
         if let Stage::Closed = self.flush_all().await? {
@@ -42,7 +108,7 @@ impl Shared {
     /// Ends guards and waiters, flushes nothing, and lets the server end the session as if its
     /// lease had expired.
     pub(crate) async fn abandon_now(&self) -> Result<(), CloseError> {
-        self.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
+        self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
         match self.stage() {
             Stage::Closed => return Ok(()),
             Stage::Lost => return Err(CloseError::SessionLost),
@@ -55,13 +121,13 @@ impl Shared {
 
     /// Lets the clerk ask the primary to end the session, then ends it on this side.
     async fn leave_server(&self, message: Option<SessionEnd>) -> Result<(), CloseError> {
-        *self.leaving.lock() = Leaving { message, refusal: None };
-        self.stage.fetch_max(Stage::Leaving as u8, Ordering::SeqCst);
-        self.work.notify_one();
-        let lease = self.session.lock().lease();
+        *self.closing.leaving.lock() = Leaving { message, refusal: None };
+        self.closing.stage.fetch_max(Stage::Leaving as u8, Ordering::SeqCst);
+        self.signals.work.notify_one();
+        let lease = self.lease_length();
         let is_ended = self.within(lease, self.ended()).await.is_some();
         let is_lost = self.ending() == Some(AcquireError::SessionLost);
-        let refusal = self.leaving.lock().refusal.take();
+        let refusal = self.closing.leaving.lock().refusal.take();
         self.end(Stage::Closed);
         match refusal {
             _ if is_lost => Err(CloseError::SessionLost),
@@ -78,7 +144,7 @@ impl Shared {
     /// Ends guards and waiters, and waits until everything is flushed. Returns the stage of the
     /// session, which is `Closed` if it has ended already.
     pub(crate) async fn flush_all(&self) -> Result<Stage, CloseError> {
-        self.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
+        self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
         match self.stage() {
             Stage::Closed => return Ok(Stage::Closed),
             Stage::Lost => return Err(CloseError::SessionLost),
@@ -87,7 +153,7 @@ impl Shared {
         session_events::begin_close(self, self.releaser.has_revoke_hook());
         // This takes at most one lease, because the guards are invalid and get no new promise.
         self.until_no_lock(has_stale_users).await;
-        let lease = self.session.lock().lease();
+        let lease = self.lease_length();
         if self.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
             let unflushed = self.unflushed();
             if let Some(first) = unflushed.first().cloned() {
@@ -104,7 +170,7 @@ impl Shared {
         while self.table.locals().iter().any(|local| local.look(is_busy)) {
             for local in self.table.locals() {
                 while local.look(is_busy) {
-                    let mut stepped = std::pin::pin!(Arc::clone(&self.stepped).notified_owned());
+                    let mut stepped = std::pin::pin!(Arc::clone(&self.signals.stepped).notified_owned());
                     stepped.as_mut().enable();
                     if self.is_over() {
                         return;
@@ -136,12 +202,12 @@ impl Shared {
     /// Waits until no local user has a lock or waits for one. The client has no handles, so a lock
     /// that is not in use stays unused. It is enough to check each lock once.
     pub(crate) async fn unused(&self) {
-        let look = self.session.lock().lease() / 10;
+        let look = self.lease_length() / 10;
         for local in self.table.locals() {
             while local.look(|cache| cache.is_wanted()) {
                 let mut changed = std::pin::pin!(Arc::clone(&self.lease.changed).notified_owned());
                 changed.as_mut().enable();
-                self.drop_wait.in_use(&local);
+                self.closing.drop_wait.in_use(&local);
                 if self.is_over() {
                     return;
                 }
@@ -157,6 +223,6 @@ impl Shared {
     #[cold]
     pub(crate) fn on_unused_lock(&self) {
         self.lease.changed.notify_waiters();
-        self.drop_wait.wait();
+        self.closing.drop_wait.wait();
     }
 }

@@ -125,7 +125,7 @@ struct Callback {
 impl LockCallback for Callback {
     async fn notify(self, _: Context, notices: Vec<Notice>) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.callback_heard.notify_one();
+            shared.signals.callback_heard.notify_one();
             session_events::on_notices(&*shared, notices);
         }
     }

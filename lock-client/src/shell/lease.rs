@@ -19,8 +19,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::fork::Origin;
 use crate::shell::clock::{Clock, Clocks};
-use crate::shell::fork::Origin;
 use crate::shell::sync::Notify;
 use crate::shell::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 

@@ -15,10 +15,10 @@ use std::time::Duration;
 use lock_protocol::{FencingToken, LockName, Mode};
 use tokio::sync::oneshot;
 
-use crate::api::error::AcquireError;
-use crate::api::guard::LockGuard;
 use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, Step, Upgrade, WaiterId};
 use crate::core::outbox::Outbox;
+use crate::error::AcquireError;
+use crate::shell::guard::LockGuard;
 use crate::shell::lease::Lease;
 use crate::shell::loan::Loan;
 use crate::shell::releaser::Flush;
@@ -245,7 +245,7 @@ impl LocalLock {
     /// Carries out a decision. The caller holds no mutex.
     pub(crate) fn after(self: &Arc<Self>, shared: &Shared, done: Decided) {
         if done.unsent {
-            shared.work.notify_one();
+            shared.signals.work.notify_one();
         }
         if done.forced {
             self.lease.changed.notify_waiters();
@@ -256,7 +256,7 @@ impl LocalLock {
         if let Some(until_ns) = done.stale_until_ns {
             shared.on_stale(until_ns);
         }
-        shared.stepped.notify_waiters();
+        shared.signals.stepped.notify_waiters();
         if !done.wanted && self.lease.is_orphaned() {
             self.lease.changed.notify_waiters();
         }

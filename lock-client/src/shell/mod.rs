@@ -1,14 +1,17 @@
 //! Threads, connections and clocks around the core.
 
+pub(crate) mod acquire;
+pub(crate) mod calls;
 pub(crate) mod clerk;
 pub(crate) mod clock;
 pub(crate) mod closing;
 pub(crate) mod dial;
 pub(crate) mod drop_wait;
-pub(crate) mod fork;
+pub(crate) mod guard;
 pub(crate) mod lease;
 pub(crate) mod loan;
 pub(crate) mod local_lock;
+mod locks;
 pub(crate) mod other_member;
 pub(crate) mod platform;
 pub(crate) mod recoverer;

@@ -15,9 +15,9 @@ use futures::future::{BoxFuture, Either, select};
 use lock_protocol::{DeadSession, RecoveryGroup, RecoveryToken, SessionId};
 use tokio::sync::oneshot;
 
-use crate::api::error::RecoveryError;
 use crate::core::recovery::{Recoveries, RecoveryEffect};
 use crate::core::session::nanoseconds;
+use crate::error::RecoveryError;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 
@@ -90,7 +90,7 @@ impl Recoverer {
             let ended = run(&hook, dead, stopped);
             if let (Some(shared), Some(ended)) = (of_thread.upgrade(), ended) {
                 shared.recoverer.ended(&mut shared.recoverer.core.lock(), session, token, &ended);
-                shared.work.notify_one();
+                shared.signals.work.notify_one();
             }
         };
         if let Err(error) = std::thread::Builder::new().name("plumeria-recovery".to_owned()).spawn(work) {

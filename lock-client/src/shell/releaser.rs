@@ -23,8 +23,8 @@ use futures::future::{BoxFuture, Either, select};
 use lock_protocol::{FencingToken, LockName, Mode};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::api::error::FlushError;
 use crate::core::session_events::SessionEvent;
+use crate::error::FlushError;
 use crate::shell::lease::LOOK;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Tls};
 
-use crate::api::error::ConnectError;
 use crate::core::clock::Clocks;
 use crate::core::opening::{OpenStep, Opening};
 use crate::core::session::Session;
+use crate::error::ConnectError;
 use crate::shell::clerk::called;
 use crate::shell::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service, pause_for};
 

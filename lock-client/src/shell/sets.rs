@@ -12,9 +12,9 @@ use lock_protocol::{Command, LockSet, Mode};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::Receiver;
 
-use crate::api::error::AcquireError;
-use crate::api::guard::LockGuard;
 use crate::core::cache::{SetId, WaiterId};
+use crate::error::AcquireError;
+use crate::shell::guard::LockGuard;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
@@ -152,5 +152,5 @@ pub(crate) fn on_ready(shared: &Shared, id: SetId) {
         let number = shared.outbox.lock().send(Command::AcquireAll { set });
         caches.iter_mut().for_each(|cache| cache.asked(id, number));
     }
-    shared.work.notify_one();
+    shared.signals.work.notify_one();
 }

@@ -25,10 +25,6 @@ pub(crate) struct OwnedNotified {
 }
 
 impl Notify {
-    pub(crate) fn new() -> Self {
-        Notify::default()
-    }
-
     pub(crate) fn notify_waiters(&self) {
         self.schedule();
         self.inner.notify_waiters();

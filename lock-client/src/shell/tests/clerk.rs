@@ -46,7 +46,7 @@ impl Clerk {
                 if self.bench.users_left() == 0 && self.at_rest() {
                     return;
                 }
-                self.bench.shared.work.notified().await;
+                self.bench.shared.signals.work.notified().await;
             }
         });
     }

@@ -27,9 +27,9 @@ use shuttle::thread;
 use shuttle::{Config, Runner};
 use test_size::short_or_long;
 
-use crate::api::error::AcquireError;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, Stage, on_notices};
+use crate::error::AcquireError;
 use crate::shell::clock::{Clock, Clocks};
 use crate::shell::releaser::Releaser;
 use crate::shell::shared::Shared;

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use lock_protocol::{FencingToken, Mode};
 
-use crate::api::guard::LockGuard;
+use crate::shell::guard::LockGuard;
 use crate::shell::local_lock::LocalLock;
 
 /// The guard of a user.

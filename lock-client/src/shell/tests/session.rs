@@ -13,14 +13,14 @@ use lock_protocol::{
 use wire::Endpoint;
 
 use super::name;
-use crate::api::error::{AcquireError, CloseError};
-use crate::api::guard::LockGuard;
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure};
 use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 use crate::core::standby::StandbyEvent;
+use crate::error::{AcquireError, CloseError};
+use crate::shell::guard::LockGuard;
 use crate::shell::simulated::{ClientEffect, SimulatedClient};
 use crate::shell::table::VISITS_TO_ALL;
 use Mode::{Exclusive, Shared};

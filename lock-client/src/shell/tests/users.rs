@@ -9,10 +9,10 @@ use shuttle::rand::{Rng, thread_rng};
 use tokio::sync::Notify;
 
 use super::oracle::Oracle;
-use crate::api::acquire::acquire;
-use crate::api::error::{AcquireError, UpgradeError};
-use crate::api::guard::LockGuard;
 use crate::core::cache::tests::interleavings::Server;
+use crate::error::AcquireError;
+use crate::shell::acquire::acquire;
+use crate::shell::guard::{LockGuard, UpgradeError};
 use crate::shell::local_lock::LocalLock;
 use crate::shell::releaser::{Job, Work};
 use crate::shell::sets;
@@ -77,7 +77,7 @@ impl Bench {
     }
 
     pub(super) fn wake_clerk(&self) {
-        self.shared.work.notify_one();
+        self.shared.signals.work.notify_one();
     }
 
     /// Lets the clerk end the session at the server.

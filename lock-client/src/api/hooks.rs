@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
-use super::LockClient;
-use crate::api::error::FlushError;
+use crate::api::client::LockClient;
 use crate::core::session_events::SessionEvent;
+use crate::error::FlushError;
 use crate::shell::releaser::Revocation;
 
 impl LockClient {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use lock_protocol::{LockName, LockSet, Mode};
 
-use super::LockClient;
-use crate::api::acquire::with_timeout;
-use crate::api::error::AcquireError;
-use crate::api::guard::LockGuard;
+use crate::api::client::LockClient;
+use crate::error::AcquireError;
+use crate::shell::acquire::with_timeout;
+use crate::shell::guard::LockGuard;
 use crate::shell::sets::{self, Cells};
 
 impl LockClient {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use lock_protocol::{FencingToken, LockName, LockServiceClient, LockValue, Mode, Publish, Published};
 use tokio::sync::oneshot;
 
-use crate::api::client::{QUERY_TIMEOUT, watch};
-use crate::api::error::{AcquireError, PublishError, QueryError, UpgradeError};
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
+use crate::error::{AcquireError, PublishError, QueryError};
+use crate::shell::calls::{QUERY_TIMEOUT, WATCH_REVISION};
 use crate::shell::dial::context;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
@@ -114,7 +114,7 @@ impl LockGuard {
         let Some(shared) = self.local.shared().filter(|_| self.is_valid()) else { return Err(PublishError::NotHeld) };
         // This comes before the request, because the answer can get lost.
         self.local.on_published(self.key);
-        let number = shared.next_value.fetch_add(1, Ordering::Relaxed);
+        let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
         let (session, name, token) = (shared.session_id(), self.name().clone(), self.key.token);
         let publish = Publish { session, name, token, number, value };
         let ask = |service: LockServiceClient| {
@@ -122,7 +122,7 @@ impl LockGuard {
             async move { service.publish(context(), publish).await }
         };
         match shared
-            .call_revision(watch::REVISION, &shared.questions, QUERY_TIMEOUT, ask)
+            .call_revision(WATCH_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask)
             .await
             .map_err(QueryError::from)?
         {
@@ -192,6 +192,17 @@ impl LockGuard {
         // In a forked process the guard is invalid, too.
         lease.origin.confine((), invalid).await.ok();
     }
+}
+
+/// Why a shared guard did not become exclusive.
+#[derive(Debug, thiserror::Error)]
+pub enum UpgradeError {
+    /// Others hold the lock or wait for it, or the guard was invalid. Contains the unchanged guard.
+    #[error("others hold '{}' or wait for it", .0.name())]
+    NotAlone(LockGuard),
+    /// The session ended during the upgrade, and the guard with it.
+    #[error(transparent)]
+    Ended(AcquireError),
 }
 
 /// Releases the lock when the future of an upgrade is dropped. If the upgrade was answered at the

@@ -7,8 +7,7 @@ use std::time::Duration;
 use lock_protocol::{LockSetError, NameError, ValueError};
 use wire::EndpointError;
 
-use crate::api::guard::LockGuard;
-use crate::shell::fork;
+use crate::fork;
 pub use wire::route::Tried;
 
 /// Names each distinct answer once, after the servers that gave it.
@@ -68,17 +67,6 @@ pub enum ConnectError {
     /// The client's thread ended before it answered. This is a bug.
     #[error("the client's background thread ended before it answered")]
     ThreadEnded,
-}
-
-/// Why a shared guard did not become exclusive.
-#[derive(Debug, thiserror::Error)]
-pub enum UpgradeError {
-    /// Others hold the lock or wait for it, or the guard was invalid. Contains the unchanged guard.
-    #[error("others hold '{}' or wait for it", .0.name())]
-    NotAlone(LockGuard),
-    /// The session ended during the upgrade, and the guard with it.
-    #[error(transparent)]
-    Ended(AcquireError),
 }
 
 /// Why a lock was not acquired.

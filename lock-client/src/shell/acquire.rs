@@ -8,9 +8,9 @@ use futures::future::{Either, select};
 use lock_protocol::Mode;
 use tokio::sync::oneshot;
 
-use crate::api::error::AcquireError;
-use crate::api::guard::LockGuard;
 use crate::core::cache::WaiterId;
+use crate::error::AcquireError;
+use crate::shell::guard::LockGuard;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 
@@ -130,7 +130,7 @@ async fn try_uncached(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Re
 /// Resolves when the lock is known to be in use or to have earlier waiters.
 async fn in_use(shared: &Shared, local: &LocalLock) {
     loop {
-        let mut stepped = pin!(Arc::clone(&shared.stepped).notified_owned());
+        let mut stepped = pin!(Arc::clone(&shared.signals.stepped).notified_owned());
         stepped.as_mut().enable();
         if local.look(|cache| cache.is_in_use()) {
             return;
@@ -147,7 +147,7 @@ fn timed_out(shared: &Shared, waited: Duration) -> AcquireError {
 
 /// Why no server can report whether a lock is in use; `None` if one can.
 fn unserved(shared: &Shared) -> Option<&'static str> {
-    match (shared.lease.live_term(), shared.server.borrow().is_some()) {
+    match (shared.lease.live_term(), shared.calls.server.borrow().is_some()) {
         (None, _) => Some("the session is suspended, no primary answers its keep-alives"),
         (Some(_), false) => Some("there is no connection to a primary"),
         (Some(_), true) => None,

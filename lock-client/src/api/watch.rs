@@ -6,14 +6,13 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use lock_protocol::{LockName, LockServiceClient};
 
-use super::LockClient;
-use crate::api::error::QueryError;
+use crate::api::client::LockClient;
 use crate::core::watch::{WAIT_MS, WatchEvent, WatchQuestion, Watching};
+use crate::error::QueryError;
+use crate::shell::calls::WATCH_REVISION;
 use crate::shell::dial::context;
 use crate::shell::shared::Shared;
 
-/// [`wire::REVISION`] of servers that know watches and values.
-pub(crate) const REVISION: u32 = 1;
 /// Timeout of a request with its retries while the watches of the client take turns.
 const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server may wait for a change while other watches of the client wait for their turn,
@@ -65,11 +64,11 @@ async fn next_event(shared: &Shared, watching: &mut Watching) -> Result<WatchEve
 }
 
 async fn ask(shared: &Shared, watching: &mut Watching) -> Result<(), QueryError> {
-    let takes_turns = || shared.fetches.available_permits() == 0;
+    let takes_turns = || shared.calls.fetches.available_permits() == 0;
     // The timeout matters only if the primary renews the lease and refuses the watch.
     let timeout = match takes_turns() {
         true => IN_TURN_TIMEOUT,
-        false => shared.opened.1.max(2 * Duration::from_millis(WAIT_MS.into())),
+        false => shared.lease_length().max(2 * Duration::from_millis(WAIT_MS.into())),
     };
     match watching.question() {
         WatchQuestion::Read(read) => {
@@ -77,7 +76,7 @@ async fn ask(shared: &Shared, watching: &mut Watching) -> Result<(), QueryError>
                 let read = read.clone();
                 async move { service.read_locks(context(), read).await }
             };
-            watching.on_page(shared.call_revision(REVISION, &shared.questions, timeout, ask).await?);
+            watching.on_page(shared.call_revision(WATCH_REVISION, &shared.calls.questions, timeout, ask).await?);
         }
         WatchQuestion::Fetch(fetch) => {
             let ask = |service: LockServiceClient| {
@@ -87,7 +86,7 @@ async fn ask(shared: &Shared, watching: &mut Watching) -> Result<(), QueryError>
                 }
                 async move { service.fetch_changes(context(), fetch).await }
             };
-            watching.on_changes(shared.call_revision(REVISION, &shared.fetches, timeout, ask).await?);
+            watching.on_changes(shared.call_revision(WATCH_REVISION, &shared.calls.fetches, timeout, ask).await?);
         }
     }
     Ok(())

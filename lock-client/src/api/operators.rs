@@ -8,12 +8,11 @@ use lock_protocol::{
     ReadLocks, RetainedLocks, SessionId, WatchedLock,
 };
 
-use super::watch::REVISION;
-use super::{LOCKS_MAX, LockClient, QUERY_TIMEOUT};
-use crate::api::error::QueryError;
+use crate::api::client::{LOCKS_MAX, LockClient};
 use crate::api::members::member_status;
+use crate::error::QueryError;
+use crate::shell::calls::{CallError, QUERY_TIMEOUT, WATCH_REVISION};
 use crate::shell::dial::context;
-use crate::shell::shared::CallError;
 
 impl LockClient {
     /// Returns the locks with this prefix that have holders or waiters, by name, at most
@@ -73,7 +72,7 @@ impl LockClient {
             let read = read.clone();
             async move { service.read_locks(context(), read).await }
         };
-        match shared.call_revision(REVISION, &shared.questions, QUERY_TIMEOUT, ask).await {
+        match shared.call_revision(WATCH_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await {
             Ok(page) => Ok((page.locks, page.more)),
             Err(CallError::UnknownCall) => {
                 let (page, more) = self.locks_page(prefix, after, limit).await?;
@@ -157,7 +156,7 @@ impl LockClient {
     }
 
     async fn ask_member(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
-        let (endpoint, tls) = (endpoint.to_owned(), self.handle.tls.clone());
+        let (endpoint, tls) = (endpoint.to_owned(), self.tls().cloned());
         let asked = self.shared().handle.spawn(async move { member_status(&endpoint, tls.as_ref()).await });
         // The clerk's runtime runs no tasks after the end of the session.
         match select(asked, pin!(self.shared().ended())).await {

@@ -1,0 +1,146 @@
+//! Calls of the program to the primary: queries, values and watches. They use the clerk's connection.
+
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use lock_protocol::{LockServiceClient, Refusal};
+use tarpc::client::RpcError;
+use tokio::sync::{Semaphore, watch};
+
+use crate::error::QueryError;
+use crate::shell::dial::Server;
+use crate::shell::shared::Shared;
+use crate::shell::sync::Mutex;
+use crate::shell::sync::atomic::AtomicU64;
+
+/// Timeout of a query to the primary or a member. For the primary, it grows if the cluster is slow.
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// [`wire::REVISION`] of servers that know watches and values.
+pub(crate) const WATCH_REVISION: u32 = 1;
+/// Pause before a call to the primary is repeated.
+const CALL_PAUSE: Duration = Duration::from_millis(50);
+/// Most queries to the primary that are under way at the same time. Others wait. A server accepts 256
+/// calls on one connection, and the clerk needs some of them to keep the session.
+const QUESTIONS_MAX: usize = 64;
+/// Maximum number of watch calls that are under way at the same time. These calls wait at the
+/// server for changes.
+const FETCHES_MAX: usize = 128;
+
+/// What the calls of one client share.
+#[derive(Debug)]
+pub(crate) struct Calls {
+    /// The primary, while the client is connected to it.
+    pub(crate) server: watch::Sender<Option<Server>>,
+    /// Permits for queries, at most [`QUESTIONS_MAX`].
+    pub(crate) questions: Semaphore,
+    /// Permits for watches that wait for changes, at most [`FETCHES_MAX`].
+    pub(crate) fetches: Semaphore,
+    /// Number of the next value that the program publishes.
+    pub(crate) next_value: AtomicU64,
+}
+
+impl Calls {
+    pub(crate) fn new() -> Self {
+        Calls {
+            server: watch::Sender::new(None),
+            questions: Semaphore::new(QUESTIONS_MAX),
+            fetches: Semaphore::new(FETCHES_MAX),
+            next_value: AtomicU64::new(1),
+        }
+    }
+}
+
+/// Why a call that needs a later release has no answer.
+#[derive(Debug)]
+pub(crate) enum CallError {
+    /// The primary has an older release without the call.
+    UnknownCall,
+    Query(QueryError),
+}
+
+impl From<QueryError> for CallError {
+    fn from(error: QueryError) -> Self {
+        CallError::Query(error)
+    }
+}
+
+impl From<CallError> for QueryError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::UnknownCall => {
+                QueryError::Refused("the server has a release that does not know this call".to_owned())
+            }
+            CallError::Query(error) => error,
+        }
+    }
+}
+
+impl Shared {
+    /// Asks the primary until it answers or the time is over. If the primary changes, the new one
+    /// is asked.
+    pub(crate) async fn call<R, Fut>(
+        &self,
+        limit: Duration,
+        ask: impl Fn(LockServiceClient) -> Fut,
+    ) -> Result<R, QueryError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        Ok(self.call_revision(0, &self.calls.questions, limit, ask).await?)
+    }
+
+    /// Like [`Shared::call`], for a call that only servers with at least this [`wire::REVISION`]
+    /// know. An older server is not asked, and the result is [`CallError::UnknownCall`]. Each
+    /// call takes one of `permits`.
+    pub(crate) async fn call_revision<R, Fut>(
+        &self,
+        revision: u32,
+        permits: &Semaphore,
+        limit: Duration,
+        ask: impl Fn(LockServiceClient) -> Fut,
+    ) -> Result<R, CallError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        let last = Mutex::new(None);
+        let asking = async {
+            let mut server = self.calls.server.subscribe();
+            loop {
+                let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
+                let Ok(Some(current)) = current else { return Err(QueryError::Closed.into()) };
+                if current.revision < revision {
+                    return Err(CallError::UnknownCall);
+                }
+                let permit = permits.acquire().await;
+                let answer = ask(current.service).await;
+                drop(permit);
+                let failure = match answer {
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason).into()),
+                    Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason).into()),
+                    Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed.into()),
+                    Ok(Err(refusal)) => refusal.to_string(),
+                    Err(error) => error.to_string(),
+                };
+                *last.lock() = Some(failure);
+                self.sleep(CALL_PAUSE).await;
+            }
+        };
+        let limited = async {
+            let limit = self.timeout(limit);
+            let asking = std::pin::pin!(asking);
+            let ended = std::pin::pin!(self.ended());
+            match self.within(limit, select(asking, ended)).await {
+                Some(Either::Left((answer, _))) => answer,
+                Some(Either::Right(_)) => Err(QueryError::Closed.into()),
+                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }.into()),
+            }
+        };
+        self.confine(QueryError::Closed.into(), limited).await
+    }
+
+    /// See [`Session::timeout`].
+    pub(crate) fn timeout(&self, least: Duration) -> Duration {
+        self.session.lock().timeout(least)
+    }
+}

@@ -1,0 +1,217 @@
+//! What the clerk does to the locks of its session: it passes events to them, and does their
+//! periodic work in small parts.
+
+use std::collections::BTreeSet;
+use std::ops::DerefMut;
+
+use lock_protocol::{DeadSession, LockName, Refusal, SessionEnd};
+
+use crate::core::cache::{CachedLock, Step};
+use crate::core::outbox::Outbox;
+use crate::core::recovery::Recoveries;
+use crate::core::session::Session;
+use crate::core::session_events::{CacheLimits, Locks, SessionEvent, Stage};
+use crate::shell::local_lock::Reply;
+use crate::shell::shared::Shared;
+use crate::shell::sync::Mutex;
+use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+/// After this many locks, the clerk looks at the lease before it settles others.
+const SETTLED_AT_ONCE: usize = 4096;
+
+/// The periodic work on the locks that is due or under way.
+#[derive(Debug)]
+pub(super) struct Upkeep {
+    limits: CacheLimits,
+    /// Names of all locks whose acquire is queued at the server, and of some locks whose acquire
+    /// was queued before.
+    queued: Mutex<BTreeSet<LockName>>,
+    /// Whether the last sweep ended at its limit and should continue.
+    is_sweeping: AtomicBool,
+    /// Next shard of the table whose locks have to settle after a renewal of the lease.
+    next_shard: AtomicUsize,
+    /// Earliest boot time at which a lock's promise to its stale users ends, ns. `u64::MAX` if there is
+    /// none. [`Locks::settle_all`] computes it again.
+    promise_end_ns: AtomicU64,
+}
+
+impl Upkeep {
+    pub(super) fn new(limits: CacheLimits) -> Self {
+        Upkeep {
+            limits,
+            queued: Mutex::new(BTreeSet::new()),
+            is_sweeping: AtomicBool::new(false),
+            next_shard: AtomicUsize::new(usize::MAX),
+            promise_end_ns: AtomicU64::new(u64::MAX),
+        }
+    }
+}
+
+impl Shared {
+    /// The acquire of this lock is queued at the server.
+    pub(crate) fn on_queued(&self, name: &LockName) {
+        self.upkeep.queued.lock().insert(name.clone());
+    }
+
+    /// A lock has stale users until this boot time, ns. The clerk lets it settle then.
+    pub(crate) fn on_stale(&self, until_ns: u64) {
+        if self.upkeep.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
+            self.signals.work.notify_one();
+        }
+    }
+}
+
+impl Locks for Shared {
+    type Waiter = Reply;
+
+    fn step<R>(
+        &self,
+        name: &LockName,
+        make: bool,
+        decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
+    ) -> Option<R> {
+        // `LockName` has checked the name, so the table returns no error.
+        let made = || self.table.local(name.as_str(), self.weak()).ok();
+        let local = self.table.find(name.as_str()).or_else(|| make.then(made).flatten())?;
+        let result = local.step(self, decide);
+        self.table.remove_unknown(local);
+        Some(result)
+    }
+
+    fn step_all(&self, mut decide: impl FnMut(&mut CachedLock<Reply>, &mut Step<'_, Reply>)) {
+        for local in self.table.locals() {
+            local.step(self, &mut decide);
+        }
+    }
+
+    fn settle_all(&self) {
+        self.upkeep.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
+        self.upkeep.next_shard.store(0, Ordering::Relaxed);
+        self.settle_more();
+    }
+
+    fn promise_end_ns(&self) -> Option<u64> {
+        Some(self.upkeep.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
+    }
+
+    fn settle_more(&self) {
+        let mut settled = 0;
+        while let Some(locals) = self.table.shard_cells(self.upkeep.next_shard.load(Ordering::Relaxed)) {
+            self.upkeep.next_shard.fetch_add(1, Ordering::Relaxed);
+            settled += locals.len();
+            for local in locals {
+                local.step(self, CachedLock::settle);
+            }
+            if settled >= SETTLED_AT_ONCE {
+                return self.signals.work.notify_one();
+            }
+        }
+    }
+
+    fn sweep(&self) {
+        let overdue = self.table.overdue(self.lease.clock.boot_ns(), self.upkeep.limits);
+        let mut evicted = false;
+        for local in &overdue.locals {
+            evicted |= local.step(self, |cache, step| cache.evict(step));
+        }
+        // Without a valid lease the client evicts no lock, and sweeps again at the next interval.
+        let is_sweeping = overdue.is_cut() && evicted;
+        self.upkeep.is_sweeping.store(is_sweeping, Ordering::Relaxed);
+        if is_sweeping {
+            self.signals.work.notify_one();
+        }
+    }
+
+    fn is_sweeping(&self) -> bool {
+        self.upkeep.is_sweeping.load(Ordering::Relaxed)
+    }
+
+    fn is_full(&self) -> bool {
+        self.table.len() > self.upkeep.limits.locks
+    }
+
+    fn ask_queued_again(&self) {
+        let mut names = std::mem::take(&mut *self.upkeep.queued.lock());
+        names.retain(|name| {
+            let queued = self.table.find(name.as_str()).and_then(|local| local.look(CachedLock::queued));
+            if let Some((number, mode)) = queued {
+                self.outbox.lock().ask_again(number, name.clone(), mode);
+            }
+            queued.is_some()
+        });
+        self.upkeep.queued.lock().append(&mut names);
+    }
+
+    fn end_term(&self) -> u64 {
+        match self.is_over() {
+            true => self.lease.end(),
+            false => self.lease.end_term(),
+        }
+    }
+
+    fn end_guards(&self) -> u64 {
+        self.lease.end_guards()
+    }
+
+    fn on_locks_closed(&self) {
+        self.lease.on_locks_closed();
+    }
+
+    fn extend(&self) {
+        let has_lapsed = {
+            let session = self.session.lock();
+            session.is_live() && self.lease.extend(session.deadline_ns(), session.lead_max_ns())
+        };
+        if has_lapsed {
+            self.settle_all();
+        }
+    }
+
+    fn session(&self) -> impl DerefMut<Target = Session> {
+        self.session.lock()
+    }
+
+    fn outbox(&self) -> impl DerefMut<Target = Outbox> {
+        self.outbox.lock()
+    }
+
+    fn recoveries(&self) -> impl DerefMut<Target = Recoveries> {
+        self.recoverer.core.lock()
+    }
+
+    fn recover(&self, dead: DeadSession) {
+        let mut recoveries = self.recoverer.core.lock();
+        // Read while the mutex is held, so that no hook starts after `Recoverer::end`.
+        if !self.is_over() {
+            recoveries.on_notice(self.lease.clock.boot_ns(), dead);
+        }
+        drop(recoveries);
+        // The clerk starts the hook and reports to the server.
+        self.signals.work.notify_one();
+    }
+
+    fn tell(&self, event: SessionEvent) {
+        match event {
+            SessionEvent::Suspended => tracing::warn!("the lease ran out before it was renewed: guards are invalid"),
+            SessionEvent::Resumed => {}
+            SessionEvent::Lost => tracing::error!("the session is lost, and its locks with it"),
+        }
+        self.releaser.tell(event);
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::of(self.closing.stage.load(Ordering::SeqCst))
+    }
+
+    fn close_message(&self) -> Option<SessionEnd> {
+        self.closing.leaving.lock().message
+    }
+
+    fn on_close_refused(&self, refusal: Refusal) {
+        self.closing.leaving.lock().refusal = Some(refusal);
+    }
+
+    fn end(&self, stage: Stage) {
+        self.end(stage);
+    }
+}
