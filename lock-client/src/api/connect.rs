@@ -227,7 +227,7 @@ impl Builder {
         }
         // If the caller has dropped the future, this drops the client, which ends the session.
         drop(answer.send(Ok(LockClient::new(Arc::clone(&shared), runtime, self.tls.clone()))));
-        let clerk = Clerk { shared, route, round_trip: opened.round_trip, nonce: opened.nonce, tls: self.tls };
+        let clerk = Clerk { shared, route, nonce: opened.nonce, tls: self.tls };
         clerk.run((opened.endpoint, opened.service, opened.ends)).await;
     }
 

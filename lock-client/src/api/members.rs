@@ -7,7 +7,7 @@ use lock_protocol::{
     RetainedLocks,
 };
 use tarpc::client::RpcError;
-use wire::{DialError, Endpoint, EndpointError, HelloError, Tls};
+use wire::{DialError, Endpoint, EndpointError, Tls};
 
 use crate::error::{ConnectionFault, QueryError};
 use crate::shell::calls::QUERY_TIMEOUT;
@@ -25,7 +25,7 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
     let endpoint = endpoint.trim().parse().map_err(|error: EndpointError| ConnectionFault::Other(error.to_string()))?;
     match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await {
         Ok(_) => Ok(()),
-        Err(DialError::Hello(HelloError::SpeaksTls)) => Err(ConnectionFault::CertificateMissing),
+        Err(error) if error.wants_tls() => Err(ConnectionFault::CertificateMissing),
         Err(DialError::Tls(reason)) => Err(ConnectionFault::Tls(reason)),
         Err(error) => Err(ConnectionFault::Other(error.to_string())),
     }

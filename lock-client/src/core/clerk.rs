@@ -20,7 +20,7 @@ use lock_protocol::{
     Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission, ViewSummary,
 };
 use wire::Endpoint;
-use wire::route::Route;
+use wire::route::{DIAL_TIMEOUT_MAX, Route};
 
 use crate::core::clock::Clocks;
 use crate::core::exchange::{Departure, Exchange};
@@ -41,10 +41,8 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for asking another member for its view, as a multiple of the pause between two such
 /// requests. The time for a dial is added.
 const ANSWER_PAUSES: u32 = 4;
-/// Round trips that a dial may take. With TLS it needs three.
+/// Round trips of a dial with TLS and of one request.
 const DIAL_ROUND_TRIPS: u32 = 4;
-/// Least timeout for replacing a silent callback connection. The client keeps its server meanwhile.
-const REPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// If a repaired callback connection breaks within this time, the client leaves the server.
 const REPAIR_HOLDS: Duration = Duration::from_secs(1);
 
@@ -85,13 +83,13 @@ pub(crate) struct Clerk {
 
 impl Clerk {
     /// The clerk of a session that `endpoint` opened, on a connection for requests that is still
-    /// open. `round_trip` is an estimate from its dial.
-    pub(crate) fn new(locks: &impl Locks, endpoint: Endpoint, route: Route, round_trip: Duration) -> Self {
+    /// open.
+    pub(crate) fn new(locks: &impl Locks, endpoint: Endpoint, route: Route) -> Self {
         let mut clerk = Clerk {
             route,
             endpoint,
             view: None,
-            round_trip,
+            round_trip: Duration::ZERO,
             callback: Callback::Dialling,
             repaired_ns: None,
             exchange: None,
@@ -138,8 +136,11 @@ impl Clerk {
                     self.view = Some(view.clone());
                 }
                 if let Some(exchange) = &mut self.exchange {
-                    let measured = exchange.members_time(now.boot_ns).filter(|_| answer.is_some());
-                    self.round_trip = measured.unwrap_or(self.round_trip);
+                    if let Some(round_trip) = exchange.members_time(now.boot_ns).filter(|_| answer.is_some()) {
+                        self.round_trip = round_trip;
+                        // A dial takes at least two round trips.
+                        self.route.on_dialled(2 * round_trip);
+                    }
                     exchange.on_members(&self.endpoint, answer);
                 }
                 Ok(())
@@ -183,11 +184,9 @@ impl Clerk {
         [repair, report, close, deadline, exchange, locks.promise_end_ns()].into_iter().flatten().min()
     }
 
-    /// The route begins each search with a short timeout. On a slow link, the lease would end before
-    /// that timeout has grown enough.
     fn dial_timeout(&self, locks: &impl Locks) -> Duration {
         let lease = locks.session().lease();
-        self.route.dial_timeout(lease).max((self.round_trip * DIAL_ROUND_TRIPS).min(lease / 3))
+        self.route.dial_timeout(lease)
     }
 
     fn dial_callback(&mut self, pause: Duration, timeout: Duration) {
@@ -246,7 +245,7 @@ impl Clerk {
         self.callback = Callback::Repairing {
             reason: failure.answer,
             stamp: keep_alive.stamp,
-            until_ns: now.boot_ns.saturating_add(nanoseconds(timeout)),
+            until_ns: now.boot_ns.saturating_add(nanoseconds(timeout + self.round_trip * DIAL_ROUND_TRIPS)),
         };
         self.effects.push(ClerkEffect::KeepAlive(keep_alive));
         self.exchange.iter_mut().for_each(Exchange::on_extra_keep_alive);
@@ -375,7 +374,7 @@ impl Clerk {
         }
         if due.callback {
             self.callback = Callback::Dialling;
-            let timeout = self.dial_timeout(locks).max(REPLACE_TIMEOUT);
+            let timeout = self.dial_timeout(locks).max(DIAL_TIMEOUT_MAX);
             self.dial_callback(Duration::ZERO, timeout);
         }
         self.report(locks, now, session);

@@ -37,7 +37,6 @@ type Calls = FuturesUnordered<BoxFuture<'static, Done>>;
 pub(crate) struct Clerk {
     pub(crate) shared: Arc<Shared>,
     pub(crate) route: Route,
-    pub(crate) round_trip: Duration,
     pub(crate) nonce: u128,
     pub(crate) tls: Option<Tls>,
 }
@@ -45,10 +44,10 @@ pub(crate) struct Clerk {
 impl Clerk {
     /// Runs until the session is over. `opened` is the connection on which the session was opened.
     pub(crate) async fn run(self, opened: (Endpoint, LockServiceClient, Ends)) {
-        let Clerk { shared, route, round_trip, nonce, tls } = self;
+        let Clerk { shared, route, nonce, tls } = self;
         let (endpoint, service, ends) = opened;
         let mut over = shared.closing.over.subscribe();
-        let mut core = Core::new(&*shared, endpoint, route, round_trip);
+        let mut core = Core::new(&*shared, endpoint, route);
         let calls = Calls::new();
         let (revision, cluster) = (ends.revision, ends.cluster);
         calls.push(broken(ends));

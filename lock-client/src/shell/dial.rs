@@ -17,9 +17,9 @@ use crate::shell::shared::Shared;
 
 /// Deadline that tarpc gets. It must never expire: each call has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
-/// Timeout of a dial that no other server can replace, or that delays no other dial. A dial with TLS
-/// takes three round trips, and a round trip may take 1 s.
-pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout for each round trip of a dial that no other server can replace, or that delays no other
+/// dial.
+pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most calls with notices on one connection whose answers are not written yet.
 const NOTICES_AT_ONCE: usize = 16;
 
@@ -65,7 +65,7 @@ pub(crate) fn context() -> Context {
     context
 }
 
-/// Opens a connection for requests. Waits at most `timeout` for the connection and its welcome.
+/// Opens a connection for requests. `timeout` applies to each round trip.
 pub(crate) async fn dial_service(
     endpoint: &Endpoint,
     tls: Option<&Tls>,
@@ -92,7 +92,7 @@ pub(crate) async fn pause_for(pause: Duration) {
     }
 }
 
-/// Opens a connection for notices. Waits at most `timeout` for the connection and its welcome.
+/// Opens a connection for notices. `timeout` applies to each round trip.
 pub(crate) async fn dial_callback(
     endpoint: &Endpoint,
     tls: Option<&Tls>,

@@ -24,8 +24,9 @@ use crate::shell::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service, pause_f
 
 /// Time after which the client also dials the next server.
 const NEXT_DIAL: Duration = Duration::from_secs(1);
-/// Timeout of each dial. Together with [`NEXT_DIAL`], it limits the dials that run at the same time.
-const DIAL_TIMEOUT: Duration = SLOW_DIAL_TIMEOUT.saturating_mul(2);
+/// The timeout of a dial doubles each time that it expires, up to this value. Together with
+/// [`NEXT_DIAL`], it limits the dials that run at the same time.
+const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// First timeout of an open, which a primary answers after one commit. The time of the dial is added.
 /// The timeout doubles each time that it expires.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,8 +47,6 @@ pub(crate) struct OpenedSession {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: LockServiceClient,
     pub(crate) ends: Ends,
-    /// Half the time of the dial, which takes at least two round trips.
-    pub(crate) round_trip: Duration,
 }
 
 /// A server, the result of its dial, and the time that the dial took.
@@ -57,14 +56,14 @@ impl Search {
     pub(crate) async fn run(mut self, route: &mut Route) -> Result<OpenedSession, ConnectError> {
         let started = Instant::now();
         let mut dials = JoinSet::new();
-        let mut open_timeout = OPEN_TIMEOUT;
+        let (mut dial_timeout, mut open_timeout) = (SLOW_DIAL_TIMEOUT, OPEN_TIMEOUT);
         loop {
             let (next, pause) = route.next_server();
             let left = self.limit.saturating_sub(started.elapsed());
             if left <= pause {
                 return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
             }
-            dials.spawn(dial(next.clone(), self.tls.clone(), pause));
+            dials.spawn(dial(next.clone(), self.tls.clone(), pause, dial_timeout));
             let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
             else {
                 route.on_failure(&next, DialError::Timeout(NEXT_DIAL).to_string(), None);
@@ -73,6 +72,9 @@ impl Search {
             let (service, ends) = match dialled {
                 Ok(dialled) => dialled,
                 Err(error) => {
+                    if let DialError::Timeout(expired) = error {
+                        dial_timeout = (2 * expired).clamp(dial_timeout, DIAL_TIMEOUT_MAX);
+                    }
                     route.on_failure(&endpoint, error.to_string(), None);
                     continue;
                 }
@@ -89,7 +91,8 @@ impl Search {
             match step {
                 OpenStep::Opened(session, nonce) => {
                     route.on_success();
-                    return Ok(OpenedSession { session, nonce, endpoint, service, ends, round_trip: dial_time / 2 });
+                    route.on_dialled(dial_time);
+                    return Ok(OpenedSession { session, nonce, endpoint, service, ends });
                 }
                 OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
                 OpenStep::Again { answer, hint } => route.on_failure(&endpoint, answer, hint.as_deref()),
@@ -100,10 +103,10 @@ impl Search {
 }
 
 /// Dials after the pause, which is shortened at random.
-async fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Duration) -> Dialled {
+async fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Duration, timeout: Duration) -> Dialled {
     pause_for(pause.mul_f64(rand::random_range(0.5..1.0))).await;
     let started = Instant::now();
-    let dialled = dial_service(&endpoint, tls.as_ref(), DIAL_TIMEOUT).await;
+    let dialled = dial_service(&endpoint, tls.as_ref(), timeout).await;
     (endpoint, dialled, started.elapsed())
 }
 

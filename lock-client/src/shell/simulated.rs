@@ -115,7 +115,7 @@ impl SimulatedClient {
         let recoverer = Recoverer::new(hook, RECOVERY_LIMIT);
         let handle = RUNTIME.with(|runtime| runtime.handle().clone());
         let shared = Shared::new(session, releaser, recoverer, limits, handle, Clock::simulated(now));
-        let clerk = Clerk::new(&*shared, endpoint, route, Duration::ZERO);
+        let clerk = Clerk::new(&*shared, endpoint, route);
         SimulatedClient { shared, clerk, jobs: work.into_queue() }
     }
 

@@ -86,7 +86,7 @@ pub enum ClerkEffect {
         endpoint: Endpoint,
         /// Pause before the dial. The shell shortens it at random, by up to a half.
         pause: Duration,
-        /// Longest time for the connection and its welcome.
+        /// Timeout for each round trip of the dial.
         timeout: Duration,
     },
     /// Drop the callback connection if there is one, and dial it unless that dial has begun.
@@ -95,7 +95,7 @@ pub enum ClerkEffect {
         endpoint: Endpoint,
         /// Pause before the dial.
         pause: Duration,
-        /// Longest time for the connection and its welcome.
+        /// Timeout for each round trip of the dial.
         timeout: Duration,
     },
     /// Send these requests.

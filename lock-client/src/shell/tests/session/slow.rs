@@ -51,10 +51,12 @@ fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_first_timeout() {
 #[test]
 fn after_a_fail_over_on_a_slow_link_the_first_dial_has_enough_time() {
     script(|mut script| {
-        script.run(800);
+        script.run(1_200);
         script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
         script.disconnect();
-        let tls_dial = Duration::from_millis(3 * 800);
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Dial { timeout, .. } if *timeout > tls_dial)));
+        let round_trip = Duration::from_millis(1_200);
+        assert!(
+            script.any_clerk(|effect| matches!(effect, ClerkEffect::Dial { timeout, .. } if *timeout > round_trip))
+        );
     });
 }
