@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rsm::{Message, Record};
 
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 115] = [
+pub const MUST_BE_REACHED: [&str; 116] = [
     "acquires given up",
     "acquires that came after their cancel",
     "answers ok",
@@ -79,6 +79,7 @@ pub const MUST_BE_REACHED: [&str; 115] = [
     "power failures",
     "pre-vote agreements",
     "pre-vote refusals",
+    "promises that outlived their guard",
     "promotions",
     "queued acquires asked for again",
     "recoveries assigned",

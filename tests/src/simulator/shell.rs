@@ -178,6 +178,7 @@ impl World {
         if self.plan.workload == Workload::Locks {
             self.edge_after_step(index, out.serving);
             self.check_ended_sessions()?;
+            self.check_new_grants()?;
         }
         for (tag, answer) in out.answers {
             if self.plan.workload == Workload::Locks {

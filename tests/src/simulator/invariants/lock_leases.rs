@@ -17,7 +17,7 @@ use crate::simulator::dice::MILLION;
 use crate::simulator::world::World;
 
 /// Clock readings are rounded down to whole µs.
-const SLACK_US: u64 = 20;
+pub(super) const SLACK_US: u64 = 20;
 
 /// A lease, in µs.
 #[derive(Clone, Copy, Debug)]

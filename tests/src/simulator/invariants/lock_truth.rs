@@ -66,6 +66,8 @@ pub(crate) struct LockTruth {
     pub(super) sessions: BTreeMap<SessionId, u128>,
     /// Sessions that ended since the last look.
     pub(crate) ended: Vec<SessionId>,
+    /// Grants since the last look.
+    pub(super) new_grants: Vec<Granted>,
     /// Waiters in the order of the log.
     pub(super) queues: BTreeMap<LockName, Vec<Waiting>>,
     /// Waiting lock sets.
@@ -199,6 +201,7 @@ impl Invariants {
     fn check_grants(&mut self, seen: &Seen<'_>, granted: &[Granted]) -> Check {
         self.in_order_of_arrival(granted)?;
         self.sets_are_whole(granted)?;
+        self.locks.new_grants.extend_from_slice(granted);
         for grant in granted {
             self.counters.hit("grants");
             self.grant_has_a_new_token(seen, grant)?;

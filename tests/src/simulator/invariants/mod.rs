@@ -30,6 +30,8 @@
 //!   `lock_holders`.
 //! - The histories of all guards are linearizable (linearizability): `lock_history`.
 //! - No guard is valid after the end of its session (L9, L10): `lock_holders`.
+//! - No conflicting grant or guard begins within the time that a guard has reported (L28):
+//!   `lock_promises`.
 //! - The fencing tokens of a lock increase strictly (fencing): `lock_tokens`.
 //! - An expired session is not granted a lock. After the sweeps, it keeps only retained locks (L7,
 //!   L25): `lock_sessions`.
@@ -67,6 +69,7 @@ mod lock_history;
 mod lock_holders;
 mod lock_leases;
 mod lock_order;
+mod lock_promises;
 mod lock_queries;
 mod lock_recovery;
 mod lock_requests;

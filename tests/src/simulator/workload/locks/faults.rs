@@ -5,6 +5,9 @@ use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
+/// Shortest and longest step of the time of day, µs.
+const JUMP_US: (u64, u64) = (1_000, 600_000_000);
+
 /// A fault, or an unusual request of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientFault {
@@ -16,7 +19,7 @@ pub(crate) enum ClientFault {
     Pause,
     /// The machine stands still, and so does its boot time. Afterwards its real time is corrected.
     StopMachine,
-    /// Real time is set ahead or back.
+    /// The time of day steps forward or back. Boot time does not.
     Jump,
     /// Packets to one member, or to all members, do not arrive.
     CutUp,
@@ -88,7 +91,7 @@ impl World {
                 self.invariants.counters.hit("pauses of clients");
             }
             ClientFault::Jump => {
-                let by = self.dice.spread((1_000, 5_000_000));
+                let by = self.dice.spread(JUMP_US);
                 // If real time is set back, the client cannot notice that its machine stood still.
                 // The product promises nothing for that case.
                 let back = self.dice.chance(500_000) && !self.plan.locks.faults.contains(&ClientFault::StopMachine);

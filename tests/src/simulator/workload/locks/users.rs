@@ -51,11 +51,13 @@ pub(super) struct HeldGuard {
     pub(super) guard: LockGuard,
     /// The guard was seen invalid.
     pub(super) is_dead: bool,
+    /// True time until which the guard has reported to be valid, µs. 0 if the user has not asked.
+    promised_until: u64,
 }
 
 impl Held {
     pub(super) fn new(guards: Vec<LockGuard>, stage: Stage) -> Self {
-        let guards = guards.into_iter().map(|guard| HeldGuard { guard, is_dead: false }).collect();
+        let guards = guards.into_iter().map(|guard| HeldGuard { guard, is_dead: false, promised_until: 0 }).collect();
         Held { guards, read: None, stage }
     }
 
@@ -75,6 +77,12 @@ impl User {
     pub(crate) fn guards(&self) -> impl Iterator<Item = (&LockName, GuardKey)> {
         let held = if let UserState::Has(held) = &self.state { held.guards.as_slice() } else { &[] };
         held.iter().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard)))
+    }
+
+    /// Its guards, and the true time until which each has reported to be valid, µs.
+    pub(crate) fn promises(&self) -> impl Iterator<Item = (&LockName, GuardKey, u64)> {
+        let held = if let UserState::Has(held) = &self.state { held.guards.as_slice() } else { &[] };
+        held.iter().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard), held.promised_until))
     }
 
     pub(crate) fn waits(&self) -> bool {
@@ -237,7 +245,23 @@ impl World {
             self.invariants.counters.hit("guards");
             self.check_guards(&name)?;
         }
-        Ok(())
+        self.user_reads_validity(client, user);
+        self.check_new_guards(client, user)
+    }
+
+    /// Every second user asks how long its guards are valid, and relies on the answer. The others only
+    /// ask whether they are valid.
+    fn user_reads_validity(&mut self, client: usize, user: usize) {
+        let (now, it) = (self.now, &mut self.locks.clients[client]);
+        let UserState::Has(held) = &mut it.users[user].state else { return };
+        for held in held.guards.iter_mut().filter(|_| user.is_multiple_of(2)) {
+            let left_ns = held.guard.valid_for().as_nanos() as u64;
+            if left_ns > 0 {
+                held.promised_until = now + it.clock.until(now, it.clock.read(now).boot_ns + left_ns);
+            } else if held.promised_until > now {
+                self.invariants.counters.hit("promises that outlived their guard");
+            }
+        }
     }
 
     /// The user reads what a single exclusive lock protects, or only holds its locks.
@@ -273,6 +297,7 @@ impl World {
 
     /// The user looks at its guards, and writes, changes the mode, or drops them.
     fn user_acts(&mut self, client: usize, user: usize) -> Check {
+        self.user_reads_validity(client, user);
         let it = &mut self.locks.clients[client];
         let (run, attempt) = (it.run, it.users[user].attempt);
         let Some(session) = it.session() else { return Ok(()) };

@@ -1,0 +1,59 @@
+//! The time that a guard reports with `valid_for` is a promise. While the user keeps the guard and
+//! that time has not passed, no conflicting grant or guard begins. This also holds if the guard has
+//! become invalid, for example after a step of the time of day.
+
+use lock_protocol::{LockName, Mode};
+
+use super::lock_leases::SLACK_US;
+use super::{Check, Violation};
+use crate::simulator::world::World;
+
+const PROMISE_IS_KEPT: &str = "a reported validity is kept";
+
+impl World {
+    /// Checks the promises against the grants of the ops that have just been committed.
+    pub(crate) fn check_new_grants(&mut self) -> Check {
+        for grant in std::mem::take(&mut self.invariants.locks.new_grants) {
+            // A session that upgrades its own grant also has the earlier one.
+            let is_own = |client: usize, _| self.locks.clients[client].session() == Some(grant.session);
+            if let Some(promise) = self.promise_against(&grant.name, grant.mode, is_own) {
+                return Err(Violation::new(PROMISE_IS_KEPT, format!("{grant:?}, but {promise}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the promises against the guards that a user has just got.
+    pub(crate) fn check_new_guards(&self, client: usize, user: usize) -> Check {
+        let it = &self.locks.clients[client];
+        let Some(opened) = it.opened() else { return Ok(()) };
+        for (name, guard) in it.users[user].guards() {
+            let is_valid = !opened.session.valid_for(name, guard, it.clock.read(self.now)).is_zero();
+            let is_voided = self.invariants.locks.held_grants.is_voided(opened.session.id(), name, guard.token);
+            let is_own = |other_client, other_user| (other_client, other_user) == (client, user);
+            if let Some(promise) = self.promise_against(name, guard.mode, is_own).filter(|_| is_valid && !is_voided) {
+                let detail = format!("user {user} of client {client} got {name}: {guard:?}, but {promise}");
+                return Err(Violation::new(PROMISE_IS_KEPT, detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes a promise that conflicts with a use of the lock in this mode. `is_own` excludes users
+    /// by their client and their number. An operator who takes a lock without waiting ends its
+    /// promises.
+    fn promise_against(&self, name: &LockName, mode: Mode, is_own: impl Fn(usize, usize) -> bool) -> Option<String> {
+        for (client, it) in self.locks.clients.iter().enumerate() {
+            let Some(session) = it.session() else { continue };
+            for (user, state) in it.users.iter().enumerate().filter(|(user, _)| !is_own(client, *user)) {
+                for (_, guard, until) in state.promises().filter(|(held, ..)| *held == name) {
+                    let conflicts = until > self.now + SLACK_US && !guard.mode.is_compatible_with(mode);
+                    if conflicts && !self.invariants.locks.held_grants.is_voided(session, name, guard.token) {
+                        return Some(format!("user {user} of client {client} relies on {guard:?} until {until}"));
+                    }
+                }
+            }
+        }
+        None
+    }
+}
