@@ -105,9 +105,11 @@ impl<S: RecordStore> ReplicaThread<S> {
                 Some(mirror) => tracing::info!(mirror = mirror.member.0, "this log has a mirror"),
                 None => tracing::info!("this log has no mirror, because no other member can be one"),
             }
+            let began = self.clock.now();
             if !self.writer.set_mirror(mirror, &self.inbox) {
                 return false; // The member stops after this round.
             }
+            self.on_blocking_flush(began);
             if let Some(RingPart { published, .. }) = &self.ring {
                 published.send_replace(mirror.map(|mirror| mirror.member));
             }

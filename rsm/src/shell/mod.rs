@@ -28,6 +28,7 @@
 
 mod any_application;
 mod assembly;
+mod blocking;
 mod break_point;
 mod catch_up_report;
 mod handle;

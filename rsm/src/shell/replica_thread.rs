@@ -14,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tracing::Span;
 
 use super::any_application::AnyApplication;
+use super::blocking::BlockingFlushes;
 use super::break_point::{BreakPoint, BreakPoints};
 use super::catch_up_report::CatchUpReport;
 use super::inbox::{Ending, Inbox, Request};
@@ -93,6 +94,7 @@ pub(super) struct ThreadState {
     /// The span of the view in which the last round ran.
     span: Option<(u64, Span)>,
     serving: bool,
+    blocking_flushes: BlockingFlushes,
     snapshot_timer: SnapshotTimer,
     /// Callers that wait for a snapshot, each with the entry that it must include.
     snapshot_waiters: Vec<(Viewstamp, oneshot::Sender<Arc<SnapshotImage>>)>,
@@ -323,9 +325,11 @@ impl<S: RecordStore> ReplicaThread<S> {
                 false => self.state.held.hold(after, to, message),
             }
         }
+        let flush_began = (entered && !matches!(self.writer, Writer::Thread(..))).then(|| self.clock.now());
         if !output.persist.is_empty() && !self.writer.take(&mut output.persist, &self.inbox) {
             return false;
         }
+        flush_began.into_iter().for_each(|began| self.on_blocking_flush(began));
         let changed = output.serving.is_some() || entered;
         // Before the answers, because the application may notify clients that have waited longer.
         self.tell_application(output.serving, output.executed_ops);
@@ -338,6 +342,13 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.state.waiters.answer_change(tag, answer);
         }
         true
+    }
+
+    /// Adapts the timers after this thread has flushed a control record itself.
+    pub(super) fn on_blocking_flush(&mut self, began: Micros) {
+        let timing = self.state.blocking_flushes.on_flush(self.clock.now() - began, self.replica.timing());
+        self.replica.set_timing(timing);
+        self.ring.iter_mut().for_each(|part| part.ring.set_timing(timing));
     }
 
     /// Numbers the records. Returns whether a control record is among them.

@@ -314,6 +314,10 @@ impl<M: StateMachine> Replica<M> {
         self.settings.timing
     }
 
+    pub(crate) fn set_timing(&mut self, timing: crate::Timing) {
+        self.settings.timing = timing;
+    }
+
     /// The last place up to which this member's log is durable.
     pub fn stored(&self) -> Viewstamp {
         self.log.durable()

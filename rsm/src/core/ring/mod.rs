@@ -178,6 +178,10 @@ impl RingMember {
         self.memory
     }
 
+    pub(crate) fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
+    }
+
     /// Enters the last decided view. The ring keeps the members that the view lists.
     pub fn enter(&mut self, now: Micros, view: &View, out: &mut RingOutput) {
         if view.number <= self.ring.view {
