@@ -5,6 +5,8 @@
 //! of that output is sent. A message waits until its record is durable. Messages whose record is
 //! durable already are sent first, before new records are written.
 
+mod break_points;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +15,10 @@ use crossbeam_channel::{Receiver, TryRecvError};
 use tokio::sync::{oneshot, watch};
 use tracing::Span;
 
+use self::break_points::Watch;
 use super::any_application::AnyApplication;
 use super::blocking::BlockingFlushes;
-use super::break_point::{BreakPoint, BreakPoints};
+use super::break_point::BreakPoints;
 use super::catch_up_report::CatchUpReport;
 use super::inbox::{Ending, Inbox, Request};
 use super::mirroring::RingPart;
@@ -106,18 +109,6 @@ pub(super) struct ThreadState {
 struct Held {
     messages: BTreeMap<RecordNumber, Vec<(MemberId, Message)>>,
     count: usize,
-}
-
-/// What the break points need to remember.
-#[derive(Default)]
-struct Watch {
-    /// The last op when an armed break point was first seen.
-    armed_at: Option<u64>,
-    last: Viewstamp,
-    /// Control records that are not durable yet, each with its view.
-    entering: Vec<(RecordNumber, u64)>,
-    entered: u64,
-    proposed: Option<u64>,
 }
 
 impl<S: RecordStore> ReplicaThread<S> {
@@ -432,62 +423,10 @@ fn log_failed_attempt(FailedAttempt { setback, failures, timeout, flush }: Faile
     }
 }
 
-/// Break points.
-impl<S: RecordStore> ReplicaThread<S> {
-    /// Entries after the present end of the log count as appended after arming.
-    fn watch_arming(&mut self) {
-        let armed = self.break_points.may_die();
-        let watch = &mut self.state.watch;
-        watch.armed_at = armed.then(|| watch.armed_at.unwrap_or(watch.last.op));
-    }
-
-    fn watch_incoming(&mut self, message: &Message) {
-        self.watch_arming();
-        if let (Message::Ack { verified, .. }, Some(op)) = (message, self.state.watch.armed_at)
-            && verified.op > op
-        {
-            self.break_points.pass(BreakPoint::AfterFirstAck);
-        }
-    }
-
-    fn watch_outgoing(&self, message: &Message) {
-        match message {
-            Message::Ack { verified, .. } if self.state.watch.armed_at.is_some_and(|op| verified.op > op) => {
-                self.break_points.pass(BreakPoint::BeforeAck);
-            }
-            Message::Paxos(paxos::Message::Accept { .. }) => {
-                self.break_points.pass(BreakPoint::BetweenPrepareAndAccept);
-            }
-            _ => {}
-        }
-    }
-
-    /// Called before the message is sent, and before the records of the same step are stored.
-    fn watch_proposal(&mut self, message: &Message) {
-        match message {
-            Message::Paxos(paxos::Message::Accept { instance, .. }) => self.state.watch.proposed = Some(*instance),
-            Message::Paxos(paxos::Message::Decided { value }) if self.state.watch.proposed == Some(value.number) => {
-                self.break_points.pass(BreakPoint::BetweenAcceptAndDecide);
-            }
-            _ => {}
-        }
-    }
-
-    fn watch_durable(&mut self, token: RecordNumber) {
-        let watch = &mut self.state.watch;
-        let entered = watch.entering.iter().filter(|(record, _)| *record <= token).map(|(_, view)| *view).max();
-        watch.entering.retain(|(record, _)| *record > token);
-        if entered > Some(watch.entered) {
-            watch.entered = entered.unwrap_or_default();
-            self.break_points.pass(BreakPoint::OnEnterView);
-        }
-    }
-}
-
 impl ThreadState {
     /// For a member whose last view is `entered` and whose log ends at `last`.
     pub(super) fn new(entered: u64, last: Viewstamp) -> Self {
-        ThreadState { view: entered, watch: Watch { entered, last, ..Watch::default() }, ..ThreadState::default() }
+        ThreadState { view: entered, watch: Watch::new(entered, last), ..ThreadState::default() }
     }
 }
 

@@ -1,0 +1,76 @@
+//! Recognises the break points in the messages and records that pass the replica thread.
+
+use super::ReplicaThread;
+use crate::shell::break_point::BreakPoint;
+use crate::shell::storage::store::RecordStore;
+use crate::{Message, RecordNumber, Viewstamp};
+
+/// What the break points need to remember.
+#[derive(Default)]
+pub(super) struct Watch {
+    /// The last op when an armed break point was first seen.
+    armed_at: Option<u64>,
+    /// The last entry that was appended.
+    pub(super) last: Viewstamp,
+    /// Control records that are not durable yet, each with its view.
+    pub(super) entering: Vec<(RecordNumber, u64)>,
+    entered: u64,
+    proposed: Option<u64>,
+}
+
+impl Watch {
+    pub(super) fn new(entered: u64, last: Viewstamp) -> Self {
+        Watch { entered, last, ..Watch::default() }
+    }
+}
+
+impl<S: RecordStore> ReplicaThread<S> {
+    /// Entries after the present end of the log count as appended after arming.
+    pub(super) fn watch_arming(&mut self) {
+        let armed = self.break_points.may_die();
+        let watch = &mut self.state.watch;
+        watch.armed_at = armed.then(|| watch.armed_at.unwrap_or(watch.last.op));
+    }
+
+    pub(super) fn watch_incoming(&mut self, message: &Message) {
+        self.watch_arming();
+        if let (Message::Ack { verified, .. }, Some(op)) = (message, self.state.watch.armed_at)
+            && verified.op > op
+        {
+            self.break_points.pass(BreakPoint::AfterFirstAck);
+        }
+    }
+
+    pub(super) fn watch_outgoing(&self, message: &Message) {
+        match message {
+            Message::Ack { verified, .. } if self.state.watch.armed_at.is_some_and(|op| verified.op > op) => {
+                self.break_points.pass(BreakPoint::BeforeAck);
+            }
+            Message::Paxos(paxos::Message::Accept { .. }) => {
+                self.break_points.pass(BreakPoint::BetweenPrepareAndAccept);
+            }
+            _ => {}
+        }
+    }
+
+    /// Called before the message is sent, and before the records of the same step are stored.
+    pub(super) fn watch_proposal(&mut self, message: &Message) {
+        match message {
+            Message::Paxos(paxos::Message::Accept { instance, .. }) => self.state.watch.proposed = Some(*instance),
+            Message::Paxos(paxos::Message::Decided { value }) if self.state.watch.proposed == Some(value.number) => {
+                self.break_points.pass(BreakPoint::BetweenAcceptAndDecide);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn watch_durable(&mut self, token: RecordNumber) {
+        let watch = &mut self.state.watch;
+        let entered = watch.entering.iter().filter(|(record, _)| *record <= token).map(|(_, view)| *view).max();
+        watch.entering.retain(|(record, _)| *record > token);
+        if entered > Some(watch.entered) {
+            watch.entered = entered.unwrap_or_default();
+            self.break_points.pass(BreakPoint::OnEnterView);
+        }
+    }
+}
