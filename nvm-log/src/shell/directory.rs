@@ -4,6 +4,9 @@
 //! directory without a store, and the next attempt starts again. Each process that formats locks
 //! `store.new`, and each process that opens a store locks `store`. The rename keeps the lock,
 //! because it is the same file.
+//!
+//! A name is durable only after a flush of the directory that contains it. This also applies to the
+//! name of a new directory.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -59,17 +62,40 @@ impl Store<Native> {
 
 /// Gives the formatted store its final name.
 fn publish(dir: &Path) -> Result<(), Error> {
-    let sync = || File::open(dir)?.sync_all();
-    sync().map_err(Error::io("flushing the directory"))?;
+    flush_directory(dir)?;
     fs::rename(dir.join(UNFINISHED), dir.join(STORE)).map_err(Error::io("renaming the new store"))?;
-    sync().map_err(Error::io("flushing the directory"))
+    flush_directory(dir)
+}
+
+fn flush_directory(dir: &Path) -> Result<(), Error> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io("flushing the directory"))
+}
+
+/// Creates a directory with its missing ancestors, and makes their names durable. The name of `dir`
+/// is flushed even if it exists, because an interrupted attempt or an operator may have just made it.
+fn create_directory(dir: &Path, mut flush: impl FnMut(&Path) -> Result<(), Error>) -> Result<(), Error> {
+    let preparing = Error::io("preparing the store");
+    let dir = std::path::absolute(dir).map_err(&preparing)?;
+    let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    fs::create_dir_all(&dir).map_err(&preparing)?;
+    for parent in dir.ancestors().skip(1).take(missing.max(1)) {
+        match flush(parent) {
+            // The parent of a directory that was prepared for this process may be unreadable, or on
+            // a read-only file system without flushes.
+            Err(Error::Io { source, .. }) if missing == 0 || source.kind() == io::ErrorKind::PermissionDenied => {
+                tracing::debug!(parent = %parent.display(), %source, "the parent directory is not flushed");
+            }
+            flushed => flushed?,
+        }
+    }
+    Ok(())
 }
 
 /// The files of a new store of this size, locked and filled with zeros.
 fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Error> {
     let preparing = Error::io("preparing the store");
-    fs::create_dir_all(dir).map_err(&preparing)?;
     refuse_if_occupied(dir)?;
+    create_directory(dir, flush_directory)?;
     let path = dir.join(UNFINISHED);
     let file =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).map_err(&preparing)?;
@@ -142,7 +168,10 @@ fn open(dir: &Path, options: &Options) -> Result<Media<Native>, Error> {
     if stored != options.backend {
         return Err(Error::OtherBackend { stored, asked: options.backend });
     }
-    media(dir, file, options)
+    let media = media(dir, file, options)?;
+    // The process that renamed the store may have died before its flush, and a snapshot file may be new.
+    flush_directory(dir)?;
+    Ok(media)
 }
 
 /// Removes the files of a store. `store` is the last one, so that after a crash the store can still
@@ -200,4 +229,29 @@ fn lock_holder(file: &File) -> Option<u32> {
     let locks = fs::read_to_string("/proc/locks").ok()?;
     let line = locks.lines().find(|line| line.contains("FLOCK") && line.split_whitespace().any(|word| word == id))?;
     line.split_whitespace().nth(4)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    fn flushed_for(dir: &Path) -> Vec<PathBuf> {
+        let mut flushed = Vec::new();
+        let flush = |parent: &Path| {
+            flushed.push(parent.to_owned());
+            flush_directory(parent)
+        };
+        create_directory(dir, flush).expect("created");
+        flushed
+    }
+
+    #[test]
+    fn the_parent_of_each_new_directory_is_flushed() {
+        let root = tempfile::tempdir().expect("a directory");
+        let [outer, middle, dir] = ["a", "a/b", "a/b/c"].map(|name| root.path().join(name));
+        assert_eq!(flushed_for(&dir), [&middle, &outer, root.path()]);
+        assert_eq!(flushed_for(&dir), [middle], "a repeated attempt");
+    }
 }

@@ -62,7 +62,12 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
         install_with(&mut store, &image, false, &format::control_blob(&control))?;
         store.close()
     };
-    write().map_err(at)?;
+    if let Err(error) = write() {
+        // The remains would keep a full disk full. If they stay, the next attempt removes them.
+        drop(Store::remove(&made));
+        drop(fs::remove_dir(&made));
+        return Err(at(error));
+    }
     put_in_place(&made, dir).map_err(|error| {
         let problem = format!("{}: {error}; the new store is in {}", dir.display(), made.display());
         StartError::Settings(problem)
@@ -164,6 +169,20 @@ mod tests {
         let refused = make_restored_store(&settings, 9, b"state").expect_err("it is there").to_string();
         assert!(refused.contains("is not empty"), "{refused}");
         assert_eq!(highest_op(&settings.data_dir).expect("as it was"), 9);
+    }
+
+    #[test]
+    fn a_failed_attempt_leaves_nothing_and_can_be_repeated() {
+        // Beside the program, because the temporary directory may be in memory.
+        let program = std::env::current_exe().expect("this test");
+        let dir = tempfile::tempdir_in(program.parent().expect("its directory")).expect("a directory");
+        let settings = settings(dir.path());
+        let needs_tmpfs = NodeSettings { backend: crate::Backend::Shm, allow_volatile: true, ..settings.clone() };
+        if make_restored_store(&needs_tmpfs, 9, b"state").is_err() {
+            assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
+            make_restored_store(&settings, 9, b"state").expect("made");
+        }
+        assert_eq!(highest_op(&settings.data_dir).expect("readable"), 9);
     }
 
     #[test]
