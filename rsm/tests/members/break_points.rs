@@ -3,9 +3,10 @@
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use crate::cluster::{Cluster, run, status};
-use rsm::{BreakPoint, Rejection};
+use rsm::{BreakPoint, ChangeError, MemberId, Rejection};
 use wire::Endpoint;
 
 const POINT: &str = "TEST_BREAK_POINT";
@@ -106,6 +107,42 @@ fn a_partitioned_primary_answers_nothing_and_the_others_go_on_until_it_is_healed
         assert_eq!(cluster.remember("three").await, 3);
         cluster.agree(3).await;
         assert_eq!(unsettled.await, Err(Rejection::Unknown));
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_promotion_that_may_still_happen_is_not_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    run(async {
+        let mut cluster = Cluster::start(dir.path(), 3).await;
+        let set_partition = |is_cut: bool| {
+            for handle in (1..=3).map(|id| cluster.handle(id)) {
+                if is_cut { handle.set_break_point(BreakPoint::Partition) } else { handle.clear_break_points() }
+            }
+        };
+        // On a busy machine, the primary may notice the partition before it is asked.
+        for attempt in 0.. {
+            assert!(attempt < 10, "no promotion was proposed");
+            cluster.remember("one").await;
+            cluster.agree(1).await;
+            let primary = cluster.primary().await;
+            let (handle, next) = (cluster.handle(primary), MemberId(primary % 3 + 1));
+            set_partition(true);
+            let mut promotion = std::pin::pin!(handle.promote(next));
+            let at_once = tokio::time::timeout(Duration::from_secs(1), &mut promotion).await;
+            if at_once.is_ok() {
+                set_partition(false);
+                continue;
+            }
+            let early = tokio::time::timeout(Duration::from_millis(2500), &mut promotion).await;
+            assert!(early.is_err(), "no view can be decided, but the answer is {early:?}");
+            set_partition(false);
+            let answer = promotion.await;
+            let decided = handle.status().view.as_ref().map(|view| view.primary);
+            assert!(decided != Some(next) || !matches!(answer, Err(ChangeError::Refused(_))), "{answer:?}");
+            break;
+        }
         cluster.stop_all().await;
     });
 }

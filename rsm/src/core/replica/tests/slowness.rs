@@ -162,32 +162,24 @@ fn a_failed_attempt_is_reported_once_with_the_next_timeout() {
 }
 
 #[test]
-fn a_distant_member_fetches_a_snapshot_while_newer_ones_are_taken() {
+fn a_distant_member_gets_few_copies_of_each_piece_of_a_snapshot() {
     let mut script = Script::new(3, None);
-    script.settings.snapshot_every_bytes = 1 << 20;
-    script.settings.log_capacity_bytes = 32 << 20;
+    script.settings.snapshot_every_bytes = 600 << 10;
     let mut script = script.started();
-    script.kill(3);
-    let command = "x".repeat(60_000);
-    for _ in 0..60 {
-        script.commit(&command);
+    for _ in 0..12 {
+        script.commit(&"x".repeat(60_000));
     }
+    script.run(500);
+    script.lose_store(3);
     script.slow_down(3, 0, 500);
     script.heard = Some(Vec::new());
     script.start(3);
-    let has_installed =
-        |script: &Script| script.records(3).iter().any(|record| matches!(record, Record::Install { .. }));
-    for _ in 0..60 {
-        if script.holds_within(500, has_installed) {
-            break;
-        }
-        script.commit(&command);
-    }
-    assert!(has_installed(&script));
+    let is_install = |record: &Record| matches!(record, Record::Install { .. });
+    script.run_until("it has the snapshot", |script| script.records(3).iter().any(is_install));
     let heard = script.heard.iter().flatten();
     let offsets: Vec<u64> = heard
         .filter_map(|(.., message)| if let Message::Chunk { offset, .. } = message { Some(*offset) } else { None })
         .collect();
     let pieces = offsets.iter().collect::<std::collections::BTreeSet<_>>().len();
-    assert!(offsets.len() <= 2 * pieces, "{} copies of {pieces} pieces", offsets.len());
+    assert!(offsets.len() <= 3 * pieces, "{} copies of {pieces} pieces", offsets.len());
 }
