@@ -35,6 +35,7 @@ pub const MUST_BE_REACHED: [&str; 116] = [
     "entries lost in a crash",
     "entries on pages",
     "expiries",
+    "fail-overs of slow clusters",
     "fail-overs",
     "fail-overs that promote",
     "fetches of a reporter's log",

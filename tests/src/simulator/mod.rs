@@ -11,12 +11,15 @@
 //! then opens the store (`store.rs`, `restarts.rs`). Members repair damaged logs with the help of
 //! others (`repairs.rs`, `widespread.rs`). In the mode `ring`, hosts lose their memory (`ring.rs`).
 //!
-//! Each seed draws its own set of faults (`plan.rs`).
+//! Each seed draws its own set of faults (`plan.rs`). In some runs, disks or links stay slow after the
+//! other faults, and the cluster must serve in spite of that (`slowness.rs`).
 //!
 //! # Limits of this implementation
 //!
 //! - Each medium is damaged in one or two places at a time.
 //! - The caches of the operating system are simulated only as far as [`nvm_log::medium`] promises.
+//! - Cores write no log lines, so blocked output is not simulated. A member that hangs in a log line
+//!   looks like a paused one.
 //! - Members' clocks jump only in runs without locks, because leases rely on monotonic clocks with
 //!   about the right rate.
 
@@ -41,6 +44,7 @@ mod restarts;
 mod ring;
 mod scrubs;
 mod shell;
+mod slowness;
 mod store;
 mod store_losses;
 mod survival;

@@ -14,6 +14,8 @@ pub(crate) struct Network {
     flapping: Option<(usize, usize)>,
     /// No loss, no duplicates, no delays.
     calm: bool,
+    /// Additional delay between members in µs, also while the network is calm.
+    pub(crate) slow_us: Option<(u64, u64)>,
 }
 
 /// Arrival times of the copies of a message, in µs from now. The message is lost if both are
@@ -22,7 +24,7 @@ pub(crate) type Arrivals = [Option<u64>; 2];
 
 impl Network {
     pub(crate) fn new(members: usize, plan: NetworkPlan) -> Self {
-        Network { members, plan, blocked: vec![false; members * members], flapping: None, calm: false }
+        Network { members, plan, blocked: vec![false; members * members], flapping: None, calm: false, slow_us: None }
     }
 
     /// Decides what happens to a message between two members.
@@ -31,7 +33,8 @@ impl Network {
         if self.blocked[from * self.members + to] || (flaps && dice.chance(500_000)) {
             return [None, None];
         }
-        self.client_arrivals(dice)
+        let slow_us = self.slow_us.map_or(0, |range| dice.between(range));
+        self.client_arrivals(dice).map(|arrival| Some(arrival? + slow_us))
     }
 
     /// Decides what happens to a message from or to a client.

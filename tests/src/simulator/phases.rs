@@ -40,6 +40,7 @@ impl World {
             self.expect("a founded cluster serves", |world| world.invariants.has_served())?;
         }
         self.unsafe_now = true;
+        self.set_slowness(self.plan.slowness);
         let wait = self.dice.spread(self.plan.fault_every_us);
         self.schedule(wait, Event::Fault);
         if self.plan.workload == Workload::Locks {
@@ -48,6 +49,7 @@ impl World {
         self.safe_at = self.now + self.plan.unsafe_us;
         self.run_until(self.safe_at, |_| false)?;
         self.make_safe();
+        self.serve_while_slow()?;
         let safe_at = self.now;
         if self.plan.majority_first {
             self.come_back_with_a_majority()?;
@@ -56,7 +58,11 @@ impl World {
     }
 
     fn expect(&mut self, what: &'static str, done: impl Fn(&World) -> bool) -> Check {
-        if self.run_until(self.now + RECOVERY_BOUND_US, done)? {
+        self.expect_within(RECOVERY_BOUND_US, what, done)
+    }
+
+    pub(crate) fn expect_within(&mut self, bound_us: u64, what: &'static str, done: impl Fn(&World) -> bool) -> Check {
+        if self.run_until(self.now + bound_us, done)? {
             return Ok(());
         }
         Err(Violation::new(what, self.describe()))
@@ -147,10 +153,15 @@ impl World {
         }
     }
 
-    /// All members return. A primary serves, all are in sync and equal, and this stays so.
-    fn come_back_whole(&mut self, safe_at: u64) -> Check {
+    /// Starts all members that the last view lists.
+    pub(crate) fn start_whole(&mut self) {
         self.renew_configurations();
         self.start_all(&vec![false; self.members.len()]);
+    }
+
+    /// All members return. A primary serves, all are in sync and equal, and this stays so.
+    fn come_back_whole(&mut self, safe_at: u64) -> Check {
+        self.start_whole();
         let answers = self.answers_ok;
         self.expect("after the faults all members serve and are in sync", |world| {
             world.answers_ok >= answers + PROOF_ANSWERS && world.is_in_order()
@@ -178,7 +189,7 @@ impl World {
     }
 
     /// Whether one member serves and all run, know the same view and are in sync in it.
-    fn is_in_order(&self) -> bool {
+    pub(crate) fn is_in_order(&self) -> bool {
         let Some(last) = self.invariants.last_view() else { return false };
         // A learner that may not be promoted, such as a witness beside one replica, stays a
         // learner.

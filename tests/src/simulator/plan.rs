@@ -8,6 +8,7 @@ use rsm::{Kind, Timing};
 use super::Options;
 use super::dice::{Dice, MILLION};
 use super::medium_plan::{Durability, MediumPlan};
+use super::slowness::Slowness;
 use super::workload::locks::LockPlan;
 
 /// What is replicated, and what clients do with it.
@@ -190,6 +191,8 @@ pub(crate) struct Plan {
     pub(crate) group_us: (u64, u64),
     /// After the faults, only a majority returns first and must serve.
     pub(crate) majority_first: bool,
+    /// Slow disks and links, which outlast the other faults.
+    pub(crate) slowness: Option<Slowness>,
 }
 
 /// Largest number of parts of a large snapshot. With more parts it would never be finished.
@@ -244,6 +247,7 @@ impl Plan {
             clock_rate: if dice.chance(500_000) { (900_000, 1_100_000) } else { (MILLION, MILLION) },
             group_us: (0, dice.spread((1, 2_000))),
             majority_first: dice.chance(500_000),
+            slowness: None,
         };
         plan.log_capacity_bytes = plan.medium.make_ring(plan.log_capacity_bytes);
         plan.faults.extend(MediumPlan::draw_faults(&mut media));
@@ -267,6 +271,7 @@ impl Plan {
         if is_volatile && plan.faults.contains(&Fault::RollingRestart) && media.chance(500_000) {
             plan.faults = vec![Fault::RollingRestart];
         }
+        plan.draw_slowness(seed);
         plan
     }
 

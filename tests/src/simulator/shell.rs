@@ -241,7 +241,8 @@ impl World {
         }
         process.flushing = true;
         let run = process.run;
-        let range = if slow { self.plan.store.slow_flush_us } else { self.plan.store.flush_us };
+        let usual = self.slowness.map_or(self.plan.store.flush_us, |slowness| slowness.flush_us);
+        let range = if slow { self.plan.store.slow_flush_us } else { usual };
         let delay = self.dice.between(range);
         self.schedule(delay, Event::Flushed(index, run, token));
     }

@@ -19,6 +19,7 @@ use super::member::Member;
 use super::mutation::Mutation;
 use super::network::Network;
 use super::plan::{Plan, Workload};
+use super::slowness::Slowness;
 use super::trace::Trace;
 use super::workload::asking::{Asking, Client, address_of};
 use super::workload::locks::{FeaturePlan, LockEvent, LockWorld};
@@ -126,6 +127,8 @@ pub(crate) struct World {
     pub(crate) mutation: Mutation,
     /// Faults may happen.
     pub(crate) unsafe_now: bool,
+    /// Slowness of disks and links at this time.
+    pub(crate) slowness: Option<Slowness>,
     /// Time at which the faults end.
     pub(crate) safe_at: u64,
 }
@@ -177,6 +180,7 @@ impl World {
             invariants,
             trace: Trace::new(options.trace_lines),
             unsafe_now: false,
+            slowness: None,
             safe_at: 0,
             mutation,
             plan,
