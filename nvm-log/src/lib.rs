@@ -89,6 +89,7 @@
 //!   the process by SIGBUS, without a message. In an unmapped file, an unreadable page is treated
 //!   as damage.
 
+mod compat;
 mod core;
 pub mod medium;
 #[doc(hidden)]
@@ -99,6 +100,10 @@ pub mod sim;
 #[cfg(test)]
 mod tests;
 
+#[expect(deprecated, reason = "programs may use the former name")]
+pub use crate::compat::Recovery;
+#[doc(hidden)]
+pub use crate::compat::Witness;
 pub use crate::core::control::CONTROL_MAX_BYTES;
 pub use crate::core::error::{Error, Part};
 pub use crate::core::frame::Frame;
@@ -112,10 +117,3 @@ pub use crate::shell::dax::DaxMedium;
 pub use crate::shell::file::FileMedium;
 pub use crate::shell::native::Native;
 pub use crate::shell::shm::ShmMedium;
-
-/// Former name of [`StoreContents`].
-#[deprecated(note = "renamed to `StoreContents`")]
-pub type Recovery = StoreContents;
-/// Former name of [`FlushMarkMode`]. Programs can use its variants under this name, too.
-#[doc(hidden)]
-pub use FlushMarkMode as Witness;

@@ -180,12 +180,6 @@ impl SimDisk {
         journal.failure.take().is_some_and(|failure| failure.operations_left == 0)
     }
 
-    /// Former name of [`SimDisk::clear_failures`].
-    #[deprecated(note = "renamed to `clear_failures`")]
-    pub fn mend(&self) -> bool {
-        self.clear_failures()
-    }
-
     /// Sets the boot id of the machine.
     pub fn set_boot_id(&self, boot_id: [u8; 16]) {
         lock(&self.journal).boot_id = boot_id;

@@ -117,11 +117,15 @@
 //!   a mirror dies and its host does not report it, the members that depend on it wait for 250 ms.
 #![forbid(unsafe_code)]
 
+mod compat;
 mod core;
 #[doc(hidden)]
 pub mod mutant;
 mod shell;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "programs may use the former names")]
+pub use crate::compat::{Answer, Answers, Founding, Guard, Recovered, Standing, Token, Word};
 pub use crate::core::change::{Change, ChangeError};
 pub use crate::core::control::{Control, Identity};
 pub use crate::core::entry::{Entry, Payload};
@@ -153,38 +157,11 @@ pub mod storage {
     #[doc(hidden)]
     pub use crate::shell::WriterEvent as Told;
 
-    #[deprecated(note = "renamed to `stored_state`")]
     #[doc(hidden)]
-    pub fn recovered(recovery: nvm_log::StoreContents, member: crate::MemberId) -> Result<crate::StoredState, Refusal> {
-        stored_state(recovery, member)
-    }
+    #[expect(deprecated, reason = "programs may use the former name")]
+    pub use crate::compat::recovered;
 }
 
 pub use crate::core::running_hash::RunningHash;
 pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine};
 pub use crate::core::view::{Kind, MEMBERS_MAX, Slot, SlotState, View};
-
-#[deprecated(note = "renamed to `RecordNumber`")]
-#[doc(hidden)]
-pub type Token = RecordNumber;
-#[deprecated(note = "renamed to `Mirror`")]
-#[doc(hidden)]
-pub type Guard = Mirror;
-#[deprecated(note = "renamed to `RingMessage`")]
-#[doc(hidden)]
-pub type Word = RingMessage;
-#[deprecated(note = "renamed to `Bootstrap`")]
-#[doc(hidden)]
-pub type Founding = Bootstrap;
-/// Former name of [`SlotState`]. Programs can use its variants under this name, too.
-#[doc(hidden)]
-pub use crate::core::view::SlotState as Standing;
-#[deprecated(note = "renamed to `StoredState`")]
-#[doc(hidden)]
-pub type Recovered = StoredState;
-#[deprecated(note = "renamed to `Reply`")]
-#[doc(hidden)]
-pub type Answer = Reply;
-#[deprecated(note = "renamed to `Replies`")]
-#[doc(hidden)]
-pub type Answers = Replies;

@@ -188,19 +188,6 @@ impl Connection {
             Socket::Unix(_) => "(local socket)".into(),
         }
     }
-
-    /// See [`Connection::has_certificate_for`].
-    #[deprecated = "use has_certificate_for"]
-    pub fn bears(&self, name: &str) -> bool {
-        self.has_certificate_for(name)
-    }
-
-    /// See [`Connection::with_stall_limit`].
-    #[must_use]
-    #[deprecated = "use with_stall_limit"]
-    pub fn with_patience(self, limit: Duration) -> Self {
-        self.with_stall_limit(limit)
-    }
 }
 
 impl StallLimit {

@@ -34,6 +34,7 @@
 #![forbid(unsafe_code)]
 
 mod codec;
+mod compat;
 mod connection;
 mod descriptors;
 mod dial;

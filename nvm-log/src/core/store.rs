@@ -364,12 +364,6 @@ impl<M: Medium> Store<M> {
         self.superblock.geometry.log_bytes
     }
 
-    /// Former name of [`Store::log_bytes`].
-    #[deprecated(note = "renamed to `log_bytes`")]
-    pub fn ring_bytes(&self) -> u64 {
-        self.log_bytes()
-    }
-
     /// Largest body of a frame in bytes.
     pub fn body_max_bytes(&self) -> u64 {
         self.superblock.geometry.frame_max() - LINE

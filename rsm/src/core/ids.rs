@@ -37,10 +37,6 @@ pub struct Viewstamp {
 impl Incarnation {
     /// Stands for a store that does not exist yet. No member sends messages under it.
     pub const NONE: Incarnation = Incarnation(0);
-
-    #[deprecated(note = "renamed to `NONE`")]
-    #[doc(hidden)]
-    pub const NOBODY: Incarnation = Incarnation::NONE;
 }
 
 impl ClusterId {

@@ -227,12 +227,6 @@ impl Repair {
         StoredState { identity, control, snapshot, entries, dead_bytes }
     }
 
-    #[deprecated(note = "renamed to `into_stored_state`")]
-    #[doc(hidden)]
-    pub fn into_recovered(self) -> StoredState {
-        self.into_stored_state()
-    }
-
     /// The owner of the store.
     pub fn identity(&self) -> Identity {
         self.identity

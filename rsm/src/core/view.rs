@@ -178,12 +178,6 @@ impl View {
         self.voters().count().saturating_sub(self.majority())
     }
 
-    #[deprecated(note = "renamed to `tolerated_failures`")]
-    #[doc(hidden)]
-    pub fn bearable(&self) -> usize {
-        self.tolerated_failures()
-    }
-
     /// The next view with this primary. The `promoted` members become in sync. Each `replaced` slot
     /// gets its new incarnation and is then syncing, or still a learner. Check the result with
     /// [`View::may_follow`].

@@ -170,12 +170,6 @@ impl Handle {
         self.shared.mirror.clone()
     }
 
-    #[deprecated(note = "renamed to `mirror`")]
-    #[doc(hidden)]
-    pub fn guard(&self) -> watch::Receiver<Option<MemberId>> {
-        self.mirror()
-    }
-
     /// Counters since the start. They are at most some milliseconds old.
     pub fn statistics(&self) -> Statistics {
         let view = self.status().view.as_ref().map_or(0, |view| view.number);

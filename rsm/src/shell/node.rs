@@ -170,12 +170,6 @@ impl StartError {
     pub fn is_disk_full(&self) -> bool {
         matches!(self, StartError::Store { error, .. } if error.is_for_want_of_room())
     }
-
-    #[deprecated(note = "renamed to `is_disk_full`")]
-    #[doc(hidden)]
-    pub fn is_for_want_of_room(&self) -> bool {
-        self.is_disk_full()
-    }
 }
 
 /// A running member. Dropping it stops the member like a crash. Use [`Handle::stop`] for a clean

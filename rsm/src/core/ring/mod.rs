@@ -239,19 +239,6 @@ impl RingMember {
         self.admit(now, from, stored, out);
     }
 
-    #[deprecated(note = "renamed to `on_message`")]
-    #[doc(hidden)]
-    pub fn on_word(
-        &mut self,
-        now: Micros,
-        from: MemberId,
-        message: RingMessage,
-        stored: Viewstamp,
-        out: &mut RingOutput,
-    ) {
-        self.on_message(now, from, message, stored, out);
-    }
-
     /// Notes that this member's own log has grown to `stored`, and tells the members that depend on
     /// it.
     pub fn on_stored(&mut self, now: Micros, stored: Viewstamp, out: &mut RingOutput) {

@@ -157,12 +157,6 @@ impl<S: RecordStore> RecordWriter<S> {
         result
     }
 
-    #[deprecated(note = "renamed to `set_mirror`")]
-    #[doc(hidden)]
-    pub fn set_guard(&mut self, mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
-        self.set_mirror(mirror)
-    }
-
     /// The store's counters.
     pub fn statistics(&self) -> nvm_log::Statistics {
         self.store.statistics()

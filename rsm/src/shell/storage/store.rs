@@ -240,12 +240,6 @@ impl Contents {
             Contents::Whole(recovered) | Contents::Damaged(Damaged { recovered, .. }) => recovered,
         }
     }
-
-    #[deprecated(note = "renamed to `stored_state`")]
-    #[doc(hidden)]
-    pub fn recovered(&self) -> &StoredState {
-        self.stored_state()
-    }
 }
 
 /// The content of an opened store.
