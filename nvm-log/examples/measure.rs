@@ -21,7 +21,7 @@ use nvm_log::{Backend, Frame, Identity, Options, ShmMedium, SnapshotMeta, Store}
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const RING_BYTES: u64 = 64 << 20;
+const LOG_BYTES: u64 = 64 << 20;
 /// Number of turns for each loop, and of calls in one turn.
 const TURNS: usize = 400;
 const CALLS: usize = 500;
@@ -46,7 +46,7 @@ fn main() -> Result<()> {
 
 fn store(dir: &Path, backend: Backend) -> Result<Store> {
     drop(std::fs::remove_dir_all(dir));
-    let options = Options { backend, ring_bytes: RING_BYTES, ..Options::default() };
+    let options = Options { backend, ring_bytes: LOG_BYTES, ..Options::default() };
     let identity = Identity { cluster: [0; 16], member: 1, incarnation: [1; 16] };
     Ok(Store::format(dir, &options, identity)?)
 }
@@ -87,7 +87,7 @@ fn turn(mut call: impl FnMut(usize) -> Result<()>) -> Result<f64> {
 fn append(dir: &Path) -> Result<()> {
     let mut store = store(dir, Backend::Shm)?;
     let path = dir.join("bare");
-    std::fs::write(&path, vec![0; RING_BYTES as usize])?;
+    std::fs::write(&path, vec![0; LOG_BYTES as usize])?;
     let mut bare = ShmMedium::new(File::options().read(true).write(true).open(path)?)?;
     for (name, len, ops) in
         [("64-byte frame", 0, 1), ("16-byte op", 16, 1), ("192-byte op", 192, 1), ("64 ops of 16 bytes", 1024, 64)]
@@ -116,7 +116,7 @@ fn append(dir: &Path) -> Result<()> {
                 buffer[..4].copy_from_slice(&sum.to_le_bytes());
                 bare.write(at, &buffer)?;
                 bare.flush()?;
-                at = (at + frame_len as u64) % (RING_BYTES - frame_len as u64) / 64 * 64;
+                at = (at + frame_len as u64) % (LOG_BYTES - frame_len as u64) / 64 * 64;
                 Ok(())
             })?);
         }

@@ -81,7 +81,7 @@
 //! - A log that has lost ops accepts only its repair ([`Store::repair`]) or a snapshot that
 //!   replaces it.
 //! - A scrub of a file reads the kernel's cache, so it can miss damage on the disk. It reads only
-//!   the newest snapshot. A disk can take seconds to read a bad place, and the scrub waits for it.
+//!   the newest snapshot. A disk can take seconds to read a bad range, and the scrub waits for it.
 //! - Checksums do not protect against a forged medium.
 //! - A store is not `Sync`, and only one process can write it. The caller gathers ops into batches.
 //! - If a mapped file is shortened or one of its pages is unreadable, the process ends with a

@@ -8,7 +8,7 @@
 //! - After a successful `flush`, everything written before it survives, as the medium's
 //!   [`Guarantee`] says.
 //! - After a failed `flush`, everything written since the last successful one is in doubt.
-//! - Any place can become unreadable. Its contents are lost, like those of a place with a wrong
+//! - Any range can become unreadable. Its contents are lost, like those of a range with a wrong
 //!   checksum.
 
 use std::io;
@@ -33,7 +33,7 @@ pub trait Medium {
     /// Changes the size. New bytes are zero. Durable after the next flush.
     fn resize(&mut self, size: u64) -> io::Result<()>;
     /// Reads exactly these bytes, or fails if they are not all within the medium. The errors `EIO`,
-    /// `ENODATA` and `EILSEQ` mean that only this place is unreadable.
+    /// `ENODATA` and `EILSEQ` mean that only this range is unreadable.
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     /// Writes bytes within the medium's size. Before the next flush, a crash may keep or lose them.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -57,13 +57,13 @@ pub trait Medium {
     fn name(&self) -> &'static str;
 }
 
-/// Whether an access failed only because this place is unreadable.
+/// Whether an access failed only because this offset is unreadable.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     let errors = [Errno::IO, Errno::NODATA, Errno::ILSEQ];
     errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Reads a place. Returns false if it is unreadable.
+/// Reads a range. Returns false if it is unreadable.
 pub(crate) fn read_whole(medium: &impl Medium, offset: u64, into: &mut [u8]) -> io::Result<bool> {
     match medium.read(offset, into) {
         Err(error) if is_unreadable(&error) => Ok(false),
@@ -78,12 +78,12 @@ pub(crate) fn read_with_gaps(medium: &impl Medium, offset: u64, into: &mut [u8])
     }
     let first = ((PAGE - offset % PAGE) as usize).min(into.len());
     let (first, others) = into.split_at_mut(first);
-    let mut place = offset;
+    let mut next = offset;
     for page in std::iter::once(first).chain(others.chunks_mut(PAGE as usize)) {
-        if !read_whole(medium, place, page)? {
+        if !read_whole(medium, next, page)? {
             page.fill(0);
         }
-        place += page.len() as u64;
+        next += page.len() as u64;
     }
     Ok(())
 }

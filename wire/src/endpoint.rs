@@ -56,11 +56,11 @@ fn tcp(text: &str) -> Result<Endpoint, String> {
     if let Some((scheme, _)) = text.split_once("://") {
         return Err(format!("it is a URL; leave out '{scheme}://' and any path"));
     }
-    if let Some(place) = find_character(text.trim_end(), |c| c.is_whitespace() || ";|".contains(c)) {
-        return Err(format!("it has {place}; separate several addresses with commas"));
+    if let Some(position) = find_character(text.trim_end(), |c| c.is_whitespace() || ";|".contains(c)) {
+        return Err(format!("it has {position}; separate several addresses with commas"));
     }
-    if let Some(place) = find_character(text, |c| !c.is_alphanumeric() && !"-._:[]%".contains(c)) {
-        return Err(format!("it has {place}"));
+    if let Some(position) = find_character(text, |c| !c.is_alphanumeric() && !"-._:[]%".contains(c)) {
+        return Err(format!("it has {position}"));
     }
     let Some((host, port)) = text.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) else {
         return Err("the port is missing".into());

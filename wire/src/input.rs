@@ -108,7 +108,8 @@ fn path_problem(path: &str) -> Option<String> {
     if first == '~' {
         Some("'~' is not replaced by a home directory here; write the directory in full".into())
     } else if path.split('$').skip(1).any(is_variable) {
-        find_character(path, |c| c == '$').map(|place| format!("it has {place}, but variables are not replaced here"))
+        find_character(path, |c| c == '$')
+            .map(|position| format!("it has {position}, but variables are not replaced here"))
     } else if path.contains("://") {
         Some("it is a URL; write a path".into())
     } else if first.is_whitespace() {
@@ -116,9 +117,9 @@ fn path_problem(path: &str) -> Option<String> {
     } else if last.is_whitespace() {
         Some(format!("it ends with {}", name(last)))
     } else if first == '\'' || last == '\'' {
-        find_character(path, |c| c == '\'').map(|place| format!("remove {place}"))
+        find_character(path, |c| c == '\'').map(|position| format!("remove {position}"))
     } else {
-        find_character(path, is_stray).map(|place| format!("remove {place}"))
+        find_character(path, is_stray).map(|position| format!("remove {position}"))
     }
 }
 
@@ -205,7 +206,7 @@ pub fn line_of(text: &[u8], at: usize) -> usize {
     1 + text.iter().take(at).filter(|byte| **byte == b'\n').count()
 }
 
-/// Finds the first character that `is_wrong` and returns its name and place, as in
+/// Finds the first character that `is_wrong` and returns its name and position, as in
 /// "';' (character 4)".
 pub fn find_character(text: &str, is_wrong: impl Fn(char) -> bool) -> Option<String> {
     let found = text.chars().enumerate().find(|(_, character)| is_wrong(*character));

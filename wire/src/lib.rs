@@ -18,7 +18,7 @@
 //! After the welcome, each frame has a length (32 bits, big endian) and one message in the
 //! documented format of [postcard](https://postcard.jamesmunns.com/wire-format). A frame above
 //! [`MAX_FRAME_BYTES`] ends the connection. Message enums are append-only: the number of a variant
-//! is its place, and the two ends may have different revisions ([`REVISION`]).
+//! is its position, and the two ends may have different revisions ([`REVISION`]).
 //!
 //! With [`Tls`], a port accepts only TLS. Both sides show their certificates before the hello. The
 //! listener checks whether the certificate fits the hello ([`Connection::has_certificate_for`]).

@@ -67,7 +67,7 @@ impl Section {
     fn damaged(&self) -> String {
         let is_base_64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         let problem = match find_character(&self.body, |c| !is_base_64(c)) {
-            Some(place) => format!("it contains {place}, which is not base64"),
+            Some(position) => format!("it contains {position}, which is not base64"),
             None => "its base64 text is incomplete".into(),
         };
         format!("line {}: the {} that begins here is damaged: {problem}", self.line, self.label.to_lowercase())
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_with_the_place_and_the_cause() {
+    fn a_damaged_file_is_refused_with_the_position_and_the_cause() {
         for (text, expected) in [
             (String::new(), "no certificate in PEM; the file has no line '-----BEGIN"),
             (

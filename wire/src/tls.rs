@@ -1,7 +1,7 @@
 //! Mutual TLS: the certificate of this process, and the authorities whose certificates it accepts.
 //!
 //! Each process has a certificate of one authority (CA), and each side of a connection checks the
-//! other's. A certificate names a place in a cluster and not a host, as in Consul and Nomad,
+//! other's. A certificate names a role in a cluster and not a host, as in Consul and Nomad,
 //! because members move to other addresses:
 //!
 //! | certificate of | DNS names | key usage |

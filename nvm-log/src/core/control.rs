@@ -29,7 +29,7 @@ const FLUSHES_MARKS: u32 = 2;
 const _: () = assert!(296 + 24 * BRIDGES_MAX <= HEADER);
 const _: () = assert!((HEADER + CONTROL_MAX_BYTES) as u64 <= CONTROL_BYTES);
 
-/// A place where the log may begin, and what the first frame there must match.
+/// A position where the log may begin, and what the first frame there must match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     /// Position of the first frame.
@@ -71,7 +71,7 @@ pub(crate) struct Record {
     pub(crate) flushes_marks: bool,
     /// The snapshot in each area. The higher generation is the newer one.
     pub(crate) snapshots: [Option<Stored>; 2],
-    /// For the snapshot in each area, the place where reading the log may begin, because the
+    /// For the snapshot in each area, the position where reading the log may begin, because the
     /// snapshot contains all earlier ops. The frames there are still verified.
     pub(crate) starts: [Head; 2],
     /// At most [`BRIDGES_MAX`], in the order of the log.

@@ -195,7 +195,7 @@ impl Error {
         move |source| Error::Io { doing, source }
     }
 
-    /// Whether the only cause is an unreadable place.
+    /// Whether the only cause is an unreadable range.
     pub(crate) fn is_unreadable(&self) -> bool {
         matches!(self, Error::Io { source, .. } if is_unreadable(source))
     }

@@ -12,7 +12,7 @@ use crate::medium::{Medium, read_whole, write_over};
 use crate::mutant::{self, Mutant};
 
 const BYTES: usize = 64;
-/// Distinguishes a flush mark from a frame header, whose checksum has the same place and length.
+/// Distinguishes a flush mark from a frame header, whose checksum has the same offset and length.
 const MARK: &[u8; 8] = b"WITNESS\n";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -42,7 +42,7 @@ const _: () = assert!(CONTROLS[1][0] + CONTROL_BYTES <= CONTROLS[0][1]);
 const _: () = assert!(CONTROLS[0][1] + CONTROL_BYTES <= CONTROLS[1][1]);
 const _: () = assert!(LOG_MAX_BYTES / LINE <= u32::MAX as u64);
 
-/// The place of the log buffer.
+/// Offset and size of the log buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Geometry {
     /// Offset of the log buffer on the medium.
@@ -52,12 +52,12 @@ pub(crate) struct Geometry {
 }
 
 impl Geometry {
-    /// The place of the log buffer that the options describe.
+    /// Offset and size of the log buffer that the options describe.
     pub(crate) fn of_options(options: &Options) -> Result<Geometry, Error> {
         Geometry::for_log(options.ring_bytes).ok_or(Error::RingSize { bytes: options.ring_bytes })
     }
 
-    /// The place of a log buffer of this size, or `None` if the size is not allowed.
+    /// Offset and size of a log buffer of this size, or `None` if the size is not allowed.
     pub(crate) fn for_log(log_bytes: u64) -> Option<Geometry> {
         let log_offset = if log_bytes >= HUGE_PAGE { HUGE_PAGE } else { FIXED_END };
         let possible = (LOG_MIN_BYTES..=LOG_MAX_BYTES).contains(&log_bytes) && log_bytes.is_multiple_of(PAGE);

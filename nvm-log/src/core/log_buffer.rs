@@ -425,7 +425,7 @@ impl LogBuffer {
         true
     }
 
-    /// The last place at which a log with all ops after this one can begin, and the index of the
+    /// The last position at which a log with all ops after this one can begin, and the index of the
     /// entry before it.
     fn head_after(&self, op: u64) -> Option<(usize, Head)> {
         let done = self.entries.iter().take_while(|entry| entry.last_op <= op);

@@ -1,7 +1,7 @@
 //! Reads the log of a store and detects whether durable frames are missing.
 //!
-//! The reader follows the chain of frames from the head to the first place without the next frame.
-//! That place is one of these:
+//! The reader follows the chain of frames from the head to the first position without the next frame.
+//! That position is one of these:
 //!
 //! - Nothing was written there in this lap. It is the end of the log: [`Outcome::Clean`].
 //! - It has an incomplete tail that was never durable: [`Outcome::Torn`]. The tail is dropped.
@@ -68,7 +68,7 @@ pub enum Outcome {
     Fresh,
 }
 
-/// The place of a snapshot in the history.
+/// The position of a snapshot in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// View of the op.
@@ -121,9 +121,9 @@ pub(crate) struct Scan {
     pub(crate) proven: u64,
     /// Bridges over damage that lost no op.
     pub(crate) bridges: Vec<Bridge>,
-    /// Places after the damage where the log can begin without losing an op that no snapshot
-    /// contains. The first place is the earliest one after the last gap, so it keeps the most
-    /// frames. The second place is the latest one.
+    /// Positions after the damage where the log can begin without losing an op that no snapshot
+    /// contains. The first position is the earliest one after the last gap, so it keeps the most
+    /// frames. The second position is the latest one.
     pub(crate) resume: [Option<Head>; 2],
 }
 
@@ -159,7 +159,7 @@ struct Reading<'a, M> {
     resume: [Option<Head>; 2],
 }
 
-/// Reads the log of a store. The log buffer is empty and is at the place where reading begins.
+/// Reads the log of a store. The log buffer is empty and is at the position where reading begins.
 pub(crate) fn scan<M: Medium>(
     medium: &M,
     salt: u64,
@@ -217,7 +217,7 @@ impl<M: Medium> Reading<'_, M> {
         Ok(None)
     }
 
-    /// Follows the chain to the first place without the next frame.
+    /// Follows the chain to the first position without the next frame.
     fn follow(&mut self) -> Result<(), Error> {
         loop {
             while let Some(bridge) = self.scanner.bridge_at(self.log.tail()) {

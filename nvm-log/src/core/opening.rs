@@ -121,7 +121,7 @@ fn scan<M: Medium>(
     if !matches!(whole.ending, Ending::Corrupt(..)) {
         return Ok(whole);
     }
-    // Prefers the place that keeps the most frames, because other members may have lost them.
+    // Prefers the position that keeps the most frames, because other members may have lost them.
     let [first, last] = whole.resume;
     for head in [first, start, last].into_iter().flatten() {
         let needed = log_reader::scan(medium, salt, LogBuffer::new(superblock.geometry, salt, head), record, marks)?;
@@ -138,7 +138,7 @@ fn scan<M: Medium>(
     Ok(whole)
 }
 
-/// Where the newest snapshot lets reading begin, if that place is in the live part of the log.
+/// Where the newest snapshot lets reading begin, if that position is in the live part of the log.
 fn start(record: &Record, superblock: &Superblock) -> Option<Head> {
     let start = record.starts[record.newest_snapshot()?];
     let beyond_head = start.position.checked_sub(record.head.position)?;

@@ -24,7 +24,7 @@ pub(crate) struct Scanner<'a, M> {
     start: u64,
 }
 
-/// A place in a chain of frames.
+/// A position in a chain of frames.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link {
     pub(crate) position: u64,
@@ -48,13 +48,14 @@ pub(crate) struct Stretch {
 /// A whole frame: its header, the header's checksum and the body.
 pub(crate) type Whole<'b> = (Header, u32, &'b [u8]);
 
-/// Signs of frames after the end of the chain.
+/// Signs of frames after the end of the chain: whole frame headers, and bytes that are damaged or
+/// unreadable.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Signs {
-    /// End of the last sign.
+    /// Position up to which there are such headers or bytes. Without any, the end of the chain.
     pub(crate) end: u64,
     /// Whether more than one frame was written after the chain. A whole header further on or an
-    /// unreadable place shows that.
+    /// unreadable range shows that.
     pub(crate) has_later: bool,
     /// Highest durable end that a header contains.
     pub(crate) durable: u64,

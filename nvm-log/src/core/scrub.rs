@@ -32,8 +32,8 @@ pub enum Finding {
         /// Op of the snapshot.
         op: u64,
     },
-    /// A copy of the last two control records, or the newest flush mark. The next flush writes a
-    /// new record and a new mark.
+    /// A copy of one of the last two control records is damaged, or the newest flush mark is. The
+    /// next flush writes a new record and a new mark.
     Control,
     /// A copy of the superblock. The scrub has already written it again.
     Superblock,
@@ -50,7 +50,7 @@ pub struct Scrubbed {
     pub findings: Vec<Finding>,
 }
 
-/// The place where the scrub continues.
+/// The position where the scrub continues.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scrubber {
     /// Position of the next frame. A position before the head means the head.
@@ -60,7 +60,7 @@ pub(crate) struct Scrubber {
     buffer: Vec<u8>,
 }
 
-/// A place in the newest snapshot.
+/// A position in the newest snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Chunk {
     generation: u64,

@@ -24,7 +24,7 @@ pub struct Statistics {
     pub flush_histogram: [u64; 32],
     /// Bytes that [`crate::Store::scrub`] has read.
     pub scrubbed_bytes: u64,
-    /// Number of damaged places that [`crate::Store::scrub`] has found.
+    /// Number of damaged ranges that [`crate::Store::scrub`] has found.
     pub scrub_findings: u64,
     /// Bytes of the log buffer that must not be overwritten.
     pub ring_used_bytes: u64,

@@ -134,7 +134,7 @@ impl<M: Medium> Store<M> {
 
     /// Drops every op after this one. It cannot drop ops that the newest snapshot contains or that
     /// are before the log. Like a batch, this becomes durable with the next flush and keeps its
-    /// place in the order of the calls.
+    /// position in the order of the calls.
     ///
     /// # Errors
     /// [`Error::OutOfRange`] or [`Error::Full`]: nothing was written.
@@ -343,7 +343,7 @@ impl<M: Medium> Store<M> {
         self.log.head().op
     }
 
-    /// Place of the newest snapshot in the history.
+    /// Position of the newest snapshot in the history.
     pub fn snapshot(&self) -> Option<SnapshotMeta> {
         self.newest().and_then(|area| self.record.snapshots[area]).map(|stored| stored.meta)
     }

@@ -1,4 +1,4 @@
-//! The superblock: the owner of the store and the place of its parts. It is written once, in two
+//! The superblock: the owner of the store and the offsets of its parts. It is written once, in two
 //! copies in different pages, and never changes. Data that changes later, such as the cluster's id,
 //! is in the control record.
 

@@ -2,7 +2,7 @@
 //! one fence.
 //!
 //! The kernel grants `MAP_SYNC` only if the mapping is the medium itself. It also makes a page's
-//! place in the file durable before the page can be written. So a flush only has to write the
+//! offset in the file durable before the page can be written. So a flush only has to write the
 //! processor's caches back, and not even that if the caches survive a loss of power. The kernel
 //! reports that for each region of persistent memory.
 

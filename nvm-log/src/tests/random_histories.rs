@@ -74,14 +74,14 @@ impl History {
     /// Flushes everything, damages the log in some places and opens the store again.
     fn spoil(&mut self, random: &mut Random) -> Result<StoreContents, String> {
         self.store.flush().map_err(text)?;
-        let (ring_bytes, line_bytes) = (self.disk.size(0) - LOG_OFFSET, LINE as usize);
+        let (log_bytes, line_bytes) = (self.disk.size(0) - LOG_OFFSET, LINE as usize);
         let used = self.disk.visible()[0][LOG_OFFSET..]
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last / line_bytes + 1);
         for _ in 0..random.below(5) {
             let (line, lines) = (random.below(used.max(1)), 1 + random.below(6));
-            let end = ((line + lines) * line_bytes).min(ring_bytes);
+            let end = ((line + lines) * line_bytes).min(log_bytes);
             self.disk.damage(0, LOG_OFFSET + line * line_bytes..LOG_OFFSET + end, |bytes| bytes.fill(0x55));
         }
         self.open()

@@ -9,7 +9,7 @@ use crate::{ClusterId, Incarnation, MemberId, View};
 pub struct Identity {
     /// The member's number.
     pub member: MemberId,
-    /// The lifetime of its store.
+    /// Id of its store. A member that loses its store gets a new one.
     pub incarnation: Incarnation,
 }
 

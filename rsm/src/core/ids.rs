@@ -21,10 +21,10 @@ pub struct Incarnation(pub u128);
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
-/// The place of an entry in the log: the view that ordered it, and the number of its last op.
+/// The position of an entry in the log: the view that ordered it, and the number of its last op.
 /// Viewstamps are ordered by view, then by op.
 ///
-/// Op numbers continue through all views without gaps. The default, (0, 0), is the place before the
+/// Op numbers continue through all views without gaps. The default, (0, 0), is the viewstamp before the
 /// first entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Viewstamp {

@@ -97,7 +97,7 @@ impl SnapshotImage {
 }
 
 impl PartialEq for SnapshotImage {
-    /// Compares the place and the bytes, not how they are divided.
+    /// Compares the viewstamp and the bytes, not how they are divided.
     fn eq(&self, other: &Self) -> bool {
         (self.viewstamp, self.size_bytes(), self.digest()) == (other.viewstamp, other.size_bytes(), other.digest())
             && self.from(0).flatten().eq(other.from(0).flatten())

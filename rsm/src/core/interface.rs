@@ -65,7 +65,7 @@ pub enum Input {
     },
     /// In the mode `ring`: how far the mirror has a copy of this member's log (S14).
     Guarded {
-        /// The member acknowledges nothing above this place. `None` if no mirror is needed.
+        /// The member acknowledges nothing above this viewstamp. `None` if no mirror is needed.
         upto: Option<Viewstamp>,
     },
     /// An operator changes the members (S12). Answered in [`Output::changes`].

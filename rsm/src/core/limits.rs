@@ -2,8 +2,8 @@
 
 /// Maximum number of ops in one entry. Larger batches are not faster.
 pub const BATCH_MAX_OPS: usize = 1024;
-/// An entry takes no more commands when its commands have this size in bytes. This is an eighth of
-/// a frame on the wire. For a small log, the limit is a sixteenth of the log's room.
+/// Maximum size of a batch in bytes, without its last command. This is an eighth of a frame on the
+/// wire. For a small log, the limit is a sixteenth of the log's room.
 pub const BATCH_MAX_BYTES: usize = 512 << 10;
 /// Maximum size of a command in bytes.
 pub const COMMAND_MAX_BYTES: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! The log in memory: the entries after some place, in order.
+//! The log in memory: the entries after some viewstamp, in order.
 //!
 //! An entry is appended only if its `previous` is the last viewstamp of the log. So two logs that
 //! share a viewstamp are the same up to it (see [`Entry`]). The *base* is the viewstamp before the
@@ -32,7 +32,7 @@ struct Held {
 }
 
 impl Log {
-    /// An empty log after this place.
+    /// An empty log after this viewstamp.
     pub(crate) fn starting_after(base: Viewstamp) -> Self {
         Log { base, ..Log::default() }
     }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn floor_is_the_last_place_where_two_logs_may_agree() {
+    fn floor_is_the_last_viewstamp_where_two_logs_may_agree() {
         let mine = log(&[(1, 3), (1, 5), (2, 6), (4, 9)]);
         assert_eq!(mine.floor(at(4, 9)), Some(at(4, 9)));
         assert_eq!(mine.floor(at(3, 12)), Some(at(2, 6)), "entries after view 3 cannot be shared");

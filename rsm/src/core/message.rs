@@ -64,7 +64,7 @@ pub enum Message {
         previous: Viewstamp,
         /// The entries in order. Empty if the primary only asks whether the logs agree.
         entries: Vec<Arc<Entry>>,
-        /// The last committed place.
+        /// The last committed viewstamp.
         commit: Viewstamp,
     },
     /// Acknowledges the primary's log.
@@ -76,20 +76,20 @@ pub enum Message {
         /// The last executed op, and the hash of the state after it.
         executed: (u64, u64),
     },
-    /// The sender's log does not hold the place before the entries of an `Append`.
+    /// The sender's log does not hold the viewstamp before the entries of an `Append`.
     Mismatch {
         /// The view.
         view: u64,
-        /// That place.
+        /// That viewstamp.
         refused: Viewstamp,
-        /// The highest viewstamp in the sender's log that is not above that place.
+        /// The highest viewstamp in the sender's log that is not above that viewstamp.
         have: Viewstamp,
     },
     /// The primary is alive. Sent at every heartbeat interval.
     Heartbeat {
         /// The view.
         view: u64,
-        /// The last committed place.
+        /// The last committed viewstamp.
         commit: Viewstamp,
         /// The primary's health.
         health: Health,
@@ -112,7 +112,7 @@ pub enum Message {
         yes: bool,
         /// The last viewstamp of the sender's log.
         last: Viewstamp,
-        /// The place before the first entry of the sender's log.
+        /// The viewstamp before the first entry of the sender's log.
         log_start: Viewstamp,
         /// The sender is syncing and holds everything up to the barrier, so the next view may list
         /// it as in sync (S7).
@@ -125,11 +125,11 @@ pub enum Message {
         /// The last viewstamp of the sender's log.
         last: Viewstamp,
     },
-    /// The new primary asks for the entries after a place.
+    /// The new primary asks for the entries after a viewstamp.
     Fetch {
         /// The view in which it asks. The answer has an effect only in this view.
         view: u64,
-        /// The last place that the two logs may share.
+        /// The last viewstamp that the two logs may share.
         after: Viewstamp,
     },
     /// The answer to a `Fetch`.
@@ -140,14 +140,14 @@ pub enum Message {
         previous: Viewstamp,
         /// The entries in order.
         entries: Vec<Arc<Entry>>,
-        /// The last place that the sender knows to be committed. It may be above these entries.
+        /// The last viewstamp that the sender knows to be committed. It may be above these entries.
         commit: Viewstamp,
     },
-    /// The answer to a `Fetch` if the sender's log does not hold the place.
+    /// The answer to a `Fetch` if the sender's log does not hold the viewstamp.
     Unmatched {
         /// The view of the request.
         view: u64,
-        /// The highest viewstamp in the sender's log that is not above that place.
+        /// The highest viewstamp in the sender's log that is not above that viewstamp.
         have: Viewstamp,
     },
     /// The receiver needs entries that the sender has released. It can fetch this snapshot instead.
@@ -191,11 +191,11 @@ pub enum Message {
         /// The hash of the majority's state.
         hash: u64,
     },
-    /// Allows a witness to drop its log up to a place (S13).
+    /// Allows a witness to drop its log up to a viewstamp (S13).
     Release {
         /// The view.
         view: u64,
-        /// The last place that may be dropped.
+        /// The last viewstamp that may be dropped.
         upto: Viewstamp,
     },
     /// A witness needs a snapshot, because its log is nearly full and it may drop nothing (S13).
@@ -205,11 +205,11 @@ pub enum Message {
         /// The snapshot must end above this op.
         above: u64,
     },
-    /// A member with a damaged log asks for the entries between two places.
+    /// A member with a damaged log asks for the entries between two viewstamps.
     FetchLost {
-        /// The place before the missing entries.
+        /// The viewstamp before the missing entries.
         after: Viewstamp,
-        /// The last missing place. `None` if the sender does not know how its log ended.
+        /// The last missing viewstamp. `None` if the sender does not know how its log ended.
         upto: Option<Viewstamp>,
     },
     /// The answer to a `FetchLost`.
@@ -219,7 +219,7 @@ pub enum Message {
         /// The viewstamp before the first entry.
         previous: Viewstamp,
         /// The entries in order, at most up to `upto`. Empty if the sender's log does not hold that
-        /// place.
+        /// viewstamp.
         entries: Vec<Arc<Entry>>,
         /// The sender serves as primary, and has contact to a majority without the receiver.
         serves: bool,

@@ -19,14 +19,14 @@
 //!    it serves with a majority without this member. That majority holds everything that was
 //!    committed.
 //!
-//! Members with damage in different places can repair each other, even all at the same time.
+//! Members with damage in different entries can repair each other, even all at the same time.
 //! Nothing is durable before the end, so a crash leaves the damaged store as it was.
 //!
 //! # Special cases
 //!
 //! - *A lost truncation.* A record that removed entries may be lost too. Then the member's own log
 //!   contains entries before the gap that no other log has. So if no member can help, it asks
-//!   again from an earlier place.
+//!   again from an earlier viewstamp.
 //! - *New members.* Another member may report a later view. Then the members of that view are asked
 //!   too. If this member must start as a new incarnation, it asks them to list it. The control
 //!   record does not change.
@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// The store is given up after more than this many successive answers from a serving primary that
-/// did not help. By then, each kind of request was sent, from several places of the log.
+/// did not help. By then, each kind of request was sent, from several viewstamps of the log.
 const USELESS_ANSWERS_MAX: u32 = 12;
 /// Maximum pause between two requests to a member that could not help, in retransmit times. Each
 /// answer may cost it a scan of its log.
@@ -280,7 +280,7 @@ impl Repair {
         viewstamp == self.base || self.entries.get(&viewstamp.op).is_some_and(|entry| entry.viewstamp == viewstamp)
     }
 
-    /// The gaps, each as the place before it and the viewstamp at its end.
+    /// The gaps, each as the viewstamp before it and the viewstamp at its end.
     fn gaps(&self) -> impl Iterator<Item = (Viewstamp, Viewstamp)> {
         let before = std::iter::once(self.base).chain(self.entries.values().map(|entry| entry.viewstamp));
         before.zip(self.entries.values().map(|entry| entry.previous)).filter(|(before, previous)| before != previous)
@@ -291,22 +291,22 @@ impl Repair {
         self.gaps().next()
     }
 
-    /// Entries for another member that repairs its log: those after a place that both logs share.
-    /// This log may have gaps itself, so it may not know whether it shares the place `upto`. If it
+    /// Entries for another member that repairs its log: those after a viewstamp that both logs share.
+    /// This log may have gaps itself, so it may not know whether it shares the viewstamp `upto`. If it
     /// does not, the other member notices that the chain does not reach `upto`.
     fn entries_between(&self, after: Viewstamp, upto: Viewstamp) -> Vec<Arc<Entry>> {
         let mut kept = Vec::new();
         if !self.holds(after) || after.op >= upto.op {
             return kept;
         }
-        let (mut place, mut bytes) = (after, 0);
+        let (mut reached, mut bytes) = (after, 0);
         for entry in self.entries.range(after.op + 1..=upto.op).map(|(_, entry)| entry) {
             bytes += entry.size_bytes();
             let is_too_much = bytes > limits::MESSAGE_MAX_BYTES && !kept.is_empty();
-            if entry.previous != place || entry.viewstamp > upto || is_too_much {
+            if entry.previous != reached || entry.viewstamp > upto || is_too_much {
                 break;
             }
-            place = entry.viewstamp;
+            reached = entry.viewstamp;
             kept.push(Arc::clone(entry));
         }
         kept
@@ -320,17 +320,17 @@ impl Repair {
     }
 
     fn ask_next(&mut self, now: Micros, out: &mut Output) {
-        let first = self.asked.map_or(0, |(place, _)| place + 1);
-        let in_turn = (first..first + self.others.len()).map(|place| place % self.others.len());
-        let pauses = |place: usize| now < self.answers_of(self.others[place]).pauses_until;
-        if let Some(next) = in_turn.into_iter().find(|place| !pauses(*place)) {
+        let first = self.asked.map_or(0, |(index, _)| index + 1);
+        let in_turn = (first..first + self.others.len()).map(|index| index % self.others.len());
+        let pauses = |index: usize| now < self.answers_of(self.others[index]).pauses_until;
+        if let Some(next) = in_turn.into_iter().find(|index| !pauses(*index)) {
             self.ask(now, next, self.question(self.others[next]), out);
         }
     }
 
-    fn ask(&mut self, now: Micros, place: usize, (after, upto): (Viewstamp, Option<Viewstamp>), out: &mut Output) {
-        let Some(to) = self.others.get(place).copied() else { return };
-        self.asked = Some((place, now));
+    fn ask(&mut self, now: Micros, index: usize, (after, upto): (Viewstamp, Option<Viewstamp>), out: &mut Output) {
+        let Some(to) = self.others.get(index).copied() else { return };
+        self.asked = Some((index, now));
         let asked = self.answers_of.entry(to).or_default();
         asked.has_open_request = true;
         asked.pauses_until =
@@ -342,7 +342,7 @@ impl Repair {
         self.answers_of.get(&member).copied().unwrap_or_default()
     }
 
-    /// The next request to this member: entries after one place up to another.
+    /// The next request to this member: entries after one viewstamp up to another.
     fn question(&self, member: MemberId) -> (Viewstamp, Option<Viewstamp>) {
         let Some((after, upto)) = self.gap().filter(|_| !self.end_is_lost) else { return (self.last(), None) };
         let answers = self.answers_of(member).answers;
@@ -351,7 +351,7 @@ impl Repair {
         match answers % 3 {
             // Ask only for the first gap, because the other log may end before the later ones.
             0 => (if is_on_the_way { reached } else { after }, Some(upto)),
-            // A truncation may be lost, see the module documentation. Ask from an earlier place, up
+            // A truncation may be lost, see the module documentation. Ask from an earlier viewstamp, up
             // to the last gap. The distance doubles with each attempt. Then it starts at one entry
             // again, because the other log may not reach back that far.
             1 => {
@@ -416,16 +416,16 @@ impl Repair {
     fn ask_for_more(&mut self, now: Micros, out: &mut Output) {
         if self.gap().is_none() {
             self.verdict = Some(Verdict::Whole(self.changed_entries()));
-        } else if let Some((place, _)) = self.asked {
+        } else if let Some((index, _)) = self.asked {
             let question = match self.chain.last() {
                 Some(entry) => (entry.viewstamp, Some(self.chain_upto)),
-                None => self.question(self.others[place]),
+                None => self.question(self.others[index]),
             };
-            self.ask(now, place, question, out);
+            self.ask(now, index, question, out);
         }
     }
 
-    /// Adds entries to the chain. They must follow the chain, or a place of the log before the
+    /// Adds entries to the chain. They must follow the chain, or a viewstamp of the log before the
     /// first gap. Returns whether they do.
     fn extend_chain(&mut self, previous: Viewstamp, entries: &[Arc<Entry>], upto: Viewstamp) -> bool {
         let Some((after, _)) = self.gap() else { return false };
@@ -438,7 +438,7 @@ impl Repair {
             reached = entry.viewstamp;
         }
         let kept = match self.chain.iter().position(|entry| entry.viewstamp == previous) {
-            Some(place) => place + 1,
+            Some(index) => index + 1,
             None if previous.op <= after.op && self.contains(previous) => 0,
             None => return false,
         };
@@ -447,15 +447,15 @@ impl Repair {
         self.chain_upto = upto;
         // The chain may have passed the end of a later gap. Then it fills that one too.
         let ends: BTreeSet<Viewstamp> = self.gaps().map(|(_, upto)| upto).collect();
-        if let Some(place) = self.chain.iter().rposition(|entry| ends.contains(&entry.viewstamp)) {
-            self.chain.truncate(place + 1);
-            self.close_gap(self.chain[place].viewstamp);
+        if let Some(index) = self.chain.iter().rposition(|entry| ends.contains(&entry.viewstamp)) {
+            self.chain.truncate(index + 1);
+            self.close_gap(self.chain[index].viewstamp);
         }
         true
     }
 
     /// The chain has reached the end of a gap. Replaces everything between the start of the chain
-    /// and that place.
+    /// and that viewstamp.
     fn close_gap(&mut self, upto: Viewstamp) {
         let chain = std::mem::take(&mut self.chain);
         let from = chain.first().map_or(upto, |entry| entry.previous);

@@ -76,7 +76,7 @@ pub enum SlotState {
 pub struct Slot {
     /// The member's number.
     pub member: MemberId,
-    /// The lifetime of its store.
+    /// Id of its store. A member that loses its store gets a new one.
     pub incarnation: Incarnation,
     /// The address at which it listens, for members, clients and people.
     pub address: String,
@@ -218,13 +218,13 @@ impl View {
         change.check()?;
         let member = change.member();
         let mut slots = self.slots.clone();
-        let place = slots.binary_search_by_key(&member, |slot| slot.member);
-        match (change, place) {
+        let index = slots.binary_search_by_key(&member, |slot| slot.member);
+        match (change, index) {
             (Change::Add { .. }, Ok(_)) => return Err(format!("the cluster has a member {member} already")),
             (Change::Remove { .. } | Change::Replace { .. }, Err(_)) => {
                 return Err(format!("the cluster has no member {member}"));
             }
-            (Change::Add { address, kind, .. }, Err(place)) => {
+            (Change::Add { address, kind, .. }, Err(index)) => {
                 if let Some(other) = slots.iter().find(|slot| slot.address == *address) {
                     return Err(format!("member {} has the address {address}", other.member));
                 }
@@ -239,16 +239,16 @@ impl View {
                 }
                 let (address, kind) = (address.clone(), *kind);
                 let incarnation = Incarnation::NONE;
-                slots.insert(place, Slot { member, incarnation, address, kind, standing: SlotState::Learner });
+                slots.insert(index, Slot { member, incarnation, address, kind, standing: SlotState::Learner });
             }
-            (Change::Remove { .. }, Ok(place)) => {
-                slots.remove(place);
+            (Change::Remove { .. }, Ok(index)) => {
+                slots.remove(index);
                 if slots.len() > 1 && mutant::is(Mutant::TwoSlotsInOneView) {
                     slots.remove(usize::from(slots[0].member == self.primary));
                 }
             }
-            (Change::Replace { address, .. }, Ok(place)) => {
-                let slot = &mut slots[place];
+            (Change::Replace { address, .. }, Ok(index)) => {
+                let slot = &mut slots[index];
                 if slot.incarnation == Incarnation::NONE && slot.address == *address {
                     return Err(format!("member {member} is already expected there with an empty store"));
                 }
@@ -499,9 +499,9 @@ mod tests {
     #[test]
     fn s12_a_voter_never_becomes_a_learner() {
         let old = view_of(&[InSync, InSync, InSync, Learner]);
-        for (place, standing, words) in [(3, Syncing, "before it is in sync"), (2, Learner, "loses its vote")] {
+        for (index, standing, words) in [(3, Syncing, "before it is in sync"), (2, Learner, "loses its vote")] {
             let mut new = old.successor(MemberId(1), &[], &[]);
-            new.slots[place].standing = standing;
+            new.slots[index].standing = standing;
             assert!(new.may_follow(&old).expect_err("refused").contains(words));
         }
         let replaced = old.successor(MemberId(1), &[], &[slot(4, 44, Learner)]);

@@ -1,4 +1,4 @@
-//! Places at which a member can be made to die, for tests of fail-over with real processes.
+//! Points in the code at which a member can be made to die, for tests of fail-over with real processes.
 //!
 //! They exist only with the feature `break-points`. Otherwise each check is the constant `false`. A
 //! break point aborts the process, like `kill -9`.
@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A place at which a member dies when the break point is armed. `Partition` disconnects it
+/// A point in the code at which a member dies when the break point is armed. `Partition` disconnects it
 /// instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakPoint {

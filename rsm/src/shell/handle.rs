@@ -97,9 +97,10 @@ impl Handle {
         Replies(refused.map_or_else(Outcome::Refused, |()| Outcome::Waits(answers)), count)
     }
 
-    /// Runs a short function on the replica thread with the application. It must not change
-    /// replicated state. `None` if the member has ended, its queue is full, or the application has
-    /// another type.
+    /// Runs a short function with the application, on the calling thread if the replica is free, and
+    /// otherwise on the replica thread. It must not change replicated state.
+    ///
+    /// Returns `None` if the member has ended, its queue is full, or the application has another type.
     pub async fn visit<A, T>(&self, look: impl FnOnce(&mut A) -> T + Send + 'static) -> Option<T>
     where
         A: Application,

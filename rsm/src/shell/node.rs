@@ -27,13 +27,13 @@ use crate::shell::net::peers::Peers;
 use crate::shell::storage::durability::Durability;
 use crate::shell::storage::epoch_store::EpochStore;
 use crate::shell::storage::format::FormatError;
-use crate::shell::storage::ring_store::{Places, RingStore};
+use crate::shell::storage::ring_store::{RingOptions, RingStore};
 use crate::shell::storage::store::{self, RecordStore};
 use crate::{Application, Kind, MEMBERS_MAX, MemberId, Timing, View};
 
 /// Minimum size of the log. A record of the log may take a quarter of it, and must have room for
 /// the largest batch.
-const RING_MIN_BYTES: u64 = 8 * BATCH_MAX_BYTES as u64;
+const LOG_MIN_BYTES: u64 = 8 * BATCH_MAX_BYTES as u64;
 
 /// Settings of a member.
 #[derive(Clone, Debug)]
@@ -227,8 +227,9 @@ impl Node {
             Durability::Ring => {
                 let peers: Vec<_> = settings.members.iter().map(|(id, at, _)| (*id, at.clone())).collect();
                 let tls = settings.tls.as_ref();
-                let places = Places { dir: data_dir, memory_dir, ring_bytes: *ring_bytes, peers: &peers, tls };
-                let (store, stored) = RingStore::open(&places, *member)?;
+                let ring_options =
+                    RingOptions { dir: data_dir, memory_dir, log_bytes: *ring_bytes, peers: &peers, tls };
+                let (store, stored) = RingStore::open(&ring_options, *member)?;
                 let (log_bytes, pair) = (store.log_bytes(), Some(store.pair()));
                 let opened = Opened { pair, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
                 Node::start_on(opened, began, settings, application, runtime)
@@ -344,8 +345,8 @@ fn check(settings: &NodeSettings) -> Result<(), StartError> {
     if witnesses > (members.len() - 1) / 2 {
         return refuse(format!("{witnesses} of {} members are witnesses: fewer than half may be", members.len()));
     }
-    if settings.ring_bytes < RING_MIN_BYTES {
-        return refuse(format!("the log has {} bytes: it needs at least {RING_MIN_BYTES}", settings.ring_bytes));
+    if settings.ring_bytes < LOG_MIN_BYTES {
+        return refuse(format!("the log has {} bytes: it needs at least {LOG_MIN_BYTES}", settings.ring_bytes));
     }
     if settings.durability == Durability::FullSs && settings.backend != Backend::File {
         return refuse(format!("full-ss needs the file back end, not {}", settings.backend));

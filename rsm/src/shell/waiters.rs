@@ -11,10 +11,10 @@ use tokio::sync::oneshot;
 use super::inbox::{Answered, Changed};
 use crate::{Rejection, Tag};
 
-/// Number of low bits in a tag for the command's place in its group.
-const PLACE_BITS: u32 = 12;
+/// Number of low bits in a tag for the command's index in its group.
+const INDEX_BITS: u32 = 12;
 /// Maximum number of commands in a group.
-pub(super) const SUBMIT_ALL_MAX_COMMANDS: usize = 1 << PLACE_BITS;
+pub(super) const SUBMIT_ALL_MAX_COMMANDS: usize = 1 << INDEX_BITS;
 
 /// All waiting callers.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Waiters {
     /// Adds a caller that changes the members. Returns the tag.
     pub(super) fn change(&mut self, reply: oneshot::Sender<Changed>) -> Tag {
         self.last += 1;
-        let tag = self.last << PLACE_BITS;
+        let tag = self.last << INDEX_BITS;
         self.changes.insert(tag, reply);
         tag
     }
@@ -58,18 +58,18 @@ impl Waiters {
 
     /// Answers a command.
     pub(super) fn answer(&mut self, tag: Tag, answer: Answered) {
-        let number = tag >> PLACE_BITS;
-        let place = (tag & (SUBMIT_ALL_MAX_COMMANDS as u64 - 1)) as usize;
+        let number = tag >> INDEX_BITS;
+        let index = (tag & (SUBMIT_ALL_MAX_COMMANDS as u64 - 1)) as usize;
         let Entry::Occupied(mut waiter) = self.waiters.entry(number) else { return };
         if let Waiter::All { missing: missing @ 2.., answers, .. } = waiter.get_mut() {
             *missing -= 1;
-            answers[place] = answer;
+            answers[index] = answer;
             return;
         }
         match waiter.remove() {
             Waiter::One(reply) => drop(reply.send(answer)),
             Waiter::All { mut answers, reply, .. } => {
-                answers[place] = answer;
+                answers[index] = answer;
                 drop(reply.send(answers));
             }
         }
@@ -78,7 +78,7 @@ impl Waiters {
     fn add(&mut self, waiter: Waiter) -> Tag {
         self.last += 1;
         self.waiters.insert(self.last, waiter);
-        self.last << PLACE_BITS
+        self.last << INDEX_BITS
     }
 }
 

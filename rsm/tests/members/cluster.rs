@@ -85,7 +85,7 @@ pub(crate) struct Cluster {
     pub(crate) memory_dir: PathBuf,
     pub(crate) snapshot_every_bytes: usize,
     /// The log size of new stores.
-    pub(crate) ring_bytes: u64,
+    pub(crate) log_bytes: u64,
     pub(crate) members: BTreeMap<u64, Member>,
 }
 
@@ -124,7 +124,7 @@ impl Cluster {
             durability: Durability::Nvm,
             memory_dir: PathBuf::new(),
             snapshot_every_bytes: 4 << 20,
-            ring_bytes: 16 << 20,
+            log_bytes: 16 << 20,
             members,
         }
     }
@@ -139,7 +139,7 @@ impl Cluster {
         let members = (1..).zip(&self.endpoints).zip(&self.kinds);
         let members = members.map(|((id, at), kind)| (MemberId(id), at.clone(), *kind)).collect();
         NodeSettings {
-            ring_bytes: self.ring_bytes,
+            ring_bytes: self.log_bytes,
             snapshot_every_bytes: self.snapshot_every_bytes,
             backend: self.backend,
             durability: self.durability,

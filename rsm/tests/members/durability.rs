@@ -14,7 +14,7 @@ struct Stage {
 
 impl Stage {
     /// `None` if the mode needs shared memory and this host has none.
-    async fn founded(mode: Durability) -> Option<Stage> {
+    async fn bootstrapped(mode: Durability) -> Option<Stage> {
         let dir = tempfile::tempdir().expect("a directory");
         let shared = Path::new("/dev/shm");
         let memory = match mode {
@@ -62,7 +62,7 @@ impl Stage {
 fn in_every_mode_each_member_may_crash_in_turn() {
     for mode in Durability::ALL {
         run(async {
-            let Some(mut stage) = Stage::founded(mode).await else { return };
+            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
             for (id, words) in (1..=3).zip(2..) {
                 stage.all_in_sync().await;
                 let before = stage.identity(id);
@@ -80,7 +80,7 @@ fn in_every_mode_each_member_may_crash_in_turn() {
 fn in_every_mode_but_epoch_ss_all_processes_may_crash_at_once() {
     for mode in [Durability::Nvm, Durability::FullSs, Durability::Ring] {
         run(async {
-            let Some(mut stage) = Stage::founded(mode).await else { return };
+            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
             let before: Vec<_> = (1..=3).map(|id| stage.identity(id)).collect();
             stage.kill_all().await;
             stage.cluster.start_all().await;
@@ -94,7 +94,7 @@ fn in_every_mode_but_epoch_ss_all_processes_may_crash_at_once() {
 #[test]
 fn a_quick_rolling_restart_in_epoch_ss_loses_nothing() {
     run(async {
-        let Some(mut stage) = Stage::founded(Durability::EpochSs).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(Durability::EpochSs).await else { return };
         for id in 1..=3 {
             stage.cluster.stop(id).await;
             stage.cluster.restart(id).await;
@@ -108,7 +108,7 @@ fn a_quick_rolling_restart_in_epoch_ss_loses_nothing() {
 fn members_that_all_lost_their_memory_do_not_create_a_second_cluster() {
     for mode in [Durability::EpochSs, Durability::Ring] {
         run(async {
-            let Some(mut stage) = Stage::founded(mode).await else { return };
+            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
             let view = status(stage.cluster.handle(1), |status| status.view.is_some()).await.view.clone();
             for id in 1..=3 {
                 stage.kill_with_host(id).await;
@@ -128,7 +128,7 @@ fn members_that_all_lost_their_memory_do_not_create_a_second_cluster() {
 fn a_store_of_one_mode_is_refused_in_another() {
     run(async {
         for (mode, other) in [(Durability::Nvm, Durability::EpochSs), (Durability::EpochSs, Durability::Nvm)] {
-            let Some(mut stage) = Stage::founded(mode).await else { return };
+            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
             match mode.is_volatile() {
                 true => stage.kill_all().await,
                 false => stage.cluster.stop_all().await,

@@ -15,11 +15,11 @@ struct Stage {
 
 impl Stage {
     /// A cluster whose members all have mirrors. `None` if this host has no shared memory.
-    async fn founded(count: u64) -> Option<Stage> {
+    async fn bootstrapped(count: u64) -> Option<Stage> {
         Stage::with_logs_of(count, 16 << 20).await
     }
 
-    async fn with_logs_of(count: u64, ring_bytes: u64) -> Option<Stage> {
+    async fn with_logs_of(count: u64, log_bytes: u64) -> Option<Stage> {
         let shared = Path::new("/dev/shm");
         if !shared.is_dir() {
             eprintln!("SKIPPED: no /dev/shm");
@@ -30,7 +30,7 @@ impl Stage {
         let mut cluster = Cluster::stopped(dir.path(), free_endpoints(count).await);
         cluster.durability = Durability::Ring;
         cluster.memory_dir = memory.path().to_owned();
-        cluster.ring_bytes = ring_bytes;
+        cluster.log_bytes = log_bytes;
         cluster.snapshot_every_bytes = usize::MAX; // as rarely as the log's room allows
         cluster.start_all().await;
         let mut stage = Stage { cluster, words: 0, _dirs: [dir, memory] };
@@ -87,7 +87,7 @@ impl Stage {
 #[test]
 fn after_a_crash_of_its_process_a_member_uses_its_own_memory() {
     run(async {
-        let Some(mut stage) = Stage::founded(3).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         stage.cluster.kill(2).await;
         stage.goes_on().await;
@@ -102,7 +102,7 @@ fn after_a_crash_of_its_process_a_member_uses_its_own_memory() {
 #[test]
 fn after_a_crash_of_its_host_a_member_restores_the_copy_of_its_mirror() {
     run(async {
-        let Some(mut stage) = Stage::founded(3).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         for id in [2, 1] {
             stage.kill_with_host(id).await;
@@ -118,7 +118,7 @@ fn after_a_crash_of_its_host_a_member_restores_the_copy_of_its_mirror() {
 #[test]
 fn a_crash_of_two_hosts_of_three_loses_nothing() {
     run(async {
-        let Some(mut stage) = Stage::founded(3).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = [stage.identity(1), stage.identity(2), stage.identity(3)];
         stage.kill_with_host(2).await;
         stage.kill_with_host(1).await;
@@ -135,7 +135,7 @@ fn a_crash_of_two_hosts_of_three_loses_nothing() {
 #[test]
 fn two_members_of_five_are_restored_at_the_same_time() {
     run(async {
-        let Some(mut stage) = Stage::founded(5).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(5).await else { return };
         let before = stage.in_sync().await;
         stage.kill_with_host(2).await;
         stage.kill_with_host(4).await;
@@ -150,7 +150,7 @@ fn two_members_of_five_are_restored_at_the_same_time() {
 #[test]
 fn a_member_is_restored_with_a_snapshot_and_the_log() {
     run(async {
-        let Some(mut stage) = Stage::founded(3).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let word = "x".repeat(60 << 10);
         for count in 0..120 {
             stage.words += 1;
@@ -170,7 +170,7 @@ fn a_member_is_restored_with_a_snapshot_and_the_log() {
 #[test]
 fn an_incomplete_memory_is_not_used() {
     run(async {
-        let Some(mut stage) = Stage::founded(3).await else { return };
+        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         let memory = stage.cluster.memory_dir.join("2");
         let options = nvm_log::Options { backend: Backend::Shm, ..nvm_log::Options::default() };
@@ -202,7 +202,7 @@ fn a_member_with_less_room_than_its_mirror_starts_as_a_new_incarnation() {
         stage.is_whole().await;
         let before = stage.identity(3);
         stage.kill_with_host(3).await;
-        stage.cluster.ring_bytes = 4 << 20;
+        stage.cluster.log_bytes = 4 << 20;
         stage.cluster.restart(3).await;
         assert_ne!(stage.identity(3), before);
         stage.goes_on().await;

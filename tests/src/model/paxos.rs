@@ -94,7 +94,7 @@ pub enum Act {
 
 /// A node with its medium.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Host {
     who: Sender,
     node: Node<Plan>,
     disk: Durable<Plan>,
@@ -119,73 +119,73 @@ impl PaxosModel {
         ::paxos::mutant::switch_on(self.bounds.mutant);
     }
 
-    fn founding(&self) -> Plan {
+    fn first_plan(&self) -> Plan {
         let acceptors = (1..=self.bounds.nodes as u64).map(|node| (node, incarnation(node, 0))).collect();
         Plan { number: 1, parent: 0, acceptors, tag: 0 }
     }
 
     /// Carries out a node's output. If it contains a write, its messages and facts follow that
     /// write.
-    fn carry_out(&self, place: &mut Place, asked: Asked<Plan>, held: bool, out: &mut Brought) {
+    fn carry_out(&self, host: &mut Host, asked: Asked<Plan>, held: bool, out: &mut Brought) {
         if !asked.persist {
-            return self.let_go(place, asked, out);
+            return self.let_go(host, asked, out);
         }
-        let was_free = place.waiting.is_empty();
-        let write = (place.node.durable().clone(), asked);
-        if place.waiting.contains(&write) {
+        let was_free = host.waiting.is_empty();
+        let write = (host.node.durable().clone(), asked);
+        if host.waiting.contains(&write) {
             return; // the same write is already pending and has the same effects
         }
-        place.waiting.push(write);
-        out.is_beyond |= place.waiting.len() > WAITING_MAX;
+        host.waiting.push(write);
+        out.is_beyond |= host.waiting.len() > WAITING_MAX;
         if held {
             out.cost[HOLDS] += u8::from(was_free);
         } else {
-            while !place.waiting.is_empty() {
-                self.write(place, out);
+            while !host.waiting.is_empty() {
+                self.write(host, out);
             }
         }
     }
 
-    fn write(&self, place: &mut Place, out: &mut Brought) {
-        let (record, asked) = place.waiting.remove(0);
+    fn write(&self, host: &mut Host, out: &mut Brought) {
+        let (record, asked) = host.waiting.remove(0);
         if self.bounds.is_strict {
-            out.violation = out.violation.take().or_else(|| goes_back(&place.disk, &record));
+            out.violation = out.violation.take().or_else(|| goes_back(&host.disk, &record));
         }
-        place.disk = record;
-        self.let_go(place, asked, out);
+        host.disk = record;
+        self.let_go(host, asked, out);
     }
 
-    fn let_go(&self, place: &Place, asked: Asked<Plan>, out: &mut Brought) {
+    fn let_go(&self, host: &Host, asked: Asked<Plan>, out: &mut Brought) {
         for plan in asked.decided {
             out.items.push(Item::Fact(Decided { plan }));
         }
         for (to, message) in asked.send {
             if self.bounds.is_strict {
-                out.violation = out.violation.take().or_else(|| untrue(&place.disk, &message));
+                out.violation = out.violation.take().or_else(|| untrue(&host.disk, &message));
             }
             let beyond = message.place().is_some_and(|(instance, _, ballot)| {
                 instance > self.bounds.instances + 1 || ballot.round > self.bounds.rounds
             });
             out.is_beyond |= beyond;
-            out.items.push(Item::Message { to: to as usize - 1, message: Said { from: place.who, message } });
+            out.items.push(Item::Message { to: to as usize - 1, message: Said { from: host.who, message } });
         }
     }
 
-    fn restart(&self, place: &mut Place) {
-        place.waiting.clear();
-        place.node = Node::new(place.who.node, place.who.incarnation, place.disk.clone());
+    fn restart(&self, host: &mut Host) {
+        host.waiting.clear();
+        host.node = Node::new(host.who.node, host.who.incarnation, host.disk.clone());
     }
 
-    fn propose(&self, place: &mut Place, relists: Option<NodeId>, held: bool, out: &mut Brought) {
-        let last = place.node.last();
-        let (number, parent, tag) = (last.number + 1, last.hash(), place.who.node);
+    fn propose(&self, host: &mut Host, relists: Option<NodeId>, held: bool, out: &mut Brought) {
+        let last = host.node.last();
+        let (number, parent, tag) = (last.number + 1, last.hash(), host.who.node);
         let acceptors = last.acceptors.iter().map(|&(node, listed)| match relists {
             Some(lost) if lost == node => (node, incarnation(node, 1)),
             _ => (node, listed),
         });
         let plan = Plan { number, parent, acceptors: acceptors.collect(), tag };
-        match place.node.propose(plan) {
-            Ok(asked) => self.carry_out(place, asked, held, out),
+        match host.node.propose(plan) {
+            Ok(asked) => self.carry_out(host, asked, held, out),
             Err(_) => out.is_beyond = true,
         }
     }
@@ -229,18 +229,18 @@ fn untrue(disk: &Durable<Plan>, message: &Message<Plan>) -> Option<String> {
 }
 
 impl Protocol for PaxosModel {
-    type Local = Place;
+    type Local = Host;
     type Message = Said;
     type Fact = Decided;
     type Stimulus = Act;
 
-    fn start(&self) -> (Vec<Place>, Vec<Item<Said, Decided>>) {
-        let places = (1..=self.bounds.nodes as u64).map(|node| {
+    fn start(&self) -> (Vec<Host>, Vec<Item<Said, Decided>>) {
+        let hosts = (1..=self.bounds.nodes as u64).map(|node| {
             let who = Sender { node, incarnation: incarnation(node, 0) };
-            let disk = Node::first(self.founding());
-            Place { who, node: Node::new(who.node, who.incarnation, disk.clone()), disk, waiting: Vec::new() }
+            let disk = Node::first(self.first_plan());
+            Host { who, node: Node::new(who.node, who.incarnation, disk.clone()), disk, waiting: Vec::new() }
         });
-        (places.collect(), Vec::new())
+        (hosts.collect(), Vec::new())
     }
 
     fn limits(&self) -> Spent {
@@ -251,22 +251,22 @@ impl Protocol for PaxosModel {
         limits
     }
 
-    fn stimuli(&self, member: usize, place: &Place, spent: &Spent, out: &mut Vec<Choice<Act>>) {
+    fn stimuli(&self, member: usize, host: &Host, spent: &Spent, out: &mut Vec<Choice<Act>>) {
         let mut offer = |stimulus| out.push(Choice { stimulus, helpers: 0 });
-        let disk = place.node.durable();
+        let disk = host.node.durable();
         if member < self.bounds.proposers
             && disk.last.number <= self.bounds.instances
             && disk.highest_round < self.bounds.rounds
         {
             offer(Act::Propose { relists: None });
-            if spent[LOSSES] > 0 && self.bounds.nodes as u64 != place.who.node {
+            if spent[LOSSES] > 0 && self.bounds.nodes as u64 != host.who.node {
                 offer(Act::Propose { relists: Some(self.bounds.nodes as u64) });
             }
         }
-        if !place.waiting.is_empty() {
+        if !host.waiting.is_empty() {
             offer(Act::Write);
         }
-        if spent[CRASHES] < self.bounds.crashes && (!place.waiting.is_empty() || place.node.proposing().is_some()) {
+        if spent[CRASHES] < self.bounds.crashes && (!host.waiting.is_empty() || host.node.proposing().is_some()) {
             offer(Act::Crash);
         }
         // Only the last node can lose its store and be listed again.
@@ -275,31 +275,31 @@ impl Protocol for PaxosModel {
         }
     }
 
-    fn may_hold(&self, _member: usize, place: &Place) -> bool {
-        self.bounds.holds > 0 || !place.waiting.is_empty()
+    fn may_hold(&self, _member: usize, host: &Host) -> bool {
+        self.bounds.holds > 0 || !host.waiting.is_empty()
     }
 
-    fn run(&self, places: &mut [Place], what: Event<'_, Said, Act>, held: bool) -> Brought {
+    fn run(&self, hosts: &mut [Host], what: Event<'_, Said, Act>, held: bool) -> Brought {
         self.switch_on_mutant();
         let mut out = Brought::default();
-        let Some(place) = places.first_mut() else { return out };
-        let held = held || !place.waiting.is_empty();
+        let Some(host) = hosts.first_mut() else { return out };
+        let held = held || !host.waiting.is_empty();
         match what {
             Event::Message(said) => {
-                let asked = place.node.on_message(said.from, said.message.clone());
-                self.carry_out(place, asked, held, &mut out);
+                let asked = host.node.on_message(said.from, said.message.clone());
+                self.carry_out(host, asked, held, &mut out);
             }
-            Event::Own(Act::Propose { relists }) => self.propose(place, relists, held, &mut out),
-            Event::Own(Act::Write) => self.write(place, &mut out),
+            Event::Own(Act::Propose { relists }) => self.propose(host, relists, held, &mut out),
+            Event::Own(Act::Write) => self.write(host, &mut out),
             Event::Own(Act::Crash) => {
                 out.cost[CRASHES] = 1;
-                self.restart(place);
+                self.restart(host);
             }
             Event::Own(Act::LoseStore) => {
                 out.cost[LOSSES] = 1;
-                place.who.incarnation = incarnation(place.who.node, 1);
-                place.disk = Node::first(self.founding());
-                self.restart(place);
+                host.who.incarnation = incarnation(host.who.node, 1);
+                host.disk = Node::first(self.first_plan());
+                self.restart(host);
             }
         }
         out
@@ -308,12 +308,12 @@ impl Protocol for PaxosModel {
     /// A message is dead if its receiver knows that the instance is decided. The receiver would
     /// only answer with the decree, which was already sent to all. If the receiver loses its store
     /// later, the message counts as lost.
-    fn is_dead(&self, place: &Place, said: &Said) -> bool {
+    fn is_dead(&self, host: &Host, said: &Said) -> bool {
         #[cfg(feature = "mutants")]
         if self.bounds.mutant.is_some() {
             return false;
         }
-        let last = place.disk.last.number;
+        let last = host.disk.last.number;
         match &said.message {
             Message::Decided { value } => value.number <= last,
             Message::Fetch { .. } | Message::Refused { .. } => self.bounds.instances > 1,
@@ -328,15 +328,15 @@ impl Protocol for PaxosModel {
         })
     }
 
-    fn describe(&self, place: &Place) -> String {
-        let disk = place.node.durable();
+    fn describe(&self, host: &Host) -> String {
+        let disk = host.node.durable();
         let ballot = |ballot: ::paxos::Ballot| format!("{}.{}", ballot.round, ballot.proposer);
         format!(
             "decree {}, promised {:?}, voted {:?}, {} writes wait",
             disk.last.number,
             disk.promised.map(ballot),
             disk.vote.as_ref().map(|vote| (ballot(vote.ballot), vote.value.tag)),
-            place.waiting.len(),
+            host.waiting.len(),
         )
     }
 }

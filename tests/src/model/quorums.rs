@@ -38,13 +38,13 @@ enum Stage {
     Committed,
 }
 
-/// A slot: its standing, and whether it holds the entry.
-type Place = (SlotState, bool);
+/// A slot: its state, and whether it holds the entry.
+type Holder = (SlotState, bool);
 
 /// A view as far as quorums are concerned. Its slots are sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Row {
-    places: Vec<Place>,
+    holders: Vec<Holder>,
     stage: Stage,
 }
 
@@ -61,7 +61,7 @@ pub struct Found {
 
 /// Visits every row that can be reached from `first` in-sync voters with at most `most` slots.
 pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
-    let start = Row { places: vec![(SlotState::InSync, true); first], stage: Stage::Committed };
+    let start = Row { holders: vec![(SlotState::InSync, true); first], stage: Stage::Committed };
     let mut ways: BTreeMap<String, Option<String>> = BTreeMap::from([(format!("{start:?}"), None)]);
     let mut frontier = VecDeque::from([start]);
     let mut successions = 0;
@@ -100,18 +100,18 @@ fn further(row: &Row, without: Without) -> Vec<Row> {
         // The log is chosen from q reports. At least one of them contains the entry.
         Stage::Decided => vec![Row { stage: Stage::Begun, ..row.clone() }],
         Stage::Begun | Stage::Committed => {
-            let quorum = view_of(&row.places).majority();
-            let counts = |standing: SlotState| match standing {
+            let quorum = view_of(&row.holders).majority();
+            let counts = |state: SlotState| match state {
                 SlotState::InSync => true,
                 SlotState::Syncing => without == Without::InSyncAcks,
                 SlotState::Learner => without == Without::VotersOnly,
             };
-            subsets(row.places.len(), quorum)
-                .filter(|set| picked(&row.places, *set).all(|(standing, _)| counts(standing)))
+            subsets(row.holders.len(), quorum)
+                .filter(|set| picked(&row.holders, *set).all(|(state, _)| counts(state)))
                 .map(|set| {
-                    let holders = row.places.iter().enumerate();
-                    let places = holders.map(|(at, (standing, _))| (*standing, set >> at & 1 == 1)).collect();
-                    sorted(Row { places, stage: Stage::Committed })
+                    let listed = row.holders.iter().enumerate();
+                    let holders = listed.map(|(at, (state, _))| (*state, set >> at & 1 == 1)).collect();
+                    sorted(Row { holders, stage: Stage::Committed })
                 })
                 .collect()
         }
@@ -121,7 +121,7 @@ fn further(row: &Row, without: Without) -> Vec<Row> {
 /// Every view that may follow.
 fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
     let mut found = Vec::new();
-    let previous = view_of(&row.places);
+    let previous = view_of(&row.holders);
     let may_promote = row.stage != Stage::Decided || without == Without::BarrierHeld;
     let may_change_n = row.stage == Stage::Committed || without == Without::CommittedBarrier;
     let mut offer = |slots: Vec<Slot>, holds: &dyn Fn(&Slot) -> bool| {
@@ -132,8 +132,8 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
             let counted = |view: &View| view.voters().map(|slot| slot.member).collect::<Vec<_>>();
             let changes_n = counted(&before) != counted(&next);
             if next.may_follow(&before).is_ok() && (may_change_n || !changes_n) {
-                let places = next.slots.iter().map(|slot| (slot.standing, holds(slot))).collect();
-                found.push(sorted(Row { places, stage: Stage::Decided }));
+                let holders = next.slots.iter().map(|slot| (slot.standing, holds(slot))).collect();
+                found.push(sorted(Row { holders, stage: Stage::Decided }));
                 break;
             }
         }
@@ -141,12 +141,12 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
     // A lost store loses its entry. A promoted member holds what its view started with.
     let held = |slot: &Slot| {
         let at = slot.member.0 as usize - 1;
-        let Some((standing, holds)) = row.places.get(at) else { return false };
+        let Some((state, holds)) = row.holders.get(at) else { return false };
         let same_store = previous.slots[at].incarnation == slot.incarnation;
-        let caught_up = *standing != SlotState::InSync && slot.standing == SlotState::InSync;
+        let caught_up = *state != SlotState::InSync && slot.standing == SlotState::InSync;
         same_store && (*holds || (caught_up && row.stage == Stage::Begun))
     };
-    for fates in 0..3_u32.pow(row.places.len() as u32) {
+    for fates in 0..3_u32.pow(row.holders.len() as u32) {
         let mut slots = previous.slots.clone();
         let mut promotes = false;
         for (at, slot) in slots.iter_mut().enumerate() {
@@ -168,14 +168,14 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
             offer(slots, &held);
         }
     }
-    for gone in 0..row.places.len() {
+    for gone in 0..row.holders.len() {
         let mut slots = previous.slots.clone();
         drop(slots.remove(gone));
         offer(slots, &held);
     }
-    if row.places.len() < most {
+    if row.holders.len() < most {
         let mut slots = previous.slots.clone();
-        slots.push(slot(row.places.len(), SlotState::Learner));
+        slots.push(slot(row.holders.len(), SlotState::Learner));
         offer(slots, &held);
     }
     found
@@ -183,24 +183,24 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
 
 /// Whether each set of q in-sync members includes a holder.
 fn every_quorum_holds(row: &Row) -> bool {
-    let lacking = row.places.iter().filter(|(standing, holds)| *standing == SlotState::InSync && !holds).count();
-    lacking < view_of(&row.places).majority()
+    let lacking = row.holders.iter().filter(|(state, holds)| *state == SlotState::InSync && !holds).count();
+    lacking < view_of(&row.holders).majority()
 }
 
-fn view_of(places: &[Place]) -> View {
-    let slots: Vec<Slot> = places.iter().enumerate().map(|(at, (standing, _))| slot(at, *standing)).collect();
+fn view_of(holders: &[Holder]) -> View {
+    let slots: Vec<Slot> = holders.iter().enumerate().map(|(at, (state, _))| slot(at, *state)).collect();
     let primary = slots.iter().find(|slot| slot.standing == SlotState::InSync).map_or(MemberId(0), |slot| slot.member);
     View { number: 1, parent: 0, cluster: ClusterId(1), primary, slots }
 }
 
-fn slot(at: usize, standing: SlotState) -> Slot {
+fn slot(at: usize, state: SlotState) -> Slot {
     let id = at as u64 + 1;
     let (member, incarnation) = (MemberId(id), Incarnation(id.into()));
-    Slot { member, incarnation, address: format!("m{id}"), kind: Kind::Replica, standing }
+    Slot { member, incarnation, address: format!("m{id}"), kind: Kind::Replica, standing: state }
 }
 
 fn sorted(mut row: Row) -> Row {
-    row.places.sort_by_key(|(standing, holds)| (*standing as u8, *holds));
+    row.holders.sort_by_key(|(state, holds)| (*state as u8, *holds));
     row
 }
 
@@ -208,6 +208,6 @@ fn subsets(of: usize, size: usize) -> impl Iterator<Item = u32> {
     (0..1_u32 << of).filter(move |set| set.count_ones() as usize == size)
 }
 
-fn picked(places: &[Place], set: u32) -> impl Iterator<Item = Place> {
-    places.iter().enumerate().filter(move |(at, _)| set >> at & 1 == 1).map(|(_, place)| *place)
+fn picked(holders: &[Holder], set: u32) -> impl Iterator<Item = Holder> {
+    holders.iter().enumerate().filter(move |(at, _)| set >> at & 1 == 1).map(|(_, holder)| *holder)
 }

@@ -237,22 +237,22 @@ impl<P: Protocol> Search<'_, P> {
     /// Number of the step, or `None` if it changes nothing or exceeds the bounds.
     fn step(&mut self, state: &State, action: Action<P::Stimulus>) -> Option<usize> {
         let step = if let What::Deliver(item) = action.what {
-            let place = (state.locals[action.actor as usize], item, action.is_held);
-            match self.deliveries.get(&place) {
+            let key = (state.locals[action.actor as usize], item, action.is_held);
+            match self.deliveries.get(&key) {
                 Some(known) => *known,
                 None => {
                     let step = self.run(state, action);
-                    self.deliveries.insert(place, step);
+                    self.deliveries.insert(key, step);
                     step
                 }
             }
         } else {
-            let place = (action, members_of(action).map(|member| state.locals[member]).collect());
-            match self.strokes.get(&place) {
+            let key = (action, members_of(action).map(|member| state.locals[member]).collect());
+            match self.strokes.get(&key) {
                 Some(known) => *known,
                 None => {
                     let step = self.run(state, action);
-                    self.strokes.insert(place, step);
+                    self.strokes.insert(key, step);
                     step
                 }
             }

@@ -25,9 +25,9 @@ impl Plan {
             Plan::draw(dice, seed, &Options { members: Some(3), workload, durability, ..Options::default() });
         (plan.spares, plan.witness, plan.timing) = (0, (false, false), Timing::default());
         (plan.faults, plan.fault_every_us) = (vec![Fault::HangPrimary], (HALF_US, HALF_US));
-        (plan.unsafe_us, plan.founded_in_peace, plan.majority_first) = (2 * HALF_US - 1, true, false);
+        (plan.unsafe_us, plan.bootstraps_in_peace, plan.majority_first) = (2 * HALF_US - 1, true, false);
         (plan.snapshot_every_bytes, plan.part_bytes) = (256 << 10, 64 << 10);
-        plan.log_capacity_bytes = plan.medium.make_ring(4 << 20);
+        plan.log_capacity_bytes = plan.medium.choose_log_size(4 << 20);
         (plan.network.delay_us, plan.network.loss, plan.network.late) = (QUICK_US, 0, 0);
         (plan.store.flush_us, plan.store.report_us) = (QUICK_US, QUICK_US);
         (plan.store.crash_at_flush, plan.store.crash_in_output, plan.medium.crash_in_flush) = (0, 0, 0);

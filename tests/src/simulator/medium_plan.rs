@@ -52,7 +52,7 @@ pub(crate) struct MediumPlan {
     pub(crate) unit_bytes: usize,
     /// The flush mark is flushed at once, so that damage never looks like a torn end of the log.
     pub(crate) flush_mark_is_sync: bool,
-    pub(crate) ring_bytes: u64,
+    pub(crate) log_bytes: u64,
     /// Probability that the machine dies with its process.
     pub(crate) machine_dies: u64,
     /// Probability of a crash during a flush.
@@ -68,7 +68,7 @@ pub(crate) struct MediumPlan {
 }
 
 /// Smallest and largest log buffer in bytes. It is small, so that it fills up soon.
-const RING_BYTES: (usize, usize) = (64 << 10, 256 << 10);
+const LOG_BYTES: (usize, usize) = (64 << 10, 256 << 10);
 const LATER_FAULTS: [Fault; 6] =
     [Fault::Damage, Fault::StoreFails, Fault::RollingRestart, Fault::LongPause, Fault::Suspend, Fault::ClockJump];
 
@@ -94,7 +94,7 @@ impl MediumPlan {
             durability,
             unit_bytes: *dice.pick(units),
             flush_mark_is_sync: dice.chance(300_000),
-            ring_bytes: RING_BYTES.0 as u64,
+            log_bytes: LOG_BYTES.0 as u64,
             machine_dies: *dice.pick(&[0, 300_000, 800_000]),
             crash_in_flush: if dice.chance(500_000) { dice.spread((300, 20_000)) } else { 0 },
             interrupt: *dice.pick(&[0, 100_000, 400_000]),
@@ -105,9 +105,9 @@ impl MediumPlan {
     }
 
     /// Sets the size of the log buffer to about this many bytes. Returns the real size.
-    pub(crate) fn make_ring(&mut self, about_bytes: usize) -> usize {
-        let bytes = about_bytes.next_multiple_of(4096).clamp(RING_BYTES.0, RING_BYTES.1);
-        self.ring_bytes = bytes as u64;
+    pub(crate) fn choose_log_size(&mut self, about_bytes: usize) -> usize {
+        let bytes = about_bytes.next_multiple_of(4096).clamp(LOG_BYTES.0, LOG_BYTES.1);
+        self.log_bytes = bytes as u64;
         bytes
     }
 
@@ -140,7 +140,7 @@ impl MediumPlan {
             durability: Durability::Durable,
             unit_bytes: 512,
             flush_mark_is_sync: false,
-            ring_bytes: RING_BYTES.0 as u64,
+            log_bytes: LOG_BYTES.0 as u64,
             machine_dies: 0,
             crash_in_flush: 0,
             interrupt: 0,

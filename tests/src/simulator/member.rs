@@ -110,14 +110,14 @@ impl Member {
     pub(crate) fn start(
         &mut self,
         plan: &Plan,
-        founding: &Bootstrap,
+        bootstrap: &Bootstrap,
         dice: &mut Dice,
         run: Run,
         now: u64,
     ) -> Result<(), String> {
         let index = (self.store.identity.member.0 - 1) as usize;
         let settings = Settings {
-            founding: founding.clone(),
+            founding: bootstrap.clone(),
             address: address_of(index),
             timing: plan.timing,
             snapshot_every_bytes: plan.snapshot_every_bytes,

@@ -36,8 +36,8 @@ impl World {
         if self.plan.workload == Workload::Locks {
             self.begin_locks();
         }
-        if self.plan.founded_in_peace {
-            self.expect("a founded cluster serves", |world| world.invariants.has_served())?;
+        if self.plan.bootstraps_in_peace {
+            self.expect("a new cluster serves", |world| world.invariants.has_served())?;
         }
         self.unsafe_now = true;
         self.set_slowness(self.plan.slowness);

@@ -165,7 +165,7 @@ pub(crate) struct Plan {
     /// Duration of the first half in µs.
     pub(crate) unsafe_us: u64,
     /// No fault happens before a primary serves.
-    pub(crate) founded_in_peace: bool,
+    pub(crate) bootstraps_in_peace: bool,
     pub(crate) timing: Timing,
     pub(crate) snapshot_every_bytes: usize,
     pub(crate) log_capacity_bytes: usize,
@@ -206,9 +206,9 @@ impl Plan {
 
     /// Kind of member on a machine.
     pub(crate) fn kind_of(&self, index: usize) -> Kind {
-        let (founder, spare) = self.witness;
+        let (initial, spare) = self.witness;
         let is_witness =
-            (founder && index + 1 == self.members) || (spare && index + 1 == self.machines() && self.spares > 0);
+            (initial && index + 1 == self.members) || (spare && index + 1 == self.machines() && self.spares > 0);
         if is_witness { Kind::Witness } else { Kind::Replica }
     }
 
@@ -230,7 +230,7 @@ impl Plan {
             witness: (false, false),
             clients: dice.between((1, 5)) as usize,
             unsafe_us: dice.between((2_000_000, 12_000_000)),
-            founded_in_peace: dice.chance(700_000),
+            bootstraps_in_peace: dice.chance(700_000),
             timing: Self::draw_timing(dice),
             snapshot_every_bytes,
             log_capacity_bytes: snapshot_every_bytes * dice.between((6, 20)) as usize,
@@ -249,7 +249,7 @@ impl Plan {
             majority_first: dice.chance(500_000),
             slowness: None,
         };
-        plan.log_capacity_bytes = plan.medium.make_ring(plan.log_capacity_bytes);
+        plan.log_capacity_bytes = plan.medium.choose_log_size(plan.log_capacity_bytes);
         plan.faults.extend(MediumPlan::draw_faults(&mut media));
         plan.faults.extend(MediumPlan::draw_late_faults(seed, options.damage_many));
         if later.chance(300_000) {

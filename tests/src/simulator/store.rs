@@ -139,7 +139,7 @@ impl Store {
             Durability::Durable | Durability::Process => Backend::File,
         };
         let witness = if plan.flush_mark_is_sync { FlushMarkMode::Sync } else { FlushMarkMode::Lazy };
-        let options = nvm_log::Options { backend, ring_bytes: plan.ring_bytes, witness, ..nvm_log::Options::default() };
+        let options = nvm_log::Options { backend, ring_bytes: plan.log_bytes, witness, ..nvm_log::Options::default() };
         let disk = SimDisk::forgetful(plan.unit_bytes);
         disk.set_boot_id([1; 16]);
         disk.set_gathers(plan.unit_bytes >= SECTOR_BYTES);

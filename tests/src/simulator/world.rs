@@ -122,7 +122,7 @@ pub(crate) struct World {
     pub(crate) answers_ok: u64,
     pub(crate) invariants: Invariants,
     pub(crate) trace: Trace,
-    founding: Bootstrap,
+    bootstrap: Bootstrap,
     /// The known bug that was put back.
     pub(crate) mutation: Mutation,
     /// Faults may happen.
@@ -159,7 +159,7 @@ impl World {
         let mut invariants = Invariants::new(Ledger::new(&plan));
         invariants.locks.rate_max = plan.clock_rate.1;
         World {
-            founding: Bootstrap { name: "simulated".into(), members: listed.collect(), mode: "durable".into() },
+            bootstrap: Bootstrap { name: "simulated".into(), members: listed.collect(), mode: "durable".into() },
             network: Network::new(plan.machines(), plan.network.clone()),
             asking: Asking { clients, ..Asking::default() },
             locks,
@@ -260,17 +260,17 @@ impl World {
     /// Configuration of a starting process. If its store is empty, the operator has listed the current
     /// members.
     pub(crate) fn configuration(&self, index: usize) -> Bootstrap {
-        let mut founding = self.founding.clone();
+        let mut bootstrap = self.bootstrap.clone();
         if self.members[index].store.durable.view() == 0
             && let Some(view) = self.invariants.last_view()
         {
-            founding.members = view.slots.iter().map(|slot| (slot.member, slot.address.clone(), slot.kind)).collect();
+            bootstrap.members = view.slots.iter().map(|slot| (slot.member, slot.address.clone(), slot.kind)).collect();
         }
         let own = MemberId(index as u64 + 1);
-        if let Err(place) = founding.members.binary_search_by_key(&own, |(member, ..)| *member) {
-            founding.members.insert(place, (own, address_of(index), self.plan.kind_of(index)));
+        if let Err(position) = bootstrap.members.binary_search_by_key(&own, |(member, ..)| *member) {
+            bootstrap.members.insert(position, (own, address_of(index), self.plan.kind_of(index)));
         }
-        founding
+        bootstrap
     }
 
     pub(crate) fn is_running(&self, index: usize, run: Run) -> bool {
@@ -318,12 +318,12 @@ impl World {
             self.begin_repair(index, self.runs);
             return Ok(());
         }
-        let founding = self.configuration(index);
+        let bootstrap = self.configuration(index);
         let member = &mut self.members[index];
         self.runs += 1;
         let run = self.runs;
         member
-            .start(&self.plan, &founding, &mut self.dice, run, self.now)
+            .start(&self.plan, &bootstrap, &mut self.dice, run, self.now)
             .map_err(|line| Violation::new("a core starts from its own store", line))?;
         let identity = member.store.identity;
         let last = member.store.durable.last();

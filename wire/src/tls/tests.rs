@@ -337,7 +337,7 @@ fn a_member_certificate_needs_both_uses_and_the_error_names_the_missing_one() {
 }
 
 #[test]
-fn a_chain_that_does_not_begin_with_the_own_certificate_is_refused_with_its_place() {
+fn a_chain_that_does_not_begin_with_the_own_certificate_is_refused_with_its_position() {
     let ca = ca("ours");
     let dir = tempfile::tempdir().expect("a directory");
     let (certificate, key) = ca.member(1);

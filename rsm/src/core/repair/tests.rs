@@ -287,7 +287,7 @@ fn an_answer_that_ends_after_the_first_gap_fills_it() {
     let nine = nine();
     let mut repair = repair(damaged(1, without(&without(&nine, 8..=8), 4..=4), 8));
     asked(&mut repair, 0);
-    // Asks from an earlier place, over both gaps. The other member has lost op 7.
+    // Asks from an earlier viewstamp, over both gaps. The other member has lost op 7.
     told(&mut repair, 2, kept(at(1, 8), at(1, 2), &nine[2..6], false));
     assert_eq!(repair.gap(), Some((at(1, 7), at(1, 8))));
     told(&mut repair, 2, kept(at(1, 8), at(1, 7), &nine[7..8], false));
@@ -373,7 +373,7 @@ fn from_whole(log: &[Entry], after: Viewstamp, upto: Viewstamp, most: usize) -> 
 }
 
 #[test]
-fn a_repair_asks_from_an_earlier_place_if_the_logs_differ_before_the_gap() {
+fn a_repair_asks_from_an_earlier_viewstamp_if_the_logs_differ_before_the_gap() {
     // A lost record had replaced 4 to 6 of view 2 by 4 and 5 of view 1.
     let new = log(&[at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(1, 5), at(3, 6), at(3, 7)]);
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);
@@ -392,7 +392,7 @@ fn a_gap_in_truncated_entries_is_filled_with_the_next_gap() {
 
 #[test]
 fn duplicate_answers_count_once() {
-    // As in the test of a repair that asks from an earlier place, but the member that can help is
+    // As in the test of a repair that asks from an earlier viewstamp, but the member that can help is
     // the primary.
     let new = log(&[at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(1, 5), at(3, 6), at(3, 7)]);
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);

@@ -70,11 +70,11 @@ impl<M: StateMachine> Replica<M> {
         }
         let own = self.settings.founding.clone();
         self.send(from.member, Message::Standing(own), out);
-        self.on_standing(now, from, theirs, out);
+        self.on_configuration(now, from, theirs, out);
     }
 
     /// Handles the configuration of a member that knows no view either.
-    pub(super) fn on_standing(&mut self, now: Micros, from: Identity, theirs: Bootstrap, out: &mut Output) {
+    pub(super) fn on_configuration(&mut self, now: Micros, from: Identity, theirs: Bootstrap, out: &mut Output) {
         let Role::Bootstrapping(bootstrap) = &mut self.role else { return };
         bootstrap.configurations.insert(from.member, (from.incarnation, theirs));
         self.bootstrap_if_all_agree(now, out);
@@ -137,7 +137,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Stores the proposed view 1. It replaces an earlier proposal.
-    pub(super) fn on_found(&mut self, from: Identity, view: View, out: &mut Output) {
+    pub(super) fn on_first_view(&mut self, from: Identity, view: View, out: &mut Output) {
         if self.view().is_some() {
             return self.send_last_view(from.member, out);
         }
@@ -162,7 +162,7 @@ impl<M: StateMachine> Replica<M> {
         self.send_after(self.records.last(), from.member, Message::FoundStored { hash }, out);
     }
 
-    pub(super) fn on_found_stored(&mut self, now: Micros, from: Identity, hash: u64, out: &mut Output) {
+    pub(super) fn on_first_view_stored(&mut self, now: Micros, from: Identity, hash: u64, out: &mut Output) {
         let Role::Bootstrapping(Bootstrapper { proposal: Some((view, _, stored)), .. }) = &mut self.role else {
             return;
         };

@@ -20,12 +20,12 @@ pub(super) fn committed(
     } else if mutant::is(Mutant::LearnerCounts) {
         SlotState::Learner
     } else if mutant::is(Mutant::ExecutesAlone) {
-        return Some(acknowledged(view.primary)).filter(|place| *place >= barrier);
+        return Some(acknowledged(view.primary)).filter(|viewstamp| *viewstamp >= barrier);
     } else {
         return rules::committed(view, barrier, acknowledged);
     };
     let counted = view.slots.iter().filter(|slot| slot.standing == SlotState::InSync || slot.standing == also_counts);
-    reached_by(view.majority(), counted.map(|slot| acknowledged(slot.member))).filter(|place| *place >= barrier)
+    reached_by(view.majority(), counted.map(|slot| acknowledged(slot.member))).filter(|viewstamp| *viewstamp >= barrier)
 }
 
 pub(super) fn chosen_log(

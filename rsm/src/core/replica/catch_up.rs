@@ -1,4 +1,4 @@
-//! How a member that is behind catches up: it gets the entries after the place where the logs
+//! How a member that is behind catches up: it gets the entries after the viewstamp where the logs
 //! agree, or a snapshot and the entries after it, whichever is shorter.
 //!
 //! The receiver asks for a snapshot piece by piece, so other messages are handled in between.
@@ -65,8 +65,8 @@ impl Transfer {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Handles a mismatch: the member's log differs from this one below the place that was sent.
-    /// Continues from the highest place where the logs may agree.
+    /// Handles a mismatch: the member's log differs from this one below the viewstamp that was sent.
+    /// Continues from the highest viewstamp where the logs may agree.
     pub(super) fn on_mismatch(
         &mut self,
         now: Micros,
@@ -75,7 +75,7 @@ impl<M: StateMachine> Replica<M> {
         have: Viewstamp,
         out: &mut Output,
     ) {
-        let place = self.log.floor(have);
+        let shared = self.log.floor(have);
         let Role::Primary(primary) = &mut self.role else { return };
         let barrier = primary.barrier();
         let Some(progress) = primary.progress.get_mut(&from) else { return };
@@ -88,16 +88,16 @@ impl<M: StateMachine> Replica<M> {
         if progress.acked >= refused || progress.probe.is_some_and(|probe| refused > probe) {
             return; // The mismatch is about a message from before the last attempt.
         }
-        let place = place.map(|place| place.max(progress.acked));
+        let shared = shared.map(|shared| shared.max(progress.acked));
         progress.outstanding.clear();
         progress.moved_at = now;
-        match place {
-            Some(place) if place < refused && !is_shorter(self.snapshots.newest(), &self.log, place) => {
-                progress.probe = Some(place);
-                progress.sent = place;
+        match shared {
+            Some(shared) if shared < refused && !is_shorter(self.snapshots.newest(), &self.log, shared) => {
+                progress.probe = Some(shared);
+                progress.sent = shared;
                 self.send_appends(now, out);
             }
-            Some(place) if place >= refused => {}
+            Some(shared) if shared >= refused => {}
             _ => {
                 progress.probe = Some(have);
                 progress.sent = have;
@@ -312,7 +312,7 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// Whether the snapshot is smaller than the part of the log from this place to the snapshot's end.
-pub(super) fn is_shorter(snapshot: Option<&Arc<SnapshotImage>>, log: &Log, place: Viewstamp) -> bool {
-    snapshot.is_some_and(|image| log.bytes_between(place.op, image.viewstamp.op) > image.size_bytes())
+/// Whether the snapshot is smaller than the part of the log from this viewstamp to the snapshot's end.
+pub(super) fn is_shorter(snapshot: Option<&Arc<SnapshotImage>>, log: &Log, viewstamp: Viewstamp) -> bool {
+    snapshot.is_some_and(|image| log.bytes_between(viewstamp.op, image.viewstamp.op) > image.size_bytes())
 }

@@ -10,7 +10,7 @@
 //!   damaged store only if a majority serves without it.
 //! - *A running member has its log and snapshot in memory.* So it can store damaged parts again,
 //!   and no promise is in doubt. If the damaged part of the log is released already, the next
-//!   snapshot frees its place.
+//!   snapshot frees its room.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ impl<M: StateMachine> Replica<M> {
     /// Stores a damaged part of the log or the snapshot again.
     pub(super) fn on_damaged(&mut self, damage: Damage, out: &mut Output) {
         match damage {
-            // The next snapshot frees the damaged place.
+            // The next snapshot frees the damaged part.
             Damage::Log { op } if op <= self.log.base().op => {
                 self.want_snapshot();
             }

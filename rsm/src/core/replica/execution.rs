@@ -81,8 +81,8 @@ impl<M: StateMachine> State<M> {
     }
 
     /// Notes how far a witness has dropped its log.
-    pub(super) fn mark(&mut self, place: Viewstamp) {
-        self.executed = place;
+    pub(super) fn mark(&mut self, viewstamp: Viewstamp) {
+        self.executed = viewstamp;
     }
 
     #[cfg(any(test, feature = "model"))]

@@ -202,9 +202,9 @@ impl<M: StateMachine> Replica<M> {
         match message {
             Message::Paxos(message) => self.on_paxos(now, from, message, out),
             Message::Ask(theirs) => self.on_ask(now, from, theirs, out),
-            Message::Standing(theirs) => self.on_standing(now, from, theirs, out),
-            Message::Found { view } => self.on_found(from, view, out),
-            Message::FoundStored { hash } => self.on_found_stored(now, from, hash, out),
+            Message::Standing(theirs) => self.on_configuration(now, from, theirs, out),
+            Message::Found { view } => self.on_first_view(from, view, out),
+            Message::FoundStored { hash } => self.on_first_view_stored(now, from, hash, out),
             Message::Join { address, kind } => self.on_join(now, from, address, kind, out),
             Message::JoinRefused { reason } => self.on_join_refused(reason),
             message => self.on_view_message(now, from, message, out),
@@ -318,7 +318,7 @@ impl<M: StateMachine> Replica<M> {
         self.settings.timing = timing;
     }
 
-    /// The last place up to which this member's log is durable.
+    /// The last viewstamp up to which this member's log is durable.
     pub fn stored(&self) -> Viewstamp {
         self.log.durable()
     }
@@ -410,7 +410,7 @@ impl<M: StateMachine> Replica<M> {
         self.log.last().op - self.log.commit().op
     }
 
-    /// The last place of the log that is known to be committed.
+    /// The last viewstamp of the log that is known to be committed.
     pub fn commit(&self) -> Viewstamp {
         self.log.commit()
     }

@@ -4,8 +4,8 @@
 //! # Why it is safe
 //!
 //! - *An acknowledgement is true* (S3). A backup acknowledges its log only as far as it is durable
-//!   and verified. It is verified up to a place if an `Append` message of this view showed that the
-//!   primary's log is the same up to there. Entries above that place may be left over from an older
+//!   and verified. It is verified up to a viewstamp if an `Append` message of this view showed that the
+//!   primary's log is the same up to there. Entries above that viewstamp may be left over from an older
 //!   view, and the primary must not count them.
 //! - *A commit is final* (S3). [`advance_commit`](Replica::advance_commit) applies the commit rule.
 //!   Acknowledgements of syncing members and learners do not count for it.
@@ -229,11 +229,11 @@ impl<M: StateMachine> Replica<M> {
         self.acknowledge(out);
     }
 
-    /// Adds entries that follow a place of this log. It skips those that the log holds, removes the
+    /// Adds entries that follow a viewstamp of this log. It skips those that the log holds, removes the
     /// rest of the log at the first difference, and appends while there is room. The primary sends
     /// the others again.
     ///
-    /// Returns the last place up to which the log is the same as the sender's. `None` if the
+    /// Returns the last viewstamp up to which the log is the same as the sender's. `None` if the
     /// entries do not fit together or contradict an executed entry.
     pub(super) fn take_entries(
         &mut self,
@@ -266,9 +266,9 @@ impl<M: StateMachine> Replica<M> {
         Some(reached)
     }
 
-    /// Removes the entries above a place, because the primary's log has others there.
-    fn cut_after(&mut self, place: Viewstamp, conflicting: Viewstamp, out: &mut Output) -> Option<()> {
-        if place.op < self.state.executed().op {
+    /// Removes the entries above a viewstamp, because the primary's log has others there.
+    fn cut_after(&mut self, viewstamp: Viewstamp, conflicting: Viewstamp, out: &mut Output) -> Option<()> {
+        if viewstamp.op < self.state.executed().op {
             self.fail(
                 format!(
                     "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops",
@@ -278,8 +278,8 @@ impl<M: StateMachine> Replica<M> {
             );
             return None;
         }
-        self.log.truncate_after(place);
-        self.persist(Record::TruncateAfter { op: place.op }, out);
+        self.log.truncate_after(viewstamp);
+        self.persist(Record::TruncateAfter { op: viewstamp.op }, out);
         Some(())
     }
 
@@ -342,8 +342,8 @@ impl<M: StateMachine> Replica<M> {
         self.compare_with_backup(now, from, executed);
     }
 
-    /// The last place that a member has acknowledged in this view. For this member itself, the last
-    /// place that it holds.
+    /// The last viewstamp that a member has acknowledged in this view. For this member itself, the last
+    /// viewstamp that it holds.
     pub(super) fn acknowledged_by(&self, member: MemberId) -> Viewstamp {
         match &self.role {
             _ if member == self.identity.member => self.log.held(),
@@ -374,7 +374,7 @@ impl<M: StateMachine> Replica<M> {
         self.learn(commit.min(verified), out);
     }
 
-    /// Executes the log up to a committed place.
+    /// Executes the log up to a committed viewstamp.
     pub(super) fn learn(&mut self, known: Viewstamp, out: &mut Output) {
         if known > self.log.commit() && self.log.contains(known) {
             self.log.commit_upto(known);

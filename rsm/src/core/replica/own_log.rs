@@ -59,12 +59,12 @@ impl OwnLog {
         self.commit
     }
 
-    /// The last place that this member may claim to hold (S14).
+    /// The last viewstamp that this member may claim to hold (S14).
     pub(super) fn held(&self) -> Viewstamp {
         rule::held(&self.entries, self.durable, self.mirrored)
     }
 
-    /// The last place that this member may acknowledge (S3).
+    /// The last viewstamp that this member may acknowledge (S3).
     pub(super) fn acknowledgeable(&self) -> Viewstamp {
         rule::acknowledgeable(self.verified, self.held())
     }
@@ -79,11 +79,11 @@ impl OwnLog {
         self.entries.append(entry);
     }
 
-    /// Drops all entries above a place of the log.
-    pub(super) fn truncate_after(&mut self, place: Viewstamp) {
-        self.entries.truncate_after(place);
-        self.unflushed.retain(|(_, viewstamp)| viewstamp.op <= place.op);
-        self.durable = self.durable.min(place);
+    /// Drops all entries above a viewstamp of the log.
+    pub(super) fn truncate_after(&mut self, last: Viewstamp) {
+        self.entries.truncate_after(last);
+        self.unflushed.retain(|(_, viewstamp)| viewstamp.op <= last.op);
+        self.durable = self.durable.min(last);
     }
 
     pub(super) fn on_durable(&mut self, number: RecordNumber) {
@@ -106,8 +106,8 @@ impl OwnLog {
         self.verified = self.verified.max(upto);
     }
 
-    pub(super) fn commit_upto(&mut self, place: Viewstamp) {
-        self.commit = self.commit.max(place);
+    pub(super) fn commit_upto(&mut self, last: Viewstamp) {
+        self.commit = self.commit.max(last);
     }
 
     /// A snapshot of another member replaces the log up to `snapshot`, in the record with this

@@ -64,7 +64,7 @@ pub(super) struct Backup {
     pub(super) silent: bool,
     /// When this member last sent its report.
     pub(super) reported_at: Micros,
-    /// The last place that was acknowledged in this view.
+    /// The last viewstamp that was acknowledged in this view.
     pub(super) acknowledged: Viewstamp,
 }
 
@@ -138,7 +138,7 @@ pub(super) enum Phase {
         from: MemberId,
         /// Its last viewstamp.
         target: Viewstamp,
-        /// Entries after this place were last asked for.
+        /// Entries after this viewstamp were last asked for.
         after: Viewstamp,
         /// When they were asked for.
         asked_at: Micros,
@@ -150,12 +150,12 @@ pub(super) enum Phase {
 /// What the primary knows about another member in this view.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    /// The last place that the member has acknowledged in this view.
+    /// The last viewstamp that the member has acknowledged in this view.
     pub(super) acked: Viewstamp,
-    /// The last place that was sent to it.
+    /// The last viewstamp that was sent to it.
     pub(super) sent: Viewstamp,
-    /// After a mismatch, the place from which entries were sent again. Mismatches about later
-    /// places are outdated.
+    /// After a mismatch, the viewstamp from which entries were sent again. Mismatches about later
+    /// viewstamps are outdated.
     pub(super) probe: Option<Viewstamp>,
     /// Time until which the member is busy with a snapshot and gets no entries.
     pub(super) fetches_until: Micros,
@@ -168,7 +168,7 @@ pub(super) struct Progress {
     pub(super) backoff: Backoff,
     /// When it was last heard.
     pub(super) heard_at: Micros,
-    /// The place from which entries were first sent. Until the member acknowledges something, they
+    /// The viewstamp from which entries were first sent. Until the member acknowledges something, they
     /// are sent from here again.
     pub(super) start: Viewstamp,
 }

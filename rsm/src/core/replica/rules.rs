@@ -18,7 +18,7 @@ pub(super) fn reached_by<T: Ord>(quorum: usize, values: impl Iterator<Item = T>)
     values.into_iter().nth(quorum - 1)
 }
 
-/// S3: the last committed place of the log.
+/// S3: the last committed viewstamp of the log.
 ///
 /// An entry is committed when a majority of all voters hold it. Only in-sync members count, and only
 /// with what they acknowledged in this view. Nothing is committed before the view's barrier is.
@@ -28,7 +28,7 @@ pub(super) fn committed(
     acknowledged: impl Fn(MemberId) -> Viewstamp,
 ) -> Option<Viewstamp> {
     let held = view.in_sync().map(|slot| acknowledged(slot.member));
-    reached_by(view.majority(), held).filter(|place| *place >= barrier)
+    reached_by(view.majority(), held).filter(|viewstamp| *viewstamp >= barrier)
 }
 
 /// S4: the log from which a view starts: the member that holds it and its last viewstamp.
@@ -61,13 +61,13 @@ pub(super) fn highest<'a>(
     reports.max_by_key(|(_, last)| **last).map(|(member, last)| (*member, *last))
 }
 
-/// S3: the last place that a member may acknowledge: it holds the log up to there, and `verified`
-/// says that this part is the same as the primary's log of this view.
+/// S3: the highest viewstamp that a member may acknowledge. It stores its log up to `held`, and that
+/// log is the same as the primary's up to `verified`.
 pub(super) fn acknowledgeable(verified: Viewstamp, held: Viewstamp) -> Viewstamp {
     verified.min(held)
 }
 
-/// S14: the last place that a member may claim to hold. Its own log is durable up to there. In the
+/// S14: the last viewstamp that a member may claim to hold. Its own log is durable up to there. In the
 /// mode `ring`, its mirror must hold this part too. `mirrored` is the end of the mirror's copy.
 pub(super) fn held(log: &Log, durable: Viewstamp, mirrored: Option<Viewstamp>) -> Viewstamp {
     match mirrored {
@@ -76,7 +76,7 @@ pub(super) fn held(log: &Log, durable: Viewstamp, mirrored: Option<Viewstamp>) -
     }
 }
 
-/// S13: the last place up to which a witness may drop its log. Enough replicas hold the log up to
+/// S13: the last viewstamp up to which a witness may drop its log. Enough replicas hold the log up to
 /// there, so every majority includes one of them.
 ///
 /// `None` while a voting replica is not in sync. Its store was lost, and the new store may need the
@@ -107,18 +107,18 @@ mod tests {
     }
 
     fn view(members: &[(Kind, SlotState)]) -> View {
-        let slots = (1..).zip(members).map(|(id, (kind, standing))| Slot {
+        let slots = (1..).zip(members).map(|(id, (kind, state))| Slot {
             member: MemberId(id),
             incarnation: Incarnation(id.into()),
             address: String::new(),
             kind: *kind,
-            standing: *standing,
+            standing: *state,
         });
         View { number: 3, parent: 0, cluster: ClusterId(1), primary: MemberId(1), slots: slots.collect() }
     }
 
-    fn acknowledged(places: &[u64]) -> impl Fn(MemberId) -> Viewstamp {
-        |member| at(places[member.0 as usize - 1])
+    fn acknowledged(viewstamps: &[u64]) -> impl Fn(MemberId) -> Viewstamp {
+        |member| at(viewstamps[member.0 as usize - 1])
     }
 
     use Kind::{Replica, Witness};
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(committed(&three, BARRIER, acknowledged(&[14, 11, 12])), Some(at(12)));
         let syncing = view(&[(Replica, InSync), (Replica, InSync), (Replica, Syncing)]);
         assert_eq!(committed(&syncing, BARRIER, acknowledged(&[14, 11, 12])), Some(at(11)));
-        let five = [InSync, InSync, InSync, Syncing, Syncing].map(|standing| (Replica, standing));
+        let five = [InSync, InSync, InSync, Syncing, Syncing].map(|state| (Replica, state));
         assert_eq!(
             committed(&view(&five), BARRIER, acknowledged(&[14, 13, 12, 14, 14])),
             Some(at(12)),

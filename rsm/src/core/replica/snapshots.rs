@@ -116,7 +116,7 @@ impl Snapshots {
         self.newest.as_ref()
     }
 
-    /// The last place that the newest snapshot covers.
+    /// The last viewstamp that the newest snapshot covers.
     pub(super) fn covered(&self) -> Viewstamp {
         self.newest.as_ref().map_or(Viewstamp::default(), |image| image.viewstamp)
     }

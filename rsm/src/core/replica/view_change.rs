@@ -152,7 +152,7 @@ impl<M: StateMachine> Replica<M> {
         if asked != from || have >= after {
             return;
         }
-        // If this log does not hold that place either, continue from the highest place below it.
+        // If this log does not hold that viewstamp either, continue from the highest viewstamp below it.
         let next = self.log.floor(have).unwrap_or(self.state.executed());
         if next < after {
             self.fetch(now, from, target, next, out);

@@ -280,11 +280,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// S7: the members with this state that durably hold everything up to this view's barrier and
     /// are close behind.
-    pub(super) fn promotable(&self, now: Micros, standing: SlotState) -> Vec<MemberId> {
+    pub(super) fn promotable(&self, now: Micros, state: SlotState) -> Vec<MemberId> {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Vec::new() };
         let Some(barrier) = primary.barrier() else { return Vec::new() };
         let suspect = self.settings.timing.suspect;
-        let waiting = view.slots.iter().filter(|slot| slot.standing == standing);
+        let waiting = view.slots.iter().filter(|slot| slot.standing == state);
         waiting
             .map(|slot| slot.member)
             .filter(|member| {

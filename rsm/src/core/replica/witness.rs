@@ -7,10 +7,10 @@
 //!
 //! - *Claim*: any majority of in-sync members has a replica whose log or snapshot reaches at least
 //!   to the start of each witness's log.
-//! - *A witness drops only what the primary allows.* The primary names a place that q(n) replicas
+//! - *A witness drops only what the primary allows.* The primary names a viewstamp that q(n) replicas
 //!   have acknowledged in this view, not below the barrier. Here q(n) is the size of a majority.
 //!   The primary does so only while all voting replicas are in sync. From then on each of these
-//!   slots holds the log up to that place, also after its store was replaced (S7). Any majority of
+//!   slots holds the log up to that viewstamp, also after its store was replaced (S7). Any majority of
 //!   reporters shares a slot with them.
 //! - *If the number of voters changes* (S12), f + 1 replicas of the new view must hold the barrier,
 //!   with f counted for the new view. So the claim holds for everything that was dropped in earlier
@@ -38,7 +38,7 @@ impl<M: StateMachine> Replica<M> {
         self.kind == Kind::Witness
     }
 
-    /// The place up to which witnesses may drop their logs.
+    /// The viewstamp up to which witnesses may drop their logs.
     pub(super) fn releasable(&self) -> Option<Viewstamp> {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return None };
         rule::releasable(view, primary.barrier()?, self.log.commit(), |member| self.acknowledged_by(member))
@@ -58,15 +58,15 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Drops the witness's log up to the place that the primary allows, if the log is long enough.
+    /// Drops the witness's log up to the viewstamp that the primary allows, if the log is long enough.
     pub(super) fn on_release(&mut self, from: MemberId, upto: Viewstamp, out: &mut Output) {
         let is_primary = self.view().is_some_and(|view| view.primary == from);
         if !self.is_witness() || !is_primary || !matches!(self.role, Role::Backup(_)) {
             return;
         }
         let mine = upto.min(self.log.verified()).min(self.log.durable());
-        let Some(place) =
-            self.log.floor(mine).filter(|place| place.op > self.log.base().op.max(self.state.executed().op))
+        let Some(viewstamp) =
+            self.log.floor(mine).filter(|viewstamp| viewstamp.op > self.log.base().op.max(self.state.executed().op))
         else {
             return;
         };
@@ -74,10 +74,10 @@ impl<M: StateMachine> Replica<M> {
         if roomy || self.snapshots.is_under_way() || self.snapshots.lacks_room() {
             return; // A longer log helps members that are behind.
         }
-        let (image, release) = (Arc::new(SnapshotImage::new(place)), place.op);
+        let (image, release) = (Arc::new(SnapshotImage::new(viewstamp)), viewstamp.op);
         let record_number = self.persist(Record::Snapshot { image: Arc::clone(&image), release }, out);
         self.snapshots.store(image, release, record_number);
-        self.state.mark(place);
+        self.state.mark(viewstamp);
     }
 
     /// Asks the primary for a snapshot if the log is more than half full and nothing may be

@@ -33,7 +33,7 @@
 //! 2. *The mirror may remove entries later*, but only for the log of a later view. That log has
 //!    everything that was committed in view k (S4). So the removed entries were not committed and
 //!    never will be.
-//! 3. *The record changes only to a memory that has enough.* The new mirror must hold a place of
+//! 3. *The record changes only to a memory that has enough.* The new mirror must hold a viewstamp of
 //!    this view that is not below anything this member may have acknowledged. The record is durable
 //!    before the bound rises. At its start, a member counts its whole log as acknowledged.
 //! 4. *A lost memory is never mistaken for a new one*, because the number is random. A mirror that
@@ -125,7 +125,7 @@ pub struct RingMember {
     /// The mirror record. Without one there is no bound.
     mirror: Option<Mirror>,
     bound: Viewstamp,
-    /// The member has acknowledged nothing above this place.
+    /// The member has acknowledged nothing above this viewstamp.
     promised: Viewstamp,
     stored: Viewstamp,
     /// Replicas of the view that can be mirrors, with their incarnations. Empty if this member is
@@ -207,7 +207,7 @@ impl RingMember {
 
     /// Handles a message of a listed member. `stored` is the end of this member's own log. The
     /// replica may have acknowledged its log up to there in this step. So the ring must know the
-    /// place before it changes the mirror record.
+    /// viewstamp before it changes the mirror record.
     pub fn on_message(
         &mut self,
         now: Micros,

@@ -4,7 +4,7 @@
 //! - A record is reported as durable only after a flush that followed its write.
 //! - Entries of one group may reach the medium in any order before their flush. None of them was
 //!   reported, and an opened log uses only those without a gap before them.
-//! - A control record is in another place than the log. So there is a flush before and after it. If
+//! - A control record is stored apart from the log. So there is a flush before and after it. If
 //!   several control records follow each other, only the last one is written.
 //! - The log is released after the snapshot that covers it is durable, and before the replica
 //!   learns that. From then on the replica relies on the free room.

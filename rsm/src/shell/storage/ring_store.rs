@@ -35,11 +35,11 @@ pub(crate) struct RingStore {
     id: MemoryId,
 }
 
-/// The places of a member's store, and the addresses of the others.
-pub(crate) struct Places<'a> {
+/// The directories of a member's store, and the addresses of the others.
+pub(crate) struct RingOptions<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) memory_dir: &'a Path,
-    pub(crate) ring_bytes: u64,
+    pub(crate) log_bytes: u64,
     /// Addresses from the configuration. The view may have others.
     pub(crate) peers: &'a [(MemberId, Endpoint)],
     pub(crate) tls: Option<&'a Tls>,
@@ -57,11 +57,14 @@ impl RingStore {
     }
 
     /// Opens the store, as the module documentation says.
-    pub(crate) fn open(places: &Places<'_>, member: MemberId) -> Result<(RingStore, StoredState), StartError> {
-        let Places { dir, memory_dir, ring_bytes, .. } = *places;
+    pub(crate) fn open(
+        ring_options: &RingOptions<'_>,
+        member: MemberId,
+    ) -> Result<(RingStore, StoredState), StartError> {
+        let RingOptions { dir, memory_dir, log_bytes, .. } = *ring_options;
         let in_dir = |error| StartError::Store { dir: dir.to_owned(), error };
         let in_memory = |error| StartError::Store { dir: memory_dir.to_owned(), error };
-        let options = Options { backend: Backend::Shm, ring_bytes, ..Options::default() };
+        let options = Options { backend: Backend::Shm, ring_bytes: log_bytes, ..Options::default() };
         let (mut control, mut found) = StableControl::open(dir, Durability::Ring, member)?;
         if let Some(life) = &found {
             let identity = Identity { member, incarnation: life.incarnation };
@@ -73,7 +76,7 @@ impl RingStore {
                 control.begin(life.clone()).map_err(in_dir)?;
                 return Ok((RingStore { control, memory, id }, stored));
             }
-            if let Some(copied) = copy_of_mirror(places, identity, life) {
+            if let Some(copied) = copy_of_mirror(ring_options, identity, life) {
                 // The view must be durable before its entries are.
                 let life = Life { control: at_view(&life.control, &copied), ..life.clone() };
                 control.begin(life.clone()).map_err(in_dir)?;
@@ -95,13 +98,13 @@ impl RingStore {
 }
 
 /// Copies log and state from the member's mirror.
-fn copy_of_mirror(places: &Places<'_>, identity: Identity, life: &Life) -> Option<Copied> {
+fn copy_of_mirror(ring_options: &RingOptions<'_>, identity: Identity, life: &Life) -> Option<Copied> {
     let mirror = life.mirror?;
     let slot = life.control.config.as_ref().and_then(|config| config.last.slot(mirror.member));
     let listed = slot.and_then(|slot| slot.address.parse().ok());
-    let configured = places.peers.iter().filter(|(member, _)| *member == mirror.member);
+    let configured = ring_options.peers.iter().filter(|(member, _)| *member == mirror.member);
     let endpoints: Vec<_> = listed.into_iter().chain(configured.map(|(_, endpoint)| endpoint.clone())).collect();
-    mirror_copy::fetch(identity, life.control.cluster(), mirror, &endpoints, places.tls)
+    mirror_copy::fetch(identity, life.control.cluster(), mirror, &endpoints, ring_options.tls)
 }
 
 /// The control record with the mirror's view, if that is later. Older promises have no meaning

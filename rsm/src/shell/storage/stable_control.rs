@@ -16,7 +16,7 @@ use crate::shell::storage::store::{check_member, open_or_format, start_error};
 use crate::{Control, Durability, Incarnation, MemberId, Mirror, View};
 
 /// Size of the unused log in this store: the minimum.
-const RING_BYTES: u64 = 16 << 10;
+const LOG_BYTES: u64 = 16 << 10;
 
 /// What one incarnation must remember besides its log and snapshot.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ impl StableControl {
     /// one.
     pub(crate) fn open(dir: &Path, mode: Durability, member: MemberId) -> Result<(Self, Option<Life>), StartError> {
         let in_dir = |error| StartError::Store { dir: dir.to_owned(), error };
-        let options = Options { ring_bytes: RING_BYTES, ..Options::default() };
+        let options = Options { ring_bytes: LOG_BYTES, ..Options::default() };
         let (store, opened) = open_or_format(dir, &options, member).map_err(in_dir)?;
         check_member(&opened, member).map_err(|refusal| start_error(refusal, dir.to_owned(), member))?;
         let in_format = |error| StartError::Format { dir: dir.to_owned(), error };

@@ -106,13 +106,13 @@ fn s10_a_store_of_another_cluster_is_refused() {
     let mut script = Script::serving(3, None);
     script.run(100);
     script.kill(2);
-    let founding = script.settings.founding.clone();
+    let bootstrap = script.settings.founding.clone();
     script.settings.founding.name = "another".into();
     assert!(script.try_start(2).expect_err("refused").contains("another name than 'another'"));
-    script.settings.founding = founding.clone();
+    script.settings.founding = bootstrap.clone();
     script.settings.founding.members[1].2 = Kind::Witness;
     assert!(script.try_start(2).expect_err("refused").contains("is listed as replica, not as witness"));
-    script.settings.founding = founding;
+    script.settings.founding = bootstrap;
     script.settings.founding.members.pop();
     script.try_start(2).expect("the view decides who is a member, not the configured list");
 }

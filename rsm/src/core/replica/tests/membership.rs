@@ -23,7 +23,7 @@ fn refusal(answer: Result<u64, ChangeError>) -> String {
     }
 }
 
-fn standing(script: &Script, id: u64) -> Option<SlotState> {
+fn slot_state(script: &Script, id: u64) -> Option<SlotState> {
     let view = script.view(script.primary().expect("a member serves"));
     view.slot(MemberId(id)).map(|slot| slot.standing)
 }
@@ -35,10 +35,10 @@ fn s12_an_added_member_is_a_learner_until_it_has_caught_up() {
     script.format(4, Kind::Replica);
     let number = script.make(add(4)).expect("it is added");
     let view = script.view(1);
-    assert_eq!((view.number, standing(&script, 4)), (number, Some(SlotState::Learner)));
+    assert_eq!((view.number, slot_state(&script, 4)), (number, Some(SlotState::Learner)));
     assert_eq!((view.majority(), view.voters().count()), (2, 3), "it counts for nothing");
     script.start(4);
-    script.run_until("it counts", |script| standing(script, 4) == Some(SlotState::InSync));
+    script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
     assert_eq!(script.view(1).majority(), 3);
     script.commit("after");
     script.converge();
@@ -54,7 +54,7 @@ fn s12_a_store_that_was_not_added_is_refused() {
     let line = script.members[&4].status().waits_for.expect("it waits");
     assert!(line.contains("no member 4: an operator has to add it"), "{line}");
     script.make(add(4)).expect("it is added");
-    script.run_until("it counts", |script| standing(script, 4) == Some(SlotState::InSync));
+    script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
 }
 
 #[test]
@@ -87,9 +87,9 @@ fn s12_adding_a_member_while_another_is_down_does_not_stop_the_service() {
     script.make(add(4)).expect("it is added");
     script.run(3000);
     script.commit("the spare has not come");
-    assert_eq!(standing(&script, 4), Some(SlotState::Learner));
+    assert_eq!(slot_state(&script, 4), Some(SlotState::Learner));
     script.start(4);
-    script.run_until("it counts", |script| standing(script, 4) == Some(SlotState::InSync));
+    script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
     script.commit("three of four are up");
     script.make(remove(3)).expect("the dead one is removed");
     script.run_until("the others serve", |script| script.primary().is_some());
@@ -158,7 +158,7 @@ fn learner_commits(mutant: Option<Mutant>) -> bool {
     script.run_until("its store is listed", |script| script.view(1).lists(MemberId(4), Incarnation(4)));
     script.run_until("the view serves", |script| script.primary() == Some(1));
     script.run(100);
-    assert_eq!(standing(&script, 4), Some(SlotState::Learner));
+    assert_eq!(slot_state(&script, 4), Some(SlotState::Learner));
     script.heal();
     script.cut_link(1, 2);
     script.cut_link(1, 3);
@@ -183,7 +183,7 @@ fn s12_a_failed_learner_does_not_stop_the_service() {
     script.start(4);
     script.run(1000);
     script.commit("x");
-    assert_eq!(standing(&script, 4), Some(SlotState::Learner));
+    assert_eq!(slot_state(&script, 4), Some(SlotState::Learner));
     script.lose_store(4);
     script.run(2000);
     script.commit("y");
@@ -192,7 +192,7 @@ fn s12_a_failed_learner_does_not_stop_the_service() {
     script.kill(4);
     script.run_until("the others serve", |script| script.primary().is_some());
     script.run(500);
-    if standing(&script, 4) == Some(SlotState::Learner) {
+    if slot_state(&script, 4) == Some(SlotState::Learner) {
         script.make(remove(4)).expect("it is removed");
         assert_eq!(script.view(1).majority(), 2);
     }
@@ -213,7 +213,7 @@ fn s12_a_learner_does_not_count_in_a_fail_over() {
     assert_eq!(script.primary(), None, "one voter and a learner are no majority");
     script.heal();
     script.run_until("members 2 and 3 serve", |script| script.primary().is_some());
-    script.run_until("it counts", |script| standing(script, 4) == Some(SlotState::InSync));
+    script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
     script.commit("x");
     script.converge();
     assert_eq!(script.journal(4), ["x"]);
@@ -407,7 +407,7 @@ fn s12_a_change_that_has_votes_is_made_by_the_next_proposer() {
     script.kill(1);
     script.heal();
     script.run_until("a member serves", |script| script.primary().is_some());
-    assert_eq!(standing(&script, 4), Some(SlotState::Learner), "its value had a vote, and so it is decided");
+    assert_eq!(slot_state(&script, 4), Some(SlotState::Learner), "its value had a vote, and so it is decided");
     script.commit("x");
 }
 
@@ -416,7 +416,7 @@ fn s12_an_empty_store_takes_the_place_of_a_replaced_one() {
     let mut script = Script::serving(3, None);
     script.commit("x");
     script.make(replace(3)).expect("its slot is free");
-    assert_eq!(standing(&script, 3), Some(SlotState::Syncing));
+    assert_eq!(slot_state(&script, 3), Some(SlotState::Syncing));
     script.run_until("the old store stops", |script| script.faults.contains_key(&3));
     assert!(script.faults[&3].contains("another store"), "{:?}", script.faults);
     script.run_until("the others serve", |script| script.primary().is_some());
@@ -424,7 +424,7 @@ fn s12_an_empty_store_takes_the_place_of_a_replaced_one() {
     script.lose_store(3);
     script.start(3);
     script.run_until("it is in sync", |script| {
-        script.primary().is_some() && standing(script, 3) == Some(SlotState::InSync)
+        script.primary().is_some() && slot_state(script, 3) == Some(SlotState::InSync)
     });
     script.converge();
     assert_eq!(script.journal(3), ["x"]);

@@ -192,11 +192,11 @@ impl Script {
         mutant::switch_on(mutant);
         let count = kinds.len() as u64;
         let members = (1..).zip(kinds).map(|(id, kind)| (MemberId(id), format!("m{id}"), *kind)).collect();
-        let founding = Bootstrap { name: "test".into(), members, mode: "nvm".into() };
+        let bootstrap = Bootstrap { name: "test".into(), members, mode: "nvm".into() };
         Script {
             now: 1_000_000,
             settings: Settings {
-                founding,
+                founding: bootstrap,
                 address: String::new(),
                 timing: Timing::default(),
                 snapshot_every_bytes: 1 << 20,

@@ -165,7 +165,7 @@ fn the_next_view_removes_a_failed_primary_from_the_ring() {
 }
 
 #[test]
-fn s14_a_place_of_an_older_view_is_no_bound() {
+fn s14_a_viewstamp_of_an_older_view_is_no_bound() {
     let mut script = Script::whole(3);
     script.enter(2, 1);
     script.store(2, stamp(1, 12));

@@ -111,7 +111,7 @@ impl Script {
         self.step(id, |member, now, _, out| member.on_stored(now, stored, out));
     }
 
-    /// The logs of all running members have grown to this place.
+    /// The logs of all running members have grown to this viewstamp.
     pub(super) fn store_all(&mut self, stored: Viewstamp) {
         for id in self.living() {
             self.store(id, stored);
