@@ -57,7 +57,7 @@ pub trait Medium {
     fn name(&self) -> &'static str;
 }
 
-/// Whether an access failed only because this offset is unreadable.
+/// Whether an access failed only because this range is unreadable.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     let errors = [Errno::IO, Errno::NODATA, Errno::ILSEQ];
     errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))

@@ -45,6 +45,7 @@ pub mod input;
 mod listener;
 mod look_up;
 mod pem;
+mod per_process;
 pub mod route;
 mod standby;
 pub mod status;

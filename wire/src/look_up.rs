@@ -11,17 +11,18 @@
 //! A name may have several addresses. The table also remembers which of them answered last, and
 //! which have failed.
 //!
-//! Each process has its own table. A forked child does not have its parent's threads, so it would
-//! wait for ever for their look-ups and their mutexes.
+//! Each process has its own table, because a forked child would wait for ever for its parent's
+//! look-ups.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use once_cell::race::OnceBox;
 use tokio::sync::watch;
+
+use crate::per_process::{PerProcess, lock};
 
 /// Longest wait for the first answer about a name. The system asks the second name server after 5
 /// s.
@@ -36,32 +37,8 @@ const AVOIDED: Duration = Duration::from_secs(10);
 
 /// Returns the look-ups of this process.
 pub(crate) fn of_this_process() -> &'static LookUps {
-    static FIRST: OnceBox<Generation> = OnceBox::new();
-    last_generation(&FIRST, std::process::id(), |address| Ok(address.to_socket_addrs()?.collect()))
-}
-
-/// The look-ups of one process in a chain of forks. Unlike `OnceLock`, `OnceBox` never waits for
-/// another thread.
-struct Generation {
-    process: u32,
-    look_ups: LookUps,
-    child: OnceBox<Generation>,
-}
-
-/// Returns the look-ups at the end of the chain, after adding some if those belong to an ancestor.
-fn last_generation(
-    mut next: &OnceBox<Generation>,
-    process: u32,
-    resolve: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Clone + Send + Sync + 'static,
-) -> &LookUps {
-    let new = || Box::new(Generation { process, look_ups: LookUps::new(resolve.clone()), child: OnceBox::new() });
-    loop {
-        let generation = next.get_or_init(new);
-        if generation.process == process && generation.child.get().is_none() {
-            return &generation.look_ups;
-        }
-        next = &generation.child;
-    }
+    static HOSTS: PerProcess<LookUps> = PerProcess::new();
+    HOSTS.get(|| LookUps::new(|address| Ok(address.to_socket_addrs()?.collect())))
 }
 
 /// Which address of a name is dialled first.
@@ -78,16 +55,8 @@ type Resolve = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 type Resolved = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
-/// The mutex is the standard one, because all mutexes of `parking_lot` share wait queues, which a
-/// fork copies.
-type Names = Mutex<BTreeMap<String, Name>>;
-
-fn lock(names: &Names) -> MutexGuard<'_, BTreeMap<String, Name>> {
-    names.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(crate) struct LookUps {
-    names: Arc<Names>,
+    names: Arc<Mutex<BTreeMap<String, Name>>>,
     resolve: Arc<Resolve>,
 }
 
@@ -261,11 +230,11 @@ pub(crate) mod tests {
     impl NameServer {
         pub(crate) fn start() -> NameServer {
             let (to_answer, answers) = mpsc::channel();
-            let (answers, asked) = (parking_lot::Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
+            let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
             let count = Arc::clone(&asked);
             let look_ups = LookUps::new(move |_| {
                 count.fetch_add(1, Ordering::Relaxed);
-                let answer: Result<SocketAddr, &str> = answers.lock().recv().map_err(io::Error::other)?;
+                let answer: Result<SocketAddr, &str> = lock(&answers).recv().map_err(io::Error::other)?;
                 answer.map(|address| vec![address]).map_err(io::Error::other)
             });
             NameServer { look_ups, asked, to_answer }
@@ -306,25 +275,6 @@ pub(crate) mod tests {
             server.look_ups.on_failure("host:1", AT);
             server.answers(Err(answer));
             assert_eq!(server.look_ups.find("host:1", TIMEOUT).await.ok(), found, "{answer}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_forked_child_waits_neither_for_the_look_ups_nor_for_the_mutex_of_its_parent() {
-        let chain = OnceBox::new();
-        let (_never, answer) = mpsc::channel::<()>();
-        let answer = Arc::new(parking_lot::Mutex::new(answer));
-        let parent =
-            last_generation(&chain, 1, move |_| answer.lock().recv().map(|()| Vec::new()).map_err(io::Error::other));
-        let mut held = lock(&parent.names);
-        parent.look_up(&mut held, "host:1").expect("it runs");
-        std::mem::forget(held);
-        // The last one has the id of an ancestor that has ended.
-        for process in [2, 3, 1] {
-            let child = last_generation(&chain, process, |_| Ok(vec![AT]));
-            assert!(!std::ptr::eq(child, parent));
-            assert_eq!(child.find("host:1", TIMEOUT).await.expect("an answer"), [AT]);
-            assert!(std::ptr::eq(child, last_generation(&chain, process, |_| Ok(Vec::new()))));
         }
     }
 
