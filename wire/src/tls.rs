@@ -24,15 +24,15 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
 pub use self::files::read_identity;
 pub(crate) use self::files::{is_valid_for, list, names};
+use crate::per_process::{PerProcess, lock};
 
 /// The TLS files of a process, all in PEM, and the name of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,9 +81,19 @@ struct Inner {
     files: TlsFiles,
     /// Member to which the certificate must belong. `None` for a client's certificate.
     member: Option<u64>,
-    sides: RwLock<Sides>,
-    /// State of the files at the last attempt to read them, successful or not.
-    last_read: Mutex<[Option<Stamp>; 3]>,
+    /// The first reading. A forked child starts with it, and notices at its first dial if the files
+    /// have changed since.
+    first: Reading,
+    last: PerProcess<Mutex<Reading>>,
+}
+
+/// Result of reading the files.
+#[derive(Clone)]
+struct Reading {
+    /// Settings from the last successful attempt.
+    sides: Sides,
+    /// State of the files at the last attempt, successful or not.
+    stamps: [Option<Stamp>; 3],
 }
 
 /// TLS settings for the listening and for the dialling side.
@@ -138,9 +148,13 @@ impl Tls {
     }
 
     fn read(files: TlsFiles, member: Option<u64>) -> Result<Tls, TlsError> {
-        let last_read = Mutex::new(files.stamps());
-        let sides = RwLock::new(files.read(member)?);
-        Ok(Tls(Arc::new(Inner { files, member, sides, last_read })))
+        let stamps = files.stamps();
+        let first = Reading { sides: files.read(member)?, stamps };
+        Ok(Tls(Arc::new(Inner { files, member, first, last: PerProcess::new() })))
+    }
+
+    fn last_reading(&self) -> MutexGuard<'_, Reading> {
+        lock(self.0.last.get(|| Mutex::new(self.0.first.clone())))
     }
 
     /// Reads the files again if one of them has changed.
@@ -149,7 +163,7 @@ impl Tls {
     /// connections stay as they are.
     pub fn refresh(&self) {
         let stamps = self.0.files.stamps();
-        let has_changed = *self.0.last_read.lock() != stamps;
+        let has_changed = self.last_reading().stamps != stamps;
         if has_changed {
             self.read_again();
         }
@@ -157,12 +171,12 @@ impl Tls {
 
     /// Reads the files again, even if they have not changed.
     pub fn read_again(&self) {
-        let Inner { files, member, sides, last_read } = &*self.0;
+        let Inner { files, member, .. } = &*self.0;
         // Taken before the files are read. So a change during the reading causes another reading.
-        *last_read.lock() = files.stamps();
+        self.last_reading().stamps = files.stamps();
         match files.read(*member) {
             Ok(read) => {
-                *sides.write() = read;
+                self.last_reading().sides = read;
                 tracing::info!(certificate = %files.certificate.display(), "TLS files read again");
             }
             Err(problem) => tracing::warn!(%problem, "the new TLS files are wrong; the old ones stay in use"),
@@ -172,7 +186,7 @@ impl Tls {
     /// Returns the period in which others accept the certificate in use, with its intermediate
     /// certificates.
     pub fn validity(&self) -> RangeInclusive<SystemTime> {
-        self.0.sides.read().validity.clone()
+        self.last_reading().sides.validity.clone()
     }
 
     /// Returns the name that the certificate of this member contains.
@@ -181,7 +195,7 @@ impl Tls {
     }
 
     pub(crate) fn sides(&self) -> Sides {
-        self.0.sides.read().clone()
+        self.last_reading().sides.clone()
     }
 
     pub(crate) fn expected_name(&self, expected: Expected) -> Result<ServerName<'static>, TlsError> {
