@@ -1,7 +1,7 @@
 //! Stores and reads extents at all members.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,12 +14,13 @@ use wire::{Endpoint, Tls};
 
 use super::member::{Member, context, status_of};
 use crate::model::change::{CopyId, ExtentId};
-use crate::model::limits::BLOCK_BYTES;
+use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
 use crate::model::service::StoreStatus;
 
 /// Longest wait for a connection.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest wait for an answer.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for an answer. It doubles each time that too few members store an extent, up to
+/// [`OPERATION_TIMEOUT`], because their disks may be slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the other members after a majority has an extent. They copy it later.
 const GRACE: Duration = Duration::from_millis(100);
@@ -33,30 +34,32 @@ pub(crate) struct Copies {
     members: Vec<Slot>,
     /// The member that has answered the last read.
     reads_from: AtomicUsize,
-    /// Free space for extents at the fullest member, in bytes, as of the last answers.
-    free_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Slot {
     endpoint: Endpoint,
     member: Mutex<Option<Arc<Member>>>,
+    /// Free space for extents in bytes, as of the last answer. `None` if the member does not answer.
+    free_bytes: parking_lot::Mutex<Option<u64>>,
 }
 
 impl Copies {
     pub(crate) fn new(endpoints: &[Endpoint], tls: Option<Tls>) -> Self {
-        let slot = |endpoint: &Endpoint| Slot { endpoint: endpoint.clone(), member: Mutex::default() };
-        Copies {
-            tls,
-            members: endpoints.iter().map(slot).collect(),
-            reads_from: AtomicUsize::new(0),
-            free_bytes: AtomicU64::new(u64::MAX),
-        }
+        let slot = |endpoint: &Endpoint| Slot {
+            endpoint: endpoint.clone(),
+            member: Mutex::default(),
+            free_bytes: None.into(),
+        };
+        Copies { tls, members: endpoints.iter().map(slot).collect(), reads_from: AtomicUsize::new(0) }
     }
 
-    /// Free space for extents in bytes.
+    /// Free space for extents that a majority of the members has, in bytes. So a full member counts like
+    /// a stopped one.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.free_bytes.load(Ordering::Relaxed)
+        let mut free: Vec<u64> = self.members.iter().filter_map(|slot| *slot.free_bytes.lock()).collect();
+        free.sort_unstable();
+        free.into_iter().rev().take(self.members.len() / 2 + 1).min().unwrap_or(u64::MAX)
     }
 
     /// Asks all members for their state, and notes their free space. Returns an error if none
@@ -64,13 +67,14 @@ impl Copies {
     pub(crate) async fn refresh(&self) -> Result<Vec<StoreStatus>, String> {
         let asked = self.members.iter().map(async |slot| {
             let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
+            *slot.free_bytes.lock() = status.as_ref().ok().map(|status| status.free_bytes);
             status.map_err(|problem| format!("{}: {problem}", slot.endpoint))
         });
         let answers = join_all(asked).await;
-        let free = answers.iter().flatten().map(|status| status.free_bytes).min();
-        self.free_bytes.store(free.unwrap_or(u64::MAX), Ordering::Relaxed);
         match answers.iter().find_map(|answer| answer.as_ref().err()) {
-            Some(problem) if free.is_none() => Err(format!("no member of the store answers; {problem}")),
+            Some(problem) if answers.iter().all(Result::is_err) => {
+                Err(format!("no member of the store answers; {problem}"))
+            }
             _ => Ok(answers.into_iter().flatten().collect()),
         }
     }
@@ -83,9 +87,10 @@ impl Copies {
     /// Stores an extent at all members, and repeats this until a majority has it. Returns the ids of
     /// the directories that have it.
     pub(crate) async fn put(&self, extent: ExtentId, data: &Bytes) -> Vec<CopyId> {
+        let mut limit = ANSWER_TIMEOUT;
         loop {
             let mut answers: FuturesUnordered<_> =
-                self.members.iter().map(|slot| self.put_to(slot, extent, data)).collect();
+                self.members.iter().map(|slot| self.put_to(slot, extent, data, limit)).collect();
             let (mut copies, mut problem) = (Vec::new(), String::new());
             while let Some(answer) = match copies.len() > self.members.len() / 2 {
                 true => timeout(GRACE, answers.next()).await.unwrap_or(None),
@@ -101,16 +106,17 @@ impl Copies {
             }
             tracing::warn!("changes wait: too few members of the store accept file data; {problem}");
             tokio::time::sleep(RETRY_PAUSE).await;
+            limit = (limit * 2).min(OPERATION_TIMEOUT);
         }
     }
 
-    async fn put_to(&self, slot: &Slot, extent: ExtentId, data: &Bytes) -> Result<CopyId, String> {
+    async fn put_to(&self, slot: &Slot, extent: ExtentId, data: &Bytes, limit: Duration) -> Result<CopyId, String> {
         let member = self.member(slot).await?;
-        let answer = timeout(ANSWER_TIMEOUT, member.client.put_extent(context(), extent, data.clone())).await;
-        let answer = answer.map_err(|_| format!("{}: no answer within {ANSWER_TIMEOUT:?}", slot.endpoint));
+        let answer = timeout(limit, member.client.put_extent(context(), extent, data.clone())).await;
+        let answer = answer.map_err(|_| format!("{}: no answer within {limit:?}", slot.endpoint));
         match answer.and_then(|answer| answer.map_err(|error| format!("{}: {error}", slot.endpoint))) {
             Ok(Ok((copy, free_bytes))) => {
-                self.free_bytes.fetch_min(free_bytes, Ordering::Relaxed);
+                *slot.free_bytes.lock() = Some(free_bytes);
                 Ok(copy)
             }
             Ok(Err(refusal)) => Err(format!("{}: {refusal}", slot.endpoint)),

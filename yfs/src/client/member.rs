@@ -11,8 +11,8 @@ use crate::model::service::{StoreServiceClient, StoreStatus};
 
 /// Deadline that tarpc gets. It must never expire: each request has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
-/// Longest wait for the status of a member.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for the status of a member. The member may have to finish a slow flush first.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection. Dropping it closes it.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::sync::Mutex;
 use wire::route::Route;
-use wire::{Endpoint, Tls};
+use wire::{DialError, Endpoint, Tls};
 
 use super::member::{Member, context};
 
@@ -21,7 +21,8 @@ use crate::model::change::{Command, Denial, Done};
 use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::service::{Fetch, Refusal, StoreAnswer, StoreServiceClient};
 
-/// Longest wait for an answer, after which another member is asked.
+/// Longest wait for an answer, after which another member is asked. It doubles after each timeout of
+/// a request, because the store's disks may be slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a request has no answer.
@@ -40,6 +41,8 @@ pub(crate) enum StoreError {
 pub(crate) struct StoreClient {
     tls: Option<Tls>,
     search: Mutex<Search>,
+    /// Time of the first failed attempt since the last answer.
+    silent_since: parking_lot::Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -55,7 +58,12 @@ impl StoreClient {
     /// Returns `None` if there are no endpoints.
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Option<Self> {
         let search = Search { route: Route::new(endpoints)?, member: None };
-        Some(StoreClient { tls, search: Mutex::new(search) })
+        Some(StoreClient { tls, search: Mutex::new(search), silent_since: parking_lot::Mutex::default() })
+    }
+
+    /// Time for which all attempts have failed. Zero if the last one was answered.
+    pub(crate) fn silent_for(&self) -> Duration {
+        self.silent_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// The id of the store's cluster. It identifies the file system.
@@ -106,10 +114,10 @@ impl StoreClient {
         self.call_for(ANSWER_TIMEOUT, request).await
     }
 
-    /// Sends a request until it is answered. Waits at most `answer_timeout` for each member.
+    /// Sends a request until it is answered. `answer_timeout` is for the first attempt.
     async fn call_for<T>(
         &self,
-        answer_timeout: Duration,
+        mut answer_timeout: Duration,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
     ) -> Result<T, StoreError> {
         let began = Instant::now();
@@ -118,16 +126,22 @@ impl StoreClient {
             let sent = request(member.client.clone(), context());
             let (answer, hint) = match tokio::time::timeout(answer_timeout, sent).await {
                 Ok(Ok(Ok(answer))) => {
+                    *self.silent_since.lock() = None;
                     self.search.lock().await.route.on_success();
                     return Ok(answer);
                 }
                 Ok(Ok(Err(refusal @ (Refusal::Denied(_) | Refusal::TooLarge)))) => {
+                    *self.silent_since.lock() = None;
                     return Err(StoreError::Refused(refusal));
                 }
                 Ok(Ok(Err(Refusal::NotPrimary { hint }))) => ("not the primary".into(), hint),
                 Ok(Ok(Err(refusal))) => (refusal.to_string(), None),
                 Ok(Err(error)) => (error.to_string(), None),
-                Err(_) => (format!("no answer within {answer_timeout:?}"), None),
+                Err(_) => {
+                    let problem = format!("no answer within {answer_timeout:?}");
+                    answer_timeout = (answer_timeout * 2).min(OPERATION_TIMEOUT);
+                    (problem, None)
+                }
             };
             self.leave(&member, answer, hint).await;
         }
@@ -149,13 +163,20 @@ impl StoreClient {
             let timeout = search.route.dial_timeout(OPERATION_TIMEOUT);
             match Member::dial(&endpoint, self.tls.as_ref(), timeout).await {
                 Ok(member) => search.member = Some(member),
-                Err(error) => search.route.on_failure(&endpoint, error.to_string(), None),
+                Err(error) => {
+                    if matches!(error, DialError::Timeout(_)) {
+                        search.route.on_silence();
+                    }
+                    self.silent_since.lock().get_or_insert_with(Instant::now);
+                    search.route.on_failure(&endpoint, error.to_string(), None);
+                }
             }
         }
     }
 
     /// Searches for another member, unless another request has found one already.
     async fn leave(&self, member: &Arc<Member>, answer: String, hint: Option<String>) {
+        self.silent_since.lock().get_or_insert_with(Instant::now);
         let mut search = self.search.lock().await;
         if search.member.as_ref().is_some_and(|current| Arc::ptr_eq(current, member)) {
             search.member = None;

@@ -79,7 +79,7 @@ pub(crate) struct Entry {
     pub(crate) ino: Ino,
     /// Type of the inode, as in `st_mode`.
     pub(crate) kind: u32,
-    /// Place in the order of the listing. It never changes, so a program can continue a listing
+    /// Place in the order of the listing. It never changes while the name exists, so a program can continue a listing
     /// while entries are added and removed.
     pub(crate) place: u64,
 }

@@ -21,7 +21,7 @@ pub(crate) enum Kind {
 pub(crate) struct Owner {
     pub(crate) mount: MountId,
     pub(crate) kind: Kind,
-    /// The number that the kernel of that host uses.
+    /// Number among the owners of that mount.
     pub(crate) number: u64,
 }
 

@@ -7,6 +7,7 @@ use rustix::io::Errno;
 
 use super::edit::Edit;
 use super::kernel_cache::Attributes;
+use super::privileges::Caller;
 use super::session::Session;
 use crate::model::inode::{Ino, Inode, Name, Time};
 use crate::model::limits::{ATTRIBUTE_MAX_BYTES, ATTRIBUTES_MAX_BYTES, NAME_MAX_BYTES};
@@ -50,17 +51,16 @@ impl Session {
     /// Returns the state of an inode for the kernel, and how long the kernel may keep it. `refers` must
     /// be set if the answer gives the kernel a reference to the inode.
     pub(crate) async fn lend(&self, ino: Ino, refers: bool) -> Result<Attributes, Errno> {
+        self.pages.dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
         let inode = held.inode();
         held.check()?;
-        if refers {
-            self.kernel.refer(ino);
-        }
+        self.open_files.look_up(&held, refers)?;
         Ok(Attributes { ino, inode, valid_for: self.kernel.lend(ino) })
     }
 
     /// Changes attributes. Returns the new state.
-    pub(crate) async fn set_attributes(&self, ino: Ino, new: NewAttributes) -> Result<Inode, Errno> {
+    pub(crate) async fn set_attributes(&self, ino: Ino, new: NewAttributes, caller: Caller) -> Result<Inode, Errno> {
         self.log.room().await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         if let Some(size) = new.size {
@@ -79,6 +79,9 @@ impl Session {
         edit.update(&held, |inode| {
             let now = inode.changed;
             let time = |new: NewTime| if let NewTime::At(time) = new { time } else { now };
+            if new.size.is_some() || new.uid.is_some() || new.gid.is_some() {
+                inode.mode = caller.mode_after_change(inode);
+            }
             if let Some(size) = new.size {
                 inode.size = size;
                 inode.modified = now;
@@ -148,10 +151,4 @@ impl Session {
         edit.finish();
         Ok(())
     }
-}
-
-/// Permissions without the bits that let a program run as its owner or group.
-pub(crate) fn without_privileges(mode: u32) -> u32 {
-    let group = if mode & libc::S_IXGRP != 0 { libc::S_ISGID } else { 0 };
-    mode & !libc::S_ISUID & !group
 }

@@ -7,9 +7,9 @@ use lock_client::Mode;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
-use super::attributes::without_privileges;
 use super::edit::Edit;
 use super::held::Held;
+use super::privileges::Caller;
 use super::session::Session;
 use crate::core::image::{block_of, start_of};
 use crate::model::change::ExtentId;
@@ -32,6 +32,16 @@ pub(crate) enum Start {
     At(u64),
     /// At the end of the file. The size is read when the lock is held.
     End,
+}
+
+/// Where a write comes from. This decides which privileges the file loses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writer {
+    /// The kernel writes pages of a mapping.
+    Mapping,
+    /// A caller with `CAP_FSETID`.
+    Privileged,
+    Ordinary(Caller),
 }
 
 impl Session {
@@ -57,15 +67,8 @@ impl Session {
         Ok(data)
     }
 
-    /// Writes all of the data. If `keeps_privileges` is false, the file loses its set-user-id and
-    /// set-group-id bits.
-    pub(crate) async fn write(
-        &self,
-        ino: Ino,
-        start: Start,
-        data: &Bytes,
-        keeps_privileges: bool,
-    ) -> Result<(), Errno> {
+    /// Writes all of the data.
+    pub(crate) async fn write(&self, ino: Ino, start: Start, data: &Bytes, writer: Writer) -> Result<(), Errno> {
         self.log.room().await?;
         self.check_space()?;
         let held = self.hold(ino, Mode::Exclusive).await?;
@@ -91,6 +94,9 @@ impl Session {
             let (some, later) = rest.split_at(count);
             rest = later;
             let mut edit = Edit::new(self, [&held]);
+            if writer != Writer::Mapping {
+                edit.remove_capabilities(&held);
+            }
             if is_extent {
                 let first = some[0].block;
                 let start = start_of(first).saturating_sub(offset) as usize;
@@ -103,8 +109,8 @@ impl Session {
             edit.update(&held, |inode| {
                 inode.size = inode.size.max(end);
                 inode.modified = inode.changed;
-                if !keeps_privileges {
-                    inode.mode = without_privileges(inode.mode);
+                if let Writer::Ordinary(caller) = writer {
+                    inode.mode = caller.mode_after_write(inode);
                 }
             });
             edit.finish();
@@ -176,6 +182,7 @@ impl Session {
         }
         edit.update(&held, |inode| {
             inode.modified = inode.changed;
+            inode.mode = how.caller.mode_after_change(inode);
             if !how.keeps_size {
                 inode.size = inode.size.max(end);
             }
@@ -283,6 +290,7 @@ pub(crate) struct Allocate {
     pub(crate) clears: bool,
     /// The file does not become longer.
     pub(crate) keeps_size: bool,
+    pub(crate) caller: Caller,
 }
 
 fn is_start(offset: u64) -> bool {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::cache::Written;
 use super::held::Held;
+use super::privileges::CAPABILITIES;
 use super::session::Session;
 use crate::model::change::{Change, ExtentId, Record};
 use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
@@ -21,15 +22,13 @@ pub(crate) struct Edit<'a> {
     changes: Vec<Change>,
     /// Data of new extents.
     extents: Vec<Bytes>,
-    /// Inodes without a name that programs have open.
-    kept: Vec<Ino>,
 }
 
 impl<'a> Edit<'a> {
     /// Starts the edit of these inodes, which are locked exclusively.
     pub(crate) fn new(session: &'a Session, held: impl IntoIterator<Item = &'a Held>) -> Self {
         let held: Vec<&Held> = held.into_iter().collect();
-        Edit { session, held, changes: Vec::new(), extents: Vec::new(), kept: Vec::new() }
+        Edit { session, held, changes: Vec::new(), extents: Vec::new() }
     }
 
     /// Creates an inode. Its cache already has the first state.
@@ -45,15 +44,16 @@ impl<'a> Edit<'a> {
         self.changes.push(Change::Update(held.ino(), cache.inode.clone()));
     }
 
-    /// Adds an entry to a directory. A subdirectory also adds a link to the directory.
-    pub(crate) fn add_entry(&mut self, dir: &Held, name: &Name, child: &Held) {
+    /// Adds an entry to a directory, at the place of a removed entry or else at the end. A subdirectory
+    /// also adds a link to the directory.
+    pub(crate) fn add_entry(&mut self, dir: &Held, name: &Name, child: &Held, free_place: Option<u64>) {
         let (ino, kind) = (child.ino(), child.cache().inode.kind().as_raw_mode());
         let is_directory = child.cache().inode.is_directory();
         let mut place = 0;
         self.update_directory(dir, |inode| {
             if let Extra::Directory { entries, next_place, .. } = &mut inode.extra {
-                place = *next_place;
-                *next_place += 1;
+                place = free_place.unwrap_or(*next_place);
+                *next_place += u64::from(free_place.is_none());
                 *entries += 1;
             }
             inode.links += u32::from(is_directory);
@@ -61,8 +61,9 @@ impl<'a> Edit<'a> {
         self.set_entry(dir, name, Some(Entry { ino, kind, place }));
     }
 
-    /// Removes an entry from a directory.
-    pub(crate) fn remove_entry(&mut self, dir: &Held, name: &Name, child: &Held) {
+    /// Removes an entry from a directory. Returns its place.
+    pub(crate) fn remove_entry(&mut self, dir: &Held, name: &Name, child: &Held) -> Option<u64> {
+        let place = dir.cache().entries.get(name).flatten().map(|entry| entry.place);
         let is_directory = child.cache().inode.is_directory();
         self.update_directory(dir, |inode| {
             if let Extra::Directory { entries, .. } = &mut inode.extra {
@@ -71,14 +72,14 @@ impl<'a> Edit<'a> {
             inode.links -= u32::from(is_directory);
         });
         self.set_entry(dir, name, None);
+        place
     }
 
     /// Removes one link of an inode. A directory has only one name, so its number of links becomes 0.
     pub(crate) fn unlink(&mut self, child: &Held) {
         self.update(child, |inode| inode.links = if inode.is_directory() { 0 } else { inode.links - 1 });
-        if child.cache().inode.links == 0 && self.session.open_files.is_open(child.ino()) {
-            self.changes.push(Change::Open(child.ino()));
-            self.kept.push(child.ino());
+        if child.cache().inode.links == 0 {
+            self.session.open_files.before_last_unlink(child.ino());
         }
     }
 
@@ -90,6 +91,13 @@ impl<'a> Edit<'a> {
             None => cache.attributes.remove(name),
         };
         self.changes.push(Change::Attribute(held.ino(), name.clone(), value));
+    }
+
+    /// Removes the capabilities of a program whose content changes.
+    pub(crate) fn remove_capabilities(&mut self, held: &Held) {
+        if held.cache().attributes.contains_key(CAPABILITIES) {
+            self.set_attribute(held, &Name::from_static(CAPABILITIES), None);
+        }
     }
 
     /// Replaces the locks on ranges.
@@ -139,12 +147,6 @@ impl<'a> Edit<'a> {
         for held in &self.held {
             held.note_record(number);
             self.session.kernel.reclaim(held.ino());
-        }
-        for ino in self.kept {
-            // A program may have closed the inode meanwhile.
-            if self.session.open_files.note(ino, || number) == 0 {
-                self.session.log.append_note(vec![Change::Close(ino)]);
-            }
         }
     }
 

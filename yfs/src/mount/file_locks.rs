@@ -3,15 +3,20 @@
 //! They are a list in the store, which the inode's lock protects. A program that waits tries again
 //! and again, because the lock service does not know these locks. The locks of a mount that has
 //! ended have no effect.
+//!
+//! Each lock belongs to the handle through which it was taken, and ends with it at the latest.
 
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use lock_client::Mode;
 use rustix::io::Errno;
 
 use super::edit::Edit;
+use super::handles::HandleId;
 use super::held::Held;
 use super::session::Session;
+use crate::model::change::MountId;
 use crate::model::inode::Ino;
 use crate::model::limits::RANGES_MAX;
 use crate::model::ranges::{Kind, Owner, RangeLock, Ranges};
@@ -27,6 +32,7 @@ pub(crate) struct Range {
     pub(crate) kind: Kind,
     /// The number that the kernel uses for the owner.
     pub(crate) owner: u64,
+    pub(crate) handle: HandleId,
     pub(crate) pid: u32,
     /// First byte.
     pub(crate) start: u64,
@@ -36,8 +42,44 @@ pub(crate) struct Range {
 
 impl Range {
     /// The whole file.
-    pub(crate) fn whole(kind: Kind, owner: u64, pid: u32) -> Self {
-        Range { kind, owner, pid, start: 0, end: u64::MAX }
+    pub(crate) fn whole(kind: Kind, owner: u64, handle: HandleId, pid: u32) -> Self {
+        Range { kind, owner, handle, pid, start: 0, end: u64::MAX }
+    }
+}
+
+/// The owners that have locks in this session.
+///
+/// The store knows them by numbers of their own. The kernel can reuse its number for a new open file
+/// while the locks of a closed one are still being removed.
+#[derive(Debug, Default)]
+pub(super) struct Owners {
+    last_number: u64,
+    by_file: HashMap<Ino, Vec<LocalOwner>>,
+}
+
+#[derive(Debug)]
+struct LocalOwner {
+    owner: Owner,
+    /// The number that the kernel uses.
+    kernel_number: u64,
+    /// The handle of its last lock.
+    handle: HandleId,
+}
+
+impl Owners {
+    fn find(&mut self, ino: Ino, range: Range) -> Option<&mut LocalOwner> {
+        let is_same = |local: &&mut LocalOwner| (local.owner.kind, local.kernel_number) == (range.kind, range.owner);
+        self.by_file.get_mut(&ino)?.iter_mut().find(is_same)
+    }
+
+    /// Removes and returns some owners of a file.
+    fn take(&mut self, ino: Ino, is_taken: impl Fn(&LocalOwner) -> bool) -> Vec<Owner> {
+        let Some(all) = self.by_file.get_mut(&ino) else { return Vec::new() };
+        let taken = all.extract_if(.., |local| is_taken(local)).map(|local| local.owner).collect();
+        if all.is_empty() {
+            self.by_file.remove(&ino);
+        }
+        taken
     }
 }
 
@@ -45,20 +87,22 @@ impl Session {
     /// Locks a range of a file. Waits until this is possible, if `waits` is set.
     pub(crate) async fn lock_range(&self, ino: Ino, range: Range, is_write: bool, waits: bool) -> Result<(), Errno> {
         let mut pause = RETRY_MIN;
-        let new = self.range_lock(range, is_write);
         loop {
             self.log.room().await?;
             let held = self.hold(ino, Mode::Exclusive).await?;
-            if self.conflict(&held, &new).await?.is_none() {
-                held.check()?;
-                let mut ranges = held.cache().ranges.clone();
-                ranges.lock(new);
-                if ranges.0.len() > RANGES_MAX {
-                    return Err(Errno::NOLCK);
-                }
-                self.set_ranges(&held, ranges);
-                self.lock_owners.lock().insert((ino, range.owner));
-                return Ok(());
+            let new = self.range_lock(ino, range, is_write);
+            let is_free = self.conflict(&held, &new).await?.is_none();
+            if is_free && held.cache().ranges.0.len() + 2 > RANGES_MAX {
+                self.forget_ended_mounts(&held).await?;
+            }
+            held.check()?;
+            if is_free {
+                return self.add_lock(&held, range, new);
+            }
+            // As in Linux, a conversion of `flock` first drops the old lock. Otherwise two holders of a
+            // shared lock would wait for each other.
+            if range.kind == Kind::File && self.lock_owners.lock().find(ino, range).is_some() {
+                self.remove_locks(&held, &[new.owner], 0, u64::MAX)?;
             }
             drop(held);
             if !waits {
@@ -72,42 +116,27 @@ impl Session {
     /// Unlocks a range of a file. Does nothing if the owner has no locks, which is the usual case
     /// because the kernel calls this at each close.
     pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
-        let owner = self.range_lock(range, false).owner;
-        self.unlock(ino, range.owner, |ranges| ranges.unlock(owner, range.start, range.end)).await
+        let owner = self.lock_owners.lock().find(ino, range).map(|local| local.owner);
+        self.unlock(ino, owner.as_slice(), range.start, range.end).await
     }
 
-    /// Removes all locks of this mount on a file after its last close. The kernel does not unlock those
-    /// that belong to an open file instead of a process.
-    pub(crate) async fn unlock_closed(&self, ino: Ino) -> Result<(), Errno> {
-        let owner = self.lock_owners.lock().iter().find(|(locked, _)| *locked == ino).map(|(_, owner)| *owner);
-        let Some(owner) = owner else { return Ok(()) };
-        self.unlock(ino, owner, |ranges| ranges.0.retain(|lock| lock.owner.mount != self.mount)).await?;
-        self.lock_owners.lock().retain(|(locked, _)| *locked != ino);
-        Ok(())
+    /// Removes the locks of a handle that is released. The kernel does not unlock those that belong to
+    /// an open file instead of a process.
+    pub(crate) async fn unlock_handle(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
+        let owners = self.lock_owners.lock().take(ino, |local| local.handle == handle);
+        self.unlock(ino, &owners, 0, u64::MAX).await
     }
 
-    async fn unlock(&self, ino: Ino, owner: u64, unlock: impl FnOnce(&mut Ranges)) -> Result<(), Errno> {
-        if !self.lock_owners.lock().contains(&(ino, owner)) {
-            return Ok(());
-        }
-        let held = loop {
-            match self.hold(ino, Mode::Exclusive).await {
-                // The file has no name any more, and this was its last close.
-                Err(Errno::STALE) => return Ok(()),
-                Err(error) if self.log.is_ended() => return Err(error),
+    async fn unlock(&self, ino: Ino, owners: &[Owner], start: u64, end: u64) -> Result<(), Errno> {
+        // All locks end with the session.
+        while !owners.is_empty() && !self.log.is_ended() {
+            match self.hold(ino, Mode::Exclusive).await.and_then(|held| held.check().map(|()| held)) {
+                Ok(held) => return self.remove_locks(&held, owners, start, end),
+                Err(Errno::STALE) => break,
                 // No program unlocks the range later, so this waits until the servers are back.
                 Err(_) => tokio::time::sleep(RETRY_MAX).await,
-                Ok(held) => break held,
             }
-        };
-        held.check()?;
-        let mut ranges = held.cache().ranges.clone();
-        unlock(&mut ranges);
-        if !ranges.0.iter().any(|lock| lock.owner.mount == self.mount && lock.owner.number == owner) {
-            self.lock_owners.lock().remove(&(ino, owner));
         }
-        self.set_ranges(&held, ranges);
-        self.unlocked.notify_waiters();
         Ok(())
     }
 
@@ -119,34 +148,83 @@ impl Session {
         is_write: bool,
     ) -> Result<Option<RangeLock>, Errno> {
         let held = self.hold(ino, Mode::Exclusive).await?;
-        self.conflict(&held, &self.range_lock(range, is_write)).await
+        let conflict = self.conflict(&held, &self.range_lock(ino, range, is_write)).await?;
+        held.check().map(|()| conflict)
     }
 
-    fn set_ranges(&self, held: &Held, ranges: Ranges) {
+    fn add_lock(&self, held: &Held, range: Range, new: RangeLock) -> Result<(), Errno> {
+        let mut ranges = held.cache().ranges.clone();
+        ranges.lock(new);
+        self.set_ranges(held, ranges)?;
+        let mut owners = self.lock_owners.lock();
+        owners.take(held.ino(), |local| local.owner == new.owner);
+        let local = LocalOwner { owner: new.owner, kernel_number: range.owner, handle: range.handle };
+        owners.by_file.entry(held.ino()).or_default().push(local);
+        Ok(())
+    }
+
+    fn remove_locks(&self, held: &Held, owners: &[Owner], start: u64, end: u64) -> Result<(), Errno> {
+        let mut ranges = held.cache().ranges.clone();
+        owners.iter().for_each(|owner| ranges.unlock(*owner, start, end));
+        let has_locks = |owner: &&Owner| ranges.0.iter().any(|lock| lock.owner == **owner);
+        let finished: Vec<Owner> = owners.iter().filter(|owner| !has_locks(owner)).copied().collect();
+        self.set_ranges(held, ranges)?;
+        self.lock_owners.lock().take(held.ino(), |local| finished.contains(&local.owner));
+        Ok(())
+    }
+
+    /// Replaces the locks of a file. Fails if they would not fit into a record. This can also happen to
+    /// an unlock that splits a range.
+    fn set_ranges(&self, held: &Held, ranges: Ranges) -> Result<(), Errno> {
+        if ranges.0.len() > RANGES_MAX.max(held.cache().ranges.0.len()) {
+            return Err(Errno::NOLCK);
+        }
         let mut edit = Edit::new(self, [held]);
         edit.set_ranges(held, ranges);
         edit.finish();
+        self.unlocked.notify_waiters();
+        Ok(())
     }
 
-    fn range_lock(&self, range: Range, is_write: bool) -> RangeLock {
-        let Range { kind, owner, pid, start, end } = range;
-        RangeLock { owner: Owner { mount: self.mount, kind, number: owner }, pid, is_write, start, end }
+    /// The lock for a request. An owner without locks gets a new number.
+    fn range_lock(&self, ino: Ino, range: Range, is_write: bool) -> RangeLock {
+        let Range { kind, pid, start, end, .. } = range;
+        let mut owners = self.lock_owners.lock();
+        let owner = owners.find(ino, range).map(|local| local.owner).unwrap_or_else(|| {
+            owners.last_number += 1;
+            Owner { mount: self.mount, kind, number: owners.last_number }
+        });
+        RangeLock { owner, pid, is_write, start, end }
     }
 
-    /// Finds a conflict in a held file. Forgets the locks of mounts that have ended.
+    /// Finds a conflict in a held file.
     async fn conflict(&self, held: &Held, new: &RangeLock) -> Result<Option<RangeLock>, Errno> {
         loop {
             let Some(conflict) = held.cache().ranges.conflict(new).copied() else { return Ok(None) };
-            if conflict.owner.mount == self.mount {
+            if !self.forget_if_ended(held, conflict.owner.mount).await? {
                 return Ok(Some(conflict));
             }
-            match self.fetch(held, Ask::Mount(conflict.owner.mount)).await? {
-                StoreAnswer::Mount(false) => {
-                    held.cache().ranges.0.retain(|lock| lock.owner.mount != conflict.owner.mount);
-                }
-                StoreAnswer::Mount(true) => return Ok(Some(conflict)),
-                _ => return Err(Errno::IO),
-            }
         }
+    }
+
+    /// Makes room in the list of a held file.
+    async fn forget_ended_mounts(&self, held: &Held) -> Result<(), Errno> {
+        let mounts: BTreeSet<MountId> = held.cache().ranges.0.iter().map(|lock| lock.owner.mount).collect();
+        for mount in mounts {
+            self.forget_if_ended(held, mount).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a mount has ended. If so, forgets its locks on a held file.
+    async fn forget_if_ended(&self, held: &Held, mount: MountId) -> Result<bool, Errno> {
+        if mount == self.mount {
+            return Ok(false);
+        }
+        let StoreAnswer::Mount(exists) = self.fetch(held, Ask::Mount(mount)).await? else { return Err(Errno::IO) };
+        if !exists {
+            held.cache().ranges.0.retain(|lock| lock.owner.mount != mount);
+        }
+        Ok(!exists)
     }
 }

@@ -41,6 +41,8 @@ struct Opened {
     can_write: bool,
     /// The loss that the handle still has to report.
     loss: Option<Loss>,
+    /// For a directory, the place before which its listing ends.
+    listing_end: Option<u64>,
 }
 
 /// When changes were lost.
@@ -55,12 +57,21 @@ impl Handles {
         let mut table = self.0.lock();
         table.last += 1;
         let (id, loss) = (HandleId(table.last), table.unreported.contains(&ino).then_some(Loss::BeforeOpen));
-        table.open.insert(id, Opened { ino, can_write, loss });
+        table.open.insert(id, Opened { ino, can_write, loss, listing_end: None });
         id
     }
 
     pub(crate) fn release(&self, id: HandleId) {
         self.0.lock().open.remove(&id);
+    }
+
+    /// Returns the place before which the listing of a directory ends. A listing that starts or
+    /// restarts ends before `next_place`, so it is finite even if its reader adds entries.
+    pub(crate) fn listing_end(&self, id: HandleId, restarts: bool, next_place: u64) -> u64 {
+        let mut table = self.0.lock();
+        let Some(opened) = table.open.get_mut(&id) else { return next_place };
+        opened.listing_end.take_if(|_| restarts);
+        *opened.listing_end.get_or_insert(next_place)
     }
 
     /// Notes that the store may not have these records, and names their files in the program's log.

@@ -1,36 +1,45 @@
 //! Keeps a mount alive over several sessions.
 //!
-//! A session ends if the mount was cut off from the lock service for longer than its lease, or if
-//! the store refused one of its changes. The mount then drops its caches, reports the files with
-//! lost changes, and opens a new session.
+//! A session ends if the mount was cut off from the lock service for longer than its lease, if the
+//! store refused one of its changes, or if the mount cannot use the store and blocks other mounts. The
+//! mount then drops its caches, reports the files with lost changes, and opens a new session.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use lock_client::{ConnectError, LockClient, LockGuard, Mode, RecoveryError, Tls};
-use rustix::io::Errno;
+use futures::FutureExt;
+use futures::future::select_ok;
+use lock_client::{AcquireError, Builder, ConnectError, LockClient, LockGuard, Mode, RecoveryError, Tls};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
 use wire::{Endpoint, Expected, Hello, Role};
 
 use super::handles::Handles;
-use super::held::INTERRUPTED;
+use super::isolation;
 use super::kernel_cache::KernelCache;
+use super::open_files::OpenFiles;
+use super::page_cache::PageCache;
 use super::session::Session;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Command, Done, Join, Place};
-use crate::model::inode::{Ino, Time};
+use crate::model::inode::Time;
 use crate::model::limits::OPERATION_TIMEOUT;
 
-/// Longest wait for a lock server's first answer.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for a lock server's first answer. All are asked at the same time.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt to open a session.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval in which the mount asks the store's members for their state.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Pause before an interrupted operation runs again.
-const REPEAT_PAUSE: Duration = Duration::from_millis(10);
+/// Interval in which the mount looks for inodes that are not in use any more.
+const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait for the store when a mount removes itself at its end. After it, another mount does this.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings of a mount.
 #[derive(Clone, Debug)]
@@ -47,6 +56,15 @@ pub(crate) struct MountSettings {
     pub(crate) place: Place,
 }
 
+impl MountSettings {
+    /// The settings of a client of the lock servers.
+    pub(super) fn lock_client(&self) -> Builder {
+        let builder = LockClient::builder(self.locks.iter().map(ToString::to_string));
+        let builder = builder.name(format!("yfs {}", self.place.directory)).lease(self.lease);
+        self.locks_tls.iter().fold(builder, |builder, tls| builder.tls(tls.clone()))
+    }
+}
+
 /// Why no session was opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
@@ -56,6 +74,8 @@ pub(crate) enum OpenError {
     Store(#[from] StoreError),
     #[error("the lock servers: {0}")]
     Locks(#[from] ConnectError),
+    #[error("the lock servers: {0}")]
+    Sign(#[from] AcquireError),
     #[error("{0}")]
     NoMember(String),
     #[error("the store has {0} members; name all of them in --store")]
@@ -64,29 +84,31 @@ pub(crate) enum OpenError {
     NoLocks(String),
 }
 
-/// The last session.
-#[derive(Clone, Debug, Default)]
-struct Current {
-    session: Option<Arc<Session>>,
-    /// The session has not ended.
-    is_usable: bool,
-}
-
-impl Current {
-    fn usable(&self) -> Option<&Arc<Session>> {
-        self.session.as_ref().filter(|_| self.is_usable)
-    }
-}
-
 /// A mount.
 #[derive(Debug)]
 pub(crate) struct Mount {
     settings: MountSettings,
-    store: Arc<StoreClient>,
-    copies: Arc<Copies>,
+    pub(super) store: Arc<StoreClient>,
+    pub(super) copies: Arc<Copies>,
     pub(crate) kernel: Arc<KernelCache>,
-    current: watch::Sender<Current>,
-    pub(crate) handles: Arc<Handles>,
+    pub(crate) pages: Arc<PageCache>,
+    pub(super) handles: Arc<Handles>,
+    pub(super) open_files: Arc<OpenFiles>,
+    /// The present session. `None` between two sessions.
+    pub(super) current: watch::Sender<Option<Arc<Session>>>,
+    /// When the last operation failed because of its timeout.
+    pub(super) timed_out: Mutex<Option<Instant>>,
+    /// The task that writes the log and opens new sessions.
+    keeper: OnceLock<AbortHandle>,
+}
+
+/// A new session.
+struct Opened {
+    session: Arc<Session>,
+    /// The lock service lets a dead session be recovered only if that session has an exclusive lock.
+    sign: LockGuard,
+    /// The lock service has ended the session.
+    lost: Arc<Notify>,
 }
 
 impl Mount {
@@ -99,125 +121,86 @@ impl Mount {
         if members > copies.len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
-        let (kernel, current, handles) = (Arc::default(), watch::Sender::default(), Arc::default());
-        let mount = Arc::new(Mount { settings, store: Arc::new(store), copies, kernel, current, handles });
-        let lost = Arc::new(Notify::new());
-        let session = mount.open(&lost).await?;
-        drop(tokio::spawn(Arc::clone(&mount).keep(session, lost)));
+        let kernel = Arc::<KernelCache>::default();
+        let mount = Arc::new(Mount {
+            settings,
+            store: Arc::new(store),
+            copies,
+            open_files: Arc::new(OpenFiles::new(Arc::clone(&kernel))),
+            kernel,
+            pages: Arc::default(),
+            handles: Arc::default(),
+            current: watch::Sender::default(),
+            timed_out: Mutex::default(),
+            keeper: OnceLock::new(),
+        });
+        let opened = mount.open().await?;
+        mount.keeper.get_or_init(|| tokio::spawn(Arc::clone(&mount).keep(opened)).abort_handle());
         Ok(mount)
-    }
-
-    /// Runs an operation, for at most [`OPERATION_TIMEOUT`].
-    pub(crate) async fn run<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
-    where
-        F: Future<Output = Result<T, Errno>>,
-    {
-        tokio::select! {
-            biased;
-            result = self.run_unlimited(operation) => result,
-            // An operation that does not wait needs no timer.
-            () = async { tokio::time::sleep(OPERATION_TIMEOUT).await } => {
-                tracing::warn!("an operation has failed, because it took longer than {OPERATION_TIMEOUT:?}");
-                Err(Errno::IO)
-            }
-        }
-    }
-
-    /// Runs an operation in the present session. If it ends with [`INTERRUPTED`], it runs again.
-    pub(crate) async fn run_unlimited<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
-    where
-        F: Future<Output = Result<T, Errno>>,
-    {
-        let mut interrupted: Option<Instant> = None;
-        loop {
-            match operation(self.session().await?).await {
-                Err(INTERRUPTED) if interrupted.get_or_insert_with(Instant::now).elapsed() < OPERATION_TIMEOUT => {}
-                Err(INTERRUPTED) => return Err(Errno::IO),
-                result => return result,
-            }
-            tokio::time::sleep(REPEAT_PAUSE).await;
-        }
-    }
-
-    /// The present session. Waits for a new one if the last has ended.
-    async fn session(&self) -> Result<Arc<Session>, Errno> {
-        if let Some(session) = self.current.borrow().usable() {
-            return Ok(Arc::clone(session));
-        }
-        let mut current = self.current.subscribe();
-        let opened =
-            tokio::time::timeout(OPERATION_TIMEOUT, current.wait_for(|current| current.usable().is_some())).await;
-        opened.ok().and_then(Result::ok).and_then(|current| current.usable().cloned()).ok_or(Errno::IO)
-    }
-
-    /// A program has closed a file. Returns whether no other program has it open. This also works
-    /// between two sessions, because the next one takes over the open files.
-    pub(crate) fn close(&self, ino: Ino) -> bool {
-        self.current.borrow().session.as_ref().is_none_or(|session| session.close(ino))
     }
 
     /// Writes everything to the store and ends the session. Call it after the file system was
     /// unmounted.
     pub(crate) async fn stop(&self) -> Result<(), String> {
-        let Current { session: Some(session), is_usable: true } = self.current.send_replace(Current::default()) else {
-            return Ok(());
-        };
-        session.log.flush_all().await.map_err(|_| "the store has refused the last changes".to_owned())?;
-        session.locks.close().await.map_err(|error| error.to_string())?;
-        self.store.execute(&session.removal()).await.map(drop).map_err(|error| error.to_string())
+        let Some(session) = self.current.send_replace(None) else { return Ok(()) };
+        self.open_files.set_log(None);
+        let flushed = session.log.flush_all().await;
+        self.keeper.get().inspect(|keeper| keeper.abort());
+        // A closed session is not recovered. So it is closed only if the store has removed the mount.
+        let is_removed = matches!(timeout(REMOVAL_TIMEOUT, self.store.execute(&session.removal())).await, Ok(Ok(_)));
+        session.locks.on_revoke(async |_| Ok(()));
+        if !is_removed || session.locks.close().await.is_err() {
+            tracing::warn!("the servers do not answer; another mount will free the locks of this one");
+            drop(session.locks.abandon_now().await);
+        }
+        flushed.map_err(|_| "the session has ended before the store had them".to_owned())
     }
 
-    async fn keep(self: Arc<Self>, mut session: Arc<Session>, mut lost: Arc<Notify>) {
+    async fn keep(self: Arc<Self>, mut opened: Opened) {
         loop {
-            let before = self.current.borrow().session.clone();
-            // `close` reads this value, so it waits until the open files have been taken over.
-            self.current.send_modify(|current| {
-                if let Some(before) = &before {
-                    session.adopt_open(before);
-                }
-                *current = Current { session: Some(Arc::clone(&session)), is_usable: true };
-            });
-            drop(before);
+            let Opened { session, sign, lost } = opened;
+            self.open_files.set_log(Some(Arc::clone(&session.log)));
+            self.pages.begin_drop_all();
+            self.current.send_replace(Some(Arc::clone(&session)));
             self.kernel.resume();
-            let write = async {
-                session.log.write(&self.store, &self.copies).await;
-                session.log.failed().await
-            };
             let reason = tokio::select! {
-                never = self.refresh(&session) => match never {},
+                never = self.refresh(&session, sign) => match never {},
+                never = self.expire_uses() => match never {},
+                never = isolation::show_waits(&session, &self.settings).boxed() => match never {},
+                () = isolation::blocks_others(&session, &self.settings).boxed() => {
+                    "it cannot use the store, and other mounts wait for it".to_owned()
+                }
                 () = lost.notified() => "the lock service has ended the session".to_owned(),
-                reason = write => reason,
+                () = session.log.write(&self.store, &self.copies) => session.log.failed().await,
+                reason = session.log.failed() => reason,
             };
-            self.current.send_modify(|current| current.is_usable = false);
+            self.current.send_replace(None);
             self.kernel.suspend();
             tracing::error!("this mount has lost its session ({reason})");
             session.log.end();
             // `abandon_now` lets another mount recover the session at once.
             drop(session.locks.abandon_now().await);
             drop(self.store.execute(&session.removal()).await);
-            session = loop {
-                lost = Arc::new(Notify::new());
-                match self.open(&lost).await {
-                    Ok(session) => break session,
+            opened = loop {
+                match self.open().await {
+                    Ok(opened) => break opened,
                     Err(error) => tracing::warn!("the file system is not available: {error}"),
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
+                sleep(RETRY_PAUSE).await;
             };
             tracing::info!("the file system is available again");
         }
     }
 
-    /// Updates the free and the used space regularly. Also holds an exclusive lock, so that the session
-    /// is recovered if this mount dies.
-    async fn refresh(&self, session: &Session) -> Infallible {
-        let mut sign: Option<LockGuard> = None;
+    /// Updates the free and the used space regularly, and keeps the lock of [`Opened::sign`] in use.
+    async fn refresh(&self, session: &Session, sign: LockGuard) -> Infallible {
+        let (name, mut sign) = (sign.name().clone(), Some(sign));
         loop {
-            // The lock service lets a dead session be recovered only if that session has an exclusive lock.
-            if sign.as_ref().is_none_or(|sign| !sign.is_valid()) {
-                let name = format!("{}/mount-{}", session.prefix, session.mount.0);
-                sign = session.locks.acquire_timeout(name, Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
+            sleep(REFRESH_INTERVAL).await;
+            sign = sign.filter(LockGuard::is_valid);
+            if sign.is_none() {
+                sign = session.locks.acquire_timeout(name.as_str(), Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
             }
-            tokio::time::sleep(REFRESH_INTERVAL).await;
             let found = self.copies.refresh().await.unwrap_or_default();
             if let Some(primary) = found.into_iter().find(|status| status.is_primary) {
                 session.log.set_used(primary.used);
@@ -225,8 +208,15 @@ impl Mount {
         }
     }
 
-    async fn open(&self, lost: &Arc<Notify>) -> Result<Arc<Session>, OpenError> {
-        let MountSettings { locks, locks_tls: tls, lease, place, .. } = &self.settings;
+    async fn expire_uses(&self) -> Infallible {
+        loop {
+            sleep(EXPIRE_INTERVAL).await;
+            self.open_files.expire();
+        }
+    }
+
+    async fn open(&self) -> Result<Opened, OpenError> {
+        let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
         let prefix = format!("yfs-{:08x}", self.store.cluster().await? >> 96);
         let lock_cluster = lock_cluster(locks, tls.as_ref()).await?;
         let store = Arc::clone(&self.store);
@@ -237,56 +227,60 @@ impl Mount {
                 store.execute(&remove).await.map(drop).map_err(RecoveryError::new)
             }
         };
-        let mut builder = LockClient::builder(locks.iter().map(ToString::to_string))
-            .name(format!("yfs {}", place.directory))
-            .lease(*lease)
-            .recovery_group(&prefix, move |dead| recover(dead.session.0));
-        if let Some(tls) = tls {
-            builder = builder.tls(tls.clone());
-        }
+        let builder = self.settings.lock_client().recovery_group(&prefix, move |dead| recover(dead.session.0));
         let client = builder.connect().await?;
-        let notify = Arc::clone(lost);
+        let lost = Arc::new(Notify::new());
+        let notify = Arc::clone(&lost);
         client.on_lost(move || notify.notify_one());
         let session = client.session().0;
+        let sign =
+            client.acquire_timeout(format!("{prefix}/session-{session}"), Mode::Exclusive, OPERATION_TIMEOUT).await?;
         let join = Join { locks: lock_cluster, session, place: place.clone(), time: Time::now() };
-        let Done::Joined(mount) = self.store.execute(&Command::Join(join)).await? else {
-            return Err(OpenError::Store(StoreError::NoPrimary("the store gave an unknown answer".into())));
-        };
-        let session = Arc::new(Session::new(
-            Arc::clone(&self.store),
-            Arc::clone(&self.copies),
-            Arc::clone(&self.kernel),
-            Arc::clone(&self.handles),
-            client,
-            mount,
-            prefix,
-            lock_cluster,
-        ));
-        let weak = Arc::downgrade(&session);
-        session.locks.on_revoke(move |revocation| {
-            let session = weak.upgrade();
-            async move {
-                match session {
-                    Some(session) => session.give_up(&revocation).await,
-                    None => Ok(()),
-                }
+        let mount = match self.store.execute(&Command::Join(join)).await {
+            Ok(Done::Joined(mount)) => mount,
+            Err(refused @ StoreError::Refused(_)) => return Err(refused.into()),
+            other => {
+                // The store may have added the mount, so the session must be recovered.
+                drop(client.abandon_now().await);
+                let unknown = || StoreError::NoPrimary("the store gave an unknown answer".into());
+                return Err(other.err().unwrap_or_else(unknown).into());
             }
-        });
-        Ok(session)
+        };
+        let session = Arc::new(Session::new(self, client, mount, prefix, lock_cluster));
+        set_hooks(&session);
+        Ok(Opened { session, sign, lost })
     }
+}
+
+fn set_hooks(session: &Arc<Session>) {
+    let [suspended, resumed] = [(); 2].map(|()| Arc::clone(&session.is_suspended));
+    session.locks.on_suspend(move || suspended.store(true, Ordering::Relaxed));
+    session.locks.on_resume(move || resumed.store(false, Ordering::Relaxed));
+    let weak = Arc::downgrade(session);
+    session.locks.on_revoke(move |revocation| {
+        let session = weak.upgrade();
+        async move {
+            match session {
+                Some(session) => session.give_up(&revocation).await,
+                None => Ok(()),
+            }
+        }
+    });
 }
 
 /// The id of the lock servers' cluster.
 async fn lock_cluster(endpoints: &[Endpoint], tls: Option<&Tls>) -> Result<u128, OpenError> {
-    let mut last = "no lock server was given".to_owned();
-    for endpoint in endpoints {
-        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-        let tls = tls.map(|tls| (tls, Expected::AnyMember));
-        match wire::dial_with(tls, endpoint, &hello, DIAL_TIMEOUT).await {
-            Ok((_, cluster, _)) if cluster != 0 => return Ok(cluster),
-            Ok(_) => last = format!("{endpoint}: the cluster does not exist yet"),
-            Err(error) => last = format!("{endpoint}: {error}"),
-        }
+    if endpoints.is_empty() {
+        return Err(OpenError::NoLocks("no lock server was given".into()));
     }
-    Err(OpenError::NoLocks(last))
+    let ask = async |endpoint: &Endpoint| {
+        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
+        match wire::dial_with(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, DIAL_TIMEOUT).await {
+            Ok((_, 0, _)) => Err(format!("{endpoint}: the cluster does not exist yet")),
+            Ok((_, cluster, _)) => Ok(cluster),
+            Err(error) => Err(format!("{endpoint}: {error}")),
+        }
+    };
+    let asked: Vec<_> = endpoints.iter().map(|endpoint| Box::pin(ask(endpoint))).collect();
+    select_ok(asked).await.map(|(cluster, _)| cluster).map_err(OpenError::NoLocks)
 }

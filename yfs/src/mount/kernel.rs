@@ -4,7 +4,6 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -18,14 +17,14 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 
 use super::attributes::{Exists, NewAttributes, NewTime};
-use super::data::{Allocate, Start};
+use super::data::{Allocate, Start, Writer};
 use super::file_locks::Range;
 use super::handles::HandleId;
 use super::names::{New, Remove};
+use super::privileges::Caller;
 use super::rename::Existing;
 use super::replies::{AttributeData, DOTS, Listed, OpenDirectory, OpenFile, Space};
-use super::serving::{Changes, FileSystem, ino, text};
-use super::session::Session;
+use super::serving::{Changes, FileSystem, caller, ino, text};
 use crate::model::inode::Extra;
 use crate::model::limits::DISK_RESERVE_BYTES;
 use crate::model::ranges::Kind;
@@ -60,7 +59,10 @@ impl Filesystem for FileSystem {
     }
 
     fn forget(&self, _: &Request, number: INodeNo, references: u64) {
-        self.mount.kernel.forget(ino(number), references);
+        self.mount.open_files.forget(ino(number), references);
+        if !self.mount.kernel.refers_to(ino(number)) {
+            self.mount.pages.forget(ino(number));
+        }
     }
 
     fn getattr(&self, _: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -69,7 +71,7 @@ impl Filesystem for FileSystem {
 
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         number: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -92,8 +94,8 @@ impl Filesystem for FileSystem {
         };
         let (accessed, modified) = (accessed.map(time), modified.map(time));
         let new = NewAttributes { permissions: mode, uid, gid, size, accessed, modified };
-        self.change(Changes::All, reply, (ino(number), new), async |session, (ino, new)| {
-            Ok((ino, session.set_attributes(ino, new).await?))
+        self.change(Changes::All, reply, (ino(number), new, caller(request)), async |session, (ino, new, caller)| {
+            Ok((ino, session.set_attributes(ino, new, caller).await?))
         });
     }
 
@@ -142,16 +144,11 @@ impl Filesystem for FileSystem {
         let new = new(request, FileType::RegularFile.as_raw_mode() | mode);
         let is_synchronous = self.is_synchronous(Changes::Names);
         self.serve(reply, (ino(parent), text(name), new), move |session, (dir, name, new)| async move {
-            let held = match session.create(dir, &name, new).await {
-                // Another mount has just created the file. After this error, the kernel looks it up
-                // again and opens it.
-                Err(Errno::EXIST) if flags & libc::O_EXCL == 0 => return Err(Errno::STALE),
-                held => held?,
-            };
+            let held = session.create_or_find(dir, &name, new, flags).await?;
             if is_synchronous {
                 session.log.flush_all().await?;
             }
-            Ok((held.ino(), held.inode(), session.open(&held, can_write(flags))))
+            Ok((held.ino(), held.inode(), session.open(&held, can_write(flags))?))
         });
     }
 
@@ -199,7 +196,7 @@ impl Filesystem for FileSystem {
 
     fn open(&self, _: &Request, number: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         self.serve(reply, (ino(number), can_write(flags.0)), async |session, (ino, can_write)| {
-            Ok(OpenFile(session.open(&session.hold(ino, Mode::Shared).await?, can_write)))
+            Ok(OpenFile(session.open(&session.hold(ino, Mode::Shared).await?, can_write)?))
         });
     }
 
@@ -209,20 +206,11 @@ impl Filesystem for FileSystem {
         number: INodeNo,
         handle: FileHandle,
         _: OpenFlags,
-        owner: Option<LockOwner>,
+        _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let file = ino(number);
-        self.mount.handles.release(HandleId(handle.0));
-        let is_last = self.mount.close(file);
-        let unlock = move |session: Arc<Session>| async move {
-            if let Some(owner) = owner {
-                session.unlock_range(file, Range::whole(Kind::File, owner.0, 0)).await?;
-            }
-            if is_last { session.unlock_closed(file).await } else { Ok(()) }
-        };
-        self.answer(reply, async move |mount| mount.run_unlimited(unlock).await);
+        self.answer(reply, async move |mount| mount.release(ino(number), HandleId(handle.0)).await);
     }
 
     fn read(
@@ -233,16 +221,20 @@ impl Filesystem for FileSystem {
         offset: u64,
         size: u32,
         _: OpenFlags,
-        _: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let part = (ino(number), offset, size);
-        self.serve(reply, part, async |session, (ino, offset, size)| session.read(ino, offset, size).await);
+        // Only direct reads have an owner.
+        let pages = owner.is_none().then(|| self.mount.pages.on_request(ino(number)));
+        self.answer(reply, async move |mount| {
+            let _pages = pages;
+            mount.run(|session| async move { session.read(ino(number), offset, size).await }).await
+        });
     }
 
     fn write(
         &self,
-        _: &Request,
+        request: &Request,
         number: INodeNo,
         handle: FileHandle,
         offset: u64,
@@ -256,13 +248,18 @@ impl Filesystem for FileSystem {
         // files have their own place even if the file was opened for appending.
         let appends = flags.0 & libc::O_APPEND != 0 && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let start = if appends { Start::End } else { Start::At(offset) };
-        let keeps_privileges = !how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let writer = match how {
+            how if how.contains(WriteFlags::FUSE_WRITE_CACHE) => Writer::Mapping,
+            how if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) => Writer::Ordinary(caller(request)),
+            _ => Writer::Privileged,
+        };
+        let pages = (writer == Writer::Mapping).then(|| self.mount.pages.on_request(ino(number)));
         // With direct I/O, the kernel only passes the flags. `O_SYNC` includes the bit of `O_DSYNC`.
         let is_synchronous = flags.0 & libc::O_DSYNC != 0 || self.is_synchronous(Changes::All);
         let (file, data) = (ino(number), Bytes::copy_from_slice(data));
         self.answer(reply, async move |mount| {
-            let data = &data;
-            mount.run(|session| async move { session.write(file, start, data, keeps_privileges).await }).await?;
+            let (data, _pages) = (&data, pages);
+            mount.run(|session| async move { session.write(file, start, data, writer).await }).await?;
             if is_synchronous {
                 mount.sync(file, HandleId(handle.0)).await?;
             }
@@ -271,9 +268,9 @@ impl Filesystem for FileSystem {
     }
 
     fn flush(&self, _: &Request, number: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let (file, range) = (ino(number), Range::whole(Kind::Range, owner.0, 0));
+        let range = Range::whole(Kind::Range, owner.0, HandleId(handle.0), 0);
         self.answer(reply, async move |mount| {
-            mount.run_unlimited(|session| async move { session.unlock_range(file, range).await }).await?;
+            mount.unlock_range(ino(number), range).await?;
             mount.handles.check_close(HandleId(handle.0))
         });
     }
@@ -284,21 +281,19 @@ impl Filesystem for FileSystem {
 
     fn opendir(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         self.serve(reply, ino(number), async |session, dir| {
-            Ok(OpenDirectory(session.open(&session.hold_directory(dir, Mode::Shared).await?, false)))
+            Ok(OpenDirectory(session.open(&session.hold_directory(dir, Mode::Shared).await?, false)?))
         });
     }
 
-    fn readdir(&self, _: &Request, dir: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory) {
-        self.serve(reply, (dir, offset), async |session, (dir, offset)| {
-            let listing = session.list(ino(dir), offset.saturating_sub(DOTS)).await?;
-            Ok(Listed { dir, offset, listing })
+    fn readdir(&self, _: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
+        self.serve(reply, (dir, HandleId(handle.0), offset), async |session, (dir, handle, offset)| {
+            let after = (offset > 0).then(|| offset.saturating_sub(DOTS));
+            Ok(Listed { dir, offset, listing: session.list(ino(dir), handle, after).await? })
         });
     }
 
     fn releasedir(&self, _: &Request, number: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.mount.handles.release(HandleId(handle.0));
-        self.mount.close(ino(number));
-        reply.ok();
+        self.answer(reply, async move |mount| mount.release(ino(number), HandleId(handle.0)).await);
     }
 
     fn fsyncdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {
@@ -344,9 +339,10 @@ impl Filesystem for FileSystem {
         });
     }
 
-    fn listxattr(&self, _: &Request, number: INodeNo, room: u32, reply: ReplyXattr) {
-        self.serve(reply, ino(number), move |session, ino| async move {
-            let names = session.attributes(ino).await?;
+    fn listxattr(&self, request: &Request, number: INodeNo, room: u32, reply: ReplyXattr) {
+        self.serve(reply, (ino(number), caller(request)), move |session, (ino, caller)| async move {
+            let mut names = session.attributes(ino).await?;
+            caller.hide_attributes(&mut names);
             Ok(AttributeData(names.iter().flat_map(|name| name.iter().copied().chain([0])).collect(), room))
         });
     }
@@ -361,7 +357,7 @@ impl Filesystem for FileSystem {
         &self,
         _: &Request,
         number: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         start: u64,
         end: u64,
@@ -369,7 +365,7 @@ impl Filesystem for FileSystem {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let range = Range { kind: Kind::Range, owner: owner.0, pid, start, end };
+        let range = Range { kind: Kind::Range, owner: owner.0, handle: HandleId(handle.0), pid, start, end };
         self.serve(reply, (ino(number), range, kind != libc::F_RDLCK), async |session, (ino, range, is_write)| {
             session.find_conflict(ino, range, is_write).await
         });
@@ -379,7 +375,7 @@ impl Filesystem for FileSystem {
         &self,
         request: &Request,
         number: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         start: u64,
         end: u64,
@@ -388,7 +384,7 @@ impl Filesystem for FileSystem {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let range = Range { kind: Kind::Range, owner: owner.0, pid, start, end };
+        let range = Range { kind: Kind::Range, owner: owner.0, handle: HandleId(handle.0), pid, start, end };
         self.lock(request, number, range, kind, waits, reply);
     }
 
@@ -396,19 +392,20 @@ impl Filesystem for FileSystem {
         &self,
         request: &Request,
         number: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         kind: i32,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        self.lock(request, number, Range::whole(Kind::File, owner.0, pid), kind, waits, reply);
+        let range = Range::whole(Kind::File, owner.0, HandleId(handle.0), pid);
+        self.lock(request, number, range, kind, waits, reply);
     }
 
     fn fallocate(
         &self,
-        _: &Request,
+        request: &Request,
         number: INodeNo,
         _: FileHandle,
         offset: u64,
@@ -421,7 +418,7 @@ impl Filesystem for FileSystem {
         if mode & !known != 0 {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        let how = Allocate { clears, keeps_size: mode & libc::FALLOC_FL_KEEP_SIZE != 0 };
+        let how = Allocate { clears, keeps_size: mode & libc::FALLOC_FL_KEEP_SIZE != 0, caller: caller(request) };
         let part = (ino(number), offset, length, how);
         self.change(Changes::All, reply, part, async |session, (ino, offset, length, how)| {
             session.allocate(ino, offset, length, how).await
@@ -434,6 +431,6 @@ fn can_write(flags: i32) -> bool {
 }
 
 fn new(request: &Request, mode: u32) -> New {
-    let (uid, gid) = (request.uid().unwrap_or_default(), request.gid().unwrap_or_default());
+    let Caller { uid, gid, .. } = caller(request);
     New { mode, uid, gid, device: 0, target: None }
 }

@@ -69,12 +69,17 @@ pub(crate) struct Attributes {
 impl KernelCache {
     /// Sets the device of the mount. Before this, the kernel keeps nothing.
     pub(crate) fn connect(&self, device: OwnedFd) {
-        drop(self.notify.set(Box::new(move |ino| forget_attributes(&device, ino))));
+        drop(self.notify.set(Box::new(move |ino| invalidate(&device, ino, Invalidation::OnlyAttributes))));
     }
 
     /// The kernel is about to get an answer that names this inode.
     pub(crate) fn refer(&self, ino: Ino) {
         self.known.lock().inodes.entry(ino).or_default().references += 1;
+    }
+
+    /// Whether the kernel has references to an inode.
+    pub(crate) fn refers_to(&self, ino: Ino) -> bool {
+        self.known.lock().inodes.get(&ino).is_some_and(|lent| lent.references > 0)
     }
 
     /// The kernel has forgotten answers that named this inode.
@@ -141,16 +146,22 @@ impl fmt::Debug for KernelCache {
     }
 }
 
+/// What the kernel forgets about an inode. The value is the offset of the first page to drop.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Invalidation {
+    OnlyAttributes = -1,
+    /// The kernel may wait for operations on the inode: see `page_cache.rs`.
+    WithPages = 0,
+}
+
 /// Sends `FUSE_NOTIFY_INVAL_INODE` of `linux/fuse.h`. fuser does not report whether the kernel has
 /// the inode.
-fn forget_attributes(device: &OwnedFd, ino: Ino) -> Result<(), Errno> {
+pub(super) fn invalidate(device: &OwnedFd, ino: Ino, what: Invalidation) -> Result<(), Errno> {
     const LENGTH: u32 = 40;
     const INVAL_INODE: u32 = 2;
-    /// An offset below zero keeps the cached data. To drop it, the kernel may have to wait for
-    /// operations that wait for the lock.
-    const ONLY_ATTRIBUTES: i64 = -1;
+    // The length 0 stands for the rest of the file.
     let [unique, length] = [0_u64; 2];
-    let fields = [u64::from(LENGTH) | u64::from(INVAL_INODE) << 32, unique, ino.0, ONLY_ATTRIBUTES as u64, length];
+    let fields = [u64::from(LENGTH) | u64::from(INVAL_INODE) << 32, unique, ino.0, what as i64 as u64, length];
     let message: Vec<u8> = fields.into_iter().flat_map(u64::to_le_bytes).collect();
     rustix::io::write(device, &message).map(drop)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lock_client::Mode;
 use rustix::io::Errno;
 
+use super::handles::HandleId;
 use super::held::Held;
 use super::session::Session;
 use crate::model::inode::{Entry, Extra, Ino, Name};
@@ -12,6 +13,9 @@ use crate::model::service::{Ask, StoreAnswer};
 
 /// Entries that are returned at once. The kernel asks again for more.
 const LISTED_MAX: usize = 1024;
+/// Prefetches for listings that run at the same time. Each waits for at most `2 * LISTED_MAX` locks, so
+/// nearly all waiters of the lock client remain for operations.
+pub(super) const PREFETCHES_MAX: usize = 2;
 
 /// A part of a listing.
 #[derive(Debug)]
@@ -22,17 +26,24 @@ pub(crate) struct Listing {
 }
 
 impl Session {
-    /// Entries after a place. Also loads the inodes of these entries and of those that the kernel
-    /// asks for next, because programs usually need them.
-    pub(crate) async fn list(self: &Arc<Self>, dir: Ino, after: u64) -> Result<Listing, Errno> {
+    /// Entries after a place, or the first ones. Also loads the inodes of these entries and of those
+    /// that the kernel asks for next, because programs usually need them.
+    pub(crate) async fn list(
+        self: &Arc<Self>,
+        dir: Ino,
+        handle: HandleId,
+        after: Option<u64>,
+    ) -> Result<Listing, Errno> {
         let held = self.hold_directory(dir, Mode::Shared).await?;
         while !held.cache().entries.is_complete {
             self.load_more_entries(&held).await?;
         }
         let (listing, inodes) = {
             let cache = held.cache();
-            let Extra::Directory { parent, .. } = cache.inode.extra else { return Err(Errno::NOTDIR) };
-            let entries = cache.entries.after(after).take(LISTED_MAX);
+            let Extra::Directory { parent, next_place, .. } = cache.inode.extra else { return Err(Errno::NOTDIR) };
+            let end = self.handles.listing_end(handle, after.is_none(), next_place);
+            let after = after.unwrap_or(0);
+            let entries = cache.entries.after(after).take_while(|(_, entry)| entry.place < end).take(LISTED_MAX);
             let entries = entries.map(|(name, entry)| (name.clone(), entry)).collect();
             // The inodes of a later part were loaded with the part before it.
             let loaded = if after == 0 { 0 } else { LISTED_MAX };
@@ -40,8 +51,13 @@ impl Session {
             (Listing { parent, entries }, next.map(|(_, entry)| entry.ino).collect())
         };
         held.check()?;
-        let session = Arc::clone(self);
-        drop(tokio::spawn(async move { session.prefetch(inodes, Mode::Shared).await }));
+        if let Ok(permit) = Arc::clone(&self.prefetches).try_acquire_owned() {
+            let session = Arc::clone(self);
+            drop(tokio::spawn(async move {
+                session.prefetch(inodes, Mode::Shared).await;
+                drop(permit);
+            }));
+        }
         Ok(listing)
     }
 

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -22,7 +22,7 @@ use super::held::INTERRUPTED;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Change, Command, CopyId, Denial, Done, ExtentId, MountId, Record, Used};
-use crate::model::limits::{COMMAND_MAX_BYTES, COMMANDS_MAX, OPERATION_TIMEOUT, PENDING_MAX_BYTES, WRITE_BACK};
+use crate::model::limits::{COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES, WRITE_BACK};
 
 /// Size at which the log is written without a wait: half of the largest request.
 const FULL_BYTES: usize = COMMAND_MAX_BYTES * COMMANDS_MAX / 2;
@@ -62,6 +62,8 @@ struct Pending {
     /// Number of the last record that must survive the mount. Later ones only concern open files and
     /// their locks.
     last_change: RecordNumber,
+    /// Since when there are records and the store has confirmed none.
+    waits_since: Option<Instant>,
     /// The session has ended, so each further record is lost.
     is_closed: bool,
     /// Number of the last extent. Extents are numbered in the order of their records, because the
@@ -138,6 +140,7 @@ impl Log {
             pending.to_store.extend(extents.iter().cloned());
             self.new_extents.notify_one();
         }
+        pending.waits_since.get_or_insert_with(Instant::now);
         pending.records.push_back(Entry { record, extents, bytes });
         pending.bytes += bytes;
         if pending.records.len() == 1 || pending.bytes >= FULL_BYTES {
@@ -147,13 +150,18 @@ impl Log {
     }
 
     /// Adds a record that needs no locks.
-    pub(crate) fn append_note(&self, changes: Vec<Change>) -> RecordNumber {
-        self.append(Record { locks: Vec::new(), changes }, Vec::new())
+    pub(crate) fn append_note(&self, change: Change) -> RecordNumber {
+        self.append(Record { locks: Vec::new(), changes: vec![change] }, Vec::new())
     }
 
     /// Whether the log has ended.
     pub(crate) fn is_ended(&self) -> bool {
         self.progress.borrow().failure.is_some()
+    }
+
+    /// Time for which there have been records without any progress.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.pending.lock().waits_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Number of the last record that is in the store.
@@ -188,7 +196,7 @@ impl Log {
             return Err(INTERRUPTED);
         }
         let has_room = |_: &Progress| self.pending.lock().bytes < PENDING_MAX_BYTES;
-        tokio::time::timeout(OPERATION_TIMEOUT, self.until(has_room)).await.unwrap_or(Err(Errno::IO))
+        self.until(has_room).await.map_err(|_| INTERRUPTED)
     }
 
     /// The store has reported its used space.
@@ -367,6 +375,7 @@ impl Log {
         let mut pending = self.pending.lock();
         let written: usize = pending.records.drain(..count).map(|entry| entry.bytes).sum();
         pending.bytes -= written;
+        pending.waits_since = (!pending.records.is_empty()).then(Instant::now);
         drop(pending);
         self.progress.send_modify(|progress| progress.written += count as u64);
     }

@@ -98,7 +98,43 @@ impl Session {
         }
     }
 
-    /// Creates a file. Returns it held.
+    /// Creates a file for `open` with these flags, or finds the one that another mount has just created.
+    ///
+    /// The kernel checks no permissions after this request. So it covers only the caller's own files.
+    /// For others it returns `STALE`, after which the kernel looks the name up again.
+    pub(crate) async fn create_or_find(&self, dir: Ino, name: &Name, new: New, flags: i32) -> Result<Held, Errno> {
+        loop {
+            match self.create(dir, name, new.clone()).await {
+                Err(Errno::EXIST) if flags & libc::O_EXCL == 0 => {}
+                created => return created,
+            }
+            let entry = self.entry(&self.hold_directory(dir, Mode::Shared).await?, name).await?;
+            let Some(Entry { ino, .. }) = entry else { continue };
+            let held = match self.hold(ino, Mode::Exclusive).await {
+                Err(Errno::STALE) => continue,
+                held => held?,
+            };
+            let inode = held.inode();
+            let is_plain = inode.kind() == FileType::RegularFile && inode.mode & 0o7600 == 0o600;
+            if !is_plain || inode.uid != new.uid {
+                return Err(Errno::STALE);
+            }
+            held.check()?;
+            if self.open_files.look_up(&held, true).is_err() {
+                continue;
+            }
+            if flags & libc::O_TRUNC != 0 {
+                let mut edit = Edit::new(self, [&held]);
+                edit.clear(&held, 0, u64::MAX);
+                edit.remove_capabilities(&held);
+                edit.update(&held, |inode| (inode.size, inode.modified) = (0, inode.changed));
+                edit.finish();
+            }
+            return Ok(held);
+        }
+    }
+
+    /// Creates a file. Returns its inode with the lock.
     pub(crate) async fn create(&self, dir: Ino, name: &Name, new: New) -> Result<Held, Errno> {
         self.log.room().await?;
         self.check_space()?;
@@ -121,7 +157,7 @@ impl Session {
         dir.check()?;
         let mut edit = Edit::new(self, [&dir, &child]);
         edit.create(&child);
-        edit.add_entry(&dir, name, &child);
+        edit.add_entry(&dir, name, &child, None);
         edit.finish();
         self.kernel.refer(child.ino());
         Ok(child)
@@ -151,7 +187,7 @@ impl Session {
         }
         held.iter().try_for_each(Held::check)?;
         let mut edit = Edit::new(self, &held);
-        edit.add_entry(dir, name, child);
+        edit.add_entry(dir, name, child, None);
         edit.update(child, |inode| inode.links += 1);
         edit.finish();
         self.kernel.refer(ino);

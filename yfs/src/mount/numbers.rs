@@ -10,7 +10,7 @@ use lock_client::{LOCK_SET_MAX, Mode};
 use rustix::io::Errno;
 use tokio::sync::Mutex;
 
-use super::session::{Session, unavailable};
+use super::session::{Session, refused, unavailable};
 use crate::model::change::{Command, Done};
 use crate::model::inode::Ino;
 use crate::model::limits::{NUMBERS, OPERATION_TIMEOUT};
@@ -49,10 +49,7 @@ impl Numbers {
         let locks: Vec<_> = numbers.iter().map(|ino| (session.lock_name(*ino), Mode::Exclusive)).collect();
         let guards = session.locks.acquire_all_timeout(locks, OPERATION_TIMEOUT).await;
         // The locks stay cached when the guards are dropped.
-        drop(guards.map_err(|error| {
-            tracing::warn!("new files cannot be locked: {error}");
-            Errno::IO
-        })?);
+        drop(guards.map_err(|error| refused("new files", &error))?);
         free.reserved.start = end;
         free.locked = numbers.into();
         free.locked.pop_front().ok_or(Errno::IO)

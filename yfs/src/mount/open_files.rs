@@ -1,78 +1,150 @@
-//! The inodes that programs of this host have open.
+//! The inodes that programs of this host use.
 //!
-//! An inode without a name exists as long as a mount has it open. The store must know this before
-//! another mount can remove the name: see [`OpenFiles::note`].
+//! An inode without a name exists as long as a mount uses it. The store must know this before
+//! another mount can remove the name: see [`OpenFiles::note`]. An inode is in use in three cases:
+//!
+//! - A program has it open.
+//! - This mount has removed its last name, and the kernel still refers to it.
+//! - The kernel refers to it and has asked for it within [`LOOKED_UP_FOR`], so it may be about to open
+//!   it. Older references do not count. The kernel keeps them for cached names too, and they would
+//!   keep the space of files that other mounts remove.
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustix::io::Errno;
 
-use super::log::RecordNumber;
+use super::held::Held;
+use super::kernel_cache::KernelCache;
+use super::log::{Log, RecordNumber};
+use crate::model::change::Change;
 use crate::model::inode::Ino;
 
-/// The open inodes.
-#[derive(Debug, Default)]
-pub(crate) struct OpenFiles(Mutex<HashMap<Ino, Opened>>);
+/// Time for which an inode is in use after the kernel has asked for it.
+const LOOKED_UP_FOR: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Opened {
-    count: u64,
+/// The inodes in use. They outlive the sessions of the mount.
+#[derive(Debug)]
+pub(crate) struct OpenFiles {
+    kernel: Arc<KernelCache>,
+    table: Mutex<Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// The log of the present session. `None` if the store needs no notes.
+    log: Option<Arc<Log>>,
+    inodes: HashMap<Ino, Use>,
+}
+
+#[derive(Debug, Default)]
+struct Use {
+    handles: u64,
+    /// This mount has removed the last name.
+    is_unnamed: bool,
+    /// Last time at which the kernel asked for the inode.
+    looked_up: Option<Instant>,
     /// Number of the record that marks the inode as open in the store. 0 without such a record.
     noted: RecordNumber,
 }
 
-/// What remains after a close.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Closed {
-    /// Other programs have the inode open.
-    StillOpen,
-    /// This was the last close.
-    Last {
-        /// Whether the store knows that the inode was open. It must then be told of the close.
-        is_noted: bool,
-    },
-}
-
 impl OpenFiles {
-    pub(crate) fn open(&self, ino: Ino) {
-        self.0.lock().entry(ino).or_default().count += 1;
+    pub(crate) fn new(kernel: Arc<KernelCache>) -> Self {
+        OpenFiles { kernel, table: Mutex::default() }
     }
 
-    pub(crate) fn close(&self, ino: Ino) -> Closed {
-        let mut open = self.0.lock();
-        let Some(opened) = open.get_mut(&ino) else { return Closed::Last { is_noted: false } };
-        opened.count -= 1;
-        let Opened { count, noted } = *opened;
-        if count > 0 {
-            return Closed::StillOpen;
+    /// A program opens an inode. Fails with `STALE` if the inode has just lost its last use.
+    pub(crate) fn open(&self, held: &Held) -> Result<(), Errno> {
+        self.add_use(held, |used| used.handles += 1)
+    }
+
+    /// The kernel gets the attributes of an inode, and a further reference if `refers` is set. Fails
+    /// like [`OpenFiles::open`].
+    pub(crate) fn look_up(&self, held: &Held, refers: bool) -> Result<(), Errno> {
+        self.add_use(held, |used| {
+            used.looked_up = Some(Instant::now());
+            if refers {
+                self.kernel.refer(held.ino());
+            }
+        })
+    }
+
+    fn add_use(&self, held: &Held, add: impl FnOnce(&mut Use)) -> Result<(), Errno> {
+        let has_name = held.cache().inode.links > 0;
+        let mut table = self.table.lock();
+        if !has_name && !table.inodes.contains_key(&held.ino()) {
+            return Err(Errno::STALE);
         }
-        open.remove(&ino);
-        Closed::Last { is_noted: noted > 0 }
+        add(table.inodes.entry(held.ino()).or_default());
+        Ok(())
     }
 
-    pub(crate) fn is_open(&self, ino: Ino) -> bool {
-        self.0.lock().contains_key(&ino)
-    }
-
-    /// Returns the record that tells the store that the inode is open, or 0 if it is closed. If
-    /// there is no such record yet, `append` writes it. The inode cannot be closed during this
-    /// call.
-    pub(crate) fn note(&self, ino: Ino, append: impl FnOnce() -> RecordNumber) -> RecordNumber {
-        let mut open = self.0.lock();
-        let Some(opened) = open.get_mut(&ino) else { return 0 };
-        if opened.noted == 0 {
-            opened.noted = append();
+    pub(crate) fn close(&self, ino: Ino) {
+        let mut table = self.table.lock();
+        if let Some(used) = table.inodes.get_mut(&ino) {
+            used.handles = used.handles.saturating_sub(1);
         }
-        opened.noted
+        self.remove_if_unused(&mut table, ino);
     }
 
-    /// Takes over the open files of an earlier session. Returns them, so that the caller can tell the
-    /// store.
-    pub(crate) fn adopt(&self, before: &OpenFiles) -> Vec<Ino> {
-        let adopted = |(ino, opened): (&Ino, &Opened)| (*ino, Opened { noted: 0, ..*opened });
-        let open: HashMap<Ino, Opened> = before.0.lock().iter().map(adopted).collect();
-        let inodes = open.keys().copied().collect();
-        *self.0.lock() = open;
-        inodes
+    /// The kernel has forgotten references to an inode.
+    pub(crate) fn forget(&self, ino: Ino, references: u64) {
+        self.kernel.forget(ino, references);
+        self.remove_if_unused(&mut self.table.lock(), ino);
+    }
+
+    /// The next record of the caller removes the last name of an inode.
+    pub(crate) fn before_last_unlink(&self, ino: Ino) {
+        self.table.lock().inodes.entry(ino).or_default().is_unnamed = true;
+        self.note(ino);
+    }
+
+    pub(crate) fn is_used(&self, ino: Ino) -> bool {
+        self.table.lock().inodes.contains_key(&ino)
+    }
+
+    /// Returns the record that tells the store that the inode is in use, or 0 if it is not. Appends that
+    /// record if there is none yet.
+    pub(crate) fn note(&self, ino: Ino) -> RecordNumber {
+        let table = &mut *self.table.lock();
+        self.remove_if_unused(table, ino);
+        let (Some(used), Some(log)) = (table.inodes.get_mut(&ino), &table.log) else { return 0 };
+        if used.noted == 0 {
+            used.noted = log.append_note(Change::Open(ino));
+        }
+        used.noted
+    }
+
+    /// Removes the inodes whose time has passed.
+    pub(crate) fn expire(&self) {
+        let Table { log, inodes } = &mut *self.table.lock();
+        inodes.retain(|ino, used| self.stays(*ino, used, log.as_deref()));
+    }
+
+    /// Changes the log that gets the notes. A new session has no locks, so all inodes are noted.
+    pub(crate) fn set_log(&self, log: Option<Arc<Log>>) {
+        let mut table = self.table.lock();
+        for (ino, used) in &mut table.inodes {
+            used.noted = log.as_ref().map_or(0, |log| log.append_note(Change::Open(*ino)));
+        }
+        table.log = log;
+    }
+
+    fn remove_if_unused(&self, table: &mut Table, ino: Ino) {
+        if table.inodes.get(&ino).is_some_and(|used| !self.stays(ino, used, table.log.as_deref())) {
+            table.inodes.remove(&ino);
+        }
+    }
+
+    /// Whether an inode is still in use. If not, the store learns this.
+    fn stays(&self, ino: Ino, used: &Use, log: Option<&Log>) -> bool {
+        let is_recent = used.looked_up.is_some_and(|time| time.elapsed() < LOOKED_UP_FOR);
+        let stays = used.handles > 0 || (used.is_unnamed || is_recent) && self.kernel.refers_to(ino);
+        if let Some(log) = log.filter(|_| !stays && used.noted > 0) {
+            log.append_note(Change::Close(ino));
+        }
+        stays
     }
 }

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::edit::Edit;
 use super::held::Held;
 use super::names::{Remove, check_removal, find};
-use super::session::Session;
+use super::session::{Session, refused};
 use crate::model::inode::{Entry, Extra, Ino, Name};
 use crate::model::limits::{LINKS_MAX, OPERATION_TIMEOUT};
 
@@ -94,18 +94,21 @@ impl Session {
         }
         held.iter().try_for_each(Held::check)?;
         let mut edit = Edit::new(self, held);
-        edit.remove_entry(old, old_name, source);
+        // Entries keep their places where possible. A running listing then returns each file once, and
+        // does not miss a name that is replaced.
+        let old_place = edit.remove_entry(old, old_name, source);
+        let mut new_place = old_place.filter(|_| old.ino() == new.ino());
         if let Some(target) = target {
-            edit.remove_entry(new, new_name, target);
+            new_place = edit.remove_entry(new, new_name, target);
             match existing {
                 Existing::Exchange => {
-                    edit.add_entry(old, old_name, target);
+                    edit.add_entry(old, old_name, target, old_place);
                     edit.update(target, |inode| set_parent(&mut inode.extra, old.ino()));
                 }
                 Existing::Replace | Existing::Keep => edit.unlink(target),
             }
         }
-        edit.add_entry(new, new_name, source);
+        edit.add_entry(new, new_name, source, new_place);
         edit.update(source, |inode| set_parent(&mut inode.extra, new.ino()));
         edit.finish();
         Ok(())
@@ -119,10 +122,8 @@ impl Session {
 
     async fn lock_moves(&self) -> Result<LockGuard, Errno> {
         let name = format!("{}/moves", self.prefix);
-        self.locks.acquire_timeout(name, Mode::Exclusive, OPERATION_TIMEOUT).await.map_err(|error| {
-            tracing::warn!("no directory can be moved: {error}");
-            Errno::IO
-        })
+        let acquired = self.wait_for_lock(self.locks.acquire_timeout(name, Mode::Exclusive, OPERATION_TIMEOUT)).await;
+        acquired.map_err(|error| refused("the right to move directories", &error))
     }
 
     /// Fails if `dir` is the inode or a directory below it. The caller holds the lock for moves, so no

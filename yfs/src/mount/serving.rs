@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use super::file_locks::Range;
 use super::keeper::Mount;
 use super::names::New;
+use super::privileges::Caller;
 use super::replies::Reply;
 use super::session::Session;
 use crate::model::inode::{Ino, Name};
@@ -128,9 +129,7 @@ impl FileSystem {
         let (file, id) = (ino(number), request.request_id());
         let is_write = match kind {
             libc::F_UNLCK => {
-                return self.answer(reply, async move |mount| {
-                    mount.run_unlimited(|session| async move { session.unlock_range(file, range).await }).await
-                });
+                return self.answer(reply, async move |mount| mount.unlock_range(file, range).await);
             }
             kind => kind == libc::F_WRLCK,
         };
@@ -164,6 +163,11 @@ impl Drop for Wait {
 
 pub(super) fn ino(number: INodeNo) -> Ino {
     Ino(number.0)
+}
+
+pub(super) fn caller(request: &Request) -> Caller {
+    let (uid, gid) = (request.uid().unwrap_or_default(), request.gid().unwrap_or_default());
+    Caller { uid, gid, pid: request.pid() }
 }
 
 pub(super) fn text(name: &OsStr) -> Name {

@@ -5,28 +5,33 @@
 //! them, it can use and change the caches of these inodes. Before the lock service gives a lock to
 //! another mount, [`Session::give_up`] writes the log.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
 use lock_client::{AcquireError, FlushError, LockClient, Mode, Revocation};
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
 use super::cache::Cache;
+use super::file_locks::Owners;
 use super::handles::{HandleId, Handles};
 use super::held::{Held, INTERRUPTED, Locked, Node};
+use super::keeper::Mount;
 use super::kernel_cache::KernelCache;
+use super::listing::PREFETCHES_MAX;
 use super::log::{Log, RecordNumber};
 use super::numbers::Numbers;
-use super::open_files::{Closed, OpenFiles};
+use super::open_files::OpenFiles;
+use super::page_cache::PageCache;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
-use crate::model::change::{Change, Command, Denial, MountId, Token};
+use crate::model::change::{Command, Denial, MountId, Token};
 use crate::model::inode::{Ino, Inode};
 use crate::model::limits::{ASKS_MAX, DISK_RESERVE_BYTES, OPERATION_TIMEOUT, PENDING_MAX_BYTES, SPACE_BYTES};
 use crate::model::service::{Ask, Fetch, Refusal, StoreAnswer};
@@ -37,12 +42,15 @@ const NODES_MAX: usize = 100_000;
 const BLOCKS_MAX: usize = 8192;
 /// Longest wait for inodes that a program does not need yet. Another mount may use one of them.
 const PREFETCH_MAX: Duration = Duration::from_secs(1);
+/// Wait for a lock after which its holder may be stuck: see `isolation.rs`.
+const LONG_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) store: Arc<StoreClient>,
     pub(crate) copies: Arc<Copies>,
     pub(crate) kernel: Arc<KernelCache>,
+    pub(crate) pages: Arc<PageCache>,
     pub(crate) handles: Arc<Handles>,
     pub(crate) locks: LockClient,
     pub(crate) mount: MountId,
@@ -50,44 +58,44 @@ pub(crate) struct Session {
     pub(crate) prefix: String,
     /// Cluster of the lock service.
     lock_cluster: u128,
-    pub(crate) log: Log,
+    pub(crate) log: Arc<Log>,
     pub(crate) numbers: Numbers,
-    pub(crate) open_files: OpenFiles,
+    pub(crate) open_files: Arc<OpenFiles>,
     /// Owners of locks on ranges of files.
-    pub(super) lock_owners: Mutex<HashSet<(Ino, u64)>>,
-    /// A program of this host has unlocked a range.
+    pub(super) lock_owners: Mutex<Owners>,
+    /// A program of this host has changed a lock on a range.
     pub(super) unlocked: Notify,
+    /// Permits for the prefetches of listings.
+    pub(super) prefetches: Arc<Semaphore>,
+    /// The lease has ended and may still be renewed.
+    pub(super) is_suspended: Arc<AtomicBool>,
+    /// Each operation that has waited long for a lock has a clone.
+    long_waits: Arc<()>,
     nodes: Mutex<HashMap<Ino, Arc<Node>>>,
     /// Data blocks that were cached since the last cleaning.
     cached_blocks: AtomicUsize,
 }
 
 impl Session {
-    #[expect(clippy::too_many_arguments, reason = "a session has this many parts")]
-    pub(crate) fn new(
-        store: Arc<StoreClient>,
-        copies: Arc<Copies>,
-        kernel: Arc<KernelCache>,
-        handles: Arc<Handles>,
-        locks: LockClient,
-        mount: MountId,
-        prefix: String,
-        lock_cluster: u128,
-    ) -> Self {
+    pub(crate) fn new(owner: &Mount, locks: LockClient, mount: MountId, prefix: String, lock_cluster: u128) -> Self {
         Session {
-            store,
-            copies,
-            kernel,
+            store: Arc::clone(&owner.store),
+            copies: Arc::clone(&owner.copies),
+            kernel: Arc::clone(&owner.kernel),
+            pages: Arc::clone(&owner.pages),
+            handles: Arc::clone(&owner.handles),
+            open_files: Arc::clone(&owner.open_files),
             locks,
             mount,
             prefix,
             lock_cluster,
-            log: Log::new(mount, Arc::clone(&handles)),
-            handles,
+            log: Arc::new(Log::new(mount, Arc::clone(&owner.handles))),
             numbers: Numbers::default(),
-            open_files: OpenFiles::default(),
             lock_owners: Mutex::default(),
             unlocked: Notify::new(),
+            prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
+            is_suspended: Arc::default(),
+            long_waits: Arc::default(),
             nodes: Mutex::default(),
             cached_blocks: AtomicUsize::new(0),
         }
@@ -114,13 +122,13 @@ impl Session {
     }
 
     /// Acquires the lock of an inode and loads its cache. Fails with `STALE` if the inode does not
-    /// exist, or if it has no name and no program has it open.
+    /// exist, or if it has no name and no program uses it.
     pub(crate) async fn hold(&self, ino: Ino, mode: Mode) -> Result<Held, Errno> {
         let held = match self.acquire(ino, mode).await?.with_cache() {
             Ok(held) => held,
             Err(locked) => self.hold_loaded(locked).await?,
         };
-        let is_gone = held.cache().inode.links == 0 && !self.open_files.is_open(ino);
+        let is_gone = held.cache().inode.links == 0 && !self.open_files.is_used(ino);
         if is_gone { Err(Errno::STALE) } else { Ok(held) }
     }
 
@@ -199,7 +207,7 @@ impl Session {
         {
             // The upgrade succeeds only if no other mount has the lock. So the cache is still right after it.
             let before = shared.token().0;
-            if let Ok(Ok(guard)) = timeout(OPERATION_TIMEOUT, shared.upgrade()).await {
+            if let Ok(Ok(guard)) = self.wait_for_lock(timeout(OPERATION_TIMEOUT, shared.upgrade())).await {
                 if let Some(cache) = &*node.cache.lock() {
                     let mut cache = cache.lock();
                     if cache.token == before {
@@ -214,9 +222,23 @@ impl Session {
 
     /// Acquires a lock, and releases it first if this mount has it in another mode.
     async fn acquire_anew(&self, node: Arc<Node>, mode: Mode) -> Result<Locked, Errno> {
-        let acquired = node.lock.acquire_timeout(mode, OPERATION_TIMEOUT).await;
-        let guard = acquired.map_err(|error| refused(node.ino, &error))?;
+        let acquired = self.wait_for_lock(node.lock.acquire_timeout(mode, OPERATION_TIMEOUT)).await;
+        let guard = acquired.map_err(|error| refused(format_args!("inode {}", node.ino), &error))?;
         Ok(Locked { node, guard })
+    }
+
+    /// Waits for a lock that another mount may have.
+    pub(super) async fn wait_for_lock<T>(&self, acquire: impl Future<Output = T>) -> T {
+        let mut acquire = std::pin::pin!(acquire);
+        if let Ok(result) = timeout(LONG_WAIT, &mut acquire).await {
+            return result;
+        }
+        let _counted = Arc::clone(&self.long_waits);
+        acquire.await
+    }
+
+    pub(super) fn has_long_waits(&self) -> bool {
+        Arc::strong_count(&self.long_waits) > 1
     }
 
     fn node(&self, ino: Ino) -> Result<Arc<Node>, Errno> {
@@ -228,7 +250,8 @@ impl Session {
             let written = self.log.written();
             nodes.retain(|_, node| Arc::strong_count(node) > 1 || !node.is_written(written));
         }
-        let lock = self.locks.lock(self.lock_name(ino)).map_err(|error| refused(ino, &error))?;
+        let lock =
+            self.locks.lock(self.lock_name(ino)).map_err(|error| refused(format_args!("inode {ino}"), &error))?;
         let node = Arc::new(Node::new(ino, lock));
         nodes.insert(ino, Arc::clone(&node));
         Ok(node)
@@ -271,10 +294,11 @@ impl Session {
         let Some(ino) = number.map(Ino) else { return Ok(()) };
         if revocation.to.is_none() {
             self.kernel.reclaim(ino);
-            // The store learns that the inode is open. Another mount can then remove the name, but not the
-            // inode.
-            let noted = self.open_files.note(ino, || self.log.append_note(vec![Change::Open(ino)]));
-            self.flush(noted).await?;
+            self.pages.begin_drop(ino);
+            // The store learns that the inode is in use. Another mount can then remove the name, but not
+            // the inode.
+            self.flush(self.open_files.note(ino)).await?;
+            self.pages.dropped_or_blocked(ino).await;
         }
         let Some(node) = self.nodes.lock().get(&ino).cloned() else { return Ok(()) };
         self.flush(node.last_record.load(Ordering::Acquire)).await?;
@@ -289,29 +313,9 @@ impl Session {
     }
 
     /// A program opens a held inode.
-    pub(crate) fn open(&self, held: &Held, can_write: bool) -> HandleId {
-        self.open_files.open(held.ino());
-        self.handles.open(held.ino(), can_write)
-    }
-
-    /// A program has closed an inode. Returns whether no other program has it open. An inode
-    /// without a name is removed with its last close.
-    pub(crate) fn close(&self, ino: Ino) -> bool {
-        let closed = self.open_files.close(ino);
-        if closed == (Closed::Last { is_noted: true }) {
-            self.log.append_note(vec![Change::Close(ino)]);
-        }
-        closed != Closed::StillOpen
-    }
-
-    /// Takes over the open files of an earlier session.
-    pub(crate) fn adopt_open(&self, before: &Session) {
-        for some in self.open_files.adopt(&before.open_files).chunks(ASKS_MAX) {
-            let number = self.log.append_note(some.iter().copied().map(Change::Open).collect());
-            for ino in some {
-                self.open_files.note(*ino, || number);
-            }
-        }
+    pub(crate) fn open(&self, held: &Held, can_write: bool) -> Result<HandleId, Errno> {
+        self.open_files.open(held)?;
+        Ok(self.handles.open(held.ino(), can_write))
     }
 
     /// The last record in the log that changes an inode, or 0.
@@ -351,11 +355,11 @@ impl Session {
 }
 
 /// Maps an error of the lock client.
-fn refused(ino: Ino, error: &AcquireError) -> Errno {
+pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
     if matches!(error, AcquireError::SessionLost | AcquireError::Closed) {
         return INTERRUPTED;
     }
-    tracing::warn!("inode {ino} cannot be locked: {error}");
+    tracing::warn!("{what} cannot be locked: {error}");
     Errno::IO
 }
 

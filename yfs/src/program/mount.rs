@@ -132,12 +132,13 @@ async fn serve_kernel(
     config.acl = SessionACL::All;
     (config.n_threads, config.clone_fd) = (Some(THREADS), true);
     let problem = |error: std::io::Error| format!("cannot mount {}: {error}", directory.display());
-    let kernel = Arc::clone(&mount.kernel);
+    let (kernel, pages) = (Arc::clone(&mount.kernel), Arc::clone(&mount.pages));
     let file_system = FileSystem::new(mount, Handle::current(), synchronous);
     let path = directory.to_owned();
     let new = tokio::task::spawn_blocking(move || fuser::Session::new(file_system, &path, &config)).await;
     let mut session = new.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic())).map_err(problem)?;
     kernel.connect(session.as_fd().try_clone_to_owned().map_err(problem)?);
+    pages.connect(session.as_fd().try_clone_to_owned().map_err(problem)?, Handle::current());
     let mut unmounter = session.unmount_callable();
     // autofs recognises the processes that mount for it by their process group. So the process leaves
     // the group only when the mount exists.

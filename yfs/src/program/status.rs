@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use futures::future::join_all;
 use serde_json::json;
 
 use super::PROGRAM;
@@ -16,8 +17,9 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
         Err(line) => return PROGRAM.complain(&line),
     };
     let (mut members, mut silent) = (Vec::new(), Vec::new());
-    for endpoint in &endpoints {
-        match status_of(endpoint, tls.as_ref()).await {
+    let answers = join_all(endpoints.iter().map(|endpoint| status_of(endpoint, tls.as_ref()))).await;
+    for (endpoint, answer) in endpoints.iter().zip(answers) {
+        match answer {
             Ok(status) => members.push((endpoint.to_string(), status)),
             Err(problem) => silent.push(format!("member at {endpoint}: does not answer ({problem})\n")),
         }

@@ -6,6 +6,7 @@
 //! executed a record with a later extent.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -30,13 +31,15 @@ pub(super) struct Copier {
     primary: StoreClient,
     /// Extents that the member should have and lacks. `None` before the first comparison.
     missing: Mutex<Option<u64>>,
+    /// The last comparison has ended early because the disk is full.
+    is_full: AtomicBool,
 }
 
 impl Copier {
     pub(super) fn new(handle: Handle, dir: Arc<ExtentDir>, members: Vec<Endpoint>, tls: Option<Tls>) -> Self {
         let all = Copies::new(&members, tls.clone());
         let primary = StoreClient::new(members, tls).expect("a cluster has members");
-        Copier { handle, dir, all, primary, missing: Mutex::default() }
+        Copier { handle, dir, all, primary, missing: Mutex::default(), is_full: AtomicBool::new(false) }
     }
 
     pub(super) fn missing(&self) -> Option<u64> {
@@ -65,7 +68,7 @@ impl Copier {
         }
     }
 
-    /// Copies missing extents and removes unused ones. Returns whether the directory has all extents
+    /// Removes unused extents and copies missing ones. Returns whether the directory has all extents
     /// that files refer to.
     async fn compare(&self, head: &Head, image: &Image) -> bool {
         let (member, copy) = (self.handle.member().0, self.dir.id());
@@ -75,11 +78,30 @@ impl Copier {
             }
             return false;
         }
+        // Removing comes first, because the copies may need the space.
+        let (dir, head, all) = (Arc::clone(&self.dir), head.clone(), image.clone());
+        let remove = move || {
+            let is_needed = |extent: &ExtentId| {
+                let may_come = head.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
+                all.has_extent(*extent) || may_come || extent.mount.0 > head.last_mount
+            };
+            let mut unused = dir.present().into_iter().filter(|extent| !is_needed(extent));
+            unused.try_for_each(|extent| dir.remove(extent))
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+            tracing::warn!(%error, "an unused extent cannot be removed");
+        }
         let (dir, all) = (Arc::clone(&self.dir), image.clone());
         let compare = move || all.extents().filter(|extent| !dir.has(*extent)).collect::<Vec<ExtentId>>();
         let Ok(missing) = tokio::task::spawn_blocking(compare).await else { return false };
         *self.missing.lock() = Some(missing.len() as u64);
         for extent in &missing {
+            if let Err(error) = self.dir.check_room() {
+                if !self.is_full.swap(true, Ordering::Relaxed) {
+                    tracing::warn!("this member copies no extents until there is space: {error}");
+                }
+                return false;
+            }
             // If this member lags behind, its files may refer to extents that the others have already removed.
             let Some(data) = self.all.get(*extent, 0, u32::MAX).await else { continue };
             let (dir, extent) = (Arc::clone(&self.dir), *extent);
@@ -92,18 +114,7 @@ impl Copier {
                 Err(_) => return false,
             }
         }
-        let (dir, head, image) = (Arc::clone(&self.dir), head.clone(), image.clone());
-        let remove = move || {
-            let is_needed = |extent: &ExtentId| {
-                let may_come = head.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
-                image.has_extent(*extent) || may_come || extent.mount.0 > head.last_mount
-            };
-            let mut unused = dir.present().into_iter().filter(|extent| !is_needed(extent));
-            unused.try_for_each(|extent| dir.remove(extent))
-        };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
-            tracing::warn!(%error, "an unused extent cannot be removed");
-        }
+        self.is_full.store(false, Ordering::Relaxed);
         missing.iter().all(|extent| self.dir.has(*extent))
     }
 }

@@ -17,13 +17,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::model::change::{CopyId, ExtentId, MountId};
-use crate::model::limits::BLOCK_BYTES;
+use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
 
 const CHECKSUM_BYTES: usize = 4;
 /// File with the id of the directory.
 const ID: &str = "id";
 /// Extents that are being written have this ending.
 const UNFINISHED: &str = "new";
+
+/// Free space below which no extent is stored, in bytes. Mounts stop writing long before, unless only a
+/// minority of the members is full.
+const FREE_MIN_BYTES: u64 = DISK_RESERVE_BYTES / 2;
 
 /// A directory with extents.
 #[derive(Debug)]
@@ -76,9 +80,20 @@ impl ExtentDir {
         rustix::fs::statvfs(&self.dir).map_or(0, |found| found.f_bavail * found.f_frsize)
     }
 
+    /// Returns an error if further extents would take the space that the member needs for its snapshots.
+    pub(crate) fn check_room(&self) -> io::Result<()> {
+        let problem = || format!("less than {} MiB are free in {}", FREE_MIN_BYTES >> 20, self.dir.display());
+        if self.free_bytes() < FREE_MIN_BYTES {
+            Err(io::Error::new(io::ErrorKind::StorageFull, problem()))
+        } else {
+            Ok(())
+        }
+    }
+
     /// Stores an extent durably.
     pub(crate) fn put(&self, extent: ExtentId, data: &[u8]) -> io::Result<()> {
         if !self.has(extent) {
+            self.check_room()?;
             let checksums: Vec<u8> =
                 data.chunks(BLOCK_BYTES).flat_map(|block| crc32c::crc32c(block).to_le_bytes()).collect();
             write_durably(&self.dir, &name(extent), &[data, &checksums])?;

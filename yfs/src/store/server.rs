@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rsm::limits::COMMAND_MAX_BYTES;
 use rsm::{Handle, NodeSettings, Rejection, StartError};
 use rsm_service::{Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls};
 use tarpc::context::Context;
@@ -80,7 +81,8 @@ struct Service {
 
 impl StoreService for Service {
     async fn execute(self, _: Context, commands: Vec<Bytes>) -> Result<Vec<Result<Done, Denial>>, Refusal> {
-        if commands.len() > COMMANDS_MAX {
+        // `rsm` would answer a large command as if it were busy, and the mount would repeat it for ever.
+        if commands.len() > COMMANDS_MAX || commands.iter().any(|command| command.len() > COMMAND_MAX_BYTES) {
             return Err(Refusal::TooLarge);
         }
         let commands = commands.into_iter().map(Vec::from).collect();

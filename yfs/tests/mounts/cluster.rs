@@ -1,5 +1,7 @@
 //! A running `yfs dev`.
 
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -119,12 +121,20 @@ impl Cluster {
         self.ask(&["check"])
     }
 
-    /// The process of the mount at this directory.
-    pub(crate) fn process_at(&self, dir: &Path) -> Pid {
+    /// The process of the mount at this directory, if the store knows such a mount.
+    pub(crate) fn process_at(&self, dir: &Path) -> Option<Pid> {
         let status: serde_json::Value = serde_json::from_str(&self.ask(&["status", "--json"])).expect("JSON");
         let mut mounts = status["mounts"].as_array().expect("a list").iter();
-        let mount = mounts.find(|mount| mount["directory"].as_str() == dir.to_str()).expect("it is mounted");
-        mount["pid"].as_i64().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("an id")
+        let mount = mounts.find(|mount| mount["directory"].as_str() == dir.to_str())?;
+        mount["pid"].as_i64().and_then(|id| Pid::from_raw(id.try_into().ok()?))
+    }
+
+    /// Names and sizes of the extents of a member.
+    pub(crate) fn extents(&self, member: u32) -> BTreeSet<(OsString, u64)> {
+        // A member whose disk was lost makes the directory when it has started.
+        let files = std::fs::read_dir(self.dir().join(format!("store-{member}/extents"))).into_iter().flatten();
+        let files = files.flatten().filter(|file| file.file_name() != "id");
+        files.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len()))).collect()
     }
 }
 

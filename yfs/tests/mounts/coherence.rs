@@ -14,7 +14,7 @@ use test_size::short_or_long;
 use crate::cluster::{Cluster, can_mount};
 
 /// Runs a test with the directories of two mounts.
-fn with_mounts(test: &str, run: impl FnOnce([PathBuf; 2])) {
+pub(crate) fn with_mounts(test: &str, run: impl FnOnce([PathBuf; 2])) {
     if let Some(mounts) = std::env::var_os("YFS_TEST_MOUNTS") {
         let mounts: Vec<PathBuf> = std::env::split_paths(&mounts).map(|mount| mount.join(test)).collect();
         fs::create_dir(&mounts[0]).expect("created");
@@ -28,7 +28,7 @@ fn with_mounts(test: &str, run: impl FnOnce([PathBuf; 2])) {
 }
 
 /// Calls a function for each mount at the same time.
-fn at_once<T: Send>(mounts: &[PathBuf; 2], run: impl Fn(&Path) -> T + Sync) -> [T; 2] {
+pub(crate) fn at_once<T: Send>(mounts: &[PathBuf; 2], run: impl Fn(&Path) -> T + Sync) -> [T; 2] {
     std::thread::scope(|scope| {
         let threads = mounts.each_ref().map(|mount| scope.spawn(|| run(mount)));
         threads.map(|thread| thread.join().expect("no panic"))
@@ -72,7 +72,7 @@ fn step(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Result<String, io::E
     result.map_err(|error| error.kind())
 }
 
-fn checksum(data: &[u8]) -> u64 {
+pub(crate) fn checksum(data: &[u8]) -> u64 {
     data.iter().fold(7, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 

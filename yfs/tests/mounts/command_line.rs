@@ -89,7 +89,7 @@ fn mount_reports_a_second_mount_and_replaces_one_whose_process_was_killed() {
     let line = mounts.lines().find(|line| line.contains("ä\\040b")).expect("it is mounted");
     assert!(line.contains(&format!(" - fuse.yfs {source} ")), "{line}");
 
-    let process = cluster.process_at(&dir);
+    let process = cluster.process_at(&dir).expect("it is mounted");
     assert_eq!(rustix::process::getsid(Some(process)), Ok(process), "the mount has left the caller's session");
 
     kill_process(process, Signal::KILL).expect("it runs");

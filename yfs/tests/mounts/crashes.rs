@@ -1,6 +1,5 @@
 //! Crashes of mounts and servers.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::cluster::{Cluster, can_mount, wait_until};
+use crate::cluster::{Cluster, Mount, can_mount, wait_until};
 
 /// A store with one replica, whose two mounts have a lease of one second. `None` without permission
 /// to mount.
@@ -33,6 +32,23 @@ fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced()
     fs::write(living.join("other"), "meanwhile").expect("files of other mounts stay available");
     wait_until("the file is available", || fs::read(living.join("file")).is_ok_and(|data| data == b"synced"));
     fs::write(living.join("file"), "changed").expect("written");
+    assert_eq!(cluster.check(), "no errors\n");
+}
+
+#[test]
+fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
+    // The oldest session recovers, which is that of the cluster's own mount.
+    let Some(cluster) = Cluster::small("recovery by a third mount") else { return };
+    let (dead, living) = (Mount::start(&cluster, "dead", &["--lease", "2"]), Mount::start(&cluster, "living", &[]));
+    fs::create_dir(dead.dir.join("d")).and_then(|()| fs::write(dead.dir.join("d/f"), "old")).expect("written");
+    fs::remove_file(dead.dir.join("d/f")).expect("removed");
+    fs::write(living.dir.join("d/f"), "new").expect("written");
+    let dir = dead.dir.clone();
+    drop(dead);
+    wait_until("the mount is recovered", || cluster.process_at(&dir).is_none());
+    for mount in [&cluster.mount(1), &living.dir] {
+        assert_eq!(fs::read_to_string(mount.join("d/f")).expect("read"), "new");
+    }
     assert_eq!(cluster.check(), "no errors\n");
 }
 
@@ -112,12 +128,7 @@ fn synced_files_survive_the_crash_of_everything_and_the_loss_of_a_member() {
     cluster.crash_and_restart(|dir| fs::remove_dir_all(dir.join("store-3")).expect("the disk of a member is lost"));
     assert!(fs::read(cluster.mount(2).join("large")).expect("read") == data);
     fs::remove_file(cluster.mount(2).join("removed")).expect("removed");
-    let extents = |member: u32| {
-        // The member whose disk was lost makes the directory when it has started.
-        let files = fs::read_dir(cluster.dir().join(format!("store-{member}/extents"))).into_iter().flatten();
-        let files = files.flatten().filter(|file| file.file_name() != "id");
-        files.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len()))).collect::<BTreeSet<_>>()
-    };
+    let extents = |member| cluster.extents(member);
     wait_until("all members have the extents of one file", || {
         let first = extents(1);
         let bytes: u64 = first.iter().map(|(_, bytes)| bytes).sum();

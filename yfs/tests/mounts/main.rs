@@ -6,6 +6,10 @@
 mod cluster;
 mod coherence;
 mod command_line;
+mod conventions;
 mod crashes;
 mod durability;
 mod link;
+mod open_files;
+mod outages;
+mod random_calls;

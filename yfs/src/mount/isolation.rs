@@ -1,0 +1,88 @@
+//! Ends the session of a mount that cannot use the store while other mounts can.
+//!
+//! Such a mount cannot store its changes, so it cannot give up its locks. The lock service still
+//! renews its lease. But ending the session loses the changes, and that helps no other mount if the
+//! store is down for all. So the mounts tell each other through one lock:
+//!
+//! - A mount holds that lock in shared mode while it has waited long for an inode and reaches the store.
+//! - A mount that is stuck ends its session if the lock is in use for [`BLOCKING_MAX`].
+//!
+//! Both use a second lock client without hooks, because the hooks of the first may all wait for the store.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use lock_client::{LockClient, LockGuard, Mode};
+use tokio::time::{sleep, timeout};
+
+use super::keeper::MountSettings;
+use super::session::Session;
+use crate::model::change::Command;
+
+/// Pause between two checks.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Time without progress at the store after which a mount counts as stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
+/// Longest time for which a stuck mount lets other mounts wait.
+const BLOCKING_MAX: Duration = Duration::from_secs(10);
+/// Longest time for which the lock stays in use after its holder has lost the store or died. It is the
+/// timeout of a probe and the lease of the second client, and must be well below [`BLOCKING_MAX`].
+const EVIDENCE_FOR: Duration = Duration::from_secs(6);
+
+/// Resolves when this mount has blocked other mounts for too long.
+pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
+    let stuck_for = || session.store.silent_for().max(session.log.stalled_for());
+    let (mut client, mut blocks_since) = (None, None);
+    loop {
+        sleep(INTERVAL).await;
+        if stuck_for() < STUCK_AFTER {
+            (client, blocks_since) = (None, None);
+            continue;
+        }
+        let tried = match connected(&mut client, settings).await {
+            Some(client) => client.try_acquire(lock_name(session), Mode::Exclusive).await.ok(),
+            None => None,
+        };
+        match tried {
+            Some(None) if blocks_since.get_or_insert_with(Instant::now).elapsed().min(stuck_for()) >= BLOCKING_MAX => {
+                return;
+            }
+            Some(None) => {}
+            Some(Some(_)) => blocks_since = None,
+            None => (client, blocks_since) = (None, None),
+        }
+    }
+}
+
+/// Shows other mounts that this one waits for them although it reaches the store. Also finds out when
+/// a silent store is back.
+pub(super) async fn show_waits(session: &Session, settings: &MountSettings) -> Infallible {
+    let (mut client, mut guard) = (None, None::<LockGuard>);
+    loop {
+        sleep(INTERVAL).await;
+        let needs_probe = session.has_long_waits() || !session.store.silent_for().is_zero();
+        let nothing = Command::Claim { mount: session.mount, locks: Vec::new() };
+        let reaches_store =
+            needs_probe && matches!(timeout(EVIDENCE_FOR, session.store.execute(&nothing)).await, Ok(Ok(_)));
+        if !reaches_store || !session.has_long_waits() {
+            (guard, client) = (None, None);
+        } else if !guard.as_ref().is_some_and(LockGuard::is_valid) {
+            guard = match connected(&mut client, settings).await {
+                Some(client) => client.acquire_timeout(lock_name(session), Mode::Shared, EVIDENCE_FOR).await.ok(),
+                None => None,
+            };
+            client = client.filter(|_| guard.is_some());
+        }
+    }
+}
+
+fn lock_name(session: &Session) -> String {
+    format!("{}/waiting", session.prefix)
+}
+
+async fn connected<'a>(client: &'a mut Option<LockClient>, settings: &MountSettings) -> Option<&'a LockClient> {
+    if client.is_none() {
+        *client = settings.lock_client().lease(EVIDENCE_FOR).connect().await.ok();
+    }
+    client.as_ref()
+}

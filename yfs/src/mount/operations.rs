@@ -1,0 +1,104 @@
+//! Runs operations in the present session of a mount, and limits their time.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use tokio::time::{sleep, timeout};
+
+use super::file_locks::Range;
+use super::handles::HandleId;
+use super::held::INTERRUPTED;
+use super::keeper::Mount;
+use super::session::Session;
+use crate::model::inode::Ino;
+use crate::model::limits::OPERATION_TIMEOUT;
+
+/// Pause before an interrupted operation runs again.
+const REPEAT_PAUSE: Duration = Duration::from_millis(10);
+/// A request that arrives within this time after a timeout has probably waited in the kernel. The kernel
+/// queues writes to one file and operations on one name, and repeats a failed lookup.
+const QUEUED_WITHIN: Duration = Duration::from_millis(200);
+/// Timeout of such a request while the outage lasts.
+const QUEUED_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Mount {
+    /// Runs an operation. All its waits together take at most [`OPERATION_TIMEOUT`].
+    pub(crate) async fn run<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        tokio::select! {
+            // An operation that does not wait needs no timer.
+            biased;
+            result = self.run_unlimited(operation) => result,
+            () = self.time_out() => Err(Errno::IO),
+        }
+    }
+
+    /// Resolves when an operation that starts now has waited too long.
+    async fn time_out(&self) {
+        let was_queued = self.timed_out.lock().is_some_and(|time| time.elapsed() < QUEUED_WITHIN);
+        sleep(QUEUED_TIMEOUT).await;
+        if !was_queued || !self.has_outage() {
+            // This ends a little before the timeouts of the operation's own steps.
+            sleep(OPERATION_TIMEOUT - QUEUED_TIMEOUT - QUEUED_WITHIN).await;
+            tracing::warn!("an operation has failed, because a lock or the store was not available in time");
+        }
+        *self.timed_out.lock() = Some(Instant::now());
+    }
+
+    fn has_outage(&self) -> bool {
+        let has_lease = self.present().is_some_and(|session| !session.is_suspended.load(Ordering::Relaxed));
+        !has_lease || !self.store.silent_for().is_zero()
+    }
+
+    /// Runs an operation that may wait for other programs. If it ends with [`INTERRUPTED`], it runs
+    /// again.
+    pub(crate) async fn run_unlimited<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        loop {
+            match operation(self.session().await?).await {
+                Err(INTERRUPTED) => sleep(REPEAT_PAUSE).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Unlocks a range of a file. Between two sessions there are no locks.
+    pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
+        match self.present() {
+            Some(session) => session.unlock_range(ino, range).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The last descriptor of a handle was closed.
+    pub(crate) async fn release(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
+        self.handles.release(handle);
+        // The inode must stay in use until its locks are removed, because it may have no name.
+        let unlocked = match self.present() {
+            Some(session) => session.unlock_handle(ino, handle).await,
+            None => Ok(()),
+        };
+        self.open_files.close(ino);
+        unlocked
+    }
+
+    fn present(&self) -> Option<Arc<Session>> {
+        self.current.borrow().clone()
+    }
+
+    /// The present session. Waits for a new one if the last has ended.
+    async fn session(&self) -> Result<Arc<Session>, Errno> {
+        if let Some(session) = self.present() {
+            return Ok(session);
+        }
+        let mut current = self.current.subscribe();
+        let opened = timeout(OPERATION_TIMEOUT, current.wait_for(Option::is_some)).await;
+        opened.ok().and_then(Result::ok).and_then(|session| session.clone()).ok_or(Errno::IO)
+    }
+}

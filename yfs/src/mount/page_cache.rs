@@ -1,0 +1,122 @@
+//! The pages of files that the kernel keeps.
+//!
+//! Files are opened for direct I/O, so `read` and `write` do not use these pages. Mappings do, and so
+//! do `sendfile`, `splice` and `copy_file_range` in many versions of Linux.
+//!
+//! - **K3.** The kernel drops the pages of a file when the mount gives up its lock.
+//!
+//! To drop a page, the kernel waits for the requests that read or write it. These may wait for the
+//! lock that the mount is giving up. So another thread asks the kernel, and the release waits for it
+//! only while the file has no such requests. Later answers with the file's attributes wait for it too.
+
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::kernel_cache::{Invalidation, invalidate};
+use crate::model::inode::Ino;
+
+/// Longest wait until the kernel has dropped pages. It may wait for a request that it has not sent yet.
+const DROP_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The files of which the kernel may have pages.
+#[derive(Debug, Default)]
+pub(crate) struct PageCache {
+    /// The device of the mount, and the runtime whose threads write to it.
+    kernel: OnceLock<(OwnedFd, Handle)>,
+    files: watch::Sender<HashMap<Ino, Pages>>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Pages {
+    /// The kernel may have pages that no running drop covers.
+    is_filled: bool,
+    /// Unanswered requests that read or write pages.
+    requests: u32,
+    /// Running drops.
+    drops: u32,
+}
+
+/// A request of the kernel that reads or writes pages. Drop it with the answer.
+#[derive(Debug)]
+pub(crate) struct PageRequest(Arc<PageCache>, Ino);
+
+impl PageCache {
+    pub(crate) fn connect(&self, device: OwnedFd, runtime: Handle) {
+        drop(self.kernel.set((device, runtime)));
+    }
+
+    pub(crate) fn on_request(self: &Arc<Self>, ino: Ino) -> PageRequest {
+        self.update(ino, |pages| (pages.is_filled, pages.requests) = (true, pages.requests + 1));
+        PageRequest(Arc::clone(self), ino)
+    }
+
+    /// The kernel has removed an inode from its memory.
+    pub(crate) fn forget(&self, ino: Ino) {
+        if self.is_filled(ino) {
+            self.update(ino, |pages| pages.is_filled = pages.requests > 0);
+        }
+    }
+
+    /// Starts to drop the pages of a file.
+    pub(crate) fn begin_drop(self: &Arc<Self>, ino: Ino) {
+        let Some((_, runtime)) = self.kernel.get().filter(|_| self.is_filled(ino)) else { return };
+        // An unanswered request can fill a page after the drop.
+        self.update(ino, |pages| (pages.is_filled, pages.drops) = (pages.requests > 0, pages.drops + 1));
+        let cache = Arc::clone(self);
+        drop(runtime.spawn_blocking(move || {
+            if let Some((device, _)) = cache.kernel.get() {
+                // It fails only if the kernel does not have the inode.
+                invalidate(device, ino, Invalidation::WithPages).unwrap_or_default();
+            }
+            cache.update(ino, |pages| pages.drops -= 1);
+        }));
+    }
+
+    /// Starts to drop all pages, because the locks of an earlier session have ended.
+    pub(crate) fn begin_drop_all(self: &Arc<Self>) {
+        let files: Vec<Ino> = self.files.borrow().keys().copied().collect();
+        files.into_iter().for_each(|ino| self.begin_drop(ino));
+    }
+
+    /// Waits until the pages of a file are dropped. The caller must not hold the file.
+    pub(crate) async fn dropped(&self, ino: Ino) {
+        self.until(ino, |pages| pages.drops == 0).await;
+    }
+
+    /// Waits until the pages of a file are dropped, or until the drop may need the file's lock.
+    pub(crate) async fn dropped_or_blocked(&self, ino: Ino) {
+        self.until(ino, |pages| pages.drops == 0 || pages.requests > 0).await;
+    }
+
+    async fn until(&self, ino: Ino, is_reached: impl Fn(&Pages) -> bool) {
+        let is_over = |files: &HashMap<Ino, Pages>| files.get(&ino).is_none_or(&is_reached);
+        if !is_over(&self.files.borrow()) {
+            drop(tokio::time::timeout(DROP_WAIT_MAX, self.files.subscribe().wait_for(is_over)).await);
+        }
+    }
+
+    fn is_filled(&self, ino: Ino) -> bool {
+        self.files.borrow().get(&ino).is_some_and(|pages| pages.is_filled)
+    }
+
+    fn update(&self, ino: Ino, change: impl FnOnce(&mut Pages)) {
+        self.files.send_modify(|files| {
+            let pages = files.entry(ino).or_default();
+            change(pages);
+            if *pages == Pages::default() {
+                files.remove(&ino);
+            }
+        });
+    }
+}
+
+impl Drop for PageRequest {
+    fn drop(&mut self) {
+        self.0.update(self.1, |pages| pages.requests -= 1);
+    }
+}

@@ -1,0 +1,396 @@
+//! Random system calls on two mounts give the same results as on a local folder.
+//!
+//! Each round ends with calls on one mount alone, which is then killed. The other mount must show the
+//! state after one of these calls, and at least the state after the last call that reported
+//! durability. The local folder is rebuilt up to that call, and the next round continues from there.
+//!
+//! `YFS_TEST_SEED=N` runs one other seed.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rand_pcg::Pcg64Mcg;
+use rand_pcg::rand_core::{Rng, SeedableRng};
+use rustix::fs::{self as sys, FallocateFlags, FlockOperation, Mode, OFlags, RenameFlags, SeekFrom, XattrFlags};
+use rustix::io::Errno;
+use test_size::short_or_long;
+
+use crate::cluster::{Cluster, Mount, wait_until};
+use crate::coherence::checksum;
+use crate::conventions::send;
+use crate::open_files::{range, set_lock};
+
+/// Descriptors. Those with even numbers are on the first mount.
+const SLOTS: usize = 8;
+const FILES: [&str; 6] = ["a", "b", "c", "d/a", "e/a", "d/e/a"];
+const DIRECTORIES: [&str; 3] = ["d", "e", "d/e"];
+/// Longest write that is never partial after a crash, in bytes.
+const ATOMIC_BYTES: u64 = 32 << 10;
+
+/// A call with the descriptor that it uses. Calls with paths use the mount of that descriptor.
+type Step = (usize, Call);
+
+#[derive(Clone, Debug)]
+enum Call {
+    Open(&'static str, OFlags),
+    Close,
+    CloseDuplicate,
+    /// Without an offset, it uses the position of the descriptor.
+    Write {
+        offset: Option<u64>,
+        length: u64,
+        first_byte: u8,
+        syncs: bool,
+    },
+    Read {
+        offset: Option<u64>,
+        length: u64,
+    },
+    Send(u64),
+    Seek(SeekFrom),
+    Truncate(u64),
+    Allocate(FallocateFlags, u64, u64),
+    SetMode(u32),
+    SetAttribute(XattrFlags, u64),
+    Inspect,
+    Flock(FlockOperation),
+    Lock(i32, i64, i64),
+    TestLock(i64),
+    Rename(&'static str, &'static str, RenameFlags),
+    Link(&'static str, &'static str),
+    Symlink(&'static str, &'static str),
+    Unlink(&'static str),
+    MakeDirectory(&'static str),
+    RemoveDirectory(&'static str),
+    ListAll,
+    SyncRoot,
+}
+
+struct Dice(Pcg64Mcg);
+
+impl Dice {
+    fn below(&mut self, limit: u64) -> u64 {
+        self.0.next_u64() % limit
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len() as u64) as usize]
+    }
+
+    /// An offset or a length, often at the border of a block or an extent.
+    fn size(&mut self) -> u64 {
+        match self.below(12) {
+            0 => (1 << 20) - self.below(20_000),
+            1..5 => (self.below(6) * (16 << 10) + self.below(3)).saturating_sub(1),
+            5..8 => self.below(100_000),
+            _ => self.below(300),
+        }
+    }
+
+    fn path(&mut self) -> &'static str {
+        if self.below(8) == 0 { self.pick(&DIRECTORIES) } else { self.pick(&FILES) }
+    }
+
+    fn open(&mut self) -> Call {
+        let mut flags = self.pick(&[OFlags::RDWR, OFlags::RDWR, OFlags::RDWR, OFlags::RDONLY, OFlags::WRONLY]);
+        flags.set(OFlags::CREATE, self.below(4) > 0);
+        for flag in [OFlags::EXCL, OFlags::TRUNC, OFlags::APPEND, OFlags::SYNC, OFlags::NOFOLLOW] {
+            flags.set(flag, self.below(6) == 0);
+        }
+        Call::Open(self.pick(&FILES), flags)
+    }
+
+    fn call(&mut self) -> Call {
+        let offset = (self.below(3) > 0).then(|| self.size());
+        match self.below(50) {
+            0..3 => self.open(),
+            3 => Call::Close,
+            4 => Call::CloseDuplicate,
+            5..15 => Call::Write {
+                offset,
+                length: self.size(),
+                first_byte: self.below(251) as u8,
+                syncs: self.below(6) == 0,
+            },
+            15..20 => Call::Read { offset, length: self.size() },
+            20 | 21 => Call::Send(self.size()),
+            22 => Call::Seek(offset.map_or(SeekFrom::End(0), SeekFrom::Start)),
+            23 | 24 => Call::Truncate(self.size()),
+            25 | 26 => {
+                let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                Call::Allocate(self.pick(&[punch, punch, FallocateFlags::empty()]), self.size(), self.size())
+            }
+            27 => Call::SetMode(self.below(0o1000) as u32),
+            28 => Call::SetAttribute(
+                self.pick(&[XattrFlags::empty(), XattrFlags::CREATE, XattrFlags::REPLACE]),
+                self.below(99),
+            ),
+            29 | 30 => Call::Inspect,
+            31..34 => {
+                use FlockOperation::{NonBlockingLockExclusive, NonBlockingLockShared, Unlock};
+                Call::Flock(self.pick(&[NonBlockingLockExclusive, NonBlockingLockShared, Unlock]))
+            }
+            34..38 => Call::Lock(
+                self.pick(&[libc::F_RDLCK, libc::F_WRLCK, libc::F_UNLCK]),
+                self.below(8) as i64,
+                self.below(4) as i64,
+            ),
+            38 => Call::TestLock(self.below(10) as i64),
+            39..42 => {
+                let flags = [RenameFlags::empty(), RenameFlags::empty(), RenameFlags::NOREPLACE, RenameFlags::EXCHANGE];
+                Call::Rename(self.path(), self.path(), self.pick(&flags))
+            }
+            42 => Call::Link(self.path(), self.path()),
+            43 => Call::Symlink(self.pick(&["a", "b", "d"]), self.path()),
+            44 | 45 => Call::Unlink(self.path()),
+            46 => Call::MakeDirectory(self.pick(&DIRECTORIES)),
+            47 => Call::RemoveDirectory(self.path()),
+            48 => Call::ListAll,
+            _ => Call::SyncRoot,
+        }
+    }
+}
+
+/// A file system under test, or the local folder.
+struct World {
+    roots: [PathBuf; 2],
+    files: [Option<File>; SLOTS],
+    /// The local folder, which needs no durability and is removed with this value.
+    local: Option<tempfile::TempDir>,
+}
+
+impl World {
+    /// A local folder after these steps.
+    fn local_after(steps: &[Step]) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut world =
+            World { roots: [(); 2].map(|()| dir.path().into()), files: Default::default(), local: Some(dir) };
+        steps.iter().for_each(|step| drop(world.apply(step)));
+        world
+    }
+
+    /// Makes a call. Returns what a program sees.
+    fn apply(&mut self, (slot, call): &Step) -> Result<String, Errno> {
+        let root = self.roots[slot % 2].clone();
+        let path = |name: &str| root.join(name);
+        match *call {
+            Call::Open(name, flags) => {
+                self.close(*slot);
+                let file = File::from(sys::open(path(name), flags | OFlags::CLOEXEC, Mode::from(0o644))?);
+                // The locks of a directory are local to its host.
+                self.files[*slot] = Some(file).filter(|file| file.metadata().expect("it is open").is_file());
+            }
+            Call::Close => self.close(*slot),
+            Call::Rename(from, to, flags) => sys::renameat_with(sys::CWD, path(from), sys::CWD, path(to), flags)?,
+            Call::Link(from, to) => sys::link(path(from), path(to))?,
+            Call::Symlink(target, name) => sys::symlink(target, path(name))?,
+            Call::Unlink(name) => sys::unlink(path(name))?,
+            Call::MakeDirectory(name) => sys::mkdir(path(name), Mode::from(0o755))?,
+            Call::RemoveDirectory(name) => sys::rmdir(path(name))?,
+            Call::ListAll => return Ok(format!("{:?}", tree(&root, false))),
+            Call::SyncRoot => self.sync(&File::open(&root).expect("opened"))?,
+            _ => return self.apply_to(self.files[*slot].as_ref().ok_or(Errno::BADF)?, call),
+        }
+        Ok(String::new())
+    }
+
+    fn apply_to(&self, file: &File, call: &Call) -> Result<String, Errno> {
+        let summary = |data: &[u8]| format!("{} bytes, checksum {}", data.len(), checksum(data));
+        match *call {
+            Call::CloseDuplicate => drop(file.try_clone()),
+            Call::Write { offset, length, first_byte, syncs } => {
+                let pattern: Vec<u8> = (1..=251).cycle().skip(first_byte.into()).take(251).collect();
+                let data = &pattern.repeat(length as usize / 251 + 1)[..length as usize];
+                // The position after an append is a documented limit.
+                let written = match offset.or(sys::fcntl_getfl(file)?.contains(OFlags::APPEND).then_some(0)) {
+                    Some(offset) => rustix::io::pwrite(file, data, offset)?,
+                    None => rustix::io::write(file, data)?,
+                };
+                if syncs {
+                    self.sync(file)?;
+                }
+                return Ok(written.to_string());
+            }
+            Call::Read { offset, length } => {
+                let mut data = vec![0; length as usize];
+                let length = match offset {
+                    Some(offset) => rustix::io::pread(file, &mut data[..], offset)?,
+                    None => rustix::io::read(file, &mut data[..])?,
+                };
+                return Ok(summary(&data[..length]));
+            }
+            Call::Send(offset) => return sys::fstat(file).and_then(|_| send(file, offset)).map(|data| summary(&data)),
+            Call::Seek(to) => return sys::seek(file, to).map(|position| position.to_string()),
+            Call::Truncate(size) => sys::ftruncate(file, size)?,
+            Call::Allocate(flags, offset, length) => sys::fallocate(file, flags, offset, length)?,
+            Call::SetMode(mode) => sys::fchmod(file, Mode::from(mode))?,
+            Call::SetAttribute(flags, value) => sys::fsetxattr(file, "user.value", &value.to_le_bytes(), flags)?,
+            Call::Inspect => return Ok(describe(&reopened(file), true)),
+            Call::Flock(operation) => sys::flock(file, operation)?,
+            Call::Lock(kind, start, length) => set_lock(file, kind, start, length)?,
+            Call::TestLock(byte) => {
+                let mut lock = range(libc::F_WRLCK, byte, 1);
+                nix::fcntl::fcntl(file, nix::fcntl::F_OFD_GETLK(&mut lock)).expect("tested");
+                return Ok(lock.l_type.to_string());
+            }
+            _ => unreachable!("{call:?} needs no descriptor"),
+        }
+        Ok(String::new())
+    }
+
+    fn sync(&self, file: &File) -> Result<(), Errno> {
+        if self.local.is_some() { Ok(()) } else { sys::fsync(file) }
+    }
+
+    fn close(&mut self, slot: usize) {
+        // A process that another test starts has this descriptor for a moment, and with it the locks.
+        if let Some(file) = self.files[slot].take().filter(|_| self.local.is_some()) {
+            sys::flock(&file, FlockOperation::Unlock).and(set_lock(&file, libc::F_UNLCK, 0, 0)).expect("unlocked");
+        }
+    }
+
+    /// Whether a step that has succeeded promises that all earlier steps of its mount are stored.
+    fn is_durable(&self, (slot, call): &Step) -> bool {
+        let is_synchronous = |file: &File| sys::fcntl_getfl(file).expect("it is open").contains(OFlags::SYNC);
+        match call {
+            Call::Write { length: 1.., syncs, .. } => *syncs || self.files[*slot].as_ref().is_some_and(is_synchronous),
+            call => matches!(call, Call::SyncRoot),
+        }
+    }
+
+    /// Everything that one mount can see, also in open files without a name.
+    fn state(&self, mount: usize) -> BTreeMap<PathBuf, String> {
+        let mut state = tree(&self.roots[mount], true);
+        for (slot, file) in self.files.iter().enumerate().filter(|(slot, _)| slot % 2 == mount) {
+            state.extend(file.as_ref().map(|file| (format!("slot {slot}").into(), describe(&reopened(file), true))));
+        }
+        state
+    }
+}
+
+/// A path by which an open file can be read, even if it has no name.
+fn reopened(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)).into()
+}
+
+fn describe(file: &Path, with_data: bool) -> String {
+    let found = fs::metadata(file).expect("it exists");
+    let mut value = [0; 8];
+    let attribute = sys::getxattr(file, "user.value", &mut value).map(|_| value[0]);
+    let data = with_data.then(|| checksum(&fs::read(file).expect("read")));
+    format!("{} bytes, {} links, mode {:o}, {attribute:?}, {data:?}", found.len(), found.nlink(), found.mode())
+}
+
+fn tree(root: &Path, with_data: bool) -> BTreeMap<PathBuf, String> {
+    let (mut found, mut rest) = (BTreeMap::new(), vec![PathBuf::new()]);
+    while let Some(dir) = rest.pop() {
+        for entry in fs::read_dir(root.join(&dir)).expect("opened").map(|entry| entry.expect("an entry")) {
+            let (name, kind) = (dir.join(entry.file_name()), entry.file_type().expect("a type"));
+            let text = if kind.is_dir() {
+                rest.push(name.clone());
+                "directory".to_owned()
+            } else if kind.is_symlink() {
+                format!("link to {:?}", fs::read_link(entry.path()).expect("read"))
+            } else {
+                describe(&entry.path(), with_data)
+            };
+            assert_eq!(found.insert(name, text), None, "each name is listed once");
+        }
+    }
+    found
+}
+
+struct Run {
+    seed: u64,
+    dice: Dice,
+    tested: World,
+    local: World,
+    steps: Vec<Step>,
+}
+
+impl Run {
+    /// Makes a random call in both worlds. Returns whether it has promised durability.
+    fn step(&mut self, only_mount: Option<usize>) -> bool {
+        let slot = self.dice.below(SLOTS as u64) as usize;
+        let slot = only_mount.map_or(slot, |mount| slot / 2 * 2 + mount);
+        let mut call = if self.local.files[slot].is_none() { self.dice.open() } else { self.dice.call() };
+        if let Call::Write { length, syncs: false, .. } = &mut call
+            && only_mount.is_some()
+        {
+            *length %= ATOMIC_BYTES;
+        }
+        self.compare((slot, call))
+    }
+
+    fn compare(&mut self, step: Step) -> bool {
+        let (expected, mut found) = (self.local.apply(&step), self.tested.apply(&step));
+        // The kernel reports the last close of a file only after `close` has returned.
+        if matches!(step.1, Call::Flock(_) | Call::Lock(..) | Call::TestLock(_)) && found != expected {
+            wait_until(&format!("seed {}: {step:?} gives {expected:?}", self.seed), || {
+                found = self.tested.apply(&step);
+                found == expected
+            });
+        }
+        let last = &self.steps[self.steps.len().saturating_sub(20)..];
+        assert_eq!(found, expected, "seed {}, step {}: {step:?} after {last:?}", self.seed, self.steps.len());
+        let is_durable = found.is_ok() && self.tested.is_durable(&step);
+        self.steps.push(step);
+        is_durable
+    }
+
+    /// Makes calls on one mount, kills it, and checks what the other one finds.
+    fn crash(&mut self, victim: usize, mount: Mount) {
+        let survivor = 1 - victim;
+        self.compare((victim, Call::SyncRoot));
+        // The states that may be found, each with the number of its steps.
+        let mut allowed = vec![(self.steps.len(), self.local.state(survivor))];
+        for _ in 0..30 {
+            if self.step(Some(victim)) {
+                allowed.clear();
+            }
+            allowed.push((self.steps.len(), self.local.state(survivor)));
+        }
+        drop(mount);
+        let found = self.tested.state(survivor);
+        let Some((length, _)) = allowed.iter().find(|(_, state)| *state == found) else {
+            panic!("seed {}: found {found:#?} after a kill, expected at least {:#?}", self.seed, allowed[0]);
+        };
+        self.steps.truncate(*length);
+        self.local = World::local_after(&self.steps);
+        for slot in (victim..SLOTS).step_by(2) {
+            self.compare((slot, Call::Close));
+        }
+    }
+}
+
+fn run(seed: u64) {
+    let Some(cluster) = Cluster::small("random calls") else { return };
+    let start = |number: usize| Mount::start(&cluster, &format!("random-{number}"), &["--lease", "3"]);
+    let mut mounts = vec![start(0), start(1)];
+    let tested =
+        World { roots: [0, 1].map(|number| mounts[number].dir.clone()), files: Default::default(), local: None };
+    let dice = Dice(Pcg64Mcg::seed_from_u64(seed));
+    let mut run = Run { seed, dice, tested, local: World::local_after(&[]), steps: Vec::new() };
+    for _ in 0..short_or_long(1, 3) {
+        for _ in 0..short_or_long(600, 1000) {
+            run.step(None);
+        }
+        let victim = run.dice.below(2) as usize;
+        run.crash(victim, mounts.remove(victim));
+        mounts.insert(victim, start(victim));
+    }
+    for mount in 0..2 {
+        assert_eq!(run.tested.state(mount), run.local.state(mount), "seed {seed}");
+    }
+    assert_eq!(cluster.check(), "no errors\n");
+}
+
+#[test]
+fn random_calls_and_kills_give_the_results_of_a_local_folder() {
+    match std::env::var("YFS_TEST_SEED") {
+        Ok(seed) => run(seed.parse().expect("a number")),
+        Err(_) => (1..=short_or_long(1, 2)).for_each(run),
+    }
+}
