@@ -172,6 +172,7 @@ fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
     let ports: io::Result<Vec<TcpListener>> = (0..count).map(|_| TcpListener::bind((host, 0))).collect();
     let ports = ports.map_err(|error| format!("no ports at {host}: {error}"))?;
     let addresses: Vec<String> = endpoints(&ports)?.iter().map(ToString::to_string).collect();
-    std::fs::write(&file, addresses.join("\n")).map_err(|error| format!("{}: {error}", file.display()))?;
+    daemon::files::replace(&file, addresses.join("\n").as_bytes(), 0o644)
+        .map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(addresses)
 }

@@ -41,10 +41,9 @@ pub(super) fn run(flags: MountFlags) -> ExitCode {
     };
     let served = runtime.block_on(serve(flags));
     runtime.shutdown_background();
-    match served {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(line) => PROGRAM.complain(&line),
-    }
+    let status = served.map_or_else(|line| PROGRAM.complain(&line), |()| ExitCode::SUCCESS);
+    daemon::output::flush();
+    status
 }
 
 async fn serve(flags: MountFlags) -> Result<(), String> {

@@ -40,7 +40,7 @@ pub(crate) struct ExtentDir {
 impl ExtentDir {
     /// Opens or creates the directory.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        fs::create_dir_all(dir)?;
+        daemon::files::create_dir(dir, 0o700)?;
         let id = match fs::read_to_string(dir.join(ID)) {
             Ok(text) => text.trim().parse().map_err(io::Error::other)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -1,5 +1,6 @@
 //! The programs `yfs` and `mount.yfs` with the arguments, variables and logs that users give them.
 
+use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
@@ -35,27 +36,31 @@ fn variables_are_read_as_env_files_leave_them() {
     assert!(line.contains("TLS needs --tls-cert"), "{line}");
 }
 
-/// The log is a closed pipe, which has the same effect as a full disk.
+/// The log is a closed pipe, which has the same effect as a full disk, or a full pipe.
 #[test]
 fn a_mount_whose_log_cannot_be_written_goes_on() {
     if !can_mount("a_mount_whose_log_cannot_be_written_goes_on") {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
-    // A store that closes each connection. The mount logs this and tries again.
-    let store = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = store.local_addr().expect("an address").to_string();
-    let (reader, writer) = std::io::pipe().expect("a pipe");
-    drop(reader);
-    let mut yfs = Command::new(program());
-    yfs.args(["mount", "--locks", &address, "--store", &address]).arg(dir.path()).stderr(writer);
-    let mut mount = yfs.spawn().expect("yfs starts");
-    for _ in 0..3 {
-        drop(store.accept().expect("an attempt"));
+    for is_closed in [true, false] {
+        // A store that closes each connection. The mount logs this and tries again.
+        let store = TcpListener::bind("127.0.0.1:0").expect("a port");
+        store.set_nonblocking(true).expect("set");
+        let address = store.local_addr().expect("an address").to_string();
+        let (reader, mut writer) = std::io::pipe().expect("a pipe");
+        let capacity = nix::fcntl::fcntl(&writer, nix::fcntl::F_GETPIPE_SZ).expect("a pipe");
+        writer.write_all(&vec![b'\n'; capacity as usize]).expect("filled");
+        let _reader = (!is_closed).then_some(reader);
+        let mut yfs = Command::new(program());
+        yfs.args(["mount", "--locks", &address, "--store", &address]).arg(dir.path()).stderr(writer);
+        let mut mount = yfs.spawn().expect("yfs starts");
+        for _ in 0..3 {
+            wait_until("the mount tries again", || store.accept().is_ok());
+        }
+        kill_process(Pid::from_child(&mount), Signal::TERM).expect("it runs");
+        assert!(mount.wait().expect("it ends").success());
     }
-    let id = Pid::from_child(&mount);
-    kill_process(id, Signal::TERM).expect("it runs");
-    assert!(mount.wait().expect("it ends").success());
 }
 
 #[test]
