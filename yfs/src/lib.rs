@@ -10,9 +10,9 @@
 //!                            └──records──▶ store
 //! ```
 //!
-//! - `core` is the replicated state machine of the store. It has all inodes, entries and small
-//!   files, and executes the records of the mounts. Its module `machine` has the rules Y1 to Y6.
 //! - `store` has the connections of a member, and large files on its disk.
+//! - `store/state` is the replicated state machine, without I/O. It has all inodes, entries and small
+//!   files, and executes the records of the mounts. Its module `machine` has the rules Y1 to Y6.
 //! - `mount` turns each request of the kernel into locks, cached state and one record.
 //! - `client` sends requests to the primary of the store.
 //!
@@ -22,7 +22,7 @@
 //! 2. `mount/session.rs` acquires the locks of the inodes and loads their caches.
 //! 3. `mount/edit.rs` changes the caches and adds one record to `mount/log.rs`, which sends it to
 //!    the store.
-//! 4. `core/machine.rs` executes the record on all members.
+//! 4. `store/state/machine.rs` executes the record on all members.
 //!
 //! # Crashes
 //!
@@ -37,7 +37,6 @@
 #![forbid(unsafe_code)]
 
 mod client;
-mod core;
 mod model;
 mod mount;
 mod mutant;

@@ -2,7 +2,7 @@
 //!
 //! The store asks `is`, which is the constant `false` outside of this crate's tests.
 
-/// A rule that is left out. The Y numbers are those of the rules in `core/machine.rs`.
+/// A rule that is left out. The Y numbers are those of the rules in `store/state/machine.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutant {
     /// Y1: a repeated commit is executed again.

@@ -14,10 +14,10 @@ use rsm::Handle;
 use wire::{Endpoint, Tls};
 
 use super::extents::ExtentDir;
+use super::state::image::Image;
+use super::state::machine::{Head, Store};
 use crate::client::copies::Copies;
 use crate::client::primary::StoreClient;
-use crate::core::image::Image;
-use crate::core::machine::{Head, Store};
 use crate::model::change::{Command, ExtentId};
 
 /// Pause between two comparisons with the state.

@@ -1,5 +1,6 @@
-//! The members of the store: their connections, and large files on their disks.
+//! The members of the store: their state machine, their connections, and large files on their disks.
 
 mod copier;
 mod extents;
 pub(crate) mod server;
+pub(crate) mod state;

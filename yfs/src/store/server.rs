@@ -13,9 +13,9 @@ use wire::{Connection, Hello};
 
 use super::copier::Copier;
 use super::extents::ExtentDir;
-use crate::core::image::Image;
-use crate::core::machine::{Head, Mount, Store};
-use crate::core::{answers, check};
+use super::state::image::Image;
+use super::state::machine::{Head, Mount, Store};
+use super::state::{answers, check};
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX};
 use crate::model::service::{Fetch, MountStatus, Refusal, StoreAnswer, StoreService, StoreStatus};

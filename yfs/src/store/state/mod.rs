@@ -1,4 +1,4 @@
-//! The replicated state machine of the store, with names, attributes and small files.
+//! The replicated state machine of the store, with names, attributes and small files. It has no I/O.
 
 pub(crate) mod answers;
 pub(crate) mod check;
