@@ -1,5 +1,6 @@
 //! What the store and the mounts share: inodes, changes, and the messages between them.
 
+pub(crate) mod blocks;
 pub(crate) mod change;
 pub(crate) mod inode;
 pub(crate) mod limits;

@@ -9,12 +9,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::model::blocks::{block_of, cleared, start_of};
 use crate::model::change::Token;
 use crate::model::inode::{Entry, Ino, Inode, Name};
 use crate::model::limits::BLOCK_BYTES;
 use crate::model::ranges::Ranges;
 use crate::model::service::FoundInode;
-use crate::store::state::image::{block_of, cleared, start_of};
 
 /// Largest number of inodes that are loaded ahead.
 const AHEAD_MAX: usize = 128;

@@ -11,13 +11,13 @@ use super::edit::Edit;
 use super::held::Held;
 use super::privileges::Caller;
 use super::session::Session;
+use crate::model::blocks::{block_of, start_of};
 use crate::model::change::ExtentId;
 use crate::model::inode::Ino;
 use crate::model::limits::{
     BLOCK_BYTES, BLOCKS_MAX, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS, FILE_MAX_BYTES, OPERATION_TIMEOUT,
 };
 use crate::model::service::{Ask, Block, StoreAnswer};
-use crate::store::state::image::{block_of, start_of};
 
 /// Blocks that are loaded together when a program reads a file in order.
 const READ_AHEAD: u32 = 32;

@@ -3,4 +3,4 @@
 mod copier;
 mod extents;
 pub(crate) mod server;
-pub(crate) mod state;
+mod state;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use rsm::StateMachine;
 
-use super::super::image::start_of;
 use super::super::records;
 use super::*;
+use crate::model::blocks::start_of;
 use crate::model::limits::BLOCK_BYTES;
 use crate::mutant::{self, Mutant};
 
