@@ -6,6 +6,8 @@
 //! If changes of a file are lost, each handle of the file reports this once, as `errseq_t` does in
 //! Linux. Until one of them has reported it, new handles of the file report it too. `close` also
 //! fails, but does not count as a report, because a child process may close an inherited descriptor.
+//!
+//! The root directory stands for the whole mount, so it also reports the losses of all files.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -33,6 +35,8 @@ struct Table {
     /// Files with a loss that no handle has reported. It needs no limit, because each lost session adds
     /// only the files of one log.
     unreported: HashSet<Ino>,
+    /// Some of these losses are newer than the last report of the root directory.
+    is_new_to_root: bool,
 }
 
 #[derive(Debug)]
@@ -56,7 +60,8 @@ impl Handles {
     pub(crate) fn open(&self, ino: Ino, can_write: bool) -> HandleId {
         let mut table = self.0.lock();
         table.last += 1;
-        let (id, loss) = (HandleId(table.last), table.unreported.contains(&ino).then_some(Loss::BeforeOpen));
+        let has_loss = table.unreported.contains(&ino) || ino == Ino::ROOT && table.is_new_to_root;
+        let (id, loss) = (HandleId(table.last), has_loss.then_some(Loss::BeforeOpen));
         table.open.insert(id, Opened { ino, can_write, loss, listing_end: None });
         id
     }
@@ -92,7 +97,10 @@ impl Handles {
         }
         let mut table = self.0.lock();
         table.unreported.extend(files.keys());
-        for opened in table.open.values_mut().filter(|opened| files.contains_key(&opened.ino)) {
+        table.is_new_to_root = true;
+        for opened in
+            table.open.values_mut().filter(|opened| opened.ino == Ino::ROOT || files.contains_key(&opened.ino))
+        {
             opened.loss = Some(Loss::WhileOpen);
         }
         drop(table);
@@ -104,10 +112,11 @@ impl Handles {
 
     /// Returns an error once for each loss.
     pub(crate) fn report_loss(&self, id: HandleId) -> Result<(), Errno> {
-        let Table { open, unreported, .. } = &mut *self.0.lock();
+        let Table { open, unreported, is_new_to_root, .. } = &mut *self.0.lock();
         let Some(opened) = open.get_mut(&id).filter(|opened| opened.loss.is_some()) else { return Ok(()) };
         opened.loss = None;
         unreported.remove(&opened.ino);
+        *is_new_to_root &= opened.ino != Ino::ROOT && !unreported.is_empty();
         Err(Errno::IO)
     }
 

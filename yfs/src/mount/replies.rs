@@ -1,7 +1,7 @@
 //! Sends the results of operations to the kernel.
 //!
-//! Another mount can change everything at any time. So the kernel must not cache names and data.
-//! `kernel_cache.rs` explains how long it may keep attributes.
+//! Another mount can change everything at any time. So the kernel must not cache names.
+//! `kernel_cache.rs` explains how long it may keep attributes, and `page_cache.rs` how long data.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

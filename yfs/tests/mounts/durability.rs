@@ -119,7 +119,8 @@ fn a_loss_is_reported_once_to_each_open_file() {
     assert_eq!(nix::unistd::close(other), Ok(()), "a reader has lost nothing");
     assert_eq!(nix::unistd::close(writer.try_clone().expect("duplicated")), Err(nix::Error::EIO));
     let reopened = File::open(&closed).expect("opened");
-    for (name, file) in [("writer", &writer), ("reader", &reader), ("reopened", &reopened)] {
+    let root = File::open(&mount.dir).expect("opened");
+    for (name, file) in [("root", &root), ("writer", &writer), ("reader", &reader), ("reopened", &reopened)] {
         assert_eq!(file.sync_all().map_err(|error| error.raw_os_error()), Err(Some(libc::EIO)), "{name}");
         file.sync_all().expect("the loss was reported");
     }
@@ -146,10 +147,11 @@ fn umount_returns_when_the_changes_are_stored() {
         mount -t yfs -o "lease=3,log=$1/log" "$2" "$3"
         process=$("$4" status --json --store "$5" | sed 's/.*"pid":\([0-9]*\).*/\1/')
         trap 'kill -9 $process || true' EXIT
-        (cd "$3"; ! umount "$3") 2>/dev/null
+        if (cd "$3"; umount "$3"); then exit 1; fi
         head -c 3000000 /dev/zero > "$3/large"
         printf durable > "$3/file"
-        umount "$3""#;
+        umount "$3"
+        test ! -e "$3/file""#;
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-ec", script, "sh"]).arg(&helpers).arg(format!("{locks}/{}", link.address));
     let output = command.arg(&dir).arg(program()).arg(store).output().expect("unshare runs");
