@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rsm::{Message, Record};
 
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 116] = [
+pub const MUST_BE_REACHED: [&str; 117] = [
     "acquires given up",
     "acquires that came after their cancel",
     "answers ok",
