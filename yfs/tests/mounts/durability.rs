@@ -13,9 +13,12 @@ use crate::cluster::{Cluster, Mount, program, wait_until};
 
 const TEXT: &[u8] = b"durable";
 
+/// A name, options of the mount, and a function that gets the path of a file on that mount and on another.
+type Case<'a> = (&'a str, &'a [&'a str], &'a (dyn Fn(&Path, &Path) + Sync));
+
 /// For each case, starts a mount with the case's options, lets the case write the file `file`, and
 /// kills the mount. The file must survive.
-fn survives_a_kill(test: &str, cases: &[(&str, &[&str], &(dyn Fn(&Path, &Path) + Sync))]) {
+fn survives_a_kill(test: &str, cases: &[Case<'_>]) {
     let Some(cluster) = Cluster::small(test) else { return };
     let (cluster, living) = (&cluster, &cluster.mount(1));
     cases.iter().for_each(|(name, ..)| fs::create_dir(living.join(name)).expect("created"));

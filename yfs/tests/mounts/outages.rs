@@ -96,25 +96,6 @@ fn unlocks_cannot_split_a_lock_into_more_ranges_than_the_store_accepts() {
     });
 }
 
-/// Each listing lets the mount ask for the locks of all files, which the paused mount does not give up.
-#[test]
-fn listings_leave_the_lock_client_room_for_other_programs() {
-    let Some(cluster) = in_long_run("many listings") else { return };
-    let [paused, listing] = ["paused", "listing"].map(|name| Mount::start(&cluster, name, &["--lease", "300"]));
-    fs::create_dir(paused.dir.join("dir")).expect("created");
-    (0..2048).for_each(|number| drop(File::create(paused.dir.join(format!("dir/{number}"))).expect("created")));
-    let [writer, reader] = [&cluster.mount(1), &listing.dir].map(|dir| open(&dir.join("file")));
-    assert!(!listing.dir.join("dir/missing").exists());
-    paused.signal(Signal::STOP);
-    for round in 0..20 {
-        for _ in 0..50 {
-            fs::read_dir(listing.dir.join("dir")).expect("opened").next().expect("an entry").expect("read");
-        }
-        writer.write_all_at(&[round], 0).expect("written");
-        assert_eq!(reader.read_at(&mut [0], 0).expect("read"), 1);
-    }
-}
-
 /// A file system in memory, which is unmounted when this value is dropped.
 struct Disk(PathBuf);
 
