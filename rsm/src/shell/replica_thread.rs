@@ -234,8 +234,9 @@ impl<S: RecordStore> ReplicaThread<S> {
     fn on_promote(&mut self, member: MemberId, reply: oneshot::Sender<Option<u64>>) {
         let view = self.replica.view().map(|view| view.number);
         self.step(Input::HandOver { to: Some(member) });
-        // The caller may have gone.
-        let _ = reply.send(view.filter(|_| self.replica.has_proposed_as_primary(member)));
+        if reply.send(view.filter(|_| self.replica.has_proposed_as_primary(member))).is_err() {
+            tracing::debug!(%member, "the caller of a promotion does not wait for its result");
+        }
     }
 
     /// Adds a caller that waits for a snapshot. Drops its channel if no snapshot can be taken or
