@@ -93,14 +93,17 @@ fn a_connection_error_of_tls_is_short_and_names_the_variables() {
     assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster runs"), "{text}");
 }
 
-#[test]
-fn status_warns_of_a_certificate_that_expires_soon() {
-    for (expiring, owner) in [("me", "this client")] {
-        let cluster = start(expiring);
-        for arguments in [&["status"][..], &["status", "--json"]] {
-            let (exit, text) = said(&mut configured(cluster.dir.path(), arguments));
-            assert!(exit == Some(0) && text.contains(&format!("the certificate of {owner} expires at 2")), "{text}");
-            assert_eq!(text.matches("the certificate of").count(), 1, "{text}");
-        }
+/// Checks that `status` warns of this certificate and of no other.
+fn status_warns(expiring: &str, owner: &str) {
+    let cluster = start(expiring);
+    for arguments in [&["status"][..], &["status", "--json"]] {
+        let (exit, text) = said(&mut configured(cluster.dir.path(), arguments));
+        assert!(exit == Some(0) && text.contains(&format!("the certificate of {owner} expires at 2")), "{text}");
+        assert_eq!(text.matches("the certificate of").count(), 1, "{text}");
     }
+}
+
+#[test]
+fn status_warns_if_its_own_certificate_expires_soon() {
+    status_warns("me", "this client");
 }
