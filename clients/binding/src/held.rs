@@ -1,0 +1,204 @@
+//! The use of a lock, for languages in which a value has no single owner.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Weak};
+use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use lock_client::{LockGuard, LockName, Mode, lease_margin};
+
+use crate::timer::Timer;
+use crate::{Error, ErrorKind, Mutex, ProcessLocal};
+
+/// The use of a lock, until it is released, lost or dropped.
+pub struct Held {
+    name: LockName,
+    token: u64,
+    mode: Mode,
+    /// End of the maximum hold.
+    deadline: Option<Instant>,
+    state: ProcessLocal<Arc<Mutex<State>>>,
+}
+
+struct State {
+    /// `None` after the release. Only `calls` have clones.
+    guard: Option<Arc<LockGuard>>,
+    /// Whether the session keeps the lock cached after the release.
+    cache: bool,
+    /// Running calls on the guard. The release drops their futures (B2).
+    calls: Vec<Weak<Mutex<Call>>>,
+    /// Keeps the thread of the maximum hold alive.
+    timer: Option<Arc<Timer>>,
+    /// The task that releases the lock after the maximum hold.
+    expiry: Option<tokio::task::AbortHandle>,
+}
+
+struct Call {
+    /// `None` after the release.
+    future: Option<BoxFuture<'static, Result<(), Error>>>,
+    waker: Waker,
+}
+
+impl Held {
+    pub(crate) fn new(guard: LockGuard, cache: bool) -> Self {
+        let (name, token, mode) = (guard.name().clone(), guard.token().0, guard.mode());
+        let state = State { guard: Some(Arc::new(guard)), cache, calls: Vec::new(), timer: None, expiry: None };
+        Held { name, token, mode, deadline: None, state: ProcessLocal::new(Arc::new(Mutex::new(state))) }
+    }
+
+    /// Makes the lock invalid after `max_hold`, and releases it one margin later (B3).
+    pub(crate) fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
+        let Some(state) = self.state.get() else { return };
+        let deadline = Instant::now() + max_hold;
+        self.deadline = Some(deadline);
+        let weak = Arc::downgrade(state);
+        let expiry = timer.spawn(async move {
+            tokio::time::sleep_until((deadline + lease_margin(lease)).into()).await;
+            if let Some(state) = weak.upgrade() {
+                let mut state = state.lock();
+                // The next user needs a greater token than the one that may still write.
+                state.cache = false;
+                state.release();
+            }
+        });
+        let mut state = state.lock();
+        (state.timer, state.expiry) = (Some(timer), Some(expiry));
+    }
+
+    /// Name of the lock.
+    pub fn name(&self) -> &LockName {
+        &self.name
+    }
+
+    /// Fencing token of the grant.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Mode in which the lock is used.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// Whether the parent of this process acquired the lock.
+    pub fn is_inherited(&self) -> bool {
+        self.state.get().is_none()
+    }
+
+    /// See [`LockGuard::is_valid`].
+    pub fn is_valid(&self) -> bool {
+        self.state.get().is_some_and(|state| self.is_valid_in(&state.lock()))
+    }
+
+    fn is_valid_in(&self, state: &State) -> bool {
+        state.guard.as_ref().is_some_and(|guard| guard.is_valid()) && !self.is_overdue()
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= Instant::now())
+    }
+
+    /// See [`LockGuard::valid_for`].
+    pub fn valid_for(&self) -> Duration {
+        let left = self.state.get().and_then(|state| Some(state.lock().guard.as_ref()?.valid_for()));
+        let left = left.unwrap_or_default();
+        self.deadline.map_or(left, |deadline| left.min(deadline.saturating_duration_since(Instant::now())))
+    }
+
+    /// The error for a lock that is invalid.
+    pub fn loss(&self) -> Error {
+        let cause = if self.is_inherited() {
+            "it belongs to the process that forked this one"
+        } else if self.is_overdue() {
+            "its maximum hold has passed"
+        } else {
+            "it was released, its lease or its session has ended, or an operator took it by force"
+        };
+        Error::new(ErrorKind::Lost, format!("the lock '{}' is lost: {cause}", self.name))
+    }
+
+    /// Frees the lock.
+    ///
+    /// # Errors
+    /// The lock was invalid before this call.
+    pub fn release(&self) -> Result<(), Error> {
+        let was_valid = self.state.get().is_some_and(|state| {
+            let mut state = state.lock();
+            let was_valid = self.is_valid_in(&state);
+            state.cache &= was_valid;
+            state.release();
+            was_valid
+        });
+        if was_valid { Ok(()) } else { Err(self.loss()) }
+    }
+
+    /// See [`LockGuard::publish`].
+    pub fn publish(&self, value: String) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.call(|guard| async move { Ok(guard.publish(value).await?) }.boxed())
+    }
+
+    /// Resolves when the lock is invalid or released.
+    pub fn lost(&self) -> impl Future<Output = ()> + use<> {
+        let timer = self.state.get().and_then(|state| state.lock().timer.clone());
+        let limit = timer.zip(self.deadline);
+        let lost = self.call(|guard| {
+            let lost = async move {
+                match limit {
+                    Some((timer, deadline)) => {
+                        timer.within(deadline.saturating_duration_since(Instant::now()), guard.lost()).await;
+                    }
+                    None => guard.lost().await,
+                }
+                Ok(())
+            };
+            lost.boxed()
+        });
+        lost.map(drop)
+    }
+
+    /// Runs a future that uses the guard. It fails if the lock is invalid, or is released meanwhile.
+    fn call<F>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F>
+    where
+        F: FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<(), Error>>,
+    {
+        let call = Arc::new(Mutex::new(Call { future: None, waker: Waker::noop().clone() }));
+        if let Some(state) = self.state.get() {
+            let mut state = state.lock();
+            call.lock().future = state.guard.clone().filter(|_| self.is_valid_in(&state)).map(start);
+            state.calls.retain(|call| call.strong_count() > 0);
+            state.calls.push(Arc::downgrade(&call));
+        }
+        let loss = self.loss();
+        poll_fn(move |context| {
+            let mut call = call.lock();
+            call.waker.clone_from(context.waker());
+            call.future.as_mut().map_or_else(|| Poll::Ready(Err(loss.clone())), |future| future.poll_unpin(context))
+        })
+    }
+}
+
+impl State {
+    fn release(&mut self) {
+        for call in self.calls.drain(..).filter_map(|call| call.upgrade()) {
+            let mut call = call.lock();
+            call.future = None;
+            call.waker.wake_by_ref();
+        }
+        if let Some(expiry) = self.expiry.take() {
+            expiry.abort();
+        }
+        if let Some(guard) = self.guard.take().and_then(Arc::into_inner)
+            && !self.cache
+        {
+            guard.release();
+        }
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

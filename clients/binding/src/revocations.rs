@@ -1,0 +1,56 @@
+//! The queue through which the other language runs its revoke hook (B4).
+//!
+//! The hook of the session blocks the releaser's thread until the other language has answered. A
+//! future that waits instead could be dropped, but the hook in the other language would go on.
+
+use std::future::ready;
+use std::sync::{Arc, mpsc as blocking};
+
+use lock_client::{FlushError, LockClient, Revocation};
+use tokio::sync::{Mutex, mpsc};
+
+/// A lock that waits for the revoke hook. Dropping it counts as a failure of the hook.
+#[derive(Debug)]
+pub struct PendingRevocation {
+    /// What the hook needs to know.
+    pub revocation: Revocation,
+    flushed: blocking::Sender<()>,
+}
+
+impl PendingRevocation {
+    /// Reports that the hook has succeeded.
+    pub fn finish(self) {
+        // The releaser's thread waits until this sender is dropped, so the send cannot fail.
+        self.flushed.send(()).ok();
+    }
+}
+
+/// The receiving end. The queue needs no limit, because each session adds one entry at a time.
+#[derive(Clone, Debug)]
+pub struct Revocations(Arc<Mutex<mpsc::UnboundedReceiver<PendingRevocation>>>);
+
+impl Revocations {
+    /// Waits for the next lock that needs the hook. Returns `None` when the client has ended.
+    pub async fn next(self) -> Option<PendingRevocation> {
+        self.0.lock().await.recv().await
+    }
+}
+
+/// The sending end.
+#[derive(Clone, Debug)]
+pub(crate) struct RevokeHook(mpsc::UnboundedSender<PendingRevocation>);
+
+impl RevokeHook {
+    pub(crate) fn new() -> (Self, Revocations) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (RevokeHook(sender), Revocations(Arc::new(Mutex::new(receiver))))
+    }
+
+    pub(crate) fn set_for(self, session: &LockClient) {
+        session.on_revoke(move |revocation| {
+            let (flushed, answer) = blocking::channel();
+            drop(self.0.send(PendingRevocation { revocation, flushed }));
+            ready(answer.recv().map_err(|_| FlushError::new("the hook failed")))
+        });
+    }
+}

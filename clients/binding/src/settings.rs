@@ -1,0 +1,131 @@
+//! Settings of a client: from arguments, then from the variables of `lockctl`, then from defaults.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use lock_client::input::{Endpoints, or_variable, path, text};
+use lock_client::{Builder, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, Tls, TlsFiles};
+
+use crate::Error;
+
+/// Where `lock-server dev` listens.
+const DEV_CLUSTER: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
+/// Default name of a cluster.
+const CLUSTER: &str = "plumeria";
+/// Longest timeout, 30 years. Longer ones are cut to it, so that no deadline overflows.
+const DURATION_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+
+/// The arguments that the program gave. Times are in seconds.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Addresses of the members, separated by commas. Default: `LOCK_ENDPOINTS`.
+    pub endpoints: Option<String>,
+    /// Name that operators see as the holder.
+    pub name: String,
+    /// See [`Builder::lease`].
+    pub lease_s: Option<f64>,
+    /// See [`Builder::lock_delay`].
+    pub lock_delay_s: Option<f64>,
+    /// See [`Builder::connect_timeout`].
+    pub connect_timeout_s: Option<f64>,
+    /// Certificate of the client. Default: `LOCK_TLS_CERT`.
+    pub tls_cert: Option<PathBuf>,
+    /// Private key of the client. Default: `LOCK_TLS_KEY`.
+    pub tls_key: Option<PathBuf>,
+    /// CA of the members' certificates. Default: `LOCK_TLS_CA`.
+    pub tls_ca: Option<PathBuf>,
+    /// Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`.
+    pub tls_cluster: Option<String>,
+    /// Whether the program takes [`crate::Revocations`].
+    pub has_revoke_hook: bool,
+}
+
+/// Checked settings, from which any number of sessions can be opened.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    builder: Builder,
+    /// Each session reads the files again, because a [`Tls`] has a mutex (B1).
+    tls: Option<TlsFiles>,
+    pub(crate) has_revoke_hook: bool,
+}
+
+impl Settings {
+    /// Completes the options with the variables, and checks them and the TLS files.
+    ///
+    /// # Errors
+    /// The error names the wrong argument, variable or file.
+    pub fn new(options: &Options) -> Result<Self, Error> {
+        let mut builder = LockClient::builder(endpoints(options)?).name(&options.name);
+        if let Some(lease_s) = options.lease_s {
+            builder = builder.lease(within("the lease", lease_s, LEASE_MIN, LEASE_MAX)?);
+        }
+        if let Some(delay_s) = options.lock_delay_s {
+            builder = builder.lock_delay(within("the lock delay", delay_s, Duration::ZERO, LOCK_DELAY_MAX)?);
+        }
+        if let Some(timeout_s) = options.connect_timeout_s {
+            builder = builder.connect_timeout(duration("the connect timeout", timeout_s)?);
+        }
+        let tls = tls_files(options).map_err(Error::invalid)?;
+        let settings = Settings { builder, tls, has_revoke_hook: options.has_revoke_hook };
+        settings.builder().map(|_| settings)
+    }
+
+    pub(crate) fn builder(&self) -> Result<Builder, Error> {
+        let builder = self.builder.clone();
+        let Some(files) = self.tls.clone() else { return Ok(builder) };
+        Ok(builder.tls(Tls::client(files).map_err(Error::invalid)?))
+    }
+}
+
+/// Converts a time in seconds. `what` names it in the error.
+///
+/// # Errors
+/// The time is negative or not a number.
+pub fn duration(what: &str, seconds: f64) -> Result<Duration, Error> {
+    if seconds.is_nan() || seconds < 0.0 {
+        return Err(Error::invalid(format!("{what} must be 0 or more seconds, not {seconds}")));
+    }
+    Ok(Duration::from_secs_f64(seconds.min(DURATION_MAX.as_secs_f64())))
+}
+
+fn within(what: &str, seconds: f64, min: Duration, max: Duration) -> Result<Duration, Error> {
+    let (min_s, max_s) = (min.as_secs_f64(), max.as_secs_f64());
+    if !(min_s..=max_s).contains(&seconds) {
+        return Err(Error::invalid(format!("{what} must be between {min_s} and {max_s} seconds, not {seconds}")));
+    }
+    duration(what, seconds)
+}
+
+fn endpoints(options: &Options) -> Result<Vec<String>, Error> {
+    let parse = |list: &str| list.parse().map_err(|problem| Error::invalid(format!("the endpoints: {problem}")));
+    let given = options.endpoints.as_deref().map(parse).transpose()?;
+    let list = or_variable(given, "LOCK_ENDPOINTS", text::<Endpoints>).map_err(Error::invalid)?;
+    Ok(list.map_or_else(|| parse(DEV_CLUSTER), Ok)?.0.iter().map(ToString::to_string).collect())
+}
+
+fn tls_files(options: &Options) -> Result<Option<TlsFiles>, String> {
+    // The program can change its working directory before it opens a session.
+    let file = |given: &Option<PathBuf>, variable| {
+        let found = or_variable(given.clone(), variable, path)?;
+        found
+            .map(|file| std::path::absolute(&file).map_err(|error| format!("'{}': {error}", file.display())))
+            .transpose()
+    };
+    let files = (
+        file(&options.tls_cert, "LOCK_TLS_CERT")?,
+        file(&options.tls_key, "LOCK_TLS_KEY")?,
+        file(&options.tls_ca, "LOCK_TLS_CA")?,
+    );
+    let missing = match files {
+        (None, None, None) => return Ok(None),
+        (Some(certificate), Some(key), Some(authority)) => {
+            let cluster = or_variable(options.tls_cluster.clone(), "LOCK_TLS_CLUSTER", text::<String>)?;
+            let cluster = cluster.unwrap_or_else(|| CLUSTER.to_owned());
+            return Ok(Some(TlsFiles { certificate, key, authority, cluster }));
+        }
+        (None, ..) => "the certificate (LOCK_TLS_CERT)",
+        (_, None, _) => "the key (LOCK_TLS_KEY)",
+        (.., None) => "the CA (LOCK_TLS_CA)",
+    };
+    Err(format!("TLS needs a certificate, a key and a CA: {missing} is missing"))
+}

@@ -1,0 +1,61 @@
+"""Locks between processes and hosts, from a Plumeria cluster.
+
+    import plumeria
+
+    client = plumeria.Client()
+    with client.lock("orders/42", timeout=5) as held:
+        save(order, fence=held.token)
+
+`AsyncClient` has the same methods for asyncio. `plumeria.testing.Cluster` starts a
+cluster for your tests.
+"""
+
+from plumeria._async_client import AsyncClient
+from plumeria._async_locks import AsyncHeld, AsyncLock, AsyncLockSet
+from plumeria._client import Client
+from plumeria._locks import Held, Lock, LockSet, RLock
+from plumeria._native import VERSION, Revocation
+from plumeria._watch import AsyncWatch, Holder, LockState, Waiter, Watch, WatchEvent
+from plumeria.errors import (
+    Closed,
+    Deadlock,
+    Denied,
+    InvalidArgument,
+    LimitReached,
+    LockLost,
+    LockTimeout,
+    NotHeld,
+    PlumeriaError,
+    Unavailable,
+)
+
+__version__ = VERSION
+
+__all__ = [
+    "AsyncClient",
+    "AsyncHeld",
+    "AsyncLock",
+    "AsyncLockSet",
+    "AsyncWatch",
+    "Client",
+    "Closed",
+    "Deadlock",
+    "Denied",
+    "Held",
+    "Holder",
+    "InvalidArgument",
+    "LimitReached",
+    "Lock",
+    "LockLost",
+    "LockSet",
+    "LockState",
+    "LockTimeout",
+    "NotHeld",
+    "PlumeriaError",
+    "RLock",
+    "Revocation",
+    "Unavailable",
+    "Waiter",
+    "Watch",
+    "WatchEvent",
+]

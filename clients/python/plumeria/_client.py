@@ -1,0 +1,108 @@
+"""The client for threads."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable
+
+from plumeria._hooks import HookThread
+from plumeria._locks import Lock, LockSet, RLock
+from plumeria._session import BaseClient, name_pairs
+from plumeria._waiting import wait
+from plumeria._watch import LockState, Watch, lock_state
+
+
+class Client(BaseClient):
+    """A client of the lock service. One is enough for all threads of a program.
+
+    It opens its session at the first use, and a new one after a loss or a `fork()`. It
+    gives its locks back when it is closed or the program ends.
+    """
+
+    _hook_runner = HookThread
+
+    def lock(
+        self,
+        name: str,
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool = True,
+        max_hold: float | None = None,
+    ) -> Lock:
+        """Returns an object for a `with` block, a decorator or `acquire`.
+
+        Args:
+            name: 1 to 255 bytes of UTF-8 without control characters.
+            shared: Whether other shared users can hold the lock at the same time.
+            timeout: Longest wait in seconds. With 0, the client waits only for the
+                cluster's answer. Default: no limit.
+            cache: With False, the client gives the lock back after each use, so that
+                each use has a greater token than the one before.
+            max_hold: Seconds after which the lock becomes invalid and goes back, even
+                if the program hangs. Default: no limit.
+        """
+        return Lock(self._session, name, shared, timeout, cache, max_hold, False)
+
+    def rlock(
+        self,
+        name: str,
+        *,
+        shared: bool = False,
+        timeout: float | None = None,
+        cache: bool = True,
+        max_hold: float | None = None,
+    ) -> RLock:
+        """Like `lock`, but the thread that holds the lock can acquire it again."""
+        return RLock(self._session, name, shared, timeout, cache, max_hold, True)
+
+    def lock_all(
+        self,
+        names: Iterable[str],
+        *,
+        shared: Iterable[str] = (),
+        timeout: float | None = None,
+        cache: bool = True,
+        max_hold: float | None = None,
+    ) -> LockSet:
+        """Like `lock`, for several locks that are acquired in one step.
+
+        The client holds none of them while it waits, so their order cannot cause a
+        deadlock. `names` are exclusive, and `shared` are further, shared locks.
+        """
+        pairs = name_pairs(names, shared)
+        return LockSet(self._session, pairs, None, timeout, cache, max_hold, False)
+
+    def inspect(self, name: str) -> LockState:
+        """Returns the holders and waiters of a lock, with the published values."""
+        self._session.prepare()
+        return lock_state(wait(self._session.inspect(name)))
+
+    def watch(self, name: str, *, prefix: bool = False) -> Watch:
+        """Follows one lock, or with `prefix` all locks that begin with `name`."""
+        return Watch(self._session, name, prefix)
+
+    def connect(self) -> None:
+        """Opens the session, to find a wrong setting before the first lock is needed.
+
+        Raises:
+            Unavailable: No primary answered within `connect_timeout`.
+        """
+        self._session.prepare()
+        wait(self._session.connect())
+
+    def close(self) -> None:
+        """Makes all held locks invalid, runs the revoke hook, and gives them back.
+
+        Raises:
+            Unavailable: No primary confirmed it. The locks end with the lease.
+            PlumeriaError: The hook did not succeed. You can call `close` again.
+        """
+        self._session.free_locks(threading.get_ident())
+        wait(self._session.close())
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()

@@ -1,0 +1,93 @@
+"""Gives the locks of a program back when it ends.
+
+A lock must not go back while a thread still uses it. Daemon threads run until after the
+`atexit` handlers, so sessions end later, when the interpreter removes its modules.
+Two kinds of sessions must end earlier: those with a hook thread, which is a daemon
+thread itself, and those in `multiprocessing` children, which end with `os._exit`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import sys
+import threading
+import weakref
+from typing import TYPE_CHECKING
+
+from plumeria._hooks import HookThread
+from plumeria._waiting import wait_at_most
+from plumeria.errors import PlumeriaError
+
+if TYPE_CHECKING:
+    from multiprocessing.util import Finalize
+
+    from plumeria._session import Session
+
+# Longest wait for the cluster, if there is nothing to flush. After it, the locks end
+# with their lease.
+_CONFIRM_MAX_MS = 2000
+
+_log = logging.getLogger("plumeria")
+
+sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+_finalizer: Finalize | None = None
+
+
+def expect_exit_of_child() -> None:
+    """Arranges the end of all sessions if this is a `multiprocessing` child."""
+    global _finalizer
+    if "multiprocessing.util" not in sys.modules:
+        return
+    import multiprocessing.util
+
+    is_arranged = _finalizer is not None and _finalizer.still_active()
+    if not is_arranged and multiprocessing.parent_process() is not None:
+        _finalizer = multiprocessing.util.Finalize(None, _end_child, exitpriority=-100)
+
+
+def _end_child() -> None:
+    for session in list(sessions):
+        if not _end_unless_in_use(session):
+            session.detach_session()
+
+
+def _end_unless_in_use(session: Session) -> bool:
+    """Returns False if another thread may still use a lock of the session."""
+    own = threading.get_ident()
+    others = [thread for thread in threading.enumerate() if thread.ident != own]
+    has_others = any(thread.name != "plumeria-hook" for thread in others)
+    if has_others and any(owner != own for owner in session.owners()):
+        return False
+    session.free_locks(None)
+    has_thread = isinstance(session.hook, HookThread)
+    try:
+        ending = session.end_session(flush=has_thread or session.hook is None)
+        wait_at_most(ending, None if has_thread else _CONFIRM_MAX_MS / 1000)
+    except PlumeriaError as error:
+        _log.warning("the locks were not given back: %s", error)
+    return True
+
+
+class _LastStep:
+    """Ends the sessions when it is destroyed. No other thread runs Python by then."""
+
+    def __init__(self) -> None:
+        self.sessions = sessions
+
+    def __del__(self) -> None:
+        for session in list(self.sessions):
+            session.free_locks(None)
+            try:
+                session.end_session(flush=session.hook is None).block(_CONFIRM_MAX_MS)
+            except PlumeriaError:
+                continue
+
+
+@atexit.register
+def _at_exit() -> None:
+    # The interpreter empties sys.modules right after it has stopped all daemon threads.
+    sys.modules["plumeria._last_step"] = _LastStep()  # type: ignore[assignment]
+    for session in list(sessions):
+        if isinstance(session.hook, HookThread):
+            _end_unless_in_use(session)

@@ -1,0 +1,109 @@
+"""A driver for the locks of tooz, OpenStack's coordination library.
+
+The URL is `plumeria://HOST:PORT,HOST:PORT?lease=15&connect_timeout=10`. Without hosts,
+the driver reads `LOCK_ENDPOINTS`. TLS uses the variables of `Client`. Groups are not
+supported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import urllib.parse
+from collections.abc import Iterator
+from typing import Any
+
+import tooz
+from tooz import coordination, locking
+
+import plumeria
+
+
+@contextlib.contextmanager
+def _tooz_errors() -> Iterator[None]:
+    try:
+        yield
+    except plumeria.Unavailable as error:
+        raise coordination.ToozConnectionError(str(error), cause=error) from error
+    except plumeria.PlumeriaError as error:
+        raise tooz.ToozError(str(error), cause=error) from error
+
+
+def _lock_name(name: bytes | str) -> str:
+    """tooz allows any bytes. Percent-encoding keeps different names different."""
+    return urllib.parse.quote(name, safe="/:@")
+
+
+class Lock(locking.Lock):
+    """A lock of tooz. Threads can share it."""
+
+    def __init__(self, name: bytes, client: plumeria.Client) -> None:
+        super().__init__(name)
+        with _tooz_errors():
+            self._exclusive = client.lock(_lock_name(name))
+            self._shared = client.lock(_lock_name(name), shared=True)
+
+    def acquire(
+        self,
+        blocking: bool | float = True,
+        shared: bool = False,
+        timeout: float | None = None,
+    ) -> bool:
+        """Acquires the lock. A number as `blocking` is a timeout in seconds."""
+        if blocking is not True:
+            timeout = float(blocking)
+        with _tooz_errors():
+            return (self._shared if shared else self._exclusive).acquire(True, timeout)
+
+    def release(self) -> bool:
+        """Returns False if the lock was not held, or was lost."""
+        lock = self._shared if self._shared.locked() else self._exclusive
+        try:
+            lock.release()
+        except (plumeria.NotHeld, plumeria.LockLost):
+            return False
+        return True
+
+    def is_still_owner(self) -> bool:
+        """Whether the lock is held through this object and is valid."""
+        return self._exclusive.locked() or self._shared.locked()
+
+
+class Driver(coordination.CoordinationDriver):
+    """A coordinator with one `Client`. It needs no heartbeat."""
+
+    CHARACTERISTICS = (
+        coordination.Characteristics.DISTRIBUTED_ACROSS_THREADS,
+        coordination.Characteristics.DISTRIBUTED_ACROSS_PROCESSES,
+        coordination.Characteristics.DISTRIBUTED_ACROSS_HOSTS,
+        coordination.Characteristics.LINEARIZABLE,
+    )
+
+    def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]):
+        super().__init__(member_id, parsed_url, options)
+        unknown = sorted(options.keys() - {"lease", "connect_timeout"})
+        if unknown:
+            raise tooz.ToozError(f"the Plumeria driver has no option {unknown[0]!r}")
+        self._endpoints: str | None = parsed_url.netloc or None
+        self._options: dict[str, Any] = {
+            key: float(values[-1]) for key, values in options.items()
+        }
+        self._client: plumeria.Client | None = None
+
+    def _start(self) -> None:
+        with _tooz_errors():
+            name = _lock_name(self._member_id)
+            client = plumeria.Client(self._endpoints, name=name, **self._options)
+            client.connect()
+        self._client = client
+
+    def _stop(self) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            with _tooz_errors():
+                client.close()
+
+    def get_lock(self, name: bytes) -> Lock:
+        """Returns the lock with this name."""
+        if self._client is None:
+            raise tooz.ToozError("the coordinator is not started")
+        return Lock(name, self._client)

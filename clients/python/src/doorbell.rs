@@ -1,0 +1,79 @@
+//! A descriptor that becomes readable when an operation can go on.
+
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::task::{Wake, Waker};
+
+use lock_binding::{Mutex, ProcessLocal};
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+
+/// Wakes one waiting thread, or one event loop with any number of operations.
+#[pyclass(frozen, module = "plumeria._native")]
+pub(crate) struct Doorbell(ProcessLocal<Arc<Bell>>);
+
+struct Bell {
+    reader: UnixStream,
+    writer: UnixStream,
+    /// Keys of the operations that were woken. The first one adds a byte to the socket.
+    woken: Mutex<Vec<usize>>,
+}
+
+struct Ring {
+    bell: Arc<Bell>,
+    key: usize,
+}
+
+impl Wake for Ring {
+    fn wake(self: Arc<Self>) {
+        let is_first = {
+            let mut woken = self.bell.woken.lock();
+            woken.push(self.key);
+            woken.len() == 1
+        };
+        if is_first {
+            // A full socket is readable already.
+            drop((&self.bell.writer).write(&[0]));
+        }
+    }
+}
+
+impl Doorbell {
+    fn bell(&self) -> PyResult<&Arc<Bell>> {
+        self.0.get().ok_or_else(|| PyRuntimeError::new_err("this wait belongs to the process that forked this one"))
+    }
+
+    pub(crate) fn waker(&self, key: usize) -> PyResult<Waker> {
+        Ok(Arc::new(Ring { bell: Arc::clone(self.bell()?), key }).into())
+    }
+}
+
+#[pymethods]
+impl Doorbell {
+    #[new]
+    fn new() -> io::Result<Self> {
+        let (reader, writer) = UnixStream::pair()?;
+        reader.set_nonblocking(true)?;
+        writer.set_nonblocking(true)?;
+        Ok(Doorbell(ProcessLocal::new(Arc::new(Bell { reader, writer, woken: Mutex::default() }))))
+    }
+
+    #[getter]
+    fn inherited(&self) -> bool {
+        self.0.get().is_none()
+    }
+
+    fn fileno(&self) -> PyResult<i32> {
+        Ok(self.bell()?.reader.as_raw_fd())
+    }
+
+    /// Returns the keys of the operations that were woken since the last call.
+    fn drain(&self) -> PyResult<Vec<usize>> {
+        let bell = self.bell()?;
+        // The read comes first. Otherwise it could take the byte of a key that is added later.
+        drop((&bell.reader).read(&mut [0; 16]));
+        Ok(std::mem::take(&mut bell.woken.lock()))
+    }
+}

@@ -1,0 +1,86 @@
+//! The use of one lock.
+
+use std::sync::OnceLock;
+
+use lock_client::Mode;
+use pyo3::prelude::*;
+
+use crate::errors::{NotHeld, exception};
+use crate::operation::Operation;
+
+/// Base of `plumeria.Held`. Python makes an empty one, and a `Request` fills it.
+#[pyclass(frozen, subclass, module = "plumeria._native")]
+pub(crate) struct Held(OnceLock<lock_binding::Held>);
+
+impl Held {
+    pub(crate) fn fill(&self, held: lock_binding::Held) {
+        assert!(self.0.set(held).is_ok(), "each acquire has a new object");
+    }
+
+    pub(crate) fn get(&self) -> PyResult<&lock_binding::Held> {
+        self.0.get().ok_or_else(|| NotHeld::new_err("only an acquire makes a held lock"))
+    }
+}
+
+#[pymethods]
+impl Held {
+    #[new]
+    fn new() -> Self {
+        Held(OnceLock::new())
+    }
+
+    /// Name of the lock.
+    #[getter]
+    fn name(&self) -> PyResult<&str> {
+        Ok(self.get()?.name().as_str())
+    }
+
+    /// Fencing token of the grant. A later grant of this lock has a greater token.
+    #[getter]
+    fn token(&self) -> PyResult<u64> {
+        Ok(self.get()?.token())
+    }
+
+    /// Whether the lock is held in shared mode.
+    #[getter]
+    fn shared(&self) -> PyResult<bool> {
+        Ok(self.get()?.mode() == Mode::Shared)
+    }
+
+    /// Whether the lock is still held. An invalid lock stays invalid.
+    #[getter]
+    fn valid(&self) -> PyResult<bool> {
+        Ok(self.get()?.is_valid())
+    }
+
+    /// Seconds for which the lock stays valid even if the lease is not renewed. 0 if it is invalid.
+    #[getter]
+    fn valid_for(&self) -> PyResult<f64> {
+        Ok(self.get()?.valid_for().as_secs_f64())
+    }
+
+    /// Raises `LockLost` if the lock is invalid.
+    fn check(&self) -> PyResult<()> {
+        let held = self.get()?;
+        if held.is_valid() { Ok(()) } else { Err(exception(held.loss())) }
+    }
+
+    fn _publish(&self, value: String) -> PyResult<Operation> {
+        let published = self.get()?.publish(value);
+        Ok(Operation::new(async move { published.await.map(|()| true) }))
+    }
+
+    fn _lost(&self) -> PyResult<Operation> {
+        let lost = self.get()?.lost();
+        Ok(Operation::new(async move {
+            lost.await;
+            Ok(true)
+        }))
+    }
+
+    fn __repr__(&self) -> PyResult<String> {
+        let held = self.get()?;
+        let state = if held.is_valid() { "valid" } else { "invalid" };
+        Ok(format!("<{state} {} lock {:?} with token {}>", held.mode(), held.name().as_str(), held.token()))
+    }
+}

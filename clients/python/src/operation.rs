@@ -1,0 +1,81 @@
+//! A future that Python polls.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use lock_binding::{Error, Mutex, ProcessLocal};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+
+use crate::doorbell::Doorbell;
+use crate::errors::exception;
+
+/// Converts the result of a future while the GIL is held.
+type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+
+type Pending = BoxFuture<'static, Result<Conversion, Error>>;
+
+/// A call that may wait. The future is `None` when it has finished or was cancelled.
+#[pyclass(frozen, module = "plumeria._native")]
+pub(crate) struct Operation(ProcessLocal<Mutex<Option<Pending>>>);
+
+impl Operation {
+    pub(crate) fn new<T>(future: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let convert = |value: T| Box::new(|py: Python<'_>| value.into_py_any(py)) as Conversion;
+        let future = future.map(move |result| result.map(convert));
+        Operation(ProcessLocal::new(Mutex::new(Some(future.boxed()))))
+    }
+
+    fn poll_with(&self, waker: &Waker) -> PyResult<Option<Conversion>> {
+        let ended = || PyRuntimeError::new_err("this wait has ended");
+        let mut future = self.0.get().ok_or_else(ended)?.lock();
+        let polled = future.as_mut().ok_or_else(ended)?.poll_unpin(&mut Context::from_waker(waker));
+        let Poll::Ready(result) = polled else { return Ok(None) };
+        *future = None;
+        result.map(Some).map_err(exception)
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+#[pymethods]
+impl Operation {
+    /// Returns `(result,)`, or `None` if the doorbell will ring with `key` later.
+    fn poll(&self, py: Python<'_>, doorbell: &Doorbell, key: usize) -> PyResult<Option<(Py<PyAny>,)>> {
+        self.poll_with(&doorbell.waker(key)?)?.map(|convert| Ok((convert(py)?,))).transpose()
+    }
+
+    /// Waits without releasing the GIL, and discards the result. This is for the end of the
+    /// interpreter, when neither signal handlers nor an event loop can run.
+    fn block(&self, limit_ms: u64) -> PyResult<()> {
+        let deadline = Instant::now() + Duration::from_millis(limit_ms);
+        let waker = Arc::new(Unpark(thread::current())).into();
+        while self.poll_with(&waker)?.is_none()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
+            thread::park_timeout(left);
+        }
+        Ok(())
+    }
+
+    /// Drops the future. An acquire leaves the queue, and frees a lock that has just been granted.
+    fn cancel(&self) {
+        if let Some(future) = self.0.get() {
+            *future.lock() = None;
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Acquiring and releasing.
+
+use lock_binding::{Mutex, Wait, duration};
+use lock_client::{LockName, Mode};
+use pyo3::exceptions::PyException;
+use pyo3::prelude::*;
+
+use crate::client::Client;
+use crate::errors::{Deadlock, LockLost, NotHeld, exception, invalid};
+use crate::held::Held;
+use crate::holds::{Hold, Owner};
+use crate::operation::Operation;
+
+/// Base of the lock classes: what to acquire, and how.
+#[pyclass(frozen, subclass, weakref, module = "plumeria._native")]
+pub(crate) struct Request {
+    #[pyo3(get, name = "_client")]
+    client: Py<Client>,
+    request: lock_binding::Request,
+    /// Default of the timeout in s.
+    #[pyo3(get, name = "_timeout")]
+    timeout_s: Option<f64>,
+    pub(crate) is_reentrant: bool,
+}
+
+/// The result of an acquire. Dropping it frees the locks that were not taken from it.
+#[pyclass(frozen, module = "plumeria._native")]
+pub(crate) struct Granted(Mutex<Vec<lock_binding::Held>>);
+
+#[pymethods]
+impl Request {
+    /// `names` is one name with `shared` as its mode, or a list of pairs of both.
+    #[new]
+    #[pyo3(signature = (client, names, shared, timeout_s, cache, max_hold_s, is_reentrant, /))]
+    fn new(
+        client: Py<Client>,
+        names: &Bound<'_, PyAny>,
+        shared: Option<bool>,
+        timeout_s: Option<f64>,
+        cache: bool,
+        max_hold_s: Option<f64>,
+        is_reentrant: bool,
+    ) -> PyResult<Self> {
+        let locks = match shared {
+            Some(shared) => vec![lock(names.extract()?, shared)?],
+            None => set(names.extract()?)?,
+        };
+        timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
+        let max_hold = max_hold_s.map(|seconds| duration("max_hold", seconds)).transpose().map_err(exception)?;
+        Ok(Request { client, request: lock_binding::Request { locks, cache, max_hold }, timeout_s, is_reentrant })
+    }
+
+    /// The names, each once and in order.
+    #[getter]
+    fn _names(&self) -> Vec<&str> {
+        self.names().map(LockName::as_str).collect()
+    }
+
+    /// Acquires a single lock without waiting, if it is cached and free or its owner may reenter.
+    /// Returns `empty` or the owner's earlier object, or `None`.
+    #[pyo3(signature = (empty, owner, is_block, /))]
+    fn _take(this: &Bound<'_, Self>, empty: Py<Held>, owner: Owner, is_block: bool) -> PyResult<Option<Py<Held>>> {
+        let request = this.get();
+        if request.is_reentrant
+            && let Some(held) = request.reenter(this.py(), owner)?
+        {
+            return Self::add(this, held, owner, is_block).map(Some);
+        }
+        let Some(held) = request.client.get().client.acquire_cached(&request.request) else { return Ok(None) };
+        empty.get().fill(held);
+        Self::add(this, empty, owner, is_block).map(Some)
+    }
+
+    /// Starts an acquire. A timeout of 0 is a try. The result goes to `_record`.
+    fn _begin(&self, timeout_s: Option<f64>, owner: Owner) -> PyResult<Operation> {
+        let wait = match timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)? {
+            None => self.check_no_deadlock(owner).map(|()| Wait::Unlimited)?,
+            Some(limit) if !limit.is_zero() => Wait::AtMost(limit),
+            Some(_) if self.request.locks.len() == 1 => Wait::Try,
+            Some(_) => return Err(invalid("several locks cannot be tried without waiting; use a timeout above 0")),
+        };
+        let names = self.listed();
+        let acquired = self.client.get().client.acquire(self.request.clone(), wait);
+        Ok(Operation::new(async move {
+            let named = |error: lock_binding::Error| lock_binding::Error::new(error.kind, format!("{names}: {error}"));
+            acquired.await.map(|locks| Granted(Mutex::new(locks))).map_err(named)
+        }))
+    }
+
+    /// Fills one empty object for each granted lock, and records the owner.
+    fn _record(
+        this: &Bound<'_, Self>,
+        granted: &Granted,
+        empty: Vec<Py<Held>>,
+        owner: Owner,
+        is_block: bool,
+    ) -> PyResult<()> {
+        let locks = std::mem::take(&mut *granted.0.lock());
+        for (held, empty) in locks.into_iter().zip(empty) {
+            empty.get().fill(held);
+            Self::add(this, empty, owner, is_block)?;
+        }
+        Ok(())
+    }
+
+    /// Releases all locks of the request. `error` is the exception that ends a `with` block. A loss
+    /// does not replace an exception that ends the task or the program, or that reports a loss.
+    #[pyo3(signature = (owner, error, /))]
+    fn _give(this: &Bound<'_, Self>, owner: Owner, error: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
+        let results = this.get().names().map(|name| Self::give_one(this, name, owner));
+        let result = results.fold(Ok(()), Result::and);
+        let prevails =
+            |error: &Bound<'_, PyAny>| !error.is_instance_of::<PyException>() || error.is_instance_of::<LockLost>();
+        if result.is_err() && error.is_some_and(prevails) { Ok(()) } else { result }
+    }
+
+    /// The object that a release by `owner` would end.
+    fn _held(this: &Bound<'_, Self>, owner: Owner) -> Option<Py<Held>> {
+        let name = this.get().names().next()?;
+        let holds = this.get().client.get().holds.lock();
+        holds.find(name, owner, this).map(|at| holds.of(name)[at].held.clone_ref(this.py()))
+    }
+
+    /// Whether any thread or task holds a valid lock through this object.
+    fn _is_locked(this: &Bound<'_, Self>) -> bool {
+        let holds = this.get().client.get().holds.lock();
+        this.get().names().flat_map(|name| holds.of(name)).any(|hold| hold.request.is(this) && is_valid(hold))
+    }
+}
+
+impl Request {
+    fn names(&self) -> impl Iterator<Item = &LockName> {
+        self.request.locks.iter().map(|(name, _)| name)
+    }
+
+    fn listed(&self) -> String {
+        match self.request.locks.as_slice() {
+            [(first, _), rest @ ..] if !rest.is_empty() => format!("'{first}' and {} more", rest.len()),
+            _ => self.names().map(|name| format!("'{name}'")).collect(),
+        }
+    }
+
+    fn add(this: &Bound<'_, Self>, held: Py<Held>, owner: Owner, is_block: bool) -> PyResult<Py<Held>> {
+        let hold = Hold { owner, is_block, held: held.clone_ref(this.py()), request: this.clone().unbind() };
+        this.get().client.get().holds.lock().add(held.get().get()?.name(), hold);
+        Ok(held)
+    }
+
+    /// Returns the lock if the owner holds it already. A nested acquire must not go to the cache,
+    /// where it would wait for its own outer use after a revoke.
+    fn reenter(&self, py: Python<'_>, owner: Owner) -> PyResult<Option<Py<Held>>> {
+        let [(name, mode)] = self.request.locks.as_slice() else { return Ok(None) };
+        let holds = self.client.get().holds.lock();
+        let is_own = |hold: &&Hold| hold.owner == owner && hold.held.get().get().is_ok_and(|held| !held.is_inherited());
+        let Some(hold) = holds.of(name).iter().rfind(is_own) else { return Ok(None) };
+        let held = hold.held.get().get()?;
+        if !held.is_valid() {
+            return Err(exception(held.loss()));
+        }
+        if *mode == Mode::Exclusive && held.mode() == Mode::Shared {
+            return Err(Deadlock::new_err(format!(
+                "'{name}' is held shared here, so it cannot be acquired exclusively"
+            )));
+        }
+        Ok(Some(hold.held.clone_ref(py)))
+    }
+
+    fn check_no_deadlock(&self, owner: Owner) -> PyResult<()> {
+        let holds = self.client.get().holds.lock();
+        let is_own_block = |hold: &Hold| hold.owner == owner && hold.is_block && is_valid(hold);
+        match self.names().find(|name| holds.of(name).iter().any(is_own_block)) {
+            Some(name) => Err(Deadlock::new_err(format!(
+                "this thread or task would wait forever for '{name}', which it holds in an enclosing with block"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn give_one(this: &Bound<'_, Self>, name: &LockName, owner: Owner) -> PyResult<()> {
+        let mut holds = this.get().client.get().holds.lock();
+        let hold = holds.find(name, owner, this).and_then(|at| holds.remove(name, at));
+        let hold = hold.ok_or_else(|| NotHeld::new_err(format!("the lock '{name}' is not held here")))?;
+        let is_nested = holds.of(name).iter().any(|outer| outer.held.is(&hold.held));
+        drop(holds);
+        let held = hold.held.get().get()?;
+        match is_nested {
+            true if held.is_valid() => Ok(()),
+            true => Err(exception(held.loss())),
+            false => held.release().map_err(exception),
+        }
+    }
+}
+
+pub(crate) fn is_valid(hold: &Hold) -> bool {
+    hold.held.get().get().is_ok_and(lock_binding::Held::is_valid)
+}
+
+fn lock(name: &str, shared: bool) -> PyResult<(LockName, Mode)> {
+    Ok((LockName::new(name).map_err(invalid)?, if shared { Mode::Shared } else { Mode::Exclusive }))
+}
+
+/// Orders the locks by name. A name that occurs twice keeps its stronger mode.
+fn set(names: Vec<(String, bool)>) -> PyResult<Vec<(LockName, Mode)>> {
+    let mut locks = names.iter().map(|(name, shared)| lock(name, *shared)).collect::<PyResult<Vec<_>>>()?;
+    locks.sort_by_key(|(name, mode)| (name.clone(), *mode == Mode::Shared));
+    locks.dedup_by(|later, earlier| later.0 == earlier.0);
+    match locks.len() {
+        1..=lock_client::LOCK_SET_MAX => Ok(locks),
+        count => Err(invalid(format!("a set has 1 to {} locks, not {count}", lock_client::LOCK_SET_MAX))),
+    }
+}

@@ -1,0 +1,49 @@
+import os
+import uuid
+
+import pytest
+from support import Script
+
+import plumeria
+from plumeria.testing import Cluster
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cluster():
+    """All clients, programs and lockctl find this cluster through LOCK_ENDPOINTS."""
+    for variable in [name for name in os.environ if name.startswith("LOCK_")]:
+        del os.environ[variable]
+    with Cluster() as cluster:
+        os.environ["LOCK_ENDPOINTS"] = ",".join(cluster.endpoints)
+        yield cluster
+
+
+@pytest.fixture
+def name():
+    return f"test/{uuid.uuid4()}"
+
+
+@pytest.fixture
+def client():
+    with plumeria.Client(name="first") as client:
+        yield client
+
+
+@pytest.fixture
+def other():
+    with plumeria.Client(name="second") as client:
+        yield client
+
+
+@pytest.fixture
+def script(name, tmp_path):
+    """Starts Python programs, which find the name of the test's lock in NAME."""
+    started = []
+
+    def start(text):
+        started.append(Script(text, name, tmp_path / f"script{len(started)}.py"))
+        return started[-1]
+
+    yield start
+    for program in started:
+        program.kill()

@@ -1,0 +1,160 @@
+"""Settings, TLS, and clusters that fail."""
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import threading
+import time
+
+import pytest
+from support import PATIENCE, in_thread, members, until
+
+import plumeria
+from plumeria.testing import Cluster
+
+
+@pytest.fixture
+def closed_port():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{unused.getsockname()[1]}"
+
+
+@contextlib.contextmanager
+def stopped(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_without_a_cluster_no_call_claims_that_the_lock_is_in_use(closed_port, name):
+    lock = plumeria.Client(closed_port, connect_timeout=0.3).lock(name)
+    for call in (lock.acquire, lambda: lock.acquire(blocking=False), lock.__enter__):
+        with pytest.raises(plumeria.Unavailable, match=closed_port):
+            call()
+
+
+def test_a_timeout_limits_the_search_for_a_primary(closed_port, name):
+    client = plumeria.Client(closed_port, connect_timeout=3600)
+    with pytest.raises(plumeria.LockTimeout, match="no primary"):
+        with client.lock(name, timeout=0.1):
+            pass
+    waiter = in_thread(client.connect)
+    client.close()
+    with pytest.raises(plumeria.Closed):
+        waiter.result(PATIENCE)
+
+
+def test_variables_are_read_as_env_files_leave_them(cluster, monkeypatch):
+    monkeypatch.setenv("LOCK_ENDPOINTS", f'\ufeff"{cluster.endpoints[0]}, "\r')
+    with plumeria.Client() as client:
+        client.connect()
+    monkeypatch.setenv("LOCK_ENDPOINTS", "localhost:x")
+    with pytest.raises(plumeria.InvalidArgument, match="LOCK_ENDPOINTS"):
+        plumeria.Client()
+    with plumeria.Client(cluster.endpoints) as client:
+        client.connect()
+
+
+def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    certs = ["lock-server", "certs", "tls", "--member", "1", "--client", "me"]
+    subprocess.run(certs, check=True, capture_output=True)
+    rule = '[[rule]]\nclient = "me"\nprefix = "mine/"\nmay = ["acquire"]\n'
+    (tmp_path / "rules.toml").write_text(rule)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        endpoint = f"127.0.0.1:{free.getsockname()[1]}"
+    flags = "--tls-cert=tls/member-1.crt --tls-key=tls/member-1.key --tls-ca=tls/ca.crt"
+    flags += f" --id=1 --cluster=1={endpoint} --data-dir=data --allow-volatile"
+    member = subprocess.Popen(
+        ["lock-server", *flags.split(), "--access-rules=rules.toml"]
+    )
+    try:
+        monkeypatch.setenv("LOCK_TLS_CA", "tls/ca.crt")
+        files = {"tls_cert": tmp_path / "tls/me.crt", "tls_key": "tls/me.key"}
+        with plumeria.Client(endpoint, connect_timeout=PATIENCE, **files) as client:
+            monkeypatch.chdir("/")
+            with client.lock("mine/a") as held:
+                assert held.valid
+            with pytest.raises(PermissionError, match="yours/a"):
+                client.lock("yours/a").acquire()
+        monkeypatch.delenv("LOCK_TLS_CA")
+        with pytest.raises(plumeria.Unavailable, match="TLS"):
+            plumeria.Client(endpoint, connect_timeout=2).connect()
+    finally:
+        member.kill()
+        member.wait()
+
+
+def test_holders_keep_their_locks_while_the_primary_is_killed(name):
+    counter, done, stop = [0], [], threading.Event()
+
+    def add(client):
+        while not stop.is_set():
+            with client.lock(name):
+                seen = counter[0]
+                time.sleep(0.001)
+                counter[0] = seen + 1
+                done.append(1)
+
+    with Cluster(3) as cluster, contextlib.ExitStack() as stack:
+        clients = [
+            stack.enter_context(plumeria.Client(cluster.endpoints)) for _ in "ab"
+        ]
+        with clients[0].lock(name + "/kept"):
+            threads = [in_thread(lambda c=client: add(c)) for client in clients]
+            until(lambda: len(done) > 20)
+            pid = next(m["pid"] for m in members(cluster) if m["role"] == "primary")
+            os.kill(pid, signal.SIGKILL)
+            with clients[1].lock(name + "/after"):
+                goal = len(done) + 20
+            until(lambda: len(done) > goal)
+            stop.set()
+            for thread in threads:
+                thread.result(PATIENCE)
+    assert counter == [len(done)]
+
+
+def test_a_holder_and_a_follower_learn_that_the_cluster_hangs(name):
+    with Cluster() as cluster, plumeria.Client(cluster.endpoints, lease=2) as client:
+        pid, lock = members(cluster)[0]["pid"], client.lock(name)
+        assert lock.acquire()
+        watch = client.watch(name + "/leader")
+        assert next(watch).kind == "state"
+        with stopped(pid):
+            assert lock.held.wait_lost(PATIENCE)
+            assert watch.poll(PATIENCE).kind == "silent"
+            with pytest.raises(plumeria.LockLost):
+                lock.release()
+            with pytest.raises(plumeria.Unavailable):
+                lock.acquire(blocking=False)
+        until(lambda: watch.poll(PATIENCE).kind == "resumed")
+        assert lock.acquire()
+
+
+def test_a_test_cluster_names_why_it_does_not_start():
+    with pytest.raises(plumeria.PlumeriaError, match="'no-such-server' was not found"):
+        Cluster(program="no-such-server")
+    with pytest.raises(plumeria.PlumeriaError, match="--replicas"):
+        Cluster(10)
+
+
+def test_a_test_cluster_ends_with_a_killed_program(script):
+    program = script("""
+        import plumeria.testing
+        cluster = plumeria.testing.Cluster()
+        print(cluster.endpoints[0])
+        time.sleep(3600)
+    """)
+    host, port = program.line().split(":")
+    program.kill()
+
+    def is_gone():
+        with socket.socket() as probe:
+            return probe.connect_ex((host, int(port))) != 0
+
+    until(is_gone)

@@ -1,0 +1,105 @@
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import sys
+
+import pytest
+from support import PATIENCE, in_thread, until
+
+import plumeria
+
+
+def test_a_watch_follows_the_leaders_of_exactly_one_name(client, other, name):
+    watch = other.watch(name)
+    assert next(watch) == plumeria.WatchEvent("state", plumeria.LockState(name))
+    with client.lock(name + "-test"), client.lock(name) as held:
+        held.publish("10.0.0.7:8080")
+        leader = plumeria.Holder(
+            "first",
+            os.uname().nodename,
+            os.getpid(),
+            False,
+            held.token,
+            "10.0.0.7:8080",
+        )
+        assert other.inspect(name).holders == (leader,)
+        assert other.inspect(name[:-1]) == plumeria.LockState(name[:-1])
+    events = [watch.poll(PATIENCE) for _ in range(3)]
+    assert [(event.kind, event.lock.value) for event in events] == [
+        ("granted", None),
+        ("published", "10.0.0.7:8080"),
+        ("released", None),
+    ]
+    assert watch.poll(0.1) is None
+
+
+def test_a_watch_of_a_prefix_keeps_the_state(client, name):
+    with client.lock(name + "/a", cache=False):
+        watch = client.watch(name + "/", prefix=True)
+        assert next(watch) == plumeria.WatchEvent("state", None)
+        with client.lock(name + "/b"):
+            assert next(watch).lock.name == name + "/b"
+            assert list(watch.locks) == [name + "/a", name + "/b"]
+    assert next(watch).kind == "released"
+    assert list(watch.locks) == [name + "/b"]
+
+
+def test_a_value_needs_a_valid_lock_and_has_a_limit(client, name):
+    with client.lock(name) as held:
+        held.publish("x" * 1024)
+        with pytest.raises(plumeria.InvalidArgument, match="1024"):
+            held.publish("x" * 1025)
+    with pytest.raises(plumeria.LockLost):
+        held.publish("late")
+
+
+def test_a_close_ends_a_watch(client, name):
+    watch = client.watch(name)
+    next(watch)
+    waiting = in_thread(lambda: next(watch))
+    client.close()
+    with pytest.raises(plumeria.Closed):
+        waiting.result(PATIENCE)
+
+
+def test_a_watch_reports_the_loss_of_its_session_and_goes_on(script, client, name):
+    program = script("""
+        client = plumeria.Client(lease=2)
+        client.lock(NAME + "/alive").acquire()
+        for event in client.watch(NAME):
+            print(event.kind, event.lock.value)
+    """)
+    assert program.line() == "state None"
+    program.process.send_signal(signal.SIGSTOP)
+    with client.lock(name + "/alive"), client.lock(name) as held:
+        held.publish("new")
+        program.process.send_signal(signal.SIGCONT)
+        lines = list(iter(program.line, "resumed new"))
+    assert lines[-2].startswith("silent") and lines[-1] == "state new"
+
+
+def example(page, marker):
+    text = (pathlib.Path(__file__).parents[3] / page).read_text()
+    blocks = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    return next(block for block in blocks if marker in block)
+
+
+def test_the_program_in_the_readme_takes_a_lock():
+    command = [sys.executable, "-c", example("README.md", "plumeria.Client")]
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    assert output.startswith("I hold orders/42 with fencing token")
+
+
+def test_the_candidate_in_the_guide_stops_and_stands_again_after_a_loss(script, client):
+    start = "client = plumeria.Client(lease=2)\ndef do_one_step(token): print(token)\n"
+    start += "ADDRESS = 'here'\n"
+    program = script(start + example("docs/python.md", "held.publish"))
+    first = int(program.line())
+    program.process.send_signal(signal.SIGSTOP)
+    with client.lock("leader") as held:
+        program.process.send_signal(signal.SIGCONT)
+        until(lambda: client.inspect("leader").waiters)
+    until(lambda: int(program.line()) > held.token > first)
+    assert client.inspect("leader").value == "here"

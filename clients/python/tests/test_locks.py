@@ -1,0 +1,298 @@
+import gc
+import pickle
+import threading
+import time
+
+import pytest
+from support import PATIENCE, force, in_thread, until
+
+import plumeria
+
+
+def test_a_cached_lock_keeps_its_token_until_another_client_takes_it(
+    client, other, name
+):
+    with client.lock(name) as first:
+        assert (first.name, first.shared, first.valid) == (name, False, True)
+        assert 0 < first.valid_for <= 15
+    assert (first.valid, first.valid_for) == (False, 0)
+    with client.lock(name) as second:
+        assert second.token == first.token
+    with other.lock(name) as third:
+        assert third.token > first.token
+
+
+def test_without_the_cache_each_use_has_a_greater_token(client, name):
+    tokens = []
+    for _ in range(3):
+        with client.lock(name, cache=False) as held:
+            tokens.append(held.token)
+    assert tokens == sorted(set(tokens))
+    until(lambda: not client.inspect(name).holders)
+
+
+def test_a_lock_in_use_fails_a_try_and_a_timeout(client, other, name):
+    with client.lock(name):
+        assert not other.lock(name).acquire(blocking=False)
+        assert not other.lock(name).acquire(timeout=0.2)
+        assert not other.lock(name, timeout=0.2).acquire()
+        for timeout, cause in [(0, "in use"), (0.2, "within 200ms: others hold it")]:
+            with pytest.raises(TimeoutError, match=f"'{name}'.*{cause}"):
+                with other.lock(name, timeout=timeout):
+                    pytest.fail("two holders")
+        until(lambda: not client.inspect(name).waiters)
+
+
+def test_shared_locks_exclude_only_exclusive_ones(client, other, name):
+    with client.lock(name, shared=True), other.lock(name, shared=True) as held:
+        assert held.shared
+        assert not other.lock(name).acquire(blocking=False)
+
+
+def test_threads_of_two_clients_lose_no_update(client, other, name):
+    counter = [0]
+
+    def add(lock):
+        for _ in range(100):
+            with lock:
+                seen = counter[0]
+                time.sleep(0)
+                counter[0] = seen + 1
+
+    locks = [client.lock(name), other.lock(name)] * 4
+    for thread in [in_thread(lambda lock=lock: add(lock)) for lock in locks]:
+        thread.result(PATIENCE)
+    assert counter == [800]
+
+
+def test_a_lock_stays_held_when_its_objects_are_collected(other, name):
+    assert plumeria.Client().lock(name).acquire()
+    gc.collect()
+    assert not other.lock(name).acquire(timeout=0.3)
+
+
+def test_an_unused_client_gives_its_locks_back_when_it_is_collected(other, name):
+    with plumeria.Client(lease=3600).lock(name):
+        pass
+    gc.collect()
+    until(lambda: not other.inspect(name).holders)
+
+
+def test_an_object_that_holds_nothing_releases_nothing(client, name):
+    with client.lock(name) as held:
+        with pytest.raises(plumeria.NotHeld):
+            client.lock(name).release()
+        assert held.valid
+
+
+def test_leaving_the_block_of_a_lost_lock_raises(client, name):
+    with pytest.raises(plumeria.LockLost, match=name), client.lock(name) as held:
+        assert not held.wait_lost(0.05)
+        force(name)
+        assert held.wait_lost(PATIENCE)
+        with pytest.raises(plumeria.LockLost):
+            held.check()
+    with client.lock(name) as again:
+        assert again.token > held.token and not held.valid
+
+
+@pytest.mark.parametrize(
+    ("raised", "seen"),
+    [(KeyError, plumeria.LockLost), (KeyboardInterrupt, KeyboardInterrupt)],
+)
+def test_a_loss_hides_no_other_exception(client, name, raised, seen):
+    with pytest.raises(seen) as caught, client.lock(name) as held:
+        force(name)
+        held.wait_lost()
+        raise raised
+    assert raised in (caught.type, type(caught.value.__context__))
+
+
+def test_the_exit_of_a_lost_block_leaves_the_next_holder_alone(client, name):
+    lock, inside, done = client.lock(name, max_hold=0.1), [], threading.Event()
+
+    def next_user():
+        lock.acquire()
+        inside.append(lock.held)
+        done.wait(PATIENCE)
+        return lock.held
+
+    with pytest.raises(plumeria.LockLost), lock:
+        thread = in_thread(next_user)
+        until(lambda: inside)
+    done.set()
+    assert thread.result(PATIENCE) is inside[0]
+
+
+def test_a_maximum_hold_frees_the_lock_one_margin_after_it_became_invalid(other, name):
+    with plumeria.Client(lease=5) as client:
+        client.connect()
+        started = time.monotonic()
+        with pytest.raises(plumeria.LockLost, match="maximum hold"):
+            with client.lock(name, max_hold=0.3) as held:
+                assert held.valid_for <= 0.3
+                assert held.wait_lost(PATIENCE)
+                with other.lock(name):
+                    assert time.monotonic() - started >= 0.3 + 0.5
+
+
+def test_a_release_frees_the_lock_although_a_thread_waits_for_its_loss(client, name):
+    for _ in range(20):
+        with client.lock(name) as held:
+            waiting = in_thread(held.wait_lost)
+            time.sleep(0.005)
+        with client.lock(name, timeout=0):
+            assert waiting.result(PATIENCE)
+
+
+def test_a_thread_that_would_wait_for_itself_gets_an_error(client, name):
+    with client.lock(name):
+        with pytest.raises(plumeria.Deadlock, match=name), client.lock(name):
+            pass
+        with pytest.raises(plumeria.Deadlock), client.lock_all(["other", name]):
+            pass
+
+
+def test_a_nested_rlock_does_not_wait_for_a_revoke(client, other, name):
+    with client.rlock(name, shared=True) as outer:
+        waiter = in_thread(other.lock(name).acquire)
+        until(lambda: client.inspect(name).waiters)
+        with client.rlock(name, shared=True) as inner:
+            assert inner.token == outer.token
+        assert outer.valid and not waiter.done()
+        with pytest.raises(plumeria.Deadlock), client.rlock(name):
+            pass
+    assert waiter.result(PATIENCE)
+
+
+def test_an_rlock_ends_with_its_last_release_in_any_order(client, name):
+    outer, inner = client.rlock(name), client.rlock(name)
+    assert outer.acquire() and inner.acquire()
+    held = outer.held
+    outer.release()
+    assert held.valid
+    inner.release()
+    assert not held.valid
+
+
+def test_a_lost_rlock_cannot_be_entered_again(client, name):
+    lock = client.rlock(name)
+    with pytest.raises(plumeria.LockLost), lock as held:
+        force(name)
+        held.wait_lost()
+        with lock:
+            pytest.fail("the lock is lost")
+    with lock as held:
+        assert held.valid
+
+
+def test_a_set_is_acquired_completely_or_not_at_all(client, other, name):
+    a, b, c = (f"{name}/{letter}" for letter in "abc")
+    with other.lock(b):
+        assert not client.lock_all([a, b]).acquire(timeout=0.2)
+        assert not other.inspect(a).holders
+    with client.lock_all([b, a], shared=[c, a]) as locks:
+        assert [(key, held.shared) for key, held in locks.items()] == [
+            (a, False),
+            (b, False),
+            (c, True),
+        ]
+    with pytest.raises(plumeria.LockLost, match=a), client.lock_all([a, b]) as locks:
+        force(a)
+        locks[a].wait_lost()
+    assert not locks[b].valid
+
+
+def test_a_decorated_function_holds_the_lock_until_it_fails(client, other, name):
+    @client.lock(name)
+    def work(amount):
+        assert not other.lock(name).acquire(blocking=False)
+        return 1 / amount
+
+    assert (work(2), work.__name__) == (0.5, "work")
+    with pytest.raises(ZeroDivisionError):
+        work(0)
+    assert other.lock(name).acquire(timeout=PATIENCE)
+
+
+def test_functions_that_return_before_their_body_cannot_be_decorated(client, name):
+    async def coroutine():
+        pass
+
+    for function in (coroutine, lambda: (yield)):
+        with pytest.raises(TypeError, match="would not protect"):
+            client.lock(name)(function)
+
+
+def test_the_hook_succeeds_before_another_client_gets_the_lock(other, name, caplog):
+    calls = []
+
+    def flush(revocation):
+        time.sleep(0.1)
+        calls.append((revocation.name, revocation.token, revocation.valid_for > 0))
+        if len(calls) == 1:
+            raise OSError("disk full")
+
+    with plumeria.Client(on_revoke=flush) as client:
+        with client.lock(name) as held:
+            pass
+        assert not calls
+        with other.lock(name):
+            assert calls == [(name, held.token, True)] * 2
+    assert "disk full" in caplog.text
+
+
+def test_a_close_runs_the_hook_and_ends_its_thread(name):
+    flushed, threads = [], set(threading.enumerate())
+    with plumeria.Client(on_revoke=lambda lock: flushed.append(lock.name)) as client:
+        assert client.lock(name).acquire()
+    assert flushed == [name]
+    until(lambda: set(threading.enumerate()) <= threads)
+
+
+def test_a_close_ends_waiters_and_later_calls(client, other, name):
+    with other.lock(name):
+        waiter = in_thread(client.lock(name).acquire)
+        until(lambda: other.inspect(name).waiters)
+        client.close()
+        with pytest.raises(plumeria.Closed):
+            waiter.result(PATIENCE)
+    for call in (
+        client.lock(name).acquire,
+        client.connect,
+        lambda: client.inspect("a"),
+    ):
+        with pytest.raises(plumeria.Closed):
+            call()
+
+
+def test_a_pickled_client_is_another_holder(client, name):
+    with client.lock(name), pickle.loads(pickle.dumps(client)) as copy:
+        assert not copy.lock(name).acquire(blocking=False)
+
+
+@pytest.mark.parametrize(
+    ("call", "cause"),
+    [
+        (lambda client: client.lock(""), "empty"),
+        (lambda client: client.lock("x" * 256), "255"),
+        (lambda client: client.lock("a\n"), "control"),
+        (lambda client: client.lock("a", timeout=-2), "timeout"),
+        (lambda client: client.lock("a", max_hold=float("nan")), "max_hold"),
+        (lambda client: client.lock_all([]), "not 0"),
+        (lambda client: client.lock_all(["a", "b"]).acquire(False), "tried"),
+        (lambda client: client.watch(""), "empty"),
+        (lambda _: plumeria.Client([]), "empty"),
+        (lambda _: plumeria.Client(["localhost:x"]), "localhost:x"),
+        (lambda _: plumeria.Client(lease=15_000), "between 0.5 and 3600 seconds"),
+        (lambda _: plumeria.Client(tls_cert="me.crt"), "LOCK_TLS_KEY"),
+    ],
+)
+def test_a_wrong_argument_is_named(client, call, cause):
+    with pytest.raises(plumeria.InvalidArgument, match=cause):
+        call(client)
+
+
+def test_a_string_is_not_taken_as_a_list_of_names(client):
+    with pytest.raises(TypeError, match="single string"):
+        client.lock_all("abc")

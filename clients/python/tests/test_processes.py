@@ -1,0 +1,257 @@
+"""Forks, signals and the end of a program. A lease of an hour shows that a lock was
+given back and has not just expired."""
+
+import http.client
+import os
+import signal
+import socket
+import subprocess
+import sys
+
+import pytest
+from support import PATIENCE, in_thread, until
+
+
+def is_free(client, name):
+    state = client.inspect(name)
+    return not state.holders and not state.waiters
+
+
+def test_a_forked_child_cannot_use_the_lock_of_its_parent(script):
+    program = script("""
+        client = plumeria.Client()
+        lock = client.rlock(NAME)
+        try:
+            with lock as held:
+                if child := os.fork():
+                    os.waitpid(child, 0)
+                    print("parent", held.valid, client.inspect(NAME).holders[0].pid)
+                else:
+                    print("child", held.valid, held.valid_for, lock.acquire(False))
+        except plumeria.LockLost as error:
+            print(error)
+    """)
+    child, error, parent = program.finish()
+    assert child == "child False 0.0 False"
+    assert "belongs to the process that forked" in error
+    assert parent == f"parent True {program.process.pid}"
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_multiprocessing_children_exclude_each_other_and_give_locks_back(
+    script, client, name, method
+):
+    program = script(f"""
+        import multiprocessing
+
+        def add(client, counter):
+            for _ in range(30):
+                with client.lock(NAME):
+                    seen = counter.value
+                    time.sleep(0.0005)
+                    counter.value = seen + 1
+
+        if __name__ == "__main__":
+            context = multiprocessing.get_context({method!r})
+            client, counter = plumeria.Client(lease=3600), context.RawValue("i")
+            add(client, counter)
+            arguments = dict(target=add, args=(client, counter))
+            children = [context.Process(**arguments) for _ in range(3)]
+            for child in children:
+                child.start()
+            add(client, counter)
+            for child in children:
+                child.join()
+            add(client, counter)
+            print(counter.value)
+    """)
+    assert program.finish() == ["180"]
+    assert is_free(client, name)
+
+
+def test_children_work_although_threads_of_the_parent_were_busy_at_the_fork(script):
+    program = script("""
+        client = plumeria.Client(on_revoke=lambda revocation: None)
+        stop = threading.Event()
+
+        def churn(number):
+            while not stop.is_set():
+                with client.lock(f"{NAME}/{number % 2}", cache=False, max_hold=60):
+                    pass
+
+        threads = [threading.Thread(target=churn, args=[n]) for n in range(3)]
+        for thread in threads:
+            thread.start()
+        for _ in range(25):
+            if not (child := os.fork()):
+                with client.lock(NAME, timeout=50):
+                    pass
+                client.close()
+                os._exit(0)
+            assert os.waitpid(child, 0)[1] == 0
+        stop.set()
+    """)
+    assert program.finish() == []
+
+
+ENDINGS = {
+    "cached": "with client.lock(NAME): pass",
+    "held": "client.lock(NAME).acquire()",
+    "exit": "with client.lock(NAME) as held: held.valid_for; sys.exit(0)",
+    "asyncio": """
+        import asyncio
+        asyncio.run(plumeria.AsyncClient(lease=3600).lock(NAME).acquire())
+    """,
+    "daemon threads": """
+        def lead():
+            with client.lock(NAME) as held:
+                while held.valid_for:
+                    inside.set()
+                print("the lock went back under a running thread")
+        inside = threading.Event()
+        for _ in range(2):
+            threading.Thread(target=lead, daemon=True).start()
+        inside.wait()
+    """,
+    "atexit": """
+        import atexit
+        atexit.register(client.lock(NAME).acquire)
+    """,
+}
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_program_that_ends_gives_its_locks_back(script, client, name, ending):
+    text = ENDINGS[ending].strip()
+    program = script(f"""
+        client = plumeria.Client(lease=3600)
+        {text}
+    """)
+    assert program.finish() == []
+    assert is_free(client, name)
+
+
+def test_a_program_that_ends_runs_its_hook(script, client, name):
+    program = script("""
+        client = plumeria.Client(lease=3600, on_revoke=lambda lock: print(lock.name))
+        with client.lock(NAME):
+            pass
+    """)
+    assert program.finish() == [name]
+    assert is_free(client, name)
+
+
+def test_ctrl_c_ends_a_wait_and_leaves_the_queue(script, client, name):
+    with client.lock(name):
+        program = script("""
+            import signal
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            client = plumeria.Client()
+            try:
+                with client.lock(NAME):
+                    print("two holders")
+            except KeyboardInterrupt:
+                print("interrupted")
+            sys.stdin.readline()
+        """)
+        until(lambda: client.inspect(name).waiters)
+        program.process.send_signal(signal.SIGINT)
+        assert program.line() == "interrupted"
+        until(lambda: not client.inspect(name).waiters)
+        assert program.finish() == []
+
+
+def test_a_call_that_keeps_the_gil_loses_no_lock(script):
+    program = script("""
+        import ctypes
+        with plumeria.Client(lease=3).lock(NAME) as held:
+            ctypes.PyDLL(None).sleep(5)
+            print(held.valid)
+    """)
+    assert program.finish() == ["True"]
+
+
+def test_after_a_lost_session_old_locks_stay_invalid_and_waits_go_on(
+    script, client, name
+):
+    with client.lock(name + "/wanted"):
+        program = script("""
+            client = plumeria.Client(lease=2)
+            lock = client.lock(NAME)
+            lock.acquire()
+            old = lock.held
+            with client.lock(NAME + "/wanted") as wanted:
+                print(old.valid, wanted.valid)
+            try:
+                lock.release()
+            except plumeria.LockLost:
+                with lock as new:
+                    print(old.valid, new.token > old.token)
+        """)
+        until(lambda: client.inspect(name + "/wanted").waiters)
+        program.process.send_signal(signal.SIGSTOP)
+        with client.lock(name):
+            program.process.send_signal(signal.SIGCONT)
+    assert program.finish() == ["False True", "False True"]
+
+
+def test_greenlets_wait_without_blocking_each_other(script):
+    program = script("""
+        from gevent import monkey
+        monkey.patch_all()
+        import gevent
+        client, counter = plumeria.Client(), [0]
+
+        def add():
+            with client.lock(NAME):
+                seen = counter[0]
+                time.sleep(0.001)
+                counter[0] = seen + 1
+
+        gevent.joinall([gevent.spawn(add) for _ in range(50)], raise_error=True)
+        print(counter)
+    """)
+    assert program.finish() == ["[50]"]
+
+
+def test_workers_of_gunicorn_with_preload_exclude_each_other(client, name, tmp_path):
+    (tmp_path / "counter").write_text("0")
+    (tmp_path / "shop.py").write_text(f"""
+import os, pathlib, time, plumeria
+lock = plumeria.Client(lease=3600).lock({name!r})
+with lock:
+    counter = pathlib.Path("counter")
+
+@lock
+def application(environment, start):
+    seen = int(counter.read_text())
+    time.sleep(0.005)
+    counter.write_text(str(seen + 1))
+    start("200 OK", [])
+    return [str(os.getpid()).encode()]
+""")
+
+    def ask():
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+        connection.request("GET", "/")
+        return int(connection.getresponse().read())
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port, descriptor = listener.getsockname()[1], listener.fileno()
+        options = ["--preload", "--workers=3", f"--bind=fd://{descriptor}", "shop"]
+        server = subprocess.Popen(
+            [sys.executable, "-m", "gunicorn", *options],
+            cwd=tmp_path,
+            env={**os.environ, "HOME": str(tmp_path)},
+            pass_fds=[descriptor],
+        )
+        try:
+            workers = []
+            while len(set(workers)) < 3:
+                asked = [in_thread(ask) for _ in range(12)]
+                workers += [answer.result(PATIENCE) for answer in asked]
+        finally:
+            server.terminate()
+            assert server.wait(PATIENCE) == 0
+    assert (tmp_path / "counter").read_text() == str(len(workers))
+    assert is_free(client, name)

@@ -1,0 +1,54 @@
+"""The lock tests that come with tooz, through our driver."""
+
+import os
+import unittest
+
+import pytest
+
+try:
+    import tooz
+    from tooz.coordination import ToozConnectionError, get_coordinator
+    from tooz.tests import test_coordination
+except ImportError:
+    tooz = None
+
+pytestmark = pytest.mark.skipif(tooz is None, reason="tooz needs Python 3.11")
+
+
+def lock_tests():
+    if tooz is None:
+        return []
+    names = unittest.TestLoader().getTestCaseNames(test_coordination.TestAPI)
+    return [name for name in names if "lock" in name or "acquire" in name]
+
+
+@pytest.fixture
+def url(monkeypatch):
+    monkeypatch.setenv("TOOZ_TEST_URL", f"plumeria://{os.environ['LOCK_ENDPOINTS']}")
+    return os.environ["TOOZ_TEST_URL"]
+
+
+@pytest.mark.parametrize("test", lock_tests())
+def test_tooz(test, url):
+    result = unittest.TestResult()
+    test_coordination.TestAPI(test).run(result)
+    for _, reason in result.skipped:
+        pytest.skip(f"{test}: {reason}")
+    assert result.testsRun == 1
+    assert result.wasSuccessful(), (result.errors + result.failures)[0][1]
+
+
+def test_any_bytes_are_a_name_and_different_bytes_are_different_locks(url):
+    coordinator = get_coordinator(url + "?lease=30", b"me")
+    coordinator.start()
+    for name in (b"\xff\n", b"\xfe\n", b"%FF%0A"):
+        assert coordinator.get_lock(name).acquire(blocking=False)
+    coordinator.stop()
+
+
+def test_errors_are_those_of_tooz(url, tmp_path, monkeypatch):
+    with pytest.raises(tooz.ToozError, match="no option 'least'"):
+        get_coordinator(url + "?least=3", b"me")
+    monkeypatch.setenv("LOCK_ENDPOINTS", f"unix:{tmp_path}/none")
+    with pytest.raises(ToozConnectionError):
+        get_coordinator("plumeria://?connect_timeout=0.2", b"me").start()
