@@ -1,0 +1,28 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install Rust
+        run: |
+          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target x86_64-unknown-linux-musl
+          rustup default 1.95.0
+      # The package tests build a Debian root directory, and Ubuntu lacks Debian's keys.
+      - name: Install Debian's keys
+        run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
+      # The tests with mounts, network namespaces and packages need root.
+      - name: Run all checks
+        run: |
+          sudo git config --system --add safe.directory '*'
+          sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" CI=true .ci/run
