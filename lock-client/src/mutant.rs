@@ -5,74 +5,44 @@
 //! for all of its clients, and tests on other threads are not affected. The threads of a
 //! [`crate::LockClient`] are not affected either.
 
-/// A known bug. Its description begins with the number of the rule that it breaks, if there is one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// L2: the lease counts from the arrival of the answer, not from the sending of the keep-alive.
-    LeaseFromAnswer,
-    /// L9: the client uses its lease until the end.
-    NoMargin,
-    /// L2: the client treats each answer as the answer to the newest keep-alive.
-    AnyStamp,
-    /// The client follows a revoke whatever grant it names.
-    RevokeAnyToken,
-    /// L12: the client ignores a revoke of a grant that it does not know.
-    IgnoresUnknownGrant,
-    /// L13: the client asks for a lock while its release is unanswered.
-    AcquireDuringRelease,
-    /// L10: guards that died become valid again when the lease is renewed.
-    ResumeRevivesGuards,
-    /// L11: the client never repeats a queued acquire.
-    NeverAsksAgain,
-    /// After a broken connection the client uses some request numbers again.
-    ReusesNumbers,
-    /// L12: the client keeps a lock that was granted after it cancelled the acquire.
-    KeepsCancelledGrant,
-    /// A user upgrades while other users of the same client have the lock.
-    UpgradesBesideReaders,
-    /// L14: a lock that others want serves local users without a limit.
-    AdmitsForEver,
-    /// L16: the client never dials a silent callback connection again.
-    TrustsCallback,
-    /// L17: the client releases a lock before the program has flushed.
-    ReleasesUnflushed,
-    /// L23: the client uses a lock after an operator has ended its grant.
-    IgnoresForce,
-    /// L27: the client keeps a lock with a value cached, and serves other users with that grant.
-    CachesValue,
-    /// L28: the client releases a grant whose guard became invalid before the time that it reported.
-    BreaksPromise,
-}
-
-/// All known bugs, with their names on the command line.
-pub const MUTANTS: [(&str, Mutant); 17] = [
-    ("lease-from-answer", Mutant::LeaseFromAnswer),
-    ("no-margin", Mutant::NoMargin),
-    ("any-stamp", Mutant::AnyStamp),
-    ("revoke-any-token", Mutant::RevokeAnyToken),
-    ("ignores-unknown-grant", Mutant::IgnoresUnknownGrant),
-    ("acquire-during-release", Mutant::AcquireDuringRelease),
-    ("resume-revives-guards", Mutant::ResumeRevivesGuards),
-    ("never-asks-again", Mutant::NeverAsksAgain),
-    ("reuses-numbers", Mutant::ReusesNumbers),
-    ("keeps-cancelled-grant", Mutant::KeepsCancelledGrant),
-    ("upgrades-beside-readers", Mutant::UpgradesBesideReaders),
-    ("admits-for-ever", Mutant::AdmitsForEver),
-    ("trusts-callback", Mutant::TrustsCallback),
-    ("releases-unflushed", Mutant::ReleasesUnflushed),
-    ("ignores-force", Mutant::IgnoresForce),
-    ("caches-value", Mutant::CachesValue),
-    ("breaks-promise", Mutant::BreaksPromise),
-];
-
-#[cfg(any(test, feature = "mutants"))]
-bug_switch::bug_switch!(Mutant);
-
-/// Whether the bug is switched on: never in a normal build.
-#[cfg(not(any(test, feature = "mutants")))]
-#[inline]
-pub(crate) const fn is(_: Mutant) -> bool {
-    false
+bug_switch::known_bugs! {
+    /// A known bug. Its description begins with the number of the rule that it breaks, if there is one.
+    pub enum Mutant {
+        /// L2: the lease counts from the arrival of the answer, not from the sending of the keep-alive.
+        LeaseFromAnswer = "lease-from-answer",
+        /// L9: the client uses its lease until the end.
+        NoMargin = "no-margin",
+        /// L2: the client treats each answer as the answer to the newest keep-alive.
+        AnyStamp = "any-stamp",
+        /// The client follows a revoke whatever grant it names.
+        RevokeAnyToken = "revoke-any-token",
+        /// L12: the client ignores a revoke of a grant that it does not know.
+        IgnoresUnknownGrant = "ignores-unknown-grant",
+        /// L13: the client asks for a lock while its release is unanswered.
+        AcquireDuringRelease = "acquire-during-release",
+        /// L10: guards that died become valid again when the lease is renewed.
+        ResumeRevivesGuards = "resume-revives-guards",
+        /// L11: the client never repeats a queued acquire.
+        NeverAsksAgain = "never-asks-again",
+        /// After a broken connection the client uses some request numbers again.
+        ReusesNumbers = "reuses-numbers",
+        /// L12: the client keeps a lock that was granted after it cancelled the acquire.
+        KeepsCancelledGrant = "keeps-cancelled-grant",
+        /// A user upgrades while other users of the same client have the lock.
+        UpgradesBesideReaders = "upgrades-beside-readers",
+        /// L14: a lock that others want serves local users without a limit.
+        AdmitsForEver = "admits-for-ever",
+        /// L16: the client never dials a silent callback connection again.
+        TrustsCallback = "trusts-callback",
+        /// L17: the client releases a lock before the program has flushed.
+        ReleasesUnflushed = "releases-unflushed",
+        /// L23: the client uses a lock after an operator has ended its grant.
+        IgnoresForce = "ignores-force",
+        /// L27: the client keeps a lock with a value cached, and serves other users with that grant.
+        CachesValue = "caches-value",
+        /// L28: the client releases a grant whose guard became invalid before the time that it reported.
+        BreaksPromise = "breaks-promise",
+    }
 }
 
 #[cfg(test)]
@@ -122,7 +92,7 @@ mod tests {
 
     #[test]
     fn each_known_bug_fails_its_scenario() {
-        for ((name, mutant), (of, scenario)) in MUTANTS.into_iter().zip(SCENARIOS) {
+        for (&(name, mutant), (of, scenario)) in MUTANTS.iter().zip(SCENARIOS) {
             assert_eq!(mutant, of);
             scenario();
             assert!(catch_unwind(|| with(mutant, scenario)).is_err(), "{name} was not noticed");

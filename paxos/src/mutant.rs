@@ -5,32 +5,23 @@
 
 use crate::{Decree, Message};
 
-/// A known bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// An acceptor answers before its promise or vote is durable.
-    AnswersBeforePersist,
-    /// A node promises and votes in an instance that it knows to be decided.
-    VotesFinishedInstanceAgain,
-    /// Ballots have no incarnation, any node may propose, and acceptors do not compare the values
-    /// of one ballot.
-    ReusesBallotAfterRebirth,
-    /// A node takes part and is counted whatever its incarnation is.
-    IgnoresIncarnations,
-    /// A proposer always uses its own value.
-    ChoosesFreely,
-    /// One promise and one vote are enough.
-    QuorumOfOne,
-}
-
-#[cfg(any(test, feature = "mutants"))]
-bug_switch::bug_switch!(Mutant);
-
-/// Whether the bug is switched on: never in a normal build.
-#[cfg(not(any(test, feature = "mutants")))]
-#[inline]
-pub(crate) const fn is(_: Mutant) -> bool {
-    false
+bug_switch::known_bugs! {
+    /// A known bug.
+    pub enum Mutant {
+        /// An acceptor answers before its promise or vote is durable.
+        AnswersBeforePersist,
+        /// A node promises and votes in an instance that it knows to be decided.
+        VotesFinishedInstanceAgain,
+        /// Ballots have no incarnation, any node may propose, and acceptors do not compare the values
+        /// of one ballot.
+        ReusesBallotAfterRebirth,
+        /// A node takes part and is counted whatever its incarnation is.
+        IgnoresIncarnations,
+        /// A proposer always uses its own value.
+        ChoosesFreely,
+        /// One promise and one vote are enough.
+        QuorumOfOne,
+    }
 }
 
 /// The second vote in a decided instance, with [`Mutant::VotesFinishedInstanceAgain`].

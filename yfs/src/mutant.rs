@@ -2,25 +2,18 @@
 //!
 //! The store asks `is`, which is the constant `false` outside of this crate's tests.
 
-/// A rule that is left out. The Y numbers are those of the rules in `store/state/machine.rs`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mutant {
-    /// Y1: a repeated commit is executed again.
-    ExecutesTwice,
-    /// Y2: a change under an old lock is accepted.
-    AcceptsOldLocks,
-    /// Y2: only changes count as a use of a lock, not reading.
-    ForgetsReaders,
-    /// Y3: a removed mount can change files.
-    AcceptsRemoved,
-    /// Y4: an inode is removed with its last name although a mount has it open.
-    RemovesOpen,
-}
-
-#[cfg(test)]
-bug_switch::bug_switch!(Mutant);
-
-#[cfg(not(test))]
-pub(crate) const fn is(_: Mutant) -> bool {
-    false
+bug_switch::known_bugs! {
+    /// A rule that is left out. The Y numbers are those of the rules in `store/state/machine.rs`.
+    pub(crate) enum Mutant {
+        /// Y1: a repeated commit is executed again.
+        ExecutesTwice,
+        /// Y2: a change under an old lock is accepted.
+        AcceptsOldLocks,
+        /// Y2: only changes count as a use of a lock, not reading.
+        ForgetsReaders,
+        /// Y3: a removed mount can change files.
+        AcceptsRemoved,
+        /// Y4: an inode is removed with its last name although a mount has it open.
+        RemovesOpen,
+    }
 }

@@ -74,7 +74,7 @@ fn all_checks() -> Result<Count, String> {
 #[test]
 fn known_bugs_are_caught() {
     let mut missed = Vec::new();
-    for bug in mutant::ALL.into_iter().step_by(short_or_long(4, 1)) {
+    for bug in mutant::ALL.iter().copied().step_by(short_or_long(4, 1)) {
         let result = mutant::with(bug, || catch_unwind(AssertUnwindSafe(all_checks)));
         match result {
             Ok(Ok(count)) => missed.push((bug, count)),

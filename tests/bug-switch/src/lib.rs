@@ -1,41 +1,63 @@
-//! The switch for the known bugs of a crate, which tests put back one at a time.
+//! The list of a crate's known bugs, which tests put back one at a time.
 //!
-//! Each core has a module `mutant` with the list of its bugs. The module uses this crate only in
-//! tests and with the feature `mutants`. The switch has an effect on one thread, so a simulator on
-//! one thread switches a bug on for all of its members, and other tests are not affected.
+//! Each crate with cores has a module `mutant` with such a list. A switch exists only in tests and
+//! with that crate's feature `mutants`. It has an effect on one thread, so a simulator on one thread
+//! switches a bug on for all of its members, and other tests are not affected.
 #![forbid(unsafe_code)]
 
-/// Defines `switch_on`, `with` and `is` for an enum of bugs.
+/// Defines the enum `Mutant`, the lists `ALL` and `MUTANTS`, and `is`, `switch_on` and `with`.
+///
+/// A bug with a name can be selected on the simulator's command line. If the enum is followed by
+/// `also FUNCTION;`, each switch calls this function too.
 ///
 /// ```
-/// #[derive(Clone, Copy, PartialEq)]
-/// pub enum Bug {
-///     ForgetsToFlush,
+/// bug_switch::known_bugs! {
+///     /// A known bug.
+///     pub enum Mutant {
+///         /// The log is not flushed.
+///         ForgetsToFlush = "forgets-to-flush",
+///         /// The checksum is not verified.
+///         TrustsData,
+///     }
 /// }
-/// bug_switch::bug_switch!(Bug);
 ///
-/// let panics = || with(Bug::ForgetsToFlush, || assert!(!is(Bug::ForgetsToFlush)));
-/// assert!(std::panic::catch_unwind(panics).is_err());
-/// assert!(!is(Bug::ForgetsToFlush), "it is off after the panic");
-/// with(Bug::ForgetsToFlush, || {
-///     let other = std::thread::spawn(|| is(Bug::ForgetsToFlush));
-///     assert!(!other.join().unwrap(), "it is off in other threads");
-/// });
+/// assert_eq!(MUTANTS, [("forgets-to-flush", Mutant::ForgetsToFlush)]);
+/// assert!(!is(Mutant::TrustsData));
 /// ```
 #[macro_export]
-macro_rules! bug_switch {
-    ($bug:ty) => {
+macro_rules! known_bugs {
+    (
+        $(#[$meta:meta])*
+        $visibility:vis enum Mutant { $($(#[$description:meta])* $bug:ident $(= $name:literal)?,)* }
+        $(also $also:path;)?
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        $visibility enum Mutant { $($(#[$description])* $bug,)* }
+
+        /// All known bugs.
+        #[allow(dead_code, reason = "not every crate's tests use the list")]
+        $visibility const ALL: &[Mutant] = &[$(Mutant::$bug,)*];
+
+        /// The known bugs that have a name on the command line.
+        #[allow(dead_code, reason = "not every crate has such bugs")]
+        $visibility const MUTANTS: &[(&str, Mutant)] = &[$($(($name, Mutant::$bug),)?)*];
+
+        #[cfg(any(test, feature = "mutants"))]
         ::std::thread_local! {
-            static BUG: ::std::cell::Cell<Option<$bug>> = const { ::std::cell::Cell::new(None) };
+            static BUG: ::std::cell::Cell<Option<Mutant>> = const { ::std::cell::Cell::new(None) };
         }
 
         /// Switches the bug on for this thread. `None` switches it off.
-        pub fn switch_on(bug: Option<$bug>) {
+        #[cfg(any(test, feature = "mutants"))]
+        $visibility fn switch_on(bug: Option<Mutant>) {
             BUG.set(bug);
+            $($also(bug);)?
         }
 
         /// Runs a function with the bug, and switches the bug off afterwards, even after a panic.
-        pub fn with<R>(bug: $bug, run: impl FnOnce() -> R) -> R {
+        #[cfg(any(test, feature = "mutants"))]
+        $visibility fn with<R>(bug: Mutant, run: impl FnOnce() -> R) -> R {
             struct Off;
             impl Drop for Off {
                 fn drop(&mut self) {
@@ -48,9 +70,34 @@ macro_rules! bug_switch {
         }
 
         /// Whether the bug is switched on for this thread.
+        #[cfg(any(test, feature = "mutants"))]
         #[inline]
-        pub(crate) fn is(bug: $bug) -> bool {
+        pub(crate) fn is(bug: Mutant) -> bool {
             BUG.get() == Some(bug)
         }
+
+        /// Whether the bug is switched on: never in a normal build.
+        #[cfg(not(any(test, feature = "mutants")))]
+        #[inline]
+        pub(crate) const fn is(_: Mutant) -> bool {
+            false
+        }
     };
+}
+
+#[cfg(test)]
+mod tests {
+    known_bugs! {
+        enum Mutant {
+            ForgetsToFlush,
+        }
+    }
+
+    #[test]
+    fn a_bug_is_off_after_a_panic_and_in_other_threads() {
+        let bug = Mutant::ForgetsToFlush;
+        assert!(std::panic::catch_unwind(|| with(bug, || assert!(!is(bug)))).is_err());
+        assert!(!is(bug));
+        assert!(!with(bug, || std::thread::spawn(move || is(bug)).join()).expect("no panic"));
+    }
 }

@@ -82,21 +82,20 @@ mod present {
     fn known() -> impl Iterator<Item = Known> {
         let any = |name, of| Known { name, of, workload: None, durability: None };
         let locks = move |name, of| Known { workload: Some(Workload::Locks), ..any(name, of) };
-        let ring = move |name| Known { durability: Some(Durability::Ring), ..any(name, "rsm") };
-        let replica =
-            rsm::mutant::MUTANTS.iter().map(move |(name, _)| any(name, "rsm")).chain([any(ACCEPTS_DAMAGE, "rsm")]);
-        let rings = rsm::mutant::RING_MUTANTS.iter().map(move |(name, _)| ring(name));
+        let durability = |name: &str| name.starts_with("ring-").then_some(Durability::Ring);
+        let of_rsm = move |name| Known { durability: durability(name), ..any(name, "rsm") };
+        let replica = rsm::mutant::MUTANTS.iter().map(|(name, _)| *name).chain([ACCEPTS_DAMAGE]).map(of_rsm);
         let log = nvm_log::mutant::MUTANTS.iter().map(move |(name, _)| any(name, "nvm-log"));
         let server = lock_server::mutant::MUTANTS.iter().map(move |(name, _)| locks(name, "lock-server"));
         let client = lock_client::mutant::MUTANTS.iter().map(move |(name, _)| locks(name, "lock-client"));
-        replica.chain(rings).chain(log).chain(server).chain(client)
+        replica.chain(log).chain(server).chain(client)
     }
 
     impl Mutation {
         /// The bug with this name, or none. Bugs of `nvm-log` are put back at once, because the stores are
         /// formatted next.
         pub(crate) fn named(name: Option<&str>) -> Mutation {
-            let mut replica = rsm::mutant::MUTANTS.iter().chain(&rsm::mutant::RING_MUTANTS);
+            let mut replica = rsm::mutant::MUTANTS.iter();
             let mut server = lock_server::mutant::MUTANTS.iter();
             let mut client = lock_client::mutant::MUTANTS.iter();
             let mut log = nvm_log::mutant::MUTANTS.iter();

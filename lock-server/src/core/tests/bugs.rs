@@ -51,7 +51,7 @@ fn scenario(mutant: Mutant) -> Scenario {
 
 #[test]
 fn each_known_bug_makes_its_scenario_fail() {
-    for (name, mutant) in MUTANTS {
+    for &(name, mutant) in MUTANTS {
         let goes_wrong = scenario(mutant);
         assert!(!goes_wrong(), "{name}: the scenario goes wrong without the bug");
         assert!(mutant::with(mutant, goes_wrong), "{name} is not noticed");
