@@ -5,28 +5,61 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate, and the crates of this workspace that it may use.
-const ALLOWED: [(&str, &[&str]); 13] = [
+const ALLOWED: &[(&str, &[&str])] = &[
     ("test-size", &[]),
+    ("test-cluster", &["lock-protocol", "wire"]),
     ("bug-switch", &[]),
     ("wire", &[]),
+    ("daemon", &["wire"]),
     ("nvm-log", &["bug-switch"]),
     ("paxos", &["bug-switch"]),
     ("lock-protocol", &["wire"]),
     ("rsm", &["bug-switch", "paxos", "nvm-log", "wire"]),
-    ("rsm-service", &["rsm", "wire"]),
+    ("rsm-service", &["daemon", "rsm", "wire"]),
     ("lock-client", &["bug-switch", "lock-protocol", "wire"]),
     ("lock-server", &["bug-switch", "rsm", "rsm-service", "lock-protocol", "wire"]),
-    ("lockctl", &["lock-client"]),
-    ("yfs", &["lock-client", "lock-server", "rsm", "rsm-service", "wire"]),
-    ("plumeria-tests", &["wire", "nvm-log", "paxos", "lock-protocol", "rsm", "lock-client", "lock-server", "lockctl"]),
+    ("lock-http", &["daemon", "lock-client", "wire"]),
+    ("lockctl", &["daemon", "lock-client", "lock-http", "wire"]),
+    ("lock-binding", &["lock-client"]),
+    ("plumeria-python", &["lock-binding", "lock-client"]),
+    ("yfs", &["bug-switch", "daemon", "lock-client", "lock-server", "rsm", "rsm-service", "wire"]),
+    (
+        "plumeria-tests",
+        &["wire", "nvm-log", "paxos", "lock-protocol", "rsm", "lock-client", "lock-server", "lockctl", "test-cluster"],
+    ),
+];
+
+/// The folders of a crate from top to bottom. Each uses only those after it.
+const FOLDERS: &[(&str, &[&str])] = &[
+    ("lock-client", &["api", "shell", "core"]),
+    ("lockctl", &["run", "acquire", "commands", "cluster", "options", "process", "platform", "output"]),
 ];
 
 /// Folders and files of deciding code.
 const CORES: &[&str] = &[
     "lock-client/src/core",
+    "lock-http/src/listed.rs",
+    "lock-http/src/overview.rs",
+    "lock-http/src/protection.rs",
+    "lock-http/src/requests.rs",
+    "lock-http/src/routes.rs",
+    "lock-http/src/sessions",
+    "lock-http/src/sessions.rs",
     "lock-protocol/src",
     "lock-server/src/core",
-    "lockctl/src/core",
+    "lockctl/src/acquire/caller",
+    "lockctl/src/acquire/caller.rs",
+    "lockctl/src/cluster/status.rs",
+    "lockctl/src/commands/lock_json.rs",
+    "lockctl/src/commands/watch_lines.rs",
+    "lockctl/src/options/arguments.rs",
+    "lockctl/src/options/help.rs",
+    "lockctl/src/options/usage.rs",
+    "lockctl/src/options/values.rs",
+    "lockctl/src/output/failure.rs",
+    "lockctl/src/output/table.rs",
+    "lockctl/src/output/text.rs",
+    "lockctl/src/run/schedule.rs",
     "nvm-log/src/core",
     "paxos/src",
     "rsm-service/src/reachability.rs",
@@ -35,7 +68,7 @@ const CORES: &[&str] = &[
     "wire/src/pem.rs",
     "wire/src/route.rs",
     "wire/src/status.rs",
-    "yfs/src/core",
+    "yfs/src/store/state",
 ];
 
 /// Words that must not appear there, except in tests. Each would allow I/O, time or randomness.
@@ -123,21 +156,39 @@ fn every_crate_depends_only_on_those_below_it() {
     }
 }
 
+/// Each line of code in a folder or file, without comments and tests, after its file and number.
+fn code_lines(folder: &str) -> Vec<(String, String)> {
+    let mut files = Vec::new();
+    sources(&root().join(folder), &mut files);
+    let is_test = |file: &Path| file.iter().any(|part| part == "tests" || part == "tests.rs");
+    files.retain(|file| !is_test(file.strip_prefix(root()).expect("a file of the workspace")));
+    assert!(!files.is_empty(), "{folder} has sources");
+    let mut lines = Vec::new();
+    for file in files {
+        let text = fs::read_to_string(&file).expect("a source");
+        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let code = (1..).zip(text.lines()).filter(|(_, line)| !line.trim_start().starts_with("//"));
+        lines.extend(code.map(|(number, line)| (format!("{}:{number}", file.display()), line.to_owned())));
+    }
+    lines
+}
+
 #[test]
 fn cores_use_no_io_clock_thread_or_random_numbers() {
-    for folder in CORES {
-        let mut files = Vec::new();
-        sources(&root().join(folder), &mut files);
-        files.retain(|file| !file.components().any(|part| part.as_os_str() == "tests"));
-        assert!(!files.is_empty(), "{folder} has sources");
-        for file in files {
-            let text = fs::read_to_string(&file).expect("a source");
-            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-            for (number, line) in code.enumerate() {
-                for word in FORBIDDEN {
-                    assert!(!line.contains(word), "{}: code line {}: '{word}' in a core", file.display(), number + 1);
-                }
+    for (location, line) in CORES.iter().flat_map(|folder| code_lines(folder)) {
+        for word in FORBIDDEN {
+            assert!(!line.contains(word), "{location}: '{word}' in a core");
+        }
+    }
+}
+
+#[test]
+fn no_folder_uses_one_above_it() {
+    for (name, folders) in FOLDERS {
+        for (depth, folder) in folders.iter().enumerate() {
+            for (location, line) in code_lines(&format!("{name}/src/{folder}")) {
+                let above = folders[..depth].iter().find(|above| line.contains(&format!("crate::{above}::")));
+                assert_eq!(above, None, "{location} uses a folder above {folder}");
             }
         }
     }
