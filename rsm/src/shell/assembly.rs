@@ -3,6 +3,7 @@
 //! If the log is damaged, the replica thread first repairs it, and only then creates the replica.
 //! When the replica thread ends for any reason, the store is closed before the end is announced.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -178,6 +179,7 @@ pub(super) struct Parts {
     pub(super) last_primary: watch::Sender<Option<MemberId>>,
     pub(super) break_points: Arc<BreakPoints>,
     pub(super) began: Instant,
+    pub(super) has_caught_up: Arc<AtomicBool>,
 }
 
 impl Parts {
@@ -187,8 +189,9 @@ impl Parts {
         writer: Writer<S>,
         found: &Found,
     ) -> ReplicaThread<S> {
-        let Parts { clock, tick, requests, inbox, links, status, last_primary, break_points, began } = self;
-        let catch_up = CatchUpReport::new(began, found.last.op);
+        let Parts { clock, tick, requests, inbox, links, status, last_primary, break_points, began, has_caught_up } =
+            self;
+        let catch_up = CatchUpReport::new(began, found.last.op, has_caught_up);
         let state = ThreadState::new(found.entered, found.last);
         let ring = None;
         ReplicaThread {

@@ -4,6 +4,8 @@
 //! A member has caught up when it serves, is in sync, and has committed everything that the first
 //! healthy primary had committed when this member first heard it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::{Identity, Message, Record, SlotState, Status};
@@ -19,12 +21,13 @@ pub(super) struct CatchUpReport {
     installed_op: u64,
     installed_bytes: u64,
     appended_entries: u64,
-    is_over: bool,
+    /// Shared with the handle.
+    is_over: Arc<AtomicBool>,
 }
 
 impl CatchUpReport {
     /// For a member that started at `began` with a log that ends at this op.
-    pub(super) fn new(began: Instant, had_op: u64) -> Self {
+    pub(super) fn new(began: Instant, had_op: u64, is_over: Arc<AtomicBool>) -> Self {
         CatchUpReport {
             began,
             had_op,
@@ -33,7 +36,7 @@ impl CatchUpReport {
             installed_op: 0,
             installed_bytes: 0,
             appended_entries: 0,
-            is_over: false,
+            is_over,
         }
     }
 
@@ -66,10 +69,10 @@ impl CatchUpReport {
 
     /// Writes the line when the member has caught up.
     pub(super) fn look(&mut self, status: &Status) {
-        if self.is_over || !self.has_caught_up(status) {
+        if self.is_over.load(Ordering::Relaxed) || !self.has_caught_up(status) {
             return;
         }
-        self.is_over = true;
+        self.is_over.store(true, Ordering::Release);
         tracing::info!(
             member = status.identity.member.0,
             view = status.view.as_ref().map_or(0, |view| view.number),

@@ -7,6 +7,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -54,6 +55,7 @@ pub(super) struct Shared {
     pub(super) last_primary: watch::Receiver<Option<MemberId>>,
     pub(super) mirror: watch::Receiver<Option<MemberId>>,
     pub(super) ended: watch::Receiver<Ended>,
+    pub(super) has_caught_up: Arc<AtomicBool>,
     pub(super) incoming: Incoming,
 }
 
@@ -195,6 +197,12 @@ impl Handle {
     pub fn view_age(&self) -> Duration {
         let now = self.shared.clock.now();
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_at()))
+    }
+
+    /// Whether this member has caught up since its start: it was in sync, and had all ops that were
+    /// committed when it first heard a primary.
+    pub fn has_caught_up(&self) -> bool {
+        self.shared.has_caught_up.load(Ordering::Acquire)
     }
 
     /// [`wire::REVISION`] of another member's release. 0 if that is the first release, or if this

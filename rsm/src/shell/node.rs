@@ -278,6 +278,7 @@ impl Node {
             last_primary,
             mirror,
             ended: ended.clone(),
+            has_caught_up: Arc::default(),
             incoming: Incoming::new(Arc::clone(&context)),
         };
         let parts = Parts {
@@ -290,6 +291,7 @@ impl Node {
             last_primary: primary_sender,
             break_points,
             began,
+            has_caught_up: Arc::clone(&shared.has_caught_up),
         };
         let supervisor = Supervisor { inbox: Arc::clone(&inbox), ended: ended_sender };
         let thread = match core {

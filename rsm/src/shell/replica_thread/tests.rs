@@ -107,7 +107,7 @@ fn bench() -> Bench {
         writer: Writer::Thread(writer, std::thread::current()),
         links,
         break_points,
-        catch_up: CatchUpReport::new(Instant::now(), 0),
+        catch_up: CatchUpReport::new(Instant::now(), 0, Default::default()),
         ring: None,
         state: ThreadState::default(),
     };
