@@ -45,8 +45,7 @@ fn a_member_that_missed_ops_or_lost_its_directory_is_ready_only_when_it_has_the_
         cluster.kill(away);
         fill(&Client::open(&cluster, LONG).await).await;
         let committed = cluster.status(primary).await.expect("it answers").commit_op;
-        std::fs::remove_dir_all(cluster.data_dir(away)).expect("removed");
-        for _ in ["lost its directory"] {
+        for _ in ["missed ops", "lost its directory"] {
             cluster.spawn(away);
             let line = readiness(ports[away - 1], "200").await;
             assert!(line.starts_with("backup") || line.starts_with("primary"), "{line}");

@@ -82,6 +82,7 @@ impl<F: Families> Probe<F> {
         match &status.waits_for {
             Some(reason) => Err(reason.clone()),
             None if !status.is_in_sync() => Err(format!("copies the state: {}", status_text(&status))),
+            None if !handle.has_caught_up() => Err(format!("fetches the ops that it missed: {}", status_text(&status))),
             None => Ok(status),
         }
     }
