@@ -1,16 +1,18 @@
 //! An open connection, over TCP or a local socket, with or without TLS.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
 use tokio_rustls::TlsStream;
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::descriptors::high_copy;
 use crate::tls::{Tls, is_valid_for, list, names};
@@ -158,6 +160,22 @@ impl Connection {
     /// Returns the DNS names in the certificate that the other side showed.
     pub fn names(&self) -> Vec<String> {
         self.certificate.as_ref().map(names).unwrap_or_default()
+    }
+
+    /// Returns the period in which the certificate that the other side showed is valid.
+    pub fn validity(&self) -> Option<RangeInclusive<SystemTime>> {
+        let certificate = EndEntityCert::try_from(self.certificate.as_ref()?).ok()?;
+        // The library has no call for the dates, but its errors for times outside them contain them.
+        let limit = |seconds| {
+            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+            let limit = match certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None) {
+                Err(webpki::Error::CertNotValidYet { not_before, .. }) => not_before,
+                Err(webpki::Error::CertExpired { not_after, .. }) => not_after,
+                _ => time,
+            };
+            SystemTime::UNIX_EPOCH + Duration::from_secs(limit.as_secs())
+        };
+        Some(limit(0)..=limit(1 << 40))
     }
 
     /// Returns the names of [`Connection::names`] as text for people.
