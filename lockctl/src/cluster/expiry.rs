@@ -3,16 +3,28 @@
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
+use futures::future::join_all;
+use wire::{Expected, Hello, Role, dial_with};
+
+use crate::cluster::status::Cluster;
 use crate::options::arguments::Common;
 
 /// Time before its end from which a certificate causes a warning. For a certificate with a short
 /// life, it is a quarter of that life. Members log their warnings by the same rule.
 const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// A warning for each certificate that expires soon.
-pub(crate) fn warnings(common: &Common) -> Vec<String> {
+/// A warning for each certificate that expires soon: that of this client, and those of the members
+/// that have answered.
+pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> {
     let Some(tls) = &common.tls else { return Vec::new() };
-    warning("this client", &tls.validity(), SystemTime::now()).into_iter().collect()
+    let now = SystemTime::now();
+    let of_member = |(id, address): (u64, String)| async move {
+        let (endpoint, hello) = (address.parse().ok()?, Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 });
+        let dialled = dial_with(Some((tls, Expected::AnyMember)), &endpoint, &hello, cluster.timeout).await;
+        warning(&format!("member {id}"), &dialled.ok()?.0.validity()?, now)
+    };
+    let members = join_all(cluster.answered().into_iter().map(of_member)).await;
+    members.into_iter().chain([warning("this client", &tls.validity(), now)]).flatten().collect()
 }
 
 fn warning(owner: &str, validity: &RangeInclusive<SystemTime>, now: SystemTime) -> Option<String> {

@@ -26,6 +26,8 @@ const SLOWER_MAX: u32 = 3;
 const MEMBER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Upper limit of that timeout. An answer needs four round trips, which may take a second each.
 const MEMBER_TIMEOUT_MAX: Duration = Duration::from_millis(4500);
+/// Time between two checks of the certificates. Each check opens a connection to every member.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Most members of a view that are asked. The view comes from a member, which may list anything.
 const MEMBERS_MAX: usize = 64;
 
@@ -123,7 +125,12 @@ struct Counters {
 
 /// Asks for the state of the cluster again and again.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Observer(Option<Counters>);
+pub(crate) struct Observer {
+    counters: Option<Counters>,
+    /// Warnings about certificates, from the last check.
+    expiring: Vec<String>,
+    expiry_checked_at: Option<Instant>,
+}
 
 /// The state of the cluster at one moment.
 pub(crate) struct Look {
@@ -136,7 +143,11 @@ pub(crate) struct Look {
 impl Observer {
     pub(crate) async fn look(&mut self, common: &Common) -> Look {
         let mut cluster = gather(common).await;
-        cluster.expiring = expiry::warnings(common);
+        if self.expiry_checked_at.is_none_or(|at| at.elapsed() > EXPIRY_INTERVAL) && cluster.is_answered() {
+            self.expiring = expiry::warnings(&cluster, common).await;
+            self.expiry_checked_at = Some(Instant::now());
+        }
+        cluster.expiring.clone_from(&self.expiring);
         let activity = match cluster.primary() {
             Some(primary) => {
                 let asked = timeout(cluster.timeout, member_activity(primary, common.tls.as_ref())).await;
@@ -145,7 +156,7 @@ impl Observer {
             None => None,
         };
         let counters = Counters { at: Instant::now(), op: cluster.commit_op(), activity };
-        let rates = rates(counters, self.0.replace(counters));
+        let rates = rates(counters, self.counters.replace(counters));
         Look { cluster, activity, rates }
     }
 }

@@ -112,6 +112,11 @@ impl Cluster {
         statuses(&self.reports).next().is_some()
     }
 
+    /// The address at which each member answered, by its id.
+    pub(crate) fn answered(&self) -> BTreeMap<u64, String> {
+        self.reports.iter().filter_map(|(address, report)| Some((report.as_ref().ok()?.id, address.clone()))).collect()
+    }
+
     /// Each address without an answer, with the reason.
     pub(crate) fn silent_addresses(&self) -> Vec<(String, String)> {
         let silent = self.reports.iter().filter_map(|(address, report)| Some((address, report.as_ref().err()?)));

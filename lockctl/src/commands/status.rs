@@ -25,7 +25,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     }
     let begun = Instant::now();
     let mut cluster = gather(common).await;
-    cluster.expiring = expiry::warnings(common);
+    cluster.expiring = expiry::warnings(&cluster, common).await;
     let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
     if common.json {
         cluster.status.kept = dead;

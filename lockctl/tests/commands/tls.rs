@@ -107,3 +107,8 @@ fn status_warns(expiring: &str, owner: &str) {
 fn status_warns_if_its_own_certificate_expires_soon() {
     status_warns("me", "this client");
 }
+
+#[test]
+fn status_warns_if_the_certificate_of_a_member_expires_soon() {
+    status_warns("member", "member 1");
+}
