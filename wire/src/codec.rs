@@ -42,7 +42,7 @@ impl<In: for<'a> Deserialize<'a>, Out> tokio_serde::Deserializer<In> for Postcar
     type Error = io::Error;
 
     fn deserialize(self: Pin<&mut Self>, frame: &BytesMut) -> io::Result<In> {
-        postcard::from_bytes(frame).map_err(io::Error::other)
+        decode(frame)
     }
 }
 
@@ -107,8 +107,12 @@ pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<
 pub fn messages<Message: for<'a> Deserialize<'a>>(
     connection: Connection,
 ) -> impl Stream<Item = io::Result<Message>> + Unpin {
-    let decode = |frame: io::Result<BytesMut>| postcard::from_bytes(&frame?).map_err(io::Error::other);
-    FramedRead::new(connection, framing()).map(decode)
+    FramedRead::new(connection, framing()).map(|frame| decode(&frame?))
+}
+
+/// The error has the kind `InvalidData`, like that of a frame that is too large.
+fn decode<Message: for<'a> Deserialize<'a>>(frame: &[u8]) -> io::Result<Message> {
+    postcard::from_bytes(frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn framing() -> LengthDelimitedCodec {

@@ -16,10 +16,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use tokio::sync::watch;
 
 use crate::per_process::{PerProcess, lock};
@@ -34,11 +35,27 @@ const FRESH: Duration = Duration::from_secs(5);
 const NAMES_MAX: usize = 64;
 /// Time for which an address that failed is dialled after the others.
 const AVOIDED: Duration = Duration::from_secs(10);
+/// Kind of the error if the name server fails only for the moment.
+const TEMPORARY: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
 /// Returns the look-ups of this process.
 pub(crate) fn of_this_process() -> &'static LookUps {
     static HOSTS: PerProcess<LookUps> = PerProcess::new();
-    HOSTS.get(|| LookUps::new(|address| Ok(address.to_socket_addrs()?.collect())))
+    HOSTS.get(|| LookUps::new(ask_system))
+}
+
+/// Resolves `HOST:PORT`. The standard library does not report whether a failure is temporary.
+fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let (host, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    let found =
+        getaddrinfo(Some(host.trim_matches(['[', ']'])), Some(port), Some(hints)).map_err(|error| {
+            match error.kind() {
+                LookupErrorKind::Again => io::Error::new(TEMPORARY, io::Error::from(error)),
+                _ => error.into(),
+            }
+        })?;
+    found.map(|info| Ok(info?.sockaddr)).collect()
 }
 
 /// Which address of a name is dialled first.
@@ -203,11 +220,9 @@ fn make_room(names: &mut BTreeMap<String, Name>, address: &str) -> io::Result<()
     Ok(())
 }
 
-/// Returns whether a look-up failed only for the moment. The standard library has no error kind for
-/// this, so the texts of glibc and musl decide.
+/// Returns whether a look-up failed only for the moment.
 fn is_temporary(error: &io::Error) -> bool {
-    let text = error.to_string();
-    error.raw_os_error().is_some() || text.contains("Temporary failure") || text.contains("Try again")
+    error.raw_os_error().is_some() || error.kind() == TEMPORARY
 }
 
 #[cfg(test)]
@@ -221,7 +236,7 @@ pub(crate) mod tests {
     pub(crate) struct NameServer {
         pub(crate) look_ups: LookUps,
         pub(crate) asked: Arc<AtomicUsize>,
-        to_answer: mpsc::Sender<Result<SocketAddr, &'static str>>,
+        to_answer: mpsc::Sender<Result<SocketAddr, io::ErrorKind>>,
     }
 
     pub(crate) const AT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7101);
@@ -234,19 +249,24 @@ pub(crate) mod tests {
             let count = Arc::clone(&asked);
             let look_ups = LookUps::new(move |_| {
                 count.fetch_add(1, Ordering::Relaxed);
-                let answer: Result<SocketAddr, &str> = lock(&answers).recv().map_err(io::Error::other)?;
-                answer.map(|address| vec![address]).map_err(io::Error::other)
+                let answer: Result<SocketAddr, io::ErrorKind> = lock(&answers).recv().map_err(io::Error::other)?;
+                answer.map(|address| vec![address]).map_err(io::Error::from)
             });
             NameServer { look_ups, asked, to_answer }
         }
 
-        pub(crate) fn answers(&self, answer: Result<SocketAddr, &'static str>) {
+        pub(crate) fn answers(&self, answer: Result<SocketAddr, io::ErrorKind>) {
             self.to_answer.send(answer).expect("it is asked");
         }
 
         fn asked(&self) -> usize {
             self.asked.load(Ordering::Relaxed)
         }
+    }
+
+    #[test]
+    fn the_system_resolves_localhost_with_the_port() {
+        assert!(ask_system("localhost:7101").expect("a known name").contains(&AT));
     }
 
     #[tokio::test]
@@ -270,8 +290,8 @@ pub(crate) mod tests {
         let server = NameServer::start();
         server.answers(Ok(AT));
         server.look_ups.find("host:1", TIMEOUT).await.expect("an answer");
-        let gone = "failed to lookup address information: Name or service not known";
-        for (answer, found) in [("Temporary failure in name resolution", Some(vec![AT])), (gone, None), (gone, None)] {
+        let gone = io::ErrorKind::Other;
+        for (answer, found) in [(TEMPORARY, Some(vec![AT])), (gone, None), (gone, None)] {
             server.look_ups.on_failure("host:1", AT);
             server.answers(Err(answer));
             assert_eq!(server.look_ups.find("host:1", TIMEOUT).await.ok(), found, "{answer}");

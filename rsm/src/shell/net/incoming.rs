@@ -260,14 +260,9 @@ fn cause(error: &ChannelError<io::Error>) -> &io::Error {
     }
 }
 
-/// Whether the connection broke, as it does when the other process dies.
+/// Whether the connection broke, as it does when the other process dies. It may end inside a frame.
 fn is_gone(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected, TimedOut, UnexpectedEof};
-    let kind = wire::innermost(error).kind();
-    // The frame codec reports this if the stream ends inside a frame. Everything before it was
-    // valid.
-    let is_cut = chain(error).ends_with("bytes remaining on stream");
-    is_cut || matches!(kind, BrokenPipe | ConnectionAborted | ConnectionReset | NotConnected | TimedOut | UnexpectedEof)
+    wire::innermost(error).kind() != io::ErrorKind::InvalidData
 }
 
 /// The error and its causes in one line.
