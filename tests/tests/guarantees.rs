@@ -29,7 +29,7 @@ fn tests() -> BTreeSet<String> {
         let mut is_test = false;
         for line in text.lines().map(str::trim_start) {
             is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
-            let line = line.strip_prefix("async ").unwrap_or(line);
+            let line = line.trim_start_matches("pub(crate) ").trim_start_matches("async ");
             if let Some(rest) = line.strip_prefix("fn ")
                 && std::mem::take(&mut is_test)
             {
@@ -49,8 +49,8 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 fn every_guarantee_names_existing_tests() {
     let tests = tests();
     let page = fs::read_to_string(root().join("docs/locks.md")).expect("the page");
-    let rows: Vec<&str> =
-        page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| guarantee")).collect();
+    let table = page.lines().skip_while(|line| !line.starts_with("| guarantee")).skip(2);
+    let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     assert!(rows.len() >= 12, "only {} guarantees", rows.len());
     for row in rows {
         let column = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap_or_default();
