@@ -88,7 +88,7 @@ macro_rules! known_bugs {
 #[cfg(test)]
 mod tests {
     known_bugs! {
-        enum Mutant {
+        pub(crate) enum Mutant {
             ForgetsToFlush,
         }
     }
@@ -98,6 +98,6 @@ mod tests {
         let bug = Mutant::ForgetsToFlush;
         assert!(std::panic::catch_unwind(|| with(bug, || assert!(!is(bug)))).is_err());
         assert!(!is(bug));
-        assert!(!with(bug, || std::thread::spawn(move || is(bug)).join()).expect("no panic"));
+        with(bug, || std::thread::scope(|threads| drop(threads.spawn(|| assert!(!is(bug))))));
     }
 }
