@@ -22,16 +22,17 @@ fn each_file(dir: &Path, ending: &str, look: &mut impl FnMut(&Path, &str)) {
     }
 }
 
-/// Names of all functions with the attribute `test` or `tokio::test`.
+/// Names of all functions with the attribute `test` or `tokio::test`, or in a test program with a
+/// `main` of its own.
 fn tests() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     each_file(&root(), ".rs", &mut |_, text| {
-        let mut is_test = false;
+        let (mut is_test, has_own_main) = (false, text.contains("\nuse libtest_mimic::"));
         for line in text.lines().map(str::trim_start) {
             is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
             let line = line.trim_start_matches("pub(crate) ").trim_start_matches("async ");
             if let Some(rest) = line.strip_prefix("fn ")
-                && std::mem::take(&mut is_test)
+                && (std::mem::take(&mut is_test) || has_own_main)
             {
                 names.extend(rest.split('(').next().map(str::to_owned));
             }
