@@ -183,7 +183,11 @@ impl World {
                 self.files[*slot] = Some(file).filter(|file| file.metadata().expect("it is open").is_file());
             }
             Call::Close => self.close(*slot),
-            Call::Rename(from, to, flags) => sys::renameat_with(sys::CWD, path(from), sys::CWD, path(to), flags)?,
+            Call::Rename(from, to, flags) => {
+                // A documented limit: the kernel cannot follow another mount's move of a directory during a rename.
+                drop([from, to].map(|name| fs::symlink_metadata(path(name))));
+                sys::renameat_with(sys::CWD, path(from), sys::CWD, path(to), flags)?;
+            }
             Call::Link(from, to) => sys::link(path(from), path(to))?,
             Call::Symlink(target, name) => sys::symlink(target, path(name))?,
             Call::Unlink(name) => sys::unlink(path(name))?,
