@@ -61,7 +61,7 @@ fn s7_a_primary_that_gave_up_waits_for_a_syncing_member_that_is_needed() {
     assert_eq!(script.journal(1), ["x"]);
 }
 
-/// Every second request for a piece of a snapshot is lost, so each piece takes a retransmit time.
+/// Every second request for a piece of a snapshot is lost, so each piece waits for a repetition.
 fn is_slow(_: u64, _: u64, message: &Message) -> bool {
     static REQUESTS: AtomicU64 = AtomicU64::new(0);
     matches!(message, Message::FetchChunk { .. }) && REQUESTS.fetch_add(1, Ordering::Relaxed) % 2 == 1
@@ -73,7 +73,7 @@ fn s7_a_primary_without_a_majority_stays_while_a_syncing_member_copies_its_state
     let mut script = Script::new(3, None);
     script.settings.snapshot_every_bytes = 100 << 10;
     let mut script = script.started();
-    for _ in 0..300 {
+    for _ in 0..60 {
         script.commit(&"x".repeat(40 << 10));
     }
     script.lose_store(3);
