@@ -2,7 +2,7 @@
 //! is dropped and a flag is set.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -18,40 +18,28 @@ const EVENT_MAX_NOTICES: usize = 64;
 pub(crate) struct Outlet<E> {
     /// `None` only wakes the thread.
     events: Sender<Option<E>>,
-    shared: Arc<Shared<E>>,
+    shared: Arc<Shared>,
 }
 
 /// The receiving end of such a queue.
 #[derive(Debug)]
 pub(crate) struct Inlet<E> {
     events: Receiver<Option<E>>,
-    shared: Arc<Shared<E>>,
+    shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
-struct Shared<E> {
+struct Shared {
     lost: AtomicBool,
     ending: AtomicBool,
-    receiver: OnceLock<Weak<dyn AtOnce<E>>>,
     /// The receiving thread, from its first wait on.
     thread: OnceLock<Thread>,
-}
-
-/// A receiver that can handle an event on the sender's thread.
-pub(crate) trait AtOnce<E>: Send + Sync {
-    /// Handles the event without waiting, or returns it for the queue.
-    fn at_once(&self, event: E) -> Option<E>;
 }
 
 /// Makes a queue.
 pub(crate) fn outlet<E>() -> (Outlet<E>, Inlet<E>) {
     let (sender, events) = bounded(EVENTS_MAX);
-    let shared = Arc::new(Shared {
-        lost: false.into(),
-        ending: false.into(),
-        receiver: OnceLock::new(),
-        thread: OnceLock::new(),
-    });
+    let shared = Arc::new(Shared { lost: false.into(), ending: false.into(), thread: OnceLock::new() });
     (Outlet { events: sender, shared: Arc::clone(&shared) }, Inlet { events, shared })
 }
 
@@ -64,7 +52,7 @@ impl<E> Clone for Outlet<E> {
 impl<E> Outlet<E> {
     /// Sends an event. If the queue is full, the event is lost and the thread is told so.
     pub(crate) fn give(&self, event: E) {
-        if !self.send(event) {
+        if !self.enqueue(Some(event)) {
             self.shared.lost.store(true, Ordering::Release);
         }
     }
@@ -85,18 +73,10 @@ impl<E> Outlet<E> {
 
     /// Sends an event. If the queue is full, the event is lost and the thread is not told.
     pub(crate) fn nudge(&self, event: E) {
-        self.send(event);
+        self.enqueue(Some(event));
     }
 
-    /// Returns `false` if the event is lost.
-    fn send(&self, event: E) -> bool {
-        let waiting = match self.shared.receiver.get().and_then(Weak::upgrade) {
-            Some(receiver) => receiver.at_once(event),
-            None => Some(event),
-        };
-        waiting.is_none() || self.enqueue(waiting)
-    }
-
+    /// Returns `false` if the queue is full.
     fn enqueue(&self, event: Option<E>) -> bool {
         let is_sent = self.events.try_send(event).is_ok();
         if let Some(thread) = self.shared.thread.get() {
@@ -106,7 +86,7 @@ impl<E> Outlet<E> {
     }
 
     /// Wakes the thread. If the queue is full, the thread is awake.
-    pub(crate) fn wake(&self) {
+    fn wake(&self) {
         self.enqueue(None);
     }
 
@@ -118,24 +98,15 @@ impl<E> Outlet<E> {
 }
 
 impl<E> Inlet<E> {
-    /// From now on, senders first offer each event to this receiver.
-    pub(crate) fn set_receiver(&self, receiver: Weak<dyn AtOnce<E>>) {
-        drop(self.shared.receiver.set(receiver));
-    }
-
     /// Waits at most `limit` until the queue is not empty. It may return earlier. Only one thread may
     /// call it.
     pub(crate) fn wait(&self, limit: Duration) {
         self.shared.thread.get_or_init(std::thread::current);
         // A blocking receive would first yield. On a busy machine, all other threads would then run
         // before this one.
-        if self.is_empty() {
+        if self.events.is_empty() {
             std::thread::park_timeout(limit);
         }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.events.is_empty()
     }
 
     /// Takes at most `limit` events.

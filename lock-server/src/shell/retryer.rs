@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::core::primary::{Call, Retryer, RetryerEvent};
 use crate::shell::callbacks::Callbacks;
-use crate::shell::duty::{Duty, SMALL_MAX_NOTICES};
+use crate::shell::duty::Duty;
 use crate::shell::outlet::Outlet;
 
 /// The retryer, and what it needs to call clients.
@@ -19,24 +19,12 @@ pub(crate) struct RetryerDuty {
 impl Duty for RetryerDuty {
     type Event = RetryerEvent;
 
-    fn is_small(event: &RetryerEvent) -> bool {
-        match event {
-            RetryerEvent::Granted(notices) => notices.len() <= SMALL_MAX_NOTICES,
-            RetryerEvent::Connected(_) | RetryerEvent::Ended { .. } => true,
-            RetryerEvent::Stopped => false,
-        }
-    }
-
     fn on_event(&mut self, now: Duration, event: RetryerEvent) {
         self.core.on_event(now, event);
     }
 
     /// Needs no action, because clients ask for their grants by themselves.
     fn on_lost(&mut self, _: Duration) {}
-
-    fn begin_calls(&mut self, now: Duration) {
-        while self.act(now) {}
-    }
 
     fn act(&mut self, now: Duration) -> bool {
         let Some(Call { session, number, notices }) = self.core.next_call(now) else { return false };

@@ -12,7 +12,7 @@ use tokio::runtime;
 use crate::core::primary::{Action, Call, Revoker, RevokerEvent, pages};
 use crate::shell::application::LockApplication;
 use crate::shell::callbacks::Callbacks;
-use crate::shell::duty::{Duty, SMALL_MAX_NOTICES};
+use crate::shell::duty::Duty;
 use crate::shell::outlet::Outlet;
 
 /// The revoker, and what it needs to read the lock table and to call clients.
@@ -28,26 +28,12 @@ pub(crate) struct RevokerDuty {
 impl Duty for RevokerDuty {
     type Event = RevokerEvent;
 
-    fn is_small(event: &RevokerEvent) -> bool {
-        match event {
-            RevokerEvent::Revokes(revokes) => revokes.len() <= SMALL_MAX_NOTICES,
-            RevokerEvent::Ended(..) => true,
-            _ => false,
-        }
-    }
-
     fn on_event(&mut self, now: Duration, event: RevokerEvent) {
         self.core.on_event(now, event);
     }
 
     fn on_lost(&mut self, now: Duration) {
         self.core.on_event(now, RevokerEvent::Lost);
-    }
-
-    fn begin_calls(&mut self, now: Duration) {
-        while let Some(call) = self.core.next_fresh_call(now) {
-            self.call(call);
-        }
     }
 
     fn act(&mut self, now: Duration) -> bool {

@@ -14,7 +14,7 @@ use crate::core::primary::{Retryer, Revoker};
 use crate::shell::application::{LockApplication, Outlets, Pulse};
 use crate::shell::backup::Backups;
 use crate::shell::callbacks::Callbacks;
-use crate::shell::duty::DutyThread;
+use crate::shell::duty;
 use crate::shell::edge::access::Access;
 use crate::shell::edge::{Edge, QUERIES_MAX};
 use crate::shell::metrics::{Counters, LockFamilies};
@@ -94,11 +94,9 @@ pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> R
             callbacks: Arc::clone(&callbacks),
             outlet: revoker.clone(),
         };
-        let thread = DutyThread::new(duty, revoker.clone(), revoker_inlet);
-        spawn("revoker", move || thread.run())?;
+        spawn("revoker", move || duty::run(duty, &revoker_inlet))?;
         let duty = RetryerDuty { core: Retryer::default(), callbacks: Arc::clone(&callbacks), outlet: retryer.clone() };
-        let thread = DutyThread::new(duty, retryer.clone(), retryer_inlet);
-        spawn("retryer", move || thread.run())?;
+        spawn("retryer", move || duty::run(duty, &retryer_inlet))?;
 
         if let Some(own) = own {
             member.spawn(warn_if_moved(handle.clone(), own));

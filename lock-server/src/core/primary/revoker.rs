@@ -191,7 +191,7 @@ impl Revoker {
 
     /// The next [`Action::Call`] with notices that were not sent yet. It needs no look at the
     /// machine.
-    pub(crate) fn next_fresh_call(&mut self, now: Duration) -> Option<Call> {
+    fn next_fresh_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(session) = self.touched.pop_first() {
             if let Some(call) = self.fresh(now, session) {
                 return Some(call);
