@@ -21,6 +21,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lock-http", &["daemon", "lock-client", "wire"]),
     ("lockctl", &["daemon", "lock-client", "lock-http", "wire"]),
     ("lock-binding", &["lock-client"]),
+    ("plumeria-node", &["lock-binding", "lock-client"]),
     ("plumeria-python", &["lock-binding", "lock-client"]),
     ("yfs", &["bug-switch", "daemon", "lock-client", "lock-server", "rsm", "rsm-service", "wire"]),
     (
