@@ -10,6 +10,7 @@ use lock_client::{Endpoint, LockName, LockValue, Tls};
 use rustix::process::Pid;
 
 use crate::options::help;
+use crate::options::serve::{self, Serve};
 use crate::options::values::{
     bench_prefix, duration, endpoint, interval, lease, lock_name, lock_value, member_address, process,
 };
@@ -117,7 +118,7 @@ pub(crate) enum Action {
     #[command(after_help = help::SESSIONS)]
     Sessions,
     /// Serve an HTTP API for programs in any language, and a web page that shows the cluster
-    #[command(after_help = help::SERVE)]
+    #[command(after_help = serve::HELP)]
     Serve(Serve),
     /// Take a lock away from a holder that does not release it
     #[command(after_help = help::FORCE_RELEASE)]
@@ -227,30 +228,6 @@ pub(crate) struct WatchOptions {
     /// Time between two updates of --watch, at least 100ms
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = interval, requires = "watch")]
     pub(crate) interval: Duration,
-}
-
-/// `lockctl serve`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Serve {
-    /// Where the service listens: HOST:PORT or unix:PATH
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7180", value_parser = endpoint)]
-    pub(crate) listen: Endpoint,
-    /// File with the token for operators, created if it does not exist. Addresses that other hosts
-    /// can reach need it for all requests
-    #[arg(long, value_name = "FILE")]
-    pub(crate) token_file: Option<PathBuf>,
-    /// Certificate for HTTPS, a PEM file
-    #[arg(long, value_name = "FILE", requires = "https_key")]
-    pub(crate) https_cert: Option<PathBuf>,
-    /// Private key for HTTPS, a PEM file
-    #[arg(long, value_name = "FILE", requires = "https_cert")]
-    pub(crate) https_key: Option<PathBuf>,
-    /// How long the cluster keeps the locks of all callers if it does not hear from the service
-    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = lease)]
-    pub(crate) lease: Duration,
-    /// Process with which the service ends.
-    #[arg(long, hide = true, value_parser = process)]
-    pub(crate) parent: Option<Pid>,
 }
 
 /// `lockctl force-release`.

@@ -144,19 +144,6 @@ Examples:
   lockctl sessions
   lockctl sessions --json | jq '.[] | select(.host == \"db1\")'";
 
-pub(crate) const SERVE: &str = "\
-The service runs beside the programs of a host. All its callers share one
-session with the cluster. If the service dies, its callers lose their locks.
-
-Only programs on this host can reach the default address. A unix socket accepts
-only programs of the same user. Other addresses need --https-cert, --https-key
-and --token-file.
-
-Examples:
-  lockctl serve                            then open http://127.0.0.1:7180
-  lockctl serve --listen unix:/run/user/1000/locks --token-file token
-  curl -X POST http://127.0.0.1:7180/v1/session";
-
 pub(crate) const FORCE_RELEASE: &str = "\
 The cluster tells the holder that it lost the lock. Other clients can get the
 lock when the holder has confirmed, or when its lease would have ended. With
