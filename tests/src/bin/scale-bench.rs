@@ -1,20 +1,35 @@
-//! Measures many sessions with many locks. See [`plumeria_tests::scale_bench`].
+//! Measures many clients, and many locks. See [`plumeria_tests::scale_bench`].
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
-use plumeria_tests::lab::last_words;
+use clap::{Parser, Subcommand, ValueEnum};
+use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
-use plumeria_tests::scale_bench::{Scale, page_with, run_scale, table};
+use plumeria_tests::scale_bench::{
+    CrowdFlags, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_crowd_process, run_many_clients,
+    run_one_client, run_scale, table,
+};
 use test_cluster::machine::Machine;
 
 /// Fills a cluster of three with sessions and held locks. Measures their cost, and the gap when the
 /// primary changes.
 #[derive(Debug, Parser)]
+#[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
-    /// Number of sessions.
+    #[command(subcommand)]
+    role: Option<Role>,
+    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one about a minute.
+    #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
+    cases: Vec<Case>,
+    /// Another number of clients or sessions for the cases `clients`, `shared`, `limit` and `thousand`.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
+    clients: Option<u64>,
+    /// Folder with lock-server and lockctl of an earlier release, for the case `one`.
+    #[arg(long)]
+    former: Option<PathBuf>,
+    /// Number of sessions in the case `locks`.
     #[arg(long, default_value_t = 1000)]
     sessions: u64,
     /// Number of locks that each session holds.
@@ -35,54 +50,129 @@ struct Arguments {
     /// Number of hand-overs and of restarts of the primary, each with one client and with all.
     #[arg(long, default_value_t = 20)]
     hand_overs: u64,
-    /// Number of times that the primary is killed, and that it is stopped, with all clients.
-    #[arg(long, default_value_t = 5)]
-    kills: u64,
+    /// Number of times that the primary is killed, and that it is stopped, with all clients. By default 5 for `locks` and
+    /// `thousand`, 1 for `clients` and `shared`, and 0 for `limit`.
+    #[arg(long)]
+    kills: Option<u64>,
     /// Pause before each change of the primary, in seconds.
     #[arg(long, default_value_t = 3)]
     pause_seconds: u64,
-    /// Page whose table is replaced.
+    /// Page whose tables are replaced: one by the case `locks`, and one if all other cases run.
     #[arg(long)]
     page: Option<PathBuf>,
-    /// Lock server to test. By default, lock-server-under-test beside this program.
+    /// Lock server to test. By default, lock-server beside this program. The case `one` uses lockctl beside it.
     #[arg(long)]
     server: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Case {
+    /// 15,000 clients with a connection each. The primary is killed and stopped.
+    Clients,
+    /// 100,000 sessions on 100 connections. The primary is idle, killed and stopped.
+    Shared,
+    /// 10,000 clients, of which the members accept half.
+    Limit,
+    /// 1,000 clients. The primary is killed.
+    Thousand,
+    /// One client, compared with the release in --former.
+    One,
+    /// 1,000 sessions with a million locks.
+    Locks,
+}
+
+#[derive(Debug, Subcommand)]
+enum Role {
+    /// A process with many sessions.
+    #[command(hide = true)]
+    Crowd(CrowdFlags),
+}
+
 fn main() -> ExitCode {
-    program::ended("scale-bench", run(&Arguments::parse()))
+    let arguments = Arguments::parse();
+    let outcome = match &arguments.role {
+        Some(Role::Crowd(flags)) => run_crowd_process(flags),
+        None => run(&arguments),
+    };
+    program::ended("scale-bench", outcome)
 }
 
 fn run(arguments: &Arguments) -> Result<(), String> {
-    let server = program::server(arguments.server.as_deref())?;
-    let scale = Scale {
-        server,
-        sessions: arguments.sessions,
-        locks_each: arguments.locks_each,
-        doomed_locks: arguments.doomed_locks,
-        lease: Duration::from_secs(arguments.lease_seconds),
-        log_mib: arguments.log_mib,
-        watch: Duration::from_secs(arguments.watch_seconds),
-        hand_overs: arguments.hand_overs,
-        kills: arguments.kills,
-        pause: Duration::from_secs(arguments.pause_seconds),
-    };
-    let machine = Machine::look();
-    let runtime = program::runtime()?;
-    let mut report = |row: &plumeria_tests::scale_bench::Row| eprintln!("{}: {}", row.what, row.figure);
-    let rows =
-        runtime.block_on(run_scale(&scale, &mut report)).map_err(|failure| format!("{failure}\n{}", last_words()))?;
+    let scale = arguments.scale()?;
+    let (machine, runtime) = (Machine::look(), program::runtime()?);
     let load = format!("three members, all clients on the same machine, a log of {} MiB", scale.log_mib);
-    let table = table(&machine, &load, &rows);
-    println!("{table}");
-    match &arguments.page {
-        Some(page) => {
-            let failed = |error: std::io::Error| format!("{}: {error}", page.display());
-            let text = std::fs::read_to_string(page).map_err(failed)?;
-            let text = page_with(&text, &table)
-                .ok_or_else(|| format!("{}: the page has no place for the table", page.display()))?;
-            std::fs::write(page, text).map_err(failed)
-        }
-        None => Ok(()),
+    let (mut outcomes, mut measured) = (Vec::new(), 0);
+    let mut report = |outcome: Outcome| {
+        eprintln!("{}", outcome.line());
+        outcomes.push(outcome);
+    };
+    let clients = |default| arguments.clients.unwrap_or(default);
+    let many = [
+        (Case::Clients, ManyClients::own_connections(clients(15_000))),
+        (Case::Shared, ManyClients::shared_connections(clients(100_000))),
+        (Case::Limit, ManyClients::beyond_limit(clients(10_000))),
+        (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),
+    ];
+    let with_goals = many.len() + 1;
+    for (_, case) in many.into_iter().filter(|(case, _)| arguments.includes(*case)) {
+        runtime.block_on(run_many_clients(&scale, &case.times(arguments.kills), &mut report)).map_err(explained)?;
+        measured += 1;
     }
+    match (&arguments.former, scale.server.parent()) {
+        _ if !arguments.includes(Case::One) => {}
+        (Some(former), Some(new)) => {
+            runtime.block_on(run_one_client(&scale, former, new, &mut report)).map_err(explained)?;
+            measured += 1;
+        }
+        _ => println!("SKIPPED: the case `one` (it needs --former)"),
+    }
+    if measured > 0 {
+        let page = arguments.page.as_deref().filter(|_| measured == with_goals);
+        publish(&goal_table(&machine, &load, &outcomes), page, "clients")?;
+    }
+    if arguments.includes(Case::Locks) {
+        let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);
+        let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(explained)?;
+        publish(&table(&machine, &load, &rows), arguments.page.as_deref(), "scale")?;
+    }
+    Ok(())
+}
+
+impl Arguments {
+    fn includes(&self, case: Case) -> bool {
+        self.cases.is_empty() || self.cases.contains(&case)
+    }
+
+    fn scale(&self) -> Result<Scale, String> {
+        let server = match &self.server {
+            Some(server) => program::server(Some(server))?,
+            None => program::beside("lock-server")?,
+        };
+        Ok(Scale {
+            server,
+            sessions: self.sessions,
+            locks_each: self.locks_each,
+            doomed_locks: self.doomed_locks,
+            lease: Duration::from_secs(self.lease_seconds),
+            log_mib: self.log_mib,
+            watch: Duration::from_secs(self.watch_seconds),
+            hand_overs: self.hand_overs,
+            kills: self.kills.unwrap_or(5),
+            pause: Duration::from_secs(self.pause_seconds),
+        })
+    }
+}
+
+fn explained(failure: Failure) -> String {
+    format!("{failure}\n{}", last_words())
+}
+
+/// Prints a table, and writes it between the page's markers of this name.
+fn publish(table: &str, page: Option<&Path>, name: &str) -> Result<(), String> {
+    println!("{table}");
+    let Some(page) = page else { return Ok(()) };
+    let failed = |error: std::io::Error| format!("{}: {error}", page.display());
+    let text = page_with(&std::fs::read_to_string(page).map_err(failed)?, name, table);
+    let text = text.ok_or_else(|| format!("{}: the page has no marker <!-- {name} -->", page.display()))?;
+    std::fs::write(page, text).map_err(failed)
 }

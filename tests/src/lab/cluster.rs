@@ -99,6 +99,8 @@ pub struct Cluster {
     outputs: BTreeMap<u64, Output>,
     /// Durability mode.
     pub(super) storage: StorageSettings,
+    /// Whether the members open the port for break points.
+    break_points: bool,
 }
 
 impl Cluster {
@@ -145,7 +147,13 @@ impl Cluster {
         let listed = places.keys().copied().collect();
         let mut launcher = Launcher::new(Placed { server: server.into(), files: above.into(), places }, endpoints)?;
         (launcher.witnesses, launcher.log_mib) = (witnesses, LOG_MIB);
-        Ok(Cluster { launcher, listed, outputs: BTreeMap::new(), storage: StorageSettings::default() })
+        Ok(Cluster {
+            launcher,
+            listed,
+            outputs: BTreeMap::new(),
+            storage: StorageSettings::default(),
+            break_points: true,
+        })
     }
 
     /// Sets the command that starts this member.
@@ -158,6 +166,16 @@ impl Cluster {
     /// Sets the lock server for the following starts.
     pub fn set_server(&mut self, server: &Path) {
         self.launcher.program.server = server.to_path_buf();
+    }
+
+    /// Starts the members without the port for break points, which the server that ships lacks.
+    pub fn omit_break_points(&mut self) {
+        self.break_points = false;
+    }
+
+    /// Adds a flag to the following starts of all members.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.launcher.extra.iter_mut().for_each(|flags| flags.push(flag.to_owned()));
     }
 
     /// All places, including those of dead members and spares.
@@ -214,7 +232,9 @@ impl Cluster {
     pub fn launch(&mut self, id: u64) -> Checked<()> {
         let host = self.places()[&id].host;
         let mut arguments = self.launcher.arguments(id as usize);
-        arguments.push(format!("--test-control={host}:{}", port(CONTROL_PORT, id)));
+        if self.break_points {
+            arguments.push(format!("--test-control={host}:{}", port(CONTROL_PORT, id)));
+        }
         arguments.push(format!("--metrics-listen={host}:{}", port(METRICS_PORT, id)));
         arguments.extend(["--allow-volatile", "--insecure-listen-anywhere"].map(str::to_owned));
         arguments.extend(self.storage.flags(id));

@@ -1,6 +1,10 @@
-//! Measures the cost of many sessions that hold many locks.
+//! Measures a cluster of three with many clients, and with many locks.
 //!
-//! A cluster of three is filled by many sessions (`sessions.rs`). The benchmark reads the memory of
+//! **Many clients.** Each case of `many_clients.rs` has goals. Its load is the client that ships, in
+//! several processes (`crowd.rs`, `crowd_process.rs`). `one_client.rs` checks that a single client
+//! is as fast as in an earlier release.
+//!
+//! **Many locks.** The cluster is filled by many sessions (`sessions.rs`). The benchmark reads the memory of
 //! the members and the CPU time of idle sessions from the system (`usage.rs`). Then one client
 //! acquires locks one after the other (`probe.rs`), while snapshots are taken, while a session with
 //! very many locks expires (`expiry.rs`), and while the primary changes (`outage.rs`). `run.rs`
@@ -18,7 +22,11 @@
     reason = "these tests run real processes in real time; the bans are for the simulator"
 )]
 
+mod crowd;
+mod crowd_process;
 mod expiry;
+mod many_clients;
+mod one_client;
 mod outage;
 mod probe;
 mod run;
@@ -26,5 +34,8 @@ mod sessions;
 mod table;
 mod usage;
 
+pub use crowd_process::{CrowdFlags, run_crowd_process};
+pub use many_clients::{ManyClients, run_many_clients};
+pub use one_client::run_one_client;
 pub use run::{Scale, run_scale};
-pub use table::{Row, page_with, table};
+pub use table::{Outcome, Row, goal_table, page_with, table};

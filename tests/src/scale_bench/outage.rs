@@ -32,7 +32,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Change::Promote => "hand-over by command",
             Change::Restart => "clean stop of the primary (rolling restart)",

@@ -1,6 +1,6 @@
-//! Runs all measurements in order.
+//! The case with many locks: runs its measurements in order.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -46,7 +46,7 @@ pub struct Scale {
     /// Number of times that the primary is killed, and that it is stopped, with all clients.
     pub kills: u64,
     /// Pause before each change of the primary. A member that has just started takes no part in
-    /// replacing a primary, and a client opens its standby connections within 2 s.
+    /// replacing a primary.
     pub pause: Duration,
 }
 
@@ -64,11 +64,7 @@ impl Scale {
 /// # Errors
 /// The service violated its promise.
 pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<Vec<Row>> {
-    let mut cluster = Cluster::new(&scale.server, Cluster::loopback(REPLICAS)?)?;
-    cluster.set_log_mib(scale.log_mib);
-    for id in 1..=REPLICAS {
-        cluster.launch(id)?;
-    }
+    let mut cluster = start(&scale.server, scale.log_mib, None)?;
     let mut rows = Vec::new();
     let mut add = |new: Vec<Row>| {
         new.iter().for_each(&mut *report);
@@ -92,6 +88,16 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     all_is_held(scale, &cluster, &sessions).await?;
     sessions.abandon();
     Ok(rows)
+}
+
+/// Starts three members, perhaps with one more flag.
+pub(super) fn start(server: &Path, log_mib: u64, flag: Option<String>) -> Checked<Cluster> {
+    let mut cluster = Cluster::new(server, Cluster::loopback(REPLICAS)?)?;
+    cluster.omit_break_points();
+    cluster.set_log_mib(log_mib);
+    flag.iter().for_each(|flag| cluster.add_flag(flag));
+    (1..=REPLICAS).try_for_each(|id| cluster.launch(id))?;
+    Ok(cluster)
 }
 
 /// Opens the sessions with all their locks, and measures memory and CPU with and without them.

@@ -17,7 +17,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// No cached lock is released because of its age.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Priority (nice value) of the sessions' threads. The members normally have 0.
-const GIVES_WAY: i32 = 15;
+pub(super) const GIVES_WAY: i32 = 15;
 /// Sessions that are opened at a time.
 const OPENING: usize = 8;
 /// Sessions that acquire locks at a time.

@@ -4,10 +4,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use test_cluster::machine::Machine;
 
-/// The table stands between these lines of the page.
-const BEGIN: &str = "<!-- scale -->";
-const END: &str = "<!-- end of scale -->";
-
 /// One figure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
@@ -23,27 +19,60 @@ impl Row {
     }
 }
 
+/// One figure that has a goal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// What was measured.
+    pub what: String,
+    /// The goal, with its unit.
+    pub goal: String,
+    /// Result with its unit.
+    pub figure: String,
+    /// Whether the result reaches the goal.
+    pub met: bool,
+}
+
+impl Outcome {
+    pub(super) fn new(what: impl Into<String>, goal: impl Into<String>, figure: String, met: bool) -> Outcome {
+        Outcome { what: what.into(), goal: goal.into(), figure, met }
+    }
+
+    /// The outcome as a row of a Markdown table.
+    pub fn line(&self) -> String {
+        let verdict = if self.met { "yes" } else { "**no**" };
+        format!("| {} | {} | {} | {verdict} |", self.what, self.goal, self.figure)
+    }
+}
+
 /// The rows as Markdown, after a line about the machine.
 pub fn table(machine: &Machine, load: &str, rows: &[Row]) -> String {
+    let rows: String = rows.iter().map(|row| format!("| {} | {} |\n", row.what, row.figure)).collect();
+    format!("{}\n\n| what | figure |\n|---|---|\n{rows}", heading(machine, load))
+}
+
+/// The outcomes as Markdown, after a line about the machine.
+pub fn goal_table(machine: &Machine, load: &str, outcomes: &[Outcome]) -> String {
+    let rows: String = outcomes.iter().map(|outcome| outcome.line() + "\n").collect();
+    format!("{}\n\n| case | goal | result | met |\n|---|---|---|---|\n{rows}", heading(machine, load))
+}
+
+fn heading(machine: &Machine, load: &str) -> String {
     let build = if machine.optimised { "an optimised build" } else { "a debug build" };
-    let mut text = format!(
-        "Taken on {}, {} cores (load before the run {:.1}), Linux {}, {build}; {load}.\n\n| what | figure |\n|---|---|\n",
+    format!(
+        "Taken on {}, {} cores (load before the run {:.1}), Linux {}, {build}; {load}.",
         day(machine.unix_time_s),
         machine.cores,
         machine.load,
         machine.kernel
-    );
-    for row in rows {
-        text += &format!("| {} | {} |\n", row.what, row.figure);
-    }
-    text
+    )
 }
 
-/// The page with a new table, or `None` if it has no place for one.
-pub fn page_with(page: &str, table: &str) -> Option<String> {
-    let (before, rest) = page.split_once(BEGIN)?;
-    let (_, after) = rest.split_once(END)?;
-    Some(format!("{before}{BEGIN}\n{table}{END}{after}"))
+/// The page with a new table between the markers of this name, or `None` if it has no such markers.
+pub fn page_with(page: &str, name: &str, table: &str) -> Option<String> {
+    let (begin, end) = (format!("<!-- {name} -->"), format!("<!-- end of {name} -->"));
+    let (before, rest) = page.split_once(&begin)?;
+    let (_, after) = rest.split_once(&end)?;
+    Some(format!("{before}{begin}\n{table}{end}{after}"))
 }
 
 fn day(unix_time_s: u64) -> String {
@@ -58,15 +87,15 @@ mod tests {
     #[test]
     fn a_new_table_replaces_only_the_old_table() {
         let page = "a\n<!-- scale -->\nold\n<!-- end of scale -->\nb\n";
-        let new = page_with(page, "| new |\n").expect("there is a place");
+        let new = page_with(page, "scale", "| new |\n").expect("there is a place");
         assert_eq!(new, "a\n<!-- scale -->\n| new |\n<!-- end of scale -->\nb\n");
-        assert_eq!(page_with(&new, "| new |\n"), Some(new.clone()));
-        assert_eq!(page_with("a page without a place\n", "| new |\n"), None);
+        assert_eq!(page_with(&new, "scale", "| new |\n"), Some(new.clone()));
+        assert_eq!(page_with("a page without a place\n", "scale", "| new |\n"), None);
     }
 
     #[test]
     fn the_guide_has_a_place_for_the_table() {
         let guide = include_str!("../../../docs/performance.md");
-        assert!(page_with(guide, "").is_some());
+        assert!(page_with(guide, "scale", "").is_some());
     }
 }

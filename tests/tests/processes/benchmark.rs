@@ -1,4 +1,4 @@
-//! A small run of the scale benchmark. `tests/scale-bench` measures the published figures.
+//! Small runs of the scale benchmark. `tests/scale-bench` measures the published figures.
 
 use std::process::Command;
 
@@ -11,6 +11,7 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
     let page = dir.path().join("page.md");
     std::fs::write(&page, "above\n<!-- scale -->\n<!-- end of scale -->\nbelow\n").expect("a page");
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
+    command.arg("--case=locks");
     command.args(["--sessions=8", "--locks-each=100", "--doomed-locks=2000", "--lease-seconds=60", "--log-mib=4"]);
     command.args(["--watch-seconds=1", "--hand-overs=1", "--kills=1", "--pause-seconds=1", "--page"]).arg(&page);
     expect_success(command.args(["--server", env!("CARGO_BIN_EXE_lock-server-under-test")]));
@@ -26,5 +27,21 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
         "SIGKILL of the primary, until each of the sessions was granted a lock",
     ] {
         assert!(page.contains(what), "no figure for '{what}': {page}");
+    }
+}
+
+#[test]
+#[ignore = "slow, so tests/long runs it"]
+fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
+    command.args(["--case=clients,shared,limit", "--clients=200", "--watch-seconds=1", "--pause-seconds=1"]);
+    let table = expect_success(command.args(["--server", env!("CARGO_BIN_EXE_lock-server-under-test")]));
+    let row = |what: &str| table.lines().find(|line| line.contains(what)).unwrap_or_else(|| panic!("{what}: {table}"));
+    for case in ["200 clients", "200 sessions on 1 connections", "200 clients with a limit of 100"] {
+        assert!(row(&format!("{case}, start")).ends_with("| yes |"), "{table}");
+        assert!(row(&format!("{case}, at the end")).ends_with("| yes |"), "{table}");
+    }
+    for failure in ["200 clients, SIGKILL", "200 clients, SIGSTOP", "connections, SIGKILL", "connections, SIGSTOP"] {
+        assert!(!row(failure).contains("failed"), "{table}");
     }
 }
