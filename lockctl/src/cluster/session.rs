@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_client::{ConnectError, LockClient};
+use lock_client::{Builder, ConnectError, LockClient};
 use nix::unistd::{User, getuid};
 
 use crate::cluster::unreachable::no_cluster;
@@ -16,13 +16,23 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens a session. `limit` is the longest search for a primary.
 pub(crate) async fn connect(common: &Common, lease: Duration, limit: Duration) -> Result<LockClient, Failure> {
+    connect_with(common, lease, limit, |builder| builder).await
+}
+
+/// Opens a session with further settings.
+pub(crate) async fn connect_with(
+    common: &Common,
+    lease: Duration,
+    limit: Duration,
+    settings: impl FnOnce(Builder) -> Builder,
+) -> Result<LockClient, Failure> {
     let builder = LockClient::builder(common.endpoints.iter().map(ToString::to_string));
     let builder = builder.name(client_name(common)).lease(lease).connect_timeout(limit);
     let builder = match &common.tls {
         Some(tls) => builder.tls(tls.clone()),
         None => builder,
     };
-    match builder.connect().await {
+    match settings(builder).connect().await {
         Err(ConnectError::NoPrimary { waited, tried }) => {
             let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
             Err(no_cluster("no primary opened a session", waited, &tried, common).await)

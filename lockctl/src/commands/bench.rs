@@ -3,27 +3,32 @@
 //! Each client has its own session and thread. An uncached acquire takes a name that was never
 //! used, so it cannot profit from another measurement.
 
-use std::sync::Arc;
+mod latency;
+mod workloads;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::future::try_join_all;
-use hdrhistogram::Histogram;
-use lock_client::{AcquireError, Lock, LockClient, Mode, Role};
+use futures::future::{join_all, try_join_all};
+use lock_client::{AcquireError, Builder, Lock, LockClient, Mode, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use crate::cluster::observer;
-use crate::cluster::session::{close, connect};
+use crate::cluster::session::{close, connect_with};
+use crate::commands::bench::latency::{Latencies, Latency};
+use crate::commands::bench::workloads::{Measured, Workload};
 use crate::options::arguments::{Bench, Common};
 use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
-use crate::output::table::{Align, Table};
+use crate::output::table::{Align, Layout, Table};
 use crate::output::{layout, print, print_json, say};
 use crate::platform::program_name;
 
 /// Lease of all sessions, longer than a fail-over.
 const LEASE: Duration = Duration::from_secs(15);
+/// Cache of the clients that always cache: the number of locks, and their longest idle time.
+const CACHE: (usize, Duration) = (100_000, Duration::from_secs(3600));
 /// Acquires of a cached lock per reading of the clock.
 const ROUND: u32 = 20_000;
 /// Length of the fail-over measurement before the primary is killed.
@@ -48,45 +53,72 @@ struct Figures {
     clients: u16,
     in_flight: u16,
     duration_ms: u64,
+    tasks: u16,
+    workloads: Workloads,
 }
 
-/// Latency of sequential acquires.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-struct Latency {
-    p50: f64,
-    p99: f64,
-    count: u64,
+struct Workloads {
+    each_name_once: Measured,
+    names_move: Measured,
+    names_stay: Measured,
 }
 
 /// `lockctl bench`.
 pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure> {
     let primary = if options.kill_primary { Some(primary_to_kill(common).await?) } else { None };
-    let mut clients = Vec::new();
-    for _ in 0..options.clients.max(1) {
-        clients.push(connect(common, LEASE, common.connect_timeout).await?);
-    }
-    let measured = measure(options, &clients, primary).await;
-    for client in &clients {
-        close(client).await;
-    }
-    let figures = measured?;
+    let of = async |workload: Workload| {
+        with_clients(options, common, |default| default, async |clients| workload.measure(options, clients).await).await
+    };
+    let workloads = Workloads {
+        each_name_once: of(Workload::EachNameOnce).await?,
+        names_move: of(Workload::NamesMove).await?,
+        names_stay: of(Workload::NamesStay).await?,
+    };
+    // These measurements come last, because one of them kills the primary.
+    let always_cache = |builder: Builder| builder.cache(CACHE.0, CACHE.1);
+    let rest = async |clients: &[LockClient]| measure(options, clients, primary, workloads).await;
+    let figures = with_clients(options, common, always_cache, rest).await?;
     if common.json {
         print_json(&figures)?;
     } else {
-        print(&figures.table().render(layout(false)))?;
+        let layout = layout(false);
+        print(&format!("{}\n{}", figures.table().render(layout), figures.workloads_text(layout)))?;
     }
     Ok(exit::OK)
 }
 
-async fn measure(options: &Bench, clients: &[LockClient], primary: Option<Pid>) -> Result<Figures, Failure> {
+/// Opens the sessions, measures, and closes them, which releases all their locks.
+async fn with_clients<T>(
+    options: &Bench,
+    common: &Common,
+    settings: impl Fn(Builder) -> Builder,
+    measure: impl AsyncFnOnce(&[LockClient]) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let mut clients = Vec::new();
+    for _ in 0..options.clients {
+        clients.push(connect_with(common, LEASE, common.connect_timeout, &settings).await?);
+    }
+    let measured = measure(&clients).await;
+    join_all(clients.iter().map(close)).await;
+    measured
+}
+
+/// The measurements with clients that always cache.
+async fn measure(
+    options: &Bench,
+    clients: &[LockClient],
+    primary: Option<Pid>,
+    workloads: Workloads,
+) -> Result<Figures, Failure> {
     let Some(client) = clients.first() else { return Err(Failure::usage("no client")) };
-    let names = Names { stem: format!("{}/{}", options.prefix, client.session()), next: Arc::default() };
+    let names = Names::new(options, clients);
     let cached_ns = cached(client, &names, options.duration).await?;
     let uncached_us = uncached(client, &names, options.duration).await?;
-    let all = |work| on_threads(clients, options.duration, work);
-    let (of_names, in_flight) = (names.clone(), options.in_flight);
-    let acquired = all(Work::Throughput { names: of_names, in_flight })?;
-    let changes = all(Work::HandOver { name: names.new_name(), last: Arc::default() })?;
+    let in_flight = options.in_flight;
+    let acquired = per_second(clients, options.duration, &Work::Throughput { names: &names, in_flight })?;
+    let hand_over = Work::HandOver { name: names.new_name(), last: AtomicU64::default() };
+    let changes = per_second(clients, options.duration, &hand_over)?;
     let fail_over_gap_ms = match primary {
         Some(pid) => Some(gap(client, &names, pid).await?.as_secs_f64() * 1e3),
         None => None,
@@ -100,22 +132,29 @@ async fn measure(options: &Bench, clients: &[LockClient], primary: Option<Pid>) 
         clients: options.clients,
         in_flight,
         duration_ms: u64::try_from(options.duration.as_millis()).unwrap_or(u64::MAX),
+        tasks: options.tasks,
+        workloads,
     })
 }
 
-/// Rounded to one decimal index.
+/// Rounded to one decimal place.
 fn rounded(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
 /// Lock names that were never used. They contain the session's number, which is unique.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Names {
     stem: String,
-    next: Arc<AtomicU64>,
+    next: AtomicU64,
 }
 
 impl Names {
+    fn new(options: &Bench, clients: &[LockClient]) -> Self {
+        let session = clients.first().map_or(0, |client| client.session().0);
+        Names { stem: format!("{}/{session}", options.prefix), next: AtomicU64::default() }
+    }
+
     fn new_name(&self) -> String {
         format!("{}/{}", self.stem, self.next.fetch_add(1, Ordering::Relaxed))
     }
@@ -144,52 +183,50 @@ fn cached_round(lock: &Lock) -> Result<f64, Failure> {
 }
 
 async fn uncached(client: &LockClient, names: &Names, duration: Duration) -> Result<Latency, Failure> {
-    let histogram = Histogram::<u64>::new_with_max(60_000_000_000, 3);
-    let mut histogram = histogram.map_err(|error| Failure::system(format!("no histogram: {error}")))?;
-    let begun = Instant::now();
-    while begun.elapsed() < duration || histogram.is_empty() {
+    let (mut latencies, begun) = (Latencies::new()?, Instant::now());
+    while begun.elapsed() < duration || latencies.is_empty() {
         let name = names.new_name();
         let asked = Instant::now();
         drop(client.acquire(name, Mode::Exclusive).await?);
-        histogram.saturating_record(u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX));
+        latencies.record(asked.elapsed());
     }
-    let us = |quantile| rounded(histogram.value_at_quantile(quantile) as f64 / 1e3);
-    Ok(Latency { p50: us(0.5), p99: us(0.99), count: histogram.len() })
+    Ok(latencies.summary())
 }
 
 /// Work of each client in a measurement with several clients.
-#[derive(Clone, Debug)]
-enum Work {
+#[derive(Debug)]
+enum Work<'a> {
     /// Acquires new locks, `in_flight` at a time.
-    Throughput { names: Names, in_flight: u16 },
+    Throughput { names: &'a Names, in_flight: u16 },
     /// Acquires one lock that all clients want. A fencing token above all earlier ones shows that
     /// the holder has changed.
-    HandOver { name: String, last: Arc<AtomicU64> },
+    HandOver { name: String, last: AtomicU64 },
 }
 
-/// Runs the work with each client on its own thread. Returns events per second over all clients.
-fn on_threads(clients: &[LockClient], duration: Duration, work: Work) -> Result<f64, Failure> {
+/// Returns events per second over all clients.
+fn per_second(clients: &[LockClient], duration: Duration, work: &Work<'_>) -> Result<f64, Failure> {
     let begun = Instant::now();
-    let until = begun + duration;
-    let workers: Vec<_> = clients
-        .iter()
-        .map(|client| {
-            let (client, work) = (client.clone(), work.clone());
-            std::thread::spawn(move || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                let runtime = runtime.map_err(|error| Failure::system(format!("no runtime: {error}")))?;
-                runtime.block_on(work.go_on(&client, until)).map_err(Failure::from)
-            })
-        })
-        .collect();
-    let mut events = 0;
-    for worker in workers {
-        events += worker.join().map_err(|_| Failure::system("a thread of the measurement panicked"))??;
-    }
-    Ok(events as f64 / begun.elapsed().as_secs_f64())
+    let events = on_threads(clients, async |client| Ok(work.go_on(client, begun + duration).await?))?;
+    Ok(events.iter().sum::<u64>() as f64 / begun.elapsed().as_secs_f64())
 }
 
-impl Work {
+/// Runs the work with each client on its own thread.
+fn on_threads<T: Send>(
+    clients: &[LockClient],
+    work: impl AsyncFn(&LockClient) -> Result<T, Failure> + Sync,
+) -> Result<Vec<T>, Failure> {
+    let run = |client| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|error| Failure::system(format!("no runtime: {error}")))?.block_on(work(client))
+    };
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = clients.iter().map(|client| scope.spawn(move || run(client))).collect();
+        let panicked = |_| Failure::system("a thread of the measurement panicked");
+        workers.into_iter().map(|worker| worker.join().map_err(panicked)?).collect()
+    })
+}
+
+impl Work<'_> {
     async fn go_on(&self, client: &LockClient, until: Instant) -> Result<u64, AcquireError> {
         match self {
             Work::Throughput { names, in_flight } => {
@@ -274,8 +311,7 @@ impl Figures {
     fn table(&self) -> Table {
         let mut table = Table::new(&[("MEASURED", Align::Left), ("FIGURE", Align::Right), ("UNIT", Align::Left)]);
         let mut row = |what: &str, figure: f64, unit: &str| {
-            let figure = if figure >= 1000.0 { format!("{figure:.0}") } else { format!("{figure:.1}") };
-            table.row([what.to_owned(), figure, unit.to_owned()]);
+            table.row([what.to_owned(), number(figure), unit.to_owned()]);
         };
         let (clients, in_flight) = (self.clients, self.in_flight);
         row("cached acquire and release, median", self.cached_ns, "ns");
@@ -288,15 +324,42 @@ impl Figures {
         }
         table
     }
+
+    fn workloads_text(&self, layout: Layout) -> String {
+        use Align::{Left, Right};
+        let mut table = Table::new(&[
+            ("ACQUIRE AND RELEASE", Left),
+            ("ALONE-P50", Right),
+            ("ALONE-P99", Right),
+            ("LOAD-P50", Right),
+            ("LOAD-P99", Right),
+            ("PER-SECOND", Right),
+        ]);
+        let Workloads { each_name_once, names_move, names_stay } = &self.workloads;
+        let rows = [("each name once", each_name_once), ("names move", names_move), ("names stay", names_stay)];
+        for (name, Measured { per_s, under_load_us: load, one_at_a_time_us: alone }) in rows {
+            let figures = [alone.p50, alone.p99, load.p50, load.p99, *per_s].map(number);
+            table.row([name.to_owned()].into_iter().chain(figures));
+        }
+        let (clients, tasks) = (self.clients, self.tasks);
+        let legend = format!("times in us; alone: one at a time; load: {clients} sessions with {tasks} tasks each");
+        table.render(layout) + &layout.wrap(&legend)
+    }
+}
+
+fn number(figure: f64) -> String {
+    if figure >= 1000.0 { format!("{figure:.0}") } else { format!("{figure:.1}") }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::table::Layout;
 
     #[test]
     fn the_table_has_a_line_for_each_figure() {
+        let latency = |p50, p99| Latency { p50, p99, count: 1 };
+        let measured =
+            |per_s| Measured { per_s, under_load_us: latency(3000.0, 4000.0), one_at_a_time_us: latency(0.12, 2.0) };
         let mut figures = Figures {
             cached_ns: 81.25,
             uncached_us: Latency { p50: 210.0, p99: 900.0, count: 9000 },
@@ -306,10 +369,19 @@ mod tests {
             clients: 8,
             in_flight: 64,
             duration_ms: 2000,
+            tasks: 16,
+            workloads: Workloads {
+                each_name_once: measured(5.0),
+                names_move: measured(6.0),
+                names_stay: measured(7.0),
+            },
         };
         assert_eq!(figures.table().render(Layout::default()).lines().count(), 6);
         figures.fail_over_gap_ms = Some(640.0);
         let text = figures.table().render(Layout::default());
         assert!(text.contains("123457  /s") && text.ends_with("640.0  ms\n"), "{text}");
+        let text = figures.workloads_text(Layout::default());
+        let line = text.lines().nth(2).expect("the second workload").split_whitespace().collect::<Vec<_>>();
+        assert_eq!(line, ["names", "move", "0.1", "2.0", "3000", "4000", "6.0"]);
     }
 }

@@ -397,6 +397,9 @@ pub(crate) struct Bench {
     /// Locks that each session acquires at once
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) in_flight: u16,
+    /// Tasks of each session that acquire and release, in the workloads
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) tasks: u16,
     /// Start of the names of its locks
     #[arg(long, value_name = "TEXT", default_value = "bench", value_parser = bench_prefix)]
     pub(crate) prefix: LockName,

@@ -211,6 +211,14 @@ Each measurement takes --duration:
   hand-over   pass one lock between --clients sessions
   fail-over   with --kill-primary: longest time in which no lock is granted
 
+The workloads acquire and release with the default settings of a client. Each
+runs under load, with --tasks in each of --clients sessions, and one at a time:
+  each name once  every acquire has a new name
+  names move      all sessions choose among the same 2,000 names
+  names stay      95 % of the acquires use 250 names of their own session
+A latency includes the call that releases, which does not wait for the cluster.
+
+With the default options, the benchmark takes about 30 s.
 The names of all locks start with --prefix. All are released at the end.
 
 Examples:

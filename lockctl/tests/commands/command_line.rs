@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use lock_client::Mode;
@@ -304,23 +303,6 @@ fn sessions_are_listed_with_what_they_hold_and_wait_for() {
     let (_, stdout, _) = output(&endpoints(&cluster), &["sessions"]);
     assert!(stdout.starts_with("SESSION  CLIENT") && stdout.lines().count() == 2, "{stdout}");
     drop((first, second));
-}
-
-#[test]
-fn the_benchmark_prints_each_figure() {
-    let cluster = Cluster::start(1);
-    let arguments = ["bench", "--duration", "200ms", "--clients", "3", "--in-flight", "4", "--json"];
-    let (exit, stdout, stderr) = output(&endpoints(&cluster), &arguments);
-    assert_eq!(exit, 0, "{stderr}");
-    let figures: Value = serde_json::from_str(&stdout).expect("JSON");
-    for figure in ["/cached_ns", "/uncached_us/p50", "/uncached_us/p99", "/uncached_per_s", "/hand_overs_per_s"] {
-        assert!(
-            figures.pointer(figure).and_then(Value::as_f64).is_some_and(|figure| figure > 0.0),
-            "{figure}: {stdout}"
-        );
-    }
-    assert_eq!(figures["fail_over_gap_ms"], Value::Null);
-    assert_eq!(cluster.control.closes.load(Ordering::SeqCst), 3, "all locks are given back");
 }
 
 #[test]

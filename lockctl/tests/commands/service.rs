@@ -93,3 +93,26 @@ fn without_variables_the_holder_has_the_name_from_the_user_database() {
     let listed = String::from_utf8_lossy(&listed);
     assert!(listed.contains(&format!(" {user}@")), "{listed}");
 }
+
+#[test]
+fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
+    let server = Server::start();
+    let client = server.connect();
+    let arguments = ["bench", "--duration", "40ms", "--clients", "3", "--in-flight", "4", "--tasks", "2", "--json"];
+    let (exit, stdout, stderr) = output(&server.endpoint, &arguments);
+    assert_eq!(exit, 0, "{stderr}");
+    let figures: Value = serde_json::from_str(&stdout).expect("JSON");
+    let figure = |path: &str| figures.pointer(path).and_then(Value::as_f64).unwrap_or_default();
+    for path in ["/cached_ns", "/uncached_us/p50", "/uncached_us/p99", "/uncached_per_s", "/hand_overs_per_s"] {
+        assert!(figure(path) > 0.0, "{path}: {stdout}");
+    }
+    for workload in ["each_name_once", "names_move", "names_stay"] {
+        assert!(figure(&format!("/workloads/{workload}/per_s")) > 0.0, "{workload}: {stdout}");
+        for latency in ["under_load_us", "one_at_a_time_us"] {
+            let [p50, p99] = ["p50", "p99"].map(|key| figure(&format!("/workloads/{workload}/{latency}/{key}")));
+            assert!(0.0 < p50 && p50 <= p99, "{workload}: {stdout}");
+        }
+    }
+    assert_eq!(figures["fail_over_gap_ms"], Value::Null);
+    assert_eq!(client.locks("").expect("an answer"), []);
+}

@@ -1,0 +1,66 @@
+//! Percentiles of measured times.
+
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+use serde::Serialize;
+
+use crate::output::failure::Failure;
+
+/// Longer times are recorded as this one.
+const LATENCY_MAX_NS: u64 = 60_000_000_000;
+
+/// Percentiles in µs, and the number of measured times.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(super) struct Latency {
+    pub(super) p50: f64,
+    pub(super) p99: f64,
+    pub(super) count: u64,
+}
+
+/// Measured times in ns.
+pub(super) struct Latencies(Histogram<u64>);
+
+impl Latencies {
+    pub(super) fn new() -> Result<Self, Failure> {
+        Histogram::new_with_max(LATENCY_MAX_NS, 3).map(Latencies).map_err(no_histogram)
+    }
+
+    pub(super) fn merged(parts: &[Latencies]) -> Result<Self, Failure> {
+        let mut all = Latencies::new()?;
+        parts.iter().try_for_each(|part| all.0.add(&part.0)).map_err(no_histogram)?;
+        Ok(all)
+    }
+
+    pub(super) fn record(&mut self, time: Duration) {
+        self.0.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn summary(&self) -> Latency {
+        // Two decimal places, because a cached acquire takes about 0.1 µs.
+        let us = |quantile| (self.0.value_at_quantile(quantile) as f64 / 10.0).round() / 100.0;
+        Latency { p50: us(0.5), p99: us(0.99), count: self.0.len() }
+    }
+}
+
+fn no_histogram(error: impl std::fmt::Display) -> Failure {
+    Failure::system(format!("no histogram: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_percentiles_of_several_clients_are_those_of_all_their_times() {
+        let [mut fast, mut slow] = [(); 2].map(|()| Latencies::new().expect("valid limits"));
+        (0..90).for_each(|_| fast.record(Duration::from_nanos(120)));
+        (0..10).for_each(|_| slow.record(Duration::from_micros(2)));
+        let all = Latencies::merged(&[fast, slow]).expect("the same limits");
+        assert_eq!(all.summary(), Latency { p50: 0.12, p99: 2.0, count: 100 });
+    }
+}

@@ -1,0 +1,109 @@
+//! Workloads of applications: each use of a lock is an acquire and a release.
+//!
+//! The clients have the default settings, so they decide themselves which locks they cache. Each
+//! workload gets new clients, which have learned nothing from the previous one.
+
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use lock_client::{LockClient, Mode};
+use serde::Serialize;
+
+use crate::commands::bench::latency::{Latencies, Latency};
+use crate::commands::bench::{Names, on_threads, rounded};
+use crate::options::arguments::Bench;
+use crate::output::failure::Failure;
+
+/// Names that all clients use.
+const MOVING_NAMES: usize = 2000;
+/// Names that only one client uses, for each client.
+const OWN_NAMES: usize = 250;
+/// Share of the acquires of [`Workload::NamesStay`] that use one of the client's own names.
+const OWN_SHARE: f64 = 0.95;
+
+/// What the clients acquire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Workload {
+    /// A name that was never used.
+    EachNameOnce,
+    /// A random one of the names that all clients use.
+    NamesMove,
+    /// Usually a random one of the client's own names, otherwise as for `NamesMove`.
+    NamesStay,
+}
+
+/// The figures of one workload. A latency is the time of an acquire and the call that releases.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(super) struct Measured {
+    /// Acquires per second of all tasks of all clients.
+    pub(super) per_s: f64,
+    /// Latency at that rate.
+    pub(super) under_load_us: Latency,
+    /// Latency while the clients take turns.
+    pub(super) one_at_a_time_us: Latency,
+}
+
+impl Workload {
+    pub(super) async fn measure(self, options: &Bench, clients: &[LockClient]) -> Result<Measured, Failure> {
+        let run = Run { workload: self, names: Names::new(options, clients), clients };
+        // In this time the clients learn which locks are worth caching.
+        run.under_load(options.tasks, options.duration / 2)?;
+        let (per_s, under_load_us) = run.under_load(options.tasks, options.duration)?;
+        Ok(Measured { per_s, under_load_us, one_at_a_time_us: run.one_at_a_time(options.duration).await? })
+    }
+}
+
+struct Run<'a> {
+    workload: Workload,
+    names: Names,
+    clients: &'a [LockClient],
+}
+
+impl Run<'_> {
+    /// Returns the acquires per second and their latency.
+    fn under_load(&self, tasks: u16, duration: Duration) -> Result<(f64, Latency), Failure> {
+        let begun = Instant::now();
+        let of_clients = on_threads(self.clients, async |client| {
+            let latencies = RefCell::new(Latencies::new()?);
+            let task = async || loop {
+                let taken = self.use_once(client).await?;
+                latencies.borrow_mut().record(taken);
+                if begun.elapsed() >= duration {
+                    return Ok::<_, Failure>(());
+                }
+            };
+            try_join_all((0..tasks).map(|_| task())).await?;
+            Ok(latencies.into_inner())
+        })?;
+        let seconds = begun.elapsed().as_secs_f64();
+        let latency = Latencies::merged(&of_clients)?.summary();
+        Ok((rounded(latency.count as f64 / seconds), latency))
+    }
+
+    async fn one_at_a_time(&self, duration: Duration) -> Result<Latency, Failure> {
+        let (mut latencies, begun) = (Latencies::new()?, Instant::now());
+        for client in self.clients.iter().cycle() {
+            latencies.record(self.use_once(client).await?);
+            if begun.elapsed() >= duration {
+                break;
+            }
+        }
+        Ok(latencies.summary())
+    }
+
+    /// Acquires and releases once. Returns the time taken.
+    async fn use_once(&self, client: &LockClient) -> Result<Duration, Failure> {
+        let stem = &self.names.stem;
+        let name = match self.workload {
+            Workload::EachNameOnce => self.names.new_name(),
+            Workload::NamesStay if rand::random_bool(OWN_SHARE) => {
+                format!("{stem}/of-{}/{}", client.session(), rand::random_range(0..OWN_NAMES))
+            }
+            Workload::NamesMove | Workload::NamesStay => format!("{stem}/all/{}", rand::random_range(0..MOVING_NAMES)),
+        };
+        let asked = Instant::now();
+        drop(client.acquire(name, Mode::Exclusive).await?);
+        Ok(asked.elapsed())
+    }
+}
