@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lock_client::Mode;
+use lock_client::{Mode, blocking};
 use serde_json::Value;
 
 use crate::fake::Cluster;
@@ -116,7 +116,10 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
 #[test]
 fn a_lock_is_taken_from_its_holder_with_its_token_and_not_with_another() {
     let cluster = Cluster::start(1);
-    let (_client, guard) = held_elsewhere(&cluster, "orders");
+    // The holder learns of the loss with its next keep-alive, which a short lease brings sooner.
+    let builder = blocking::LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
+    let client = blocking::LockClient::connect(builder).expect("a session");
+    let guard = client.acquire("orders", Mode::Exclusive).expect("it is free");
     let (endpoints, token) = (endpoints(&cluster), guard.token().0);
     let other = (token + 1).to_string();
     let (exit, stdout, stderr) = output(&endpoints, &["force-release", "orders", "--token", &other]);

@@ -51,6 +51,18 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
+/// Checks cases that mostly wait, several at a time.
+pub(crate) fn in_parallel<T: Copy + Send>(cases: &[T], check: impl Fn(T) + Sync) {
+    let check = &check;
+    for cases in cases.chunks(7) {
+        std::thread::scope(|scope| {
+            for &case in cases {
+                scope.spawn(move || check(case));
+            }
+        });
+    }
+}
+
 /// The lines that a child writes.
 pub(crate) struct Lines(Receiver<String>);
 

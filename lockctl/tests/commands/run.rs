@@ -15,7 +15,7 @@ use rustix_libc_wrappers::process::SignalExt;
 use crate::fake::Cluster;
 use crate::program;
 use crate::program::{
-    Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, lockctl, output, pid_in, runs, signal, until,
+    Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, in_parallel, lockctl, output, pid_in, runs, signal, until,
 };
 
 /// Variable with the arguments of a `lockctl` to which the kernel gives orphans.
@@ -459,7 +459,7 @@ fn a_try_gets_a_free_lock_on_a_slow_link() {
 
 #[test]
 fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
-    for how in [&["--try"][..], &["--wait", "300ms"]] {
+    in_parallel(&[&["--try"][..], &["--wait", "300ms"]], |how| {
         let cluster = Cluster::start(1);
         // Each answer takes an hour, which is longer than the test waits.
         cluster.control.way_ms.store(3_600_000, Ordering::SeqCst);
@@ -467,7 +467,7 @@ fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
         let arguments = [&["run"], how, &["l", "--", "true"]].concat();
         let (exit, _, stderr) = output(&endpoints(&cluster), &arguments);
         assert!(exit == 69 && stderr.contains("no answer within"), "{exit} {stderr}");
-    }
+    });
 }
 
 #[test]
@@ -540,7 +540,7 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     let said = Lines::of(child.stderr.take());
     let line = said.next().expect("a line");
     assert!(line.contains("do not end on SIGKILL") && runs(pid), "{line}");
-    let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "2s", "l", "--", "true"]);
+    let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1100ms", "l", "--", "true"]);
     assert_eq!(exit, 75, "no other client gets it meanwhile: {stderr}");
     fs::remove_file(path.join("pid")).expect("it is there");
     assert_eq!(exit_of(&mut child), Some(3));

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::fake::Cluster;
 use crate::program;
-use crate::program::{endpoints, exit_of, held_elsewhere, output, pid_in, signal, until};
+use crate::program::{endpoints, exit_of, held_elsewhere, in_parallel, output, pid_in, signal, until};
 
 /// A script that calls `lockctl`, in a directory of its own.
 fn script(cluster: &Cluster, dir: &TempDir, text: &str) -> Command {
@@ -147,7 +147,7 @@ fn calls_through_shells(cluster: &Cluster, dir: &TempDir, acquire: &str, release
 
 #[test]
 fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_the_shell() {
-    for (acquire, release) in [
+    let cases = [
         ("sh -c 'lockctl acquire l'", "sh -c 'lockctl release l'"),
         ("sh -c 'lockctl acquire l > token'", "lockctl release l"),
         ("sh -c 'lockctl acquire l && echo locked'", "sh -c 'lockctl release l; echo released'"),
@@ -168,7 +168,8 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
         ("echo 'lockctl acquire l' > step; sh < step", "echo 'lockctl release l' > step; sh < step"),
         ("echo 'lockctl $1 l' > step; bash -s acquire < step", "lockctl release l"),
         ("printf '# f\\374r\\nlockctl acquire l' > latin.sh; sh ./latin.sh", "lockctl release l"),
-    ] {
+    ];
+    in_parallel(&cases, |(acquire, release)| {
         let (cluster, dir) = (Cluster::start(1), directory());
         let mut caller = calls_through_shells(&cluster, &dir, acquire, release);
         pid_in(&dir.path().join("ready"));
@@ -178,14 +179,14 @@ fn a_lock_that_a_shell_acquired_with_its_last_command_is_held_for_the_caller_of_
         fs::remove_file(dir.path().join("ready")).expect("it is there");
         assert_eq!(exit_of(&mut caller), Some(0), "{release}");
         assert_eq!(cluster.control.holders("l"), 0, "{release}");
-    }
+    });
 }
 
 #[test]
 fn a_lock_follows_the_rule_or_lockctl_warns() {
     let (outlives, ends) =
         (Some("the lock outlives the calling script"), Some("the lock ends with the calling script"));
-    for (job, is_held_after, warning) in [
+    let cases = [
         ("lockctl acquire l; ./work.sh", false, None),
         ("lockctl acquire l; ./acquire-data.sh", false, None),
         ("./work.sh; lockctl acquire --name \"$(uname)\" l || exit", true, None),
@@ -197,7 +198,8 @@ fn a_lock_follows_the_rule_or_lockctl_warns() {
         ("lockctl $(echo acq)uire l", false, ends),
         ("lockctl acquire --pid $$ l; echo 1 >> counter", false, None),
         ("lockctl acquire --pid $PPID l; set +x", true, None),
-    ] {
+    ];
+    in_parallel(&cases, |(job, is_held_after, warning)| {
         let (cluster, dir) = (Cluster::start(1), directory());
         fs::write(dir.path().join("job.sh"), job).expect("written");
         let start = "ln -s /bin/true work.sh; ln -s work.sh acquire-data.sh; sh job.sh > /dev/null 2> said";
@@ -213,7 +215,7 @@ fn a_lock_follows_the_rule_or_lockctl_warns() {
         until(job, || cluster.control.holders("l") == usize::from(is_held_after));
         fs::remove_file(dir.path().join("ready")).expect("it is there");
         assert_eq!(exit_of(&mut caller), Some(0));
-    }
+    });
 }
 
 #[test]
