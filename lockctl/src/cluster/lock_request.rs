@@ -14,7 +14,8 @@ use lock_client::{AcquireError, LockClient, LockGuard, LockName, LockValue, Mode
 
 use crate::cluster::session::{close, connect};
 use crate::cluster::waiting::Waiting;
-use crate::options::arguments::{Common, LockOptions};
+use crate::options::arguments::Common;
+use crate::options::locking::LockOptions;
 use crate::output::failure::Failure;
 
 /// How long to wait for the locks.

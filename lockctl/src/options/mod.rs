@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 mod file;
 mod help;
+pub(crate) mod locking;
 pub(crate) mod serve;
 pub(crate) mod usage;
 pub(crate) mod values;

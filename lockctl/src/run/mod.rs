@@ -15,7 +15,8 @@ use lock_client::{LOCK_SET_MAX, LockName, LockSetError};
 use serde::Serialize;
 
 use crate::cluster::lock_request::{HeldLocks, LockRequest, acquire};
-use crate::options::arguments::{Common, Run};
+use crate::options::arguments::Common;
+use crate::options::locking::Run;
 use crate::output::failure::Failure;
 use crate::output::messages;
 use crate::output::say;

@@ -1,0 +1,138 @@
+//! The options of `lockctl run` and `lockctl acquire`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use lock_client::input::find_character;
+use lock_client::{LockName, LockValue};
+use rustix::process::Pid;
+
+use crate::options::values::{duration, lease, lock_name, lock_value, process};
+
+/// Mode, wait and lease of `run` and `acquire`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LockOptions {
+    /// Share the lock with other shared holders
+    #[arg(long)]
+    pub(crate) shared: bool,
+    /// Wait at most this long, such as 500ms, 30s or 5m, then exit with status 75
+    /// [default: no limit]
+    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
+    pub(crate) wait: Option<Duration>,
+    /// Do not wait: exit with status 75 if the lock is in use
+    #[arg(long = "try", conflicts_with = "wait")]
+    pub(crate) try_only: bool,
+    /// How long the cluster keeps the lock if it does not hear from this client
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = lease)]
+    pub(crate) lease: Duration,
+    /// Publish this text with the lock, at most 1024 bytes. 'lockctl watch' shows it
+    #[arg(long, value_name = "TEXT", value_parser = lock_value)]
+    pub(crate) value: Option<LockValue>,
+}
+
+/// `lockctl acquire`.
+#[derive(Debug, Args)]
+pub(crate) struct Acquire {
+    #[command(flatten)]
+    pub(crate) how: LockOptions,
+    /// Hold the lock until this process ends [default: the calling script]
+    #[arg(long, value_name = "PID", value_parser = process)]
+    pub(crate) pid: Option<Pid>,
+    /// Name of the lock
+    #[arg(value_parser = lock_name)]
+    pub(crate) name: LockName,
+}
+
+/// `lockctl run`.
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) how: LockOptions,
+    /// Time between SIGTERM and SIGKILL [default: a fifth of the lease]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) grace: Option<Duration>,
+    /// Names of the locks
+    #[arg(value_name = "NAME", value_parser = lock_name)]
+    pub(crate) names: Vec<LockName>,
+    /// The command and its arguments
+    #[arg(required = true, last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+impl Run {
+    /// Accepts `run -- NAME... -- COMMAND`, the form for names that start with a dash. The parser
+    /// puts all these words into `command`. Returns an error message if the names or the command
+    /// are missing.
+    pub(crate) fn complete(&mut self) -> Result<(), String> {
+        if !self.names.is_empty() {
+            return Ok(());
+        }
+        let Some(end) = self.command.iter().position(|word| word == "--").filter(|end| *end > 0) else {
+            return Err("the name of the lock is missing: lockctl run NAME -- COMMAND".to_owned());
+        };
+        let names = self.command.drain(..=end).take(end);
+        self.names = names.map(|name| lock_name(&name.to_string_lossy())).collect::<Result<_, _>>()?;
+        match self.command.is_empty() {
+            true => Err("the command is missing: lockctl run -- NAME -- COMMAND".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns a warning if a text editor has replaced the dash of an option, as in `–try`. The
+    /// parser treats such a word as one more lock name.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let is_dash = |character| matches!(character, '\u{2010}'..='\u{2015}' | '\u{2212}');
+        let name = self.names.iter().map(LockName::as_str).find(|name| name.starts_with(is_dash))?;
+        let dash = find_character(name, is_dash)?;
+        Some(format!("'{name}' is the name of a lock and not an option, because it has {dash} instead of '-'"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::options::arguments::{Action, Arguments};
+
+    fn parsed(line: &[&str]) -> Arguments {
+        Arguments::try_parse_from(line).expect("a valid command line")
+    }
+
+    #[test]
+    fn what_follows_the_two_dashes_is_the_command_with_all_its_flags() {
+        let line = ["lockctl", "run", "--shared", "a", "b", "--wait", "2s", "--", "cmd", "--json", "--", "x"];
+        let Action::Run(mut run) = parsed(&line).action else { panic!("run") };
+        assert_eq!(run.complete(), Ok(()));
+        assert_eq!(run.names.iter().map(LockName::as_str).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(run.command, ["cmd", "--json", "--", "x"]);
+        let how = run.how;
+        assert!(how.shared && how.wait == Some(Duration::from_secs(2)) && how.lease == Duration::from_secs(15));
+    }
+
+    #[test]
+    fn an_option_with_a_typographic_dash_causes_a_warning() {
+        for (word, warning) in [("\u{2013}-try", Some("has '\u{2013}' (U+2013)")), ("a\u{2013}b", None), ("a-b", None)]
+        {
+            let Action::Run(run) = parsed(&["lockctl", "run", "a", word, "--", "true"]).action else { panic!("run") };
+            let found = run.warning();
+            assert_eq!(found.is_some(), warning.is_some(), "{found:?}");
+            assert!(found.unwrap_or_default().contains(warning.unwrap_or_default()));
+        }
+    }
+
+    #[test]
+    fn names_that_start_with_a_dash_stand_between_two_pairs_of_dashes() {
+        let run = |line: &[&str]| {
+            let Action::Run(mut run) = parsed(&[&["lockctl", "run"], line].concat()).action else { panic!("run") };
+            run.complete().map(|()| (run.names.iter().map(ToString::to_string).collect::<Vec<_>>(), run.command))
+        };
+        let expected = (vec!["-x".to_owned(), "b".to_owned()], vec!["cmd".into(), "--".into(), "y".into()]);
+        assert_eq!(run(&["--", "-x", "b", "--", "cmd", "--", "y"]), Ok(expected));
+        for line in [&["--", "./job.sh"][..], &["--", "--", "job"]] {
+            assert!(run(line).expect_err("no name").contains("name of the lock is missing"));
+        }
+        assert!(run(&["--", "-x", "--"]).expect_err("no command").contains("command is missing"));
+    }
+}
