@@ -62,7 +62,7 @@ impl Client {
         sessions
     }
 
-    /// Opens a session if there is none.
+    /// Opens a session unless one is open.
     pub fn connect(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let sessions = self.sessions();
         async move { sessions.open().await.map(drop) }

@@ -53,7 +53,7 @@ impl Sessions {
         }
     }
 
-    /// Returns the current session, and opens one if there is none.
+    /// Returns the open session, or opens a new one.
     pub(crate) async fn open(&self) -> Result<LockClient, Error> {
         let attempt = {
             let mut stage = self.stage.lock();

@@ -116,7 +116,7 @@ class AsyncLock(_Awaiting):
 
     @property
     def held(self) -> AsyncHeld | None:
-        """The use that `release` would end, with its token. None if there is none."""
+        """The use that `release` would end, or None if the lock is not held."""
         held: AsyncHeld | None = self._held(current_owner())
         return held
 

@@ -159,7 +159,7 @@ class Lock(_Blocking):
 
     @property
     def held(self) -> Held | None:
-        """The use that `release` would end, with its token. None if there is none."""
+        """The use that `release` would end, or None if the lock is not held."""
         held: Held | None = self._held(threading.get_ident())
         return held
 
