@@ -2,34 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use lock_client::{AcquireError, CloseError, LockClient, LockGuard, LockName, Mode, WatchedLock};
+use lock_client::{CloseError, LockClient, LockGuard, LockName, Mode, WatchedLock};
 
 use crate::sessions::Sessions;
-use crate::{Error, ErrorKind, Held, Mutex, ProcessLocal, Revocations, Settings, Watch};
-
-/// What a program asks for.
-#[derive(Clone, Debug)]
-pub struct Request {
-    /// At least one lock. Several locks are acquired in one step.
-    pub locks: Vec<(LockName, Mode)>,
-    /// Whether the session keeps the locks cached after their use.
-    pub cache: bool,
-    /// Longest use of the locks.
-    pub max_hold: Option<Duration>,
-}
-
-/// How long an acquire waits for a lock that is in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// Until the lock is granted.
-    Unlimited,
-    /// At most this time, including the search for a primary.
-    AtMost(Duration),
-    /// Only until it is known that the lock is in use. This is possible for a single lock only.
-    Try,
-}
+use crate::{Error, ErrorKind, Held, Mutex, ProcessLocal, Request, Revocations, Settings, Wait, Watch};
 
 /// A client. The other language must not fork while it is inside a method of this type.
 pub struct Client {
@@ -83,26 +61,13 @@ impl Client {
     pub fn acquire(&self, request: Request, wait: Wait) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
         let (sessions, started) = (self.sessions(), Instant::now());
         async move {
-            loop {
-                let session = match wait {
-                    Wait::AtMost(limit) => open_within(&sessions, limit, started).await?,
-                    Wait::Unlimited | Wait::Try => sessions.open().await?,
-                };
-                match acquire(&session, &request.locks, wait, started).await {
-                    Ok(Some(guards)) => {
-                        return guards.into_iter().map(|guard| hold(&sessions, &session, guard, &request)).collect();
-                    }
-                    Ok(None) => return Err(Error::new(ErrorKind::Timeout, "the lock is in use")),
-                    Err(AcquireError::SessionLost | AcquireError::Closed) => {
-                        sessions.check_not_closed()?;
-                        sessions.forget(&session);
-                    }
-                    Err(error @ AcquireError::Timeout { .. }) if wait == Wait::Try => {
-                        return Err(Error::new(ErrorKind::Unavailable, error));
-                    }
-                    Err(error) => return Err(error.into()),
-                }
-            }
+            let (sessions, request) = (&sessions, &request);
+            let attempt = |session: LockClient| async move {
+                let guards = acquire(&session, &request.locks, wait, started).await?;
+                let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
+                guards.into_iter().map(|guard| hold(sessions, &session, guard, request)).collect()
+            };
+            sessions.call_within(wait, started, attempt).await.map_err(|error| request.named(error))
         }
     }
 
@@ -170,39 +135,30 @@ async fn close(session: Option<&LockClient>) -> Result<(), CloseError> {
     session.close().await.or_else(|error| if error == CloseError::SessionLost { Ok(()) } else { Err(error) })
 }
 
-async fn open_within(sessions: &Sessions, limit: Duration, started: Instant) -> Result<LockClient, Error> {
-    if let Some(session) = sessions.with_open(|session| Some(session.clone())) {
-        return Ok(session);
-    }
-    let opened = sessions.timer()?.within(limit.saturating_sub(started.elapsed()), sessions.open()).await;
-    opened.ok_or(AcquireError::Timeout { waited: limit, reason: "no primary has opened a session yet" })?
-}
-
 /// Returns `None` if a try found the lock in use.
 async fn acquire(
     session: &LockClient,
     locks: &[(LockName, Mode)],
     wait: Wait,
     started: Instant,
-) -> Result<Option<Vec<LockGuard>>, AcquireError> {
+) -> Result<Option<Vec<LockGuard>>, Error> {
     let locks: Vec<_> = locks.iter().map(|(name, mode)| (name.as_str(), *mode)).collect();
+    let one = |guard| vec![guard];
     let acquired = match (locks.as_slice(), wait) {
-        ([(name, mode)], Wait::Try) => {
-            return Ok(session.try_acquire_fast(name, *mode).await?.map(|guard| vec![guard]));
-        }
-        ([(name, mode)], Wait::Unlimited) => session.acquire(name, *mode).await.map(|guard| vec![guard]),
+        ([(name, mode)], Wait::Try) => session.try_acquire_fast(name, *mode).await.map(|guard| guard.map(one)),
+        ([(name, mode)], Wait::Unlimited) => session.acquire(name, *mode).await.map(one).map(Some),
         ([(name, mode)], Wait::AtMost(limit)) => {
-            let left = limit.saturating_sub(started.elapsed());
-            session.acquire_timeout(name, *mode, left).await.map(|guard| vec![guard])
+            session.acquire_timeout(name, *mode, limit.saturating_sub(started.elapsed())).await.map(one).map(Some)
         }
-        (_, Wait::Unlimited) => session.acquire_all(&locks).await,
-        (_, Wait::AtMost(limit)) => session.acquire_all_timeout(&locks, limit.saturating_sub(started.elapsed())).await,
-        (_, Wait::Try) => unreachable!("a library tries only single locks"),
+        (_, Wait::Unlimited) => session.acquire_all(&locks).await.map(Some),
+        (_, Wait::AtMost(limit)) => {
+            session.acquire_all_timeout(&locks, limit.saturating_sub(started.elapsed())).await.map(Some)
+        }
+        (_, Wait::Try) => {
+            return Err(Error::invalid("several locks cannot be tried without waiting; use a timeout above 0"));
+        }
     };
-    acquired.map(Some).map_err(|error| match (error, wait) {
-        (AcquireError::Timeout { reason, .. }, Wait::AtMost(waited)) => AcquireError::Timeout { waited, reason },
-        (error, _) => error,
-    })
+    acquired.map_err(|error| wait.error(error))
 }
 
 fn hold(sessions: &Sessions, session: &LockClient, guard: LockGuard, request: &Request) -> Result<Held, Error> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use lock_client::{AcquireError, CloseError, ConnectError, PublishError, QueryError};
+use lock_client::{AcquireError, CloseError, ConnectError, LockName, PublishError, QueryError};
 
 /// What the caller can do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,11 @@ impl Error {
     /// An argument or a variable is wrong.
     pub fn invalid(message: impl fmt::Display) -> Self {
         Error::new(ErrorKind::Invalid, message)
+    }
+
+    /// Begins the message with the name of a lock, semaphore or job.
+    pub(crate) fn about(self, name: &LockName) -> Self {
+        Error::new(self.kind, format!("'{name}': {self}"))
     }
 
     pub(crate) fn closed() -> Self {

@@ -1,15 +1,16 @@
 //! The sessions of one client in one process, one after the other.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use lock_client::LockClient;
+use lock_client::{AcquireError, LockClient};
 use tokio::sync::watch;
 
 use crate::revocations::RevokeHook;
 use crate::timer::Timer;
-use crate::{Error, ErrorKind, Mutex, Revocations, Settings};
+use crate::{Error, ErrorKind, Mutex, Revocations, Settings, Wait};
 
 /// One attempt to open a session. All callers that need a session meanwhile share its result.
 type Attempt = Shared<BoxFuture<'static, Result<LockClient, Error>>>;
@@ -103,13 +104,40 @@ impl Sessions {
     where
         F: Future<Output = Result<T, Error>>,
     {
+        self.call_within(Wait::Unlimited, Instant::now(), call).await
+    }
+
+    /// Like [`Sessions::call`], but a wait that began at `started` also limits the search for a primary.
+    pub(crate) async fn call_within<T, F>(
+        &self,
+        wait: Wait,
+        started: Instant,
+        call: impl Fn(LockClient) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
         loop {
-            let session = self.open().await?;
+            let session = match wait {
+                Wait::AtMost(limit) => self.open_within(limit, started).await?,
+                Wait::Unlimited | Wait::Try => self.open().await?,
+            };
             match call(session.clone()).await {
-                Err(error) if is_end_of_session(&error) => self.forget(&session),
+                Err(error) if is_end_of_session(&error) => {
+                    self.check_not_closed()?;
+                    self.forget(&session);
+                }
                 result => return result,
             }
         }
+    }
+
+    async fn open_within(&self, limit: Duration, started: Instant) -> Result<LockClient, Error> {
+        if let Some(session) = self.with_open(|session| Some(session.clone())) {
+            return Ok(session);
+        }
+        let opened = self.timer()?.within(limit.saturating_sub(started.elapsed()), self.open()).await;
+        opened.ok_or(AcquireError::Timeout { waited: limit, reason: "no primary has opened a session yet" })?
     }
 
     /// Lets the next call open a new session, unless another caller has done that already.

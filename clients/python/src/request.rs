@@ -1,12 +1,13 @@
 //! Acquiring and releasing.
 
+use futures::TryFutureExt;
 use lock_binding::{Mutex, Wait, duration};
 use lock_client::{LockName, Mode};
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
 use crate::client::Client;
-use crate::errors::{Deadlock, LockLost, NotHeld, exception, invalid};
+use crate::errors::{Deadlock, LockLost, NotHeld, exception};
 use crate::held::Held;
 use crate::holds::{Hold, Owner};
 use crate::operation::Operation;
@@ -42,8 +43,8 @@ impl Request {
         is_reentrant: bool,
     ) -> PyResult<Self> {
         let locks = match shared {
-            Some(shared) => vec![lock(names.extract()?, shared)?],
-            None => set(names.extract()?)?,
+            Some(shared) => vec![lock_binding::Request::lock(names.extract()?, shared).map_err(exception)?],
+            None => lock_binding::Request::set(&names.extract::<Vec<_>>()?).map_err(exception)?,
         };
         timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
         let max_hold = max_hold_s.map(|seconds| duration("max_hold", seconds)).transpose().map_err(exception)?;
@@ -73,18 +74,12 @@ impl Request {
 
     /// Starts an acquire. A timeout of 0 is a try. The result goes to `_record`.
     fn _begin(&self, timeout_s: Option<f64>, owner: Owner) -> PyResult<Operation> {
-        let wait = match timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)? {
-            None => self.check_no_deadlock(owner).map(|()| Wait::Unlimited)?,
-            Some(limit) if !limit.is_zero() => Wait::AtMost(limit),
-            Some(_) if self.request.locks.len() == 1 => Wait::Try,
-            Some(_) => return Err(invalid("several locks cannot be tried without waiting; use a timeout above 0")),
-        };
-        let names = self.listed();
-        let acquired = self.client.get().client.acquire(self.request.clone(), wait);
-        Ok(Operation::new(async move {
-            let named = |error: lock_binding::Error| lock_binding::Error::new(error.kind, format!("{names}: {error}"));
-            acquired.await.map(|locks| Granted(Mutex::new(locks))).map_err(named)
-        }))
+        let timeout = timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
+        if timeout.is_none() {
+            self.check_no_deadlock(owner)?;
+        }
+        let acquired = self.client.get().client.acquire(self.request.clone(), Wait::of(timeout));
+        Ok(Operation::new(acquired.map_ok(|locks| Granted(Mutex::new(locks)))))
     }
 
     /// Fills one empty object for each granted lock, and records the owner.
@@ -131,13 +126,6 @@ impl Request {
 impl Request {
     fn names(&self) -> impl Iterator<Item = &LockName> {
         self.request.locks.iter().map(|(name, _)| name)
-    }
-
-    fn listed(&self) -> String {
-        match self.request.locks.as_slice() {
-            [(first, _), rest @ ..] if !rest.is_empty() => format!("'{first}' and {} more", rest.len()),
-            _ => self.names().map(|name| format!("'{name}'")).collect(),
-        }
     }
 
     fn add(this: &Bound<'_, Self>, held: Py<Held>, owner: Owner, is_block: bool) -> PyResult<Py<Held>> {
@@ -193,19 +181,4 @@ impl Request {
 
 pub(crate) fn is_valid(hold: &Hold) -> bool {
     hold.held.get().get().is_ok_and(lock_binding::Held::is_valid)
-}
-
-fn lock(name: &str, shared: bool) -> PyResult<(LockName, Mode)> {
-    Ok((LockName::new(name).map_err(invalid)?, if shared { Mode::Shared } else { Mode::Exclusive }))
-}
-
-/// Orders the locks by name. A name that occurs twice keeps its stronger mode.
-fn set(names: Vec<(String, bool)>) -> PyResult<Vec<(LockName, Mode)>> {
-    let mut locks = names.iter().map(|(name, shared)| lock(name, *shared)).collect::<PyResult<Vec<_>>>()?;
-    locks.sort_by_key(|(name, mode)| (name.clone(), *mode == Mode::Shared));
-    locks.dedup_by(|later, earlier| later.0 == earlier.0);
-    match locks.len() {
-        1..=lock_client::LOCK_SET_MAX => Ok(locks),
-        count => Err(invalid(format!("a set has 1 to {} locks, not {count}", lock_client::LOCK_SET_MAX))),
-    }
 }
