@@ -5,6 +5,8 @@
 //! under any executor. No thread of this crate calls into the other language: the language takes
 //! [`Revocations`] from a queue.
 //!
+//! The tests of this crate are those of the libraries for Python and Node.
+//!
 //! # Invariants
 //!
 //! - B1: A forked child never uses or drops a value that a thread of its parent can lock.

@@ -46,6 +46,11 @@ def force(name):
     lockctl("force-release", "--now", f"--token={token}", name)
 
 
+def is_free(client, name):
+    state = client.inspect(name)
+    return not state.holders and not state.waiters
+
+
 def members(cluster):
     status = lockctl("--endpoints", ",".join(cluster.endpoints), "status", "--json")
     return json.loads(status)["members"]

@@ -1,0 +1,74 @@
+//! Runs the tests of the libraries for Python and Node, against the native modules that Cargo has
+//! just built. `cargo test -p lock-binding node_` selects one language.
+//!
+//! Under the names `lock-server` and `lockctl`, this program is those programs. Both libraries share
+//! it, because it takes long to link.
+
+use std::env::consts::{DLL_PREFIX, DLL_SUFFIX};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::sync::LazyLock;
+use std::{env, fs, io};
+
+use libtest_mimic::{Arguments, Completion, Failed};
+
+mod node;
+mod python;
+
+const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+/// The variable `PATH`, with this program as `lock-server` and `lockctl`.
+static PATH: LazyLock<OsString> = LazyLock::new(|| {
+    let bin = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
+    empty_folder(&bin).expect("a folder for the programs");
+    for name in ["lock-server", "lockctl"] {
+        fs::hard_link(this_program(), bin.join(name)).expect("a link to this program");
+    }
+    let inherited = env::var_os("PATH").unwrap_or_default();
+    env::join_paths([bin].into_iter().chain(env::split_paths(&inherited))).expect("no folder has a colon")
+});
+
+fn main() -> ExitCode {
+    match this_program().file_name().and_then(|name| name.to_str()) {
+        Some("lock-server") => lock_server::command_line(),
+        Some("lockctl") => lockctl::main(env::args_os()),
+        _ => libtest_mimic::run(&Arguments::from_args(), python::trials().chain(node::trials()).collect()).exit_code(),
+    }
+}
+
+fn this_program() -> PathBuf {
+    env::current_exe().expect("the path of this program")
+}
+
+fn native_module(name: &str) -> PathBuf {
+    this_program().with_file_name(format!("{DLL_PREFIX}{name}{DLL_SUFFIX}"))
+}
+
+/// The result of a suite whose tools are missing. CI must have them.
+fn skipped(reason: &str) -> Result<Completion, Failed> {
+    if env::var_os("CI").is_some() { Err(reason.into()) } else { Ok(Completion::ignored_with(reason)) }
+}
+
+fn run(command: &mut Command) -> Result<String, String> {
+    let output = command.output().map_err(|error| format!("{}: {error}", command.get_program().display()))?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err(format!("{command:?} failed:\n{text}")) }
+}
+
+fn empty_folder(folder: &Path) -> io::Result<()> {
+    drop(fs::remove_dir_all(folder));
+    fs::create_dir_all(folder)
+}
+
+/// Replaces the folder `to` by the files of `from`, without its subfolders.
+fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
+    empty_folder(to)?;
+    for file in fs::read_dir(from)? {
+        let file = file?;
+        if file.file_type()?.is_file() {
+            fs::copy(file.path(), to.join(file.file_name()))?;
+        }
+    }
+    Ok(())
+}

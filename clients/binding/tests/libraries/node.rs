@@ -1,0 +1,50 @@
+//! Runs the tests of the Node library with Node's own test runner. `NODE` selects the program.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+use std::{env, fs, io};
+
+use libtest_mimic::{Completion, Failed, Trial};
+
+use crate::{CHECKOUT, PATH, copy_files, native_module, run, skipped};
+
+const SUITES: [&str; 5] = ["processes", "cluster", "locks", "web-locks", "leaders"];
+
+/// A copy of the package with its native module and its tests, or why Node cannot run them.
+static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
+    let is_recent = "if (!require('events').addAbortListener || !''.isWellFormed) throw 'the library needs Node 20.5'";
+    run(node().args(["-e", is_recent]))?;
+    Ok(install().expect("the package is copied"))
+});
+
+pub(crate) fn trials() -> impl Iterator<Item = Trial> {
+    let name = |suite: &str| format!("node_{}", suite.replace('-', "_"));
+    SUITES.into_iter().map(move |suite| Trial::ignorable_test(name(suite), move || test(suite)))
+}
+
+fn node() -> Command {
+    Command::new(env::var_os("NODE").unwrap_or_else(|| "node".into()))
+}
+
+fn test(suite: &str) -> Result<Completion, Failed> {
+    let place = match &*PLACE {
+        Ok(place) => place,
+        Err(reason) => return skipped(reason),
+    };
+    let mut command = node();
+    command.args(["--test-reporter=spec", &format!("tests/{suite}.test.mjs")]);
+    let output = run(command.current_dir(place).env("PATH", &*PATH).env("CHECKOUT", CHECKOUT).env("NO_COLOR", "1"))?;
+    let totals = output.lines().filter_map(|line| line.strip_prefix("ℹ "));
+    println!("node_{suite}: {}", totals.collect::<Vec<_>>().join(", "));
+    Ok(Completion::Completed)
+}
+
+fn install() -> io::Result<PathBuf> {
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node");
+    for folder in ["", "lib", "tests"] {
+        copy_files(&Path::new(CHECKOUT).join("clients/node").join(folder), &place.join(folder))?;
+    }
+    fs::copy(native_module("plumeria_node"), place.join("plumeria.node"))?;
+    Ok(place)
+}

@@ -1,0 +1,81 @@
+//! Runs the tests of the Python library with pytest. `PYTHON` selects the interpreter, and
+//! `PYTEST_ADDOPTS` passes options to pytest.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+use std::{env, fs, io};
+
+use libtest_mimic::{Completion, Failed, Trial};
+use test_size::short_or_long;
+
+use crate::{CHECKOUT, PATH, copy_files, empty_folder, native_module, run, skipped};
+
+const SUITES: [&str; 5] = ["processes", "locks", "asyncio", "cluster", "leaders"];
+/// Suites that run the tests of other projects, or need large packages.
+const LONG_SUITES: [&str; 3] = ["tooz", "cpython", "servers"];
+
+/// Folder with the virtual environment and the package, or why it could not be made.
+static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(prepare);
+
+pub(crate) fn trials() -> impl Iterator<Item = Trial> {
+    let short = SUITES.map(|suite| Trial::ignorable_test(format!("python_{suite}"), move || pytest(suite)));
+    let skip: fn(&str) -> _ = |_| Ok(Completion::ignored_with("runs with PLUMERIA_LONG_TESTS=1"));
+    let run = short_or_long(skip, pytest);
+    let long = LONG_SUITES.map(|suite| Trial::ignorable_test(format!("python_long_{suite}"), move || run(suite)));
+    short.into_iter().chain(long)
+}
+
+fn package() -> PathBuf {
+    Path::new(CHECKOUT).join("clients/python")
+}
+
+fn pytest(suite: &str) -> Result<Completion, Failed> {
+    let place = match &*PLACE {
+        Ok(place) => place,
+        Err(reason) => return skipped(reason),
+    };
+    let mut command = Command::new(place.join("venv/bin/python"));
+    command.args(["-m", "pytest", "-q", "-rs", "-p", "no:cacheprovider"]);
+    command.arg(package().join(format!("tests/test_{suite}.py")));
+    // The working directory is not the source folder, whose package has no native module.
+    command.current_dir(place).env("PATH", &*PATH).env("PYTHONPATH", place.join("site"));
+    // Each test program would compile its imports again without a cache, and the checkout must stay clean.
+    command.env("PYTHONPYCACHEPREFIX", place.join("cache")).env_remove("PYTHONDONTWRITEBYTECODE");
+    let output = run(&mut command)?;
+    // These lines name the skipped tests, and count the others.
+    for line in output.lines().filter(|line| line.starts_with("SKIPPED")).chain(output.lines().last()) {
+        println!("python_{suite}: {line}");
+    }
+    Ok(Completion::Completed)
+}
+
+fn prepare() -> Result<PathBuf, String> {
+    let python = env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
+    let version = "import sys; assert sys.version_info >= (3, 10); print(sys.hexversion, end='')";
+    let version = run(Command::new(&python).args(["-c", version]))?;
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("python-{version}"));
+    let venv = place.join("venv");
+    if !venv.join("bin/pip").exists() {
+        run(Command::new(&python).args(["-m", "venv", "--clear"]).arg(&venv))?;
+    }
+    for list in short_or_long(&["requirements.txt"][..], &["requirements.txt", "requirements-long.txt"]) {
+        let (wanted, installed) = (package().join("tests").join(list), venv.join(list));
+        if fs::read(&installed).ok() != fs::read(&wanted).ok() {
+            run(Command::new(venv.join("bin/pip")).args(["install", "--no-compile", "-qr"]).arg(&wanted))?;
+            fs::copy(wanted, installed).expect("the list is copied");
+        }
+    }
+    install(&place.join("site")).expect("the package is copied");
+    Ok(place)
+}
+
+/// Lays the package out as pip would. A build by maturin would compile all dependencies again.
+fn install(site: &Path) -> io::Result<()> {
+    copy_files(&package().join("plumeria"), &site.join("plumeria"))?;
+    fs::copy(native_module("plumeria_native"), site.join("plumeria/_native.abi3.so"))?;
+    let info = site.join("plumeria-0.dist-info");
+    empty_folder(&info)?;
+    fs::write(info.join("METADATA"), "Name: plumeria\n")?;
+    fs::write(info.join("entry_points.txt"), "[tooz.backends]\nplumeria = plumeria.tooz_driver:Driver\n")
+}

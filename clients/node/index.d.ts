@@ -1,0 +1,272 @@
+/// <reference lib="esnext.disposable" />
+
+/**
+ * Opens a session with a Plumeria cluster. One client is enough for a thread. All times of this library are in ms.
+ *
+ * ```js
+ * const locks = await connect();
+ * await locks.request('orders/42', async (lock) => save(order, lock.token, { signal: lock.signal }));
+ * ```
+ *
+ * @throws {InvalidArgumentError} An option, a variable or a TLS file is wrong.
+ * @throws {UnavailableError} No primary answered within `connectTimeout`.
+ */
+export function connect(options?: ConnectOptions): Promise<Client>;
+
+export interface ConnectOptions {
+  /**
+   * Addresses of the members as `HOST:PORT` or `unix:PATH`, in an array or separated by commas. Default: the variable
+   * `LOCK_ENDPOINTS`, or the ports of `lock-server dev`.
+   */
+  endpoints?: string | readonly string[];
+  /** Name that operators see as the holder. Default: the script's name. */
+  name?: string;
+  /** Time for which the locks of a dead or unreachable client stay taken, from 500 ms to one hour. Default: 15,000. */
+  lease?: number;
+  /** Further time for which the exclusive locks of such a client stay closed. Default: 0. */
+  lockDelay?: number;
+  /** Longest search for a primary, also for each later session. Default: 10,000. */
+  connectTimeout?: number;
+  tls?: TlsOptions;
+  /**
+   * Writes out what a lock protects, before another client gets the lock. If it fails, the client keeps the lock, emits
+   * a warning and calls it again. It runs for one lock at a time and must not request locks.
+   */
+  onRevoke?: (revocation: Revocation) => unknown;
+  /** Aborts this call. It has no effect on the client afterwards. */
+  signal?: AbortSignal;
+}
+
+export interface TlsOptions {
+  /** Path of the client's certificate. Default: `LOCK_TLS_CERT`. */
+  cert?: string;
+  /** Path of the client's private key. Default: `LOCK_TLS_KEY`. */
+  key?: string;
+  /** Path of the CA of the members' certificates. Default: `LOCK_TLS_CA`. */
+  ca?: string;
+  /** Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`, or "plumeria". */
+  cluster?: string;
+}
+
+/**
+ * A client of the lock service. It opens a new session after a loss, and gives its locks back when it is closed or the
+ * program ends. It keeps the process alive only while a call waits or a callback runs.
+ */
+export interface Client extends AsyncDisposable {
+  /**
+   * Holds a lock until the callback's promise settles, and returns its result. A name has 1 to 255 bytes of UTF-8
+   * without control characters. Locks are not reentrant.
+   *
+   * @throws {LockLostError} The lock was lost before the callback ended. An error of the callback is the `cause`.
+   * @throws {LockTimeoutError} The `timeout` has passed.
+   */
+  request<T>(name: string, callback: Callback<Lock, T>): Promise<T>;
+  request<T>(name: string, options: LockOptions & Waits, callback: Callback<Lock, T>): Promise<T>;
+  request<T>(name: string, options: LockOptions, callback: Callback<Lock | null, T>): Promise<T>;
+
+  /** Like `request`, but the lock is held until its `release`, or the end of a `using` declaration. */
+  acquire(name: string, options?: LockOptions & Waits): Promise<Lock>;
+  acquire(name: string, options: LockOptions): Promise<Lock | null>;
+
+  /**
+   * Like `request`, for several exclusive locks that are acquired in one step. The client holds none of them while it
+   * waits, so their order cannot cause a deadlock.
+   */
+  requestAll<T>(names: readonly string[], callback: Callback<Map<string, Lock>, T>): Promise<T>;
+  requestAll<T>(names: readonly string[], options: SetOptions, callback: Callback<Map<string, Lock>, T>): Promise<T>;
+
+  /** Returns the holders and waiters of a lock, with the published values. */
+  inspect(name: string, options?: { signal?: AbortSignal }): Promise<LockState>;
+
+  /** Follows one lock, or with `prefix` all locks that begin with `name`. It goes on after the loss of a session. */
+  watch(name: string, options?: WatchOptions & { prefix?: false }): AsyncGenerator<WatchEvent<LockState>, void, void>;
+  watch(name: string, options: WatchOptions): AsyncGenerator<WatchEvent, void, void>;
+
+  /**
+   * Makes all held locks invalid, runs the revoke hook, and gives the locks back. It waits for holders that have read
+   * `validFor`, until their release or the end of that time. Other calls fail with `ClosedError`.
+   *
+   * @throws {UnavailableError} No primary confirmed it. The locks end with the lease.
+   * @throws {PlumeriaError} The hook did not succeed. You can call `close` again.
+   */
+  close(): Promise<void>;
+}
+
+export type Callback<H, T> = (held: H) => T | PromiseLike<T>;
+
+export type LockMode = 'exclusive' | 'shared';
+
+/** A request that waits never gives null. */
+type Waits = { ifAvailable?: false };
+
+export interface WaitOptions {
+  /** Ends the wait with the signal's reason. It has no effect once the callback has begun. */
+  signal?: AbortSignal;
+  /** Longest wait. With 0, the client waits only for the cluster's answer. Default: no limit. */
+  timeout?: number;
+  /** Time after which the grant becomes invalid and goes back, even if the event loop hangs. Default: no limit. */
+  maxHold?: number;
+}
+
+export interface LockOptions extends WaitOptions {
+  /** Default: exclusive. */
+  mode?: LockMode;
+  /** Gives null instead of waiting for a lock that is in use. It excludes `signal` and `timeout`. */
+  ifAvailable?: boolean;
+  /** With false, the client gives the lock back after this use, so that the next use has a greater token. */
+  cache?: boolean;
+  /** This option of Web Locks is not supported. */
+  steal?: false;
+}
+
+export interface SetOptions extends WaitOptions {
+  /** Further locks of the set, in shared mode. */
+  shared?: readonly string[];
+  /** See {@link LockOptions.cache}. */
+  cache?: boolean;
+}
+
+/** The use of a lock or permit, until it is released or lost. */
+export interface Held extends Disposable {
+  readonly name: string;
+  /** Fencing token of the grant. A later grant has a greater token. Users of one cached grant share its token. */
+  readonly token: number;
+  /** Whether it is still held. Once false, it stays false. It reads the clock, so it needs no turn of the event loop. */
+  readonly valid: boolean;
+  /** Whole ms for which it stays valid even if the lease is not renewed. 0 if it is invalid. */
+  readonly validFor: number;
+  /** Aborts with a `LockLostError` at a loss. A release does not abort it. */
+  readonly signal: AbortSignal;
+  /** Throws `LockLostError` unless it is valid. */
+  check(): void;
+  /** Resolves when it is lost or released. This wait keeps the process alive. */
+  lost(): Promise<void>;
+  /**
+   * Frees it for the next user. Further calls do nothing.
+   *
+   * @throws {LockLostError} It had become invalid. It counts as released.
+   */
+  release(): void;
+}
+
+export interface Lock extends Held {
+  readonly mode: LockMode;
+  /**
+   * Shows a text of at most 1 KiB to watchers, until the lock is released.
+   *
+   * @throws {LockLostError} The lock is invalid.
+   * @throws {UnavailableError} No primary answered. The value may have been published.
+   */
+  publish(value: string): Promise<void>;
+}
+
+/** A lock that the client is about to give up. */
+export interface Revocation {
+  readonly name: string;
+  readonly token: number;
+  /** Mode in which the client holds the lock. */
+  readonly mode: LockMode;
+  /** Whether the client keeps the lock in shared mode, so that cached data stays valid. */
+  readonly keepsShared: boolean;
+  /** Whole ms for which the hook may write. Read it before each write. 0 means that another client may get the lock. */
+  readonly validFor: number;
+}
+
+/** A client of the cluster. */
+export interface Party {
+  /** The `name` that it chose. */
+  readonly client: string;
+  readonly host: string;
+  readonly pid: number;
+}
+
+export interface Waiter extends Party {
+  readonly mode: LockMode;
+}
+
+/** A client that uses a lock or keeps it cached. */
+export interface Holder extends Waiter {
+  readonly token: number;
+  readonly value: string | null;
+}
+
+/** A lock with at most 1,000 holders and 1,000 waiters, each oldest first. */
+export interface LockState {
+  readonly name: string;
+  /** What the oldest holder has published. */
+  readonly value: string | null;
+  readonly holders: readonly Holder[];
+  readonly waiters: readonly Waiter[];
+}
+
+export interface WatchOptions {
+  /** Follows all locks whose names begin with the name. */
+  prefix?: boolean;
+  /** Ends the watch with the signal's reason. */
+  signal?: AbortSignal;
+}
+
+export interface WatchEvent<L = LockState | null> {
+  /**
+   * `state` comes first, and again if the watch has missed changes. `silent` means that no primary answers, so the state
+   * may be out of date until `resumed`. All other kinds are changes of one lock.
+   */
+  readonly kind:
+    | 'state'
+    | 'granted'
+    | 'downgraded'
+    | 'published'
+    | 'released'
+    | 'lost'
+    | 'waiting'
+    | 'left'
+    | 'silent'
+    | 'resumed';
+  /** The watched lock after this event. For a prefix it is the lock that has changed, or null if the event is no change. */
+  readonly lock: L;
+  /** The watched locks that have holders or waiters. The watch updates this map with each event. */
+  readonly locks: ReadonlyMap<string, LockState>;
+}
+
+/** Base class of the errors of this library. The message names the cause. */
+export class PlumeriaError extends Error {
+  /** `ERR_PLUMERIA`, followed by the class for a subclass, as in `ERR_PLUMERIA_LOCK_LOST`. */
+  readonly code: string;
+}
+
+/** The lock or permit was not granted within the timeout. */
+export class LockTimeoutError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_LOCK_TIMEOUT';
+}
+
+/** The lock or permit became invalid while it was in use. Another client may hold it. */
+export class LockLostError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_LOCK_LOST';
+}
+
+/** No primary answered. The call can be repeated. */
+export class UnavailableError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_UNAVAILABLE';
+}
+
+/** The cluster refused the session, or its access rules do not allow the call. */
+export class DeniedError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_DENIED';
+}
+
+/** A limit of the cluster or of the client is reached. */
+export class LimitReachedError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_LIMIT_REACHED';
+}
+
+/** The client is closed. */
+export class ClosedError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_CLOSED';
+}
+
+/** An argument, an environment variable or a TLS file is wrong. */
+export class InvalidArgumentError extends PlumeriaError {
+  readonly code: 'ERR_PLUMERIA_INVALID_ARGUMENT';
+}
+
+export {};

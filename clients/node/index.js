@@ -1,0 +1,26 @@
+'use strict';
+
+// Node finds the names for `import` by reading this file, so the exports must stay a literal list.
+const { connect } = require('./lib/client.js');
+const {
+  ClosedError,
+  DeniedError,
+  InvalidArgumentError,
+  LimitReachedError,
+  LockLostError,
+  LockTimeoutError,
+  PlumeriaError,
+  UnavailableError,
+} = require('./lib/errors.js');
+
+module.exports = {
+  connect,
+  ClosedError,
+  DeniedError,
+  InvalidArgumentError,
+  LimitReachedError,
+  LockLostError,
+  LockTimeoutError,
+  PlumeriaError,
+  UnavailableError,
+};

@@ -1,0 +1,81 @@
+// Checks the arguments of the program, so that each error names the wrong one.
+'use strict';
+
+const { inspect } = require('node:util');
+const { InvalidArgumentError } = require('./errors.js');
+
+/**
+ * What an argument must be, in words and as a test.
+ * @typedef {[expected: string, test: (value: unknown) => boolean]} Rule
+ */
+
+/**
+ * UTF-8 has no lone surrogates. Their replacement would turn different names into one.
+ * @param {unknown} value
+ */
+const isText = (value) => typeof value === 'string' && value.isWellFormed();
+/** @param {unknown} value */
+const isTexts = (value) => Array.isArray(value) && [...value].every(isText);
+
+/** @satisfies {Record<string, Rule>} */
+const RULES = {
+  text: ['a string without lone surrogates', isText],
+  texts: ['an array of strings', isTexts],
+  textOrTexts: ['a string or an array of strings', (value) => isText(value) || isTexts(value)],
+  flag: ['true or false', (value) => typeof value === 'boolean'],
+  time: ['a number of 0 or more ms', (value) => typeof value === 'number' && value >= 0],
+  count: ['a whole number from 1 to 4294967295', (value) => typeof value === 'number' && value > 0 && value >>> 0 === value],
+  mode: ["'exclusive' or 'shared'", (value) => value === 'exclusive' || value === 'shared'],
+  signal: ['an AbortSignal', (value) => value instanceof AbortSignal],
+  callback: ['a function', (value) => typeof value === 'function'],
+  object: ['an object', (value) => typeof value === 'object' && value !== null && !Array.isArray(value)],
+};
+
+/**
+ * @param {string} what
+ * @param {unknown} value
+ * @param {Rule} rule
+ */
+function check(what, value, [expected, test]) {
+  if (!test(value)) {
+    throw new InvalidArgumentError(`${what} must be ${expected}, not ${inspect(value, { maxStringLength: 80, depth: 0 })}`);
+  }
+}
+
+/**
+ * Refuses unknown options, because a misspelt `timeout` would mean a wait without a limit.
+ * @param {object} options
+ * @param {Record<string, Rule>} rules
+ */
+function checkOptions(options, rules) {
+  check('the options', options, RULES.object);
+  for (const key in options) {
+    const value = Reflect.get(options, key);
+    if (value === undefined) continue;
+    if (!Object.hasOwn(rules, key)) {
+      throw new InvalidArgumentError(`the option ${inspect(key)} is unknown; use ${Object.keys(rules).join(', ')}`);
+    }
+    check(key, value, rules[key]);
+  }
+}
+
+/**
+ * The error of Web Locks for options that it or this library does not support.
+ * @param {string} message
+ */
+function notSupported(message) {
+  return new DOMException(message, 'NotSupportedError');
+}
+
+/**
+ * Returns the timeout for the native module, where 0 is a try.
+ * @param {{ ifAvailable?: boolean, timeout?: number, signal?: AbortSignal }} options
+ */
+function timeoutOf({ ifAvailable, timeout, signal }) {
+  if (ifAvailable && (signal || timeout !== undefined)) {
+    throw notSupported('ifAvailable does not wait, so it cannot have a signal or a timeout');
+  }
+  return ifAvailable ? 0 : timeout;
+}
+
+module.exports = { RULES, check, checkOptions, notSupported, timeoutOf };

@@ -1,0 +1,45 @@
+// Gives the locks back when the process or the worker thread ends.
+'use strict';
+
+const { isBusy, wait } = require('./waiting.js');
+
+/** @import { Client } from './native.js' */
+
+/**
+ * The clients that are not closed, each with whether it has a revoke hook. Like a socket, an open client is never
+ * collected.
+ * @type {Map<Client, boolean>}
+ */
+const clients = new Map();
+
+/** A hook needs the event loop, so it runs when the loop has nothing else to do. It must not run under a holder. */
+function onBeforeExit() {
+  if (isBusy()) return;
+  for (const [client, hasHook] of clients) {
+    if (hasHook && !client.holdsLocks()) {
+      wait(() => client.endSession()).catch((/** @type {Error} */ error) => {
+        process.emitWarning(`the locks were not given back: ${error.message}`, 'PlumeriaWarning');
+      });
+    }
+  }
+}
+
+function onExit() {
+  for (const client of clients.keys()) client.exit();
+}
+
+/**
+ * @param {Client} client
+ * @param {boolean} hasHook
+ */
+function endAtExit(client, hasHook) {
+  if (clients.size === 0) process.on('beforeExit', onBeforeExit).on('exit', onExit);
+  clients.set(client, hasHook);
+}
+
+/** @param {Client} client */
+function forget(client) {
+  if (clients.delete(client) && clients.size === 0) process.off('beforeExit', onBeforeExit).off('exit', onExit);
+}
+
+module.exports = { endAtExit, forget };

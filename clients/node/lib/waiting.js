@@ -1,0 +1,96 @@
+// Waits for the operations of the native module.
+'use strict';
+
+const { addAbortListener } = require('node:events');
+const { typed } = require('./errors.js');
+const { Operations } = require('./native.js');
+
+/**
+ * Continues the wait of each operation.
+ * @type {Map<number, () => void>}
+ */
+const resumers = new Map();
+const operations = new Operations((operation) => resumers.get(operation)?.());
+
+/** Number of waits and clients that keep the event loop alive. */
+let foreground = 0;
+
+/** @param {1 | -1} change */
+function keepAlive(change) {
+  const wasNeeded = foreground > 0;
+  foreground += change;
+  if (wasNeeded !== foreground > 0) operations.keepAlive(!wasNeeded);
+}
+
+/**
+ * The operations that each signal aborts. They share one listener, because Node warns of more than ten.
+ * @type {WeakMap<AbortSignal, { members: Set<number>, listener: Disposable }>}
+ */
+const groups = new WeakMap();
+
+/**
+ * @param {AbortSignal} signal
+ * @param {number} operation
+ */
+function join(signal, operation) {
+  let group = groups.get(signal);
+  if (!group) {
+    /** @type {Set<number>} */
+    const members = new Set();
+    group = { members, listener: addAbortListener(signal, () => members.forEach((key) => resumers.get(key)?.())) };
+    groups.set(signal, group);
+  }
+  group.members.add(operation);
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {number} operation
+ */
+function leave(signal, operation) {
+  const group = groups.get(signal);
+  if (group?.members.delete(operation) && group.members.size === 0) {
+    group.listener[Symbol.dispose]();
+    groups.delete(signal);
+  }
+}
+
+/**
+ * Starts an operation and returns its result. The first poll is synchronous, so requests queue in the order of their
+ * calls. An abort cancels the operation.
+ * @template T
+ * @param {() => import('./native.js').Operation<T>} start
+ * @param {AbortSignal} [signal]
+ * @param {boolean} [keepsAlive] Whether the process must wait for the result.
+ * @returns {Promise<T>}
+ */
+async function wait(start, signal, keepsAlive = true) {
+  signal?.throwIfAborted();
+  const operation = typed(start);
+  const poll = () => operations.poll(operation);
+  let result = typed(poll);
+  if (result) return result[0];
+
+  if (keepsAlive) keepAlive(1);
+  if (signal) join(signal, operation);
+  try {
+    while (!result) {
+      await new Promise((resume) => resumers.set(operation, /** @type {() => void} */ (resume)));
+      signal?.throwIfAborted();
+      result = typed(poll);
+    }
+    return result[0];
+  } finally {
+    if (!result) operations.cancel(operation);
+    resumers.delete(operation);
+    if (signal) leave(signal, operation);
+    if (keepsAlive) keepAlive(-1);
+  }
+}
+
+/** Whether a call of the program has not ended. */
+function isBusy() {
+  return foreground > 0;
+}
+
+module.exports = { isBusy, keepAlive, operations, wait };

@@ -1,0 +1,224 @@
+//! The client, its held locks and its end.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use futures::{FutureExt, TryFutureExt};
+use lock_binding::{Error, ErrorKind, Held, PendingRevocation, Request, Wait, Watch};
+use lock_client::LockName;
+use napi_derive::napi;
+
+use crate::errors::{Code, thrown};
+use crate::operations::{Operations, Pending};
+use crate::rows::{Change, Grant, LockState, Revoked};
+use crate::settings::{Arguments, from_ms, to_ms};
+use crate::table::{Key, Table};
+
+/// Longest wait for the cluster when the thread or process ends. After it, the locks end with their lease.
+const CONFIRM_MAX: Duration = Duration::from_secs(2);
+
+#[napi]
+pub struct Client {
+    client: lock_binding::Client,
+    has_revoke_hook: bool,
+    pending: Pending,
+    held: Table<Held>,
+    watches: Table<Watch>,
+    /// The lock for which the revoke hook runs.
+    revocation: Rc<RefCell<Option<PendingRevocation>>>,
+}
+
+#[napi]
+impl Client {
+    #[napi(constructor)]
+    pub fn new(operations: &Operations, arguments: Arguments) -> napi::Result<Self, Code> {
+        Ok(Client {
+            has_revoke_hook: arguments.has_revoke_hook,
+            client: lock_binding::Client::new(arguments.settings().map_err(thrown)?),
+            pending: operations.pending.clone(),
+            held: Table::new(),
+            watches: Table::new(),
+            revocation: Rc::default(),
+        })
+    }
+
+    #[napi]
+    pub fn connect(&self) -> Key {
+        self.pending.start(self.client.connect())
+    }
+
+    /// Returns the key and the token of a lock that is cached and free. Leaves a wrong name to `acquire`.
+    #[napi]
+    pub fn acquire_cached(&self, name: String, is_shared: bool, cache: bool) -> Option<(Key, f64)> {
+        let request = Request { locks: vec![Request::lock(&name, is_shared).ok()?], cache, max_hold: None };
+        let held = self.client.acquire_cached(&request)?;
+        let token = held.token() as f64;
+        Some((self.held.add(held), token))
+    }
+
+    /// A timeout of 0 is a try.
+    #[napi]
+    pub fn acquire(
+        &self,
+        names: Vec<(String, bool)>,
+        timeout_ms: Option<f64>,
+        cache: bool,
+        max_hold_ms: Option<f64>,
+    ) -> napi::Result<Key, Code> {
+        self.try_start(|| {
+            let request = Request { locks: Request::set(&names)?, cache, max_hold: from_ms(max_hold_ms)? };
+            let table = self.held.clone();
+            let keep =
+                move |locks: Vec<Held>| locks.into_iter().map(|held| Grant::keep(held, &table)).collect::<Vec<_>>();
+            Ok(self.client.acquire(request, Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
+        })
+    }
+
+    /// Returns why the lock is invalid, or null if it is valid.
+    #[napi]
+    pub fn loss(&self, key: Key) -> Option<String> {
+        self.with_held(key, |held| if held.is_valid() { Ok(()) } else { Err(held.loss()) })
+            .err()
+            .map(|loss| loss.message)
+    }
+
+    #[napi]
+    pub fn valid_for(&self, key: Key) -> f64 {
+        self.held.with(key, |held| to_ms(held.valid_for())).unwrap_or_default()
+    }
+
+    /// Frees the lock. Returns the same as `loss` before the call.
+    #[napi]
+    pub fn release(&self, key: Key) -> Option<String> {
+        let held = self.held.remove(key).ok_or_else(released);
+        held.and_then(|held| held.release()).err().map(|loss| loss.message)
+    }
+
+    #[napi]
+    pub fn publish(&self, key: Key, value: String) -> napi::Result<Key, Code> {
+        self.try_start(|| self.with_held(key, |held| Ok(held.publish(value))))
+    }
+
+    /// The operation finishes when the lock is invalid or released.
+    #[napi]
+    pub fn lost(&self, key: Key) -> Key {
+        let lost = self.held.with(key, |held| held.lost());
+        self.pending.start(futures::future::OptionFuture::from(lost).map(|_| Ok(())))
+    }
+
+    #[napi]
+    pub fn holds_locks(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    #[napi]
+    pub fn inspect(&self, name: String) -> napi::Result<Key, Code> {
+        self.try_start(|| Ok(self.client.inspect(LockName::new(name).map_err(Error::invalid)?).map_ok(LockState::from)))
+    }
+
+    /// Returns the key of the watch.
+    #[napi]
+    pub fn watch(&self, name: String, is_prefix: bool) -> napi::Result<Key, Code> {
+        Ok(self.watches.add(self.client.watch(name, is_prefix).map_err(thrown)?))
+    }
+
+    #[napi]
+    pub fn next_change(&self, key: Key) -> napi::Result<Key, Code> {
+        let next = self.watches.with(key, |watch| watch.next().map_ok(Change::from));
+        self.try_start(|| next.ok_or_else(|| Error::new(ErrorKind::Closed, "the watch has ended")))
+    }
+
+    #[napi]
+    pub fn end_watch(&self, key: Key) {
+        self.watches.remove(key);
+    }
+
+    /// The result is the next lock that needs the hook, or null when the client has ended.
+    #[napi]
+    pub fn next_revocation(&self) -> Key {
+        let (next, running) = (self.client.revocations().next(), Rc::clone(&self.revocation));
+        self.pending.start(async move {
+            let Some(pending) = next.await else { return Ok(None) };
+            Ok(Some(Revoked::from(&running.borrow_mut().insert(pending).revocation)))
+        })
+    }
+
+    #[napi]
+    pub fn revocation_valid_for(&self) -> f64 {
+        self.revocation.borrow().as_ref().map_or(0.0, |pending| to_ms(pending.revocation.valid_for()))
+    }
+
+    #[napi]
+    pub fn end_revocation(&self, has_succeeded: bool) {
+        if let Some(pending) = self.revocation.take().filter(|_| has_succeeded) {
+            pending.finish();
+        }
+    }
+
+    #[napi]
+    pub fn close(&self) -> Key {
+        self.pending.start(self.client.close())
+    }
+
+    /// Runs the revoke hook and ends the session. A later call opens a new session.
+    #[napi]
+    pub fn end_session(&self) -> Key {
+        self.pending.start(self.client.end_session(true))
+    }
+
+    /// Ends the session without the event loop, when no more JavaScript will run. Unfinished work,
+    /// which is a held lock or a hook that cannot run, counts as a crash and starts the lock delay.
+    #[napi]
+    pub fn exit(&self) {
+        let is_finished = self.held.is_empty() && !self.has_revoke_hook;
+        let mut ending = pin!(self.client.end_session(is_finished));
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let deadline = Instant::now() + CONFIRM_MAX;
+        while ending.poll_unpin(&mut Context::from_waker(&waker)).is_pending()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
+            // The end waits for these. They stay until the first poll has stopped all new grants and releases.
+            self.held.clear();
+            self.revocation.take();
+            thread::park_timeout(left);
+        }
+    }
+}
+
+impl Client {
+    fn try_start<T, F>(&self, make: impl FnOnce() -> Result<F, Error>) -> napi::Result<Key, Code>
+    where
+        T: napi::bindgen_prelude::ToNapiValue + 'static,
+        F: Future<Output = Result<T, Error>> + 'static,
+    {
+        Ok(self.pending.start(make().map_err(thrown)?))
+    }
+
+    fn with_held<T>(&self, key: Key, use_it: impl FnOnce(&mut Held) -> Result<T, Error>) -> Result<T, Error> {
+        self.held.with(key, use_it).unwrap_or_else(|| Err(released()))
+    }
+}
+
+/// Node drops the client when its worker thread ends. `Worker.terminate` runs no JavaScript for that.
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.exit();
+    }
+}
+
+fn released() -> Error {
+    Error::new(ErrorKind::Lost, "the lock was released")
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}

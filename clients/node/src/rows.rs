@@ -1,0 +1,117 @@
+//! Results as plain JavaScript objects. `index.d.ts` and `lib/native.d.ts` describe their fields.
+//!
+//! Tokens are numbers, because a cluster keeps them below 2^53.
+
+use lock_binding::{Held, Update};
+use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
+use napi_derive::napi;
+
+use crate::table::{Key, Table};
+
+#[napi(object, object_from_js = false)]
+pub struct Grant {
+    pub key: Key,
+    pub name: String,
+    pub mode: &'static str,
+    pub token: f64,
+}
+
+impl Grant {
+    /// Keeps the lock in the table until JavaScript releases it.
+    pub(crate) fn keep(held: Held, table: &Table<Held>) -> Self {
+        let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.token() as f64);
+        Grant { key: table.add(held), name, mode, token }
+    }
+}
+
+#[napi(object, object_from_js = false)]
+pub struct Revoked {
+    pub name: String,
+    pub mode: &'static str,
+    pub token: f64,
+    pub keeps_shared: bool,
+}
+
+impl From<&Revocation> for Revoked {
+    fn from(Revocation { name, token, from, to, .. }: &Revocation) -> Self {
+        Revoked { name: name.to_string(), mode: mode(*from), token: token.0 as f64, keeps_shared: to.is_some() }
+    }
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub struct Holder {
+    pub client: String,
+    pub host: String,
+    pub pid: u32,
+    pub mode: &'static str,
+    pub token: f64,
+    pub value: Option<String>,
+}
+
+impl From<WatchedHolder> for Holder {
+    fn from(WatchedHolder { holder, value }: WatchedHolder) -> Self {
+        let lock_client::Holder { client, host, pid, token, .. } = holder;
+        let value = value.map(|value| value.as_str().to_owned());
+        Holder { client, host, pid, mode: mode(holder.mode), token: token.0 as f64, value }
+    }
+}
+
+#[napi(object, object_from_js = false)]
+pub struct Waiter {
+    pub client: String,
+    pub host: String,
+    pub pid: u32,
+    pub mode: &'static str,
+}
+
+impl From<lock_client::Waiter> for Waiter {
+    fn from(waiter: lock_client::Waiter) -> Self {
+        Waiter { client: waiter.client, host: waiter.host, pid: waiter.pid, mode: mode(waiter.mode) }
+    }
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub struct LockState {
+    pub name: String,
+    pub value: Option<String>,
+    pub holders: Vec<Holder>,
+    pub waiters: Vec<Waiter>,
+}
+
+impl From<WatchedLock> for LockState {
+    fn from(lock: WatchedLock) -> Self {
+        let holders: Vec<Holder> = lock.holders.into_iter().map(Into::into).collect();
+        let value = holders.first().and_then(|holder| holder.value.clone());
+        LockState {
+            name: lock.name.to_string(),
+            value,
+            holders,
+            waiters: lock.waiters.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+#[napi(object, object_from_js = false)]
+pub struct Change {
+    pub kind: &'static str,
+    pub locks: Vec<LockState>,
+}
+
+impl From<Update> for Change {
+    fn from(update: Update) -> Self {
+        let (kind, locks) = match update {
+            Update::State(locks) => ("state", locks),
+            Update::Change { kind, lock } => (kind, vec![lock]),
+            Update::Silent => ("silent", Vec::new()),
+            Update::Resumed => ("resumed", Vec::new()),
+        };
+        Change { kind, locks: locks.into_iter().map(Into::into).collect() }
+    }
+}
+
+fn mode(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Shared => "shared",
+        Mode::Exclusive => "exclusive",
+    }
+}

@@ -1,0 +1,59 @@
+//! The options of `connect`, and times in ms.
+
+use std::time::Duration;
+
+use lock_binding::{Error, Options, Settings, duration};
+use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX};
+use napi_derive::napi;
+
+/// The options, after JavaScript has checked their types. Times are in ms.
+#[napi(object, object_to_js = false)]
+pub struct Arguments {
+    pub endpoints: Option<String>,
+    pub name: String,
+    pub lease: Option<f64>,
+    pub lock_delay: Option<f64>,
+    pub connect_timeout: Option<f64>,
+    pub tls_cert: Option<String>,
+    pub tls_key: Option<String>,
+    pub tls_ca: Option<String>,
+    pub tls_cluster: Option<String>,
+    pub has_revoke_hook: bool,
+}
+
+impl Arguments {
+    pub(crate) fn settings(self) -> Result<Settings, Error> {
+        Settings::new(&Options {
+            endpoints: self.endpoints,
+            name: self.name,
+            lease_s: seconds_within("lease", self.lease, LEASE_MIN, LEASE_MAX)?,
+            lock_delay_s: seconds_within("lockDelay", self.lock_delay, Duration::ZERO, LOCK_DELAY_MAX)?,
+            connect_timeout_s: self.connect_timeout.map(|ms| ms / 1000.0),
+            tls_cert: self.tls_cert.map(Into::into),
+            tls_key: self.tls_key.map(Into::into),
+            tls_ca: self.tls_ca.map(Into::into),
+            tls_cluster: self.tls_cluster,
+            has_revoke_hook: self.has_revoke_hook,
+        })
+    }
+}
+
+/// [`Settings`] checks the same range, but its error would state it in seconds.
+fn seconds_within(option: &str, ms: Option<f64>, min: Duration, max: Duration) -> Result<Option<f64>, Error> {
+    let (min_ms, max_ms) = (to_ms(min), to_ms(max));
+    match ms {
+        Some(ms) if !(min_ms..=max_ms).contains(&ms) => {
+            Err(Error::invalid(format!("{option} must be between {min_ms} and {max_ms} ms, not {ms}")))
+        }
+        _ => Ok(ms.map(|ms| ms / 1000.0)),
+    }
+}
+
+pub(crate) fn from_ms(ms: Option<f64>) -> Result<Option<Duration>, Error> {
+    ms.map(|ms| duration("a time", ms / 1000.0)).transpose()
+}
+
+/// Rounds down, because Node's timers and `AbortSignal.timeout` take only whole numbers.
+pub(crate) fn to_ms(time: Duration) -> f64 {
+    time.as_millis() as f64
+}

@@ -1,0 +1,73 @@
+// Values, watches, and the examples of the docs.
+
+import assert from 'node:assert/strict';
+import { hostname } from 'node:os';
+import { ClosedError, LockLostError } from 'plumeria';
+import { example, force, test, until } from './support.mjs';
+
+test('a watch follows the leaders of exactly one name', async ({ locks, other, name }) => {
+  const watch = other.watch(name);
+  const free = { name, value: null, holders: [], waiters: [] };
+  assert.deepEqual((await watch.next()).value, { kind: 'state', lock: free, locks: new Map() });
+  await locks.requestAll([`${name}-test`], () => {});
+  await locks.request(name, async (lock) => {
+    await lock.publish('10.0.0.7:8080');
+    const leader = { client: 'first', host: hostname(), pid: process.pid, mode: 'exclusive', token: lock.token };
+    assert.deepEqual((await other.inspect(name)).holders, [{ ...leader, value: '10.0.0.7:8080' }]);
+  });
+  const events = [];
+  for await (const { kind, lock } of watch) if (events.push([kind, lock.value]) === 3) break;
+  assert.deepEqual(events, [['granted', null], ['published', '10.0.0.7:8080'], ['released', null]]);
+});
+
+test('a watch of a prefix keeps the state', async ({ locks, name }) => {
+  const [a, b] = [`${name}/a`, `${name}/b`];
+  const first = await locks.acquire(a, { cache: false });
+  const watch = locks.watch(`${name}/`, { prefix: true });
+  const next = async () => {
+    const { value } = await watch.next();
+    return value && [value.kind, value.lock?.name, [...value.locks.keys()]];
+  };
+  assert.deepEqual(await next(), ['state', undefined, [a]]);
+  await locks.acquire(b);
+  assert.deepEqual(await next(), ['granted', b, [a, b]]);
+  first.release();
+  assert.deepEqual(await next(), ['released', a, [b]]);
+});
+
+test('a value needs a valid lock and has a limit', async ({ locks, name }) => {
+  const lock = await locks.acquire(name);
+  await lock.publish('x'.repeat(1024));
+  await assert.rejects(lock.publish('x'.repeat(1025)), { name: 'InvalidArgumentError', message: /1024/ });
+  lock.release();
+  await assert.rejects(lock.publish('late'), LockLostError);
+});
+
+test('a signal or a close ends a watch', async ({ locks, name }) => {
+  const controller = new AbortController();
+  const watches = [locks.watch(name, { signal: controller.signal }), locks.watch(name)];
+  await Promise.all(watches.map((watch) => watch.next()));
+  const [aborted, closed] = watches.map((watch) => watch.next());
+  controller.abort();
+  await assert.rejects(aborted, { name: 'AbortError' });
+  await Promise.all([assert.rejects(closed, ClosedError), locks.close()]);
+});
+
+test('the first program of the guide takes a lock', async ({ program }) => {
+  const [line] = await program(example('docs/node.md', 'I hold')).finish();
+  assert.match(line, /^I hold orders\/42 with fencing token \d+$/);
+});
+
+test('the candidate of the guide stands again after a loss, and the follower sees it', async ({ program, locks }) => {
+  const start = "const locks = await connect(), ADDRESS = 'here';";
+  const step = 'const doOneStep = (token, { signal }) => sleep(3_600_000, console.log(token), { signal });';
+  const candidate = program(start + step + example('docs/node.md', 'lock.publish'));
+  const token = Number(await candidate.line());
+  const follower = program(start + example('docs/node.md', 'locks.watch'));
+  assert.equal(await follower.line(), 'the leader is here');
+  force({ name: 'leader', token });
+  assert(Number(await candidate.line()) > token);
+  assert.equal(await follower.line(), 'the leader is null');
+  await until(async () => (await follower.line()) === 'the leader is here');
+  assert.equal((await locks.inspect('leader')).value, 'here');
+});

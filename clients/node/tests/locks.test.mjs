@@ -1,0 +1,190 @@
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createRequire } from 'node:module';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import * as plumeria from 'plumeria';
+import { force, isFree, lockctl, never, test, until, waiters } from './support.mjs';
+
+const { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, PlumeriaError, connect } = plumeria;
+
+test('import and require give the same functions and classes', async () => {
+  const required = createRequire(import.meta.url)('plumeria');
+  assert.equal(Object.keys(required).length, 9);
+  for (const key in required) assert.equal(Reflect.get(plumeria, key), required[key], key);
+});
+
+test('a cached lock keeps its token until another client takes it', async ({ locks, other, name }) => {
+  const first = await locks.acquire(name);
+  assert(first.valid && Number.isInteger(first.validFor) && first.validFor > 0 && first.validFor <= 15_000);
+  first[Symbol.dispose]();
+  first.release();
+  assert.deepEqual([first.valid, first.validFor, first.signal.aborted], [false, 0, false]);
+  assert.throws(() => first.check(), /was released/);
+  assert.equal(await locks.request(name, (lock) => lock.token), first.token);
+  assert((await other.request(name, (lock) => lock.token)) > first.token);
+});
+
+test('without the cache each use has a greater token', async ({ locks, name }) => {
+  const [a, b, c] = await Promise.all([1, 2, 3].map(() => locks.request(name, { cache: false }, (lock) => lock.token)));
+  assert(a < b && b < c);
+  await until(() => isFree(locks, name));
+});
+
+test('a timeout names the lock and the cause, and leaves the queue', async ({ locks, other, name }) => {
+  await other.acquire(name);
+  for (const [timeout, cause] of Object.entries({ 0: 'in use', 200: 'within 200ms: others hold it' })) {
+    await assert.rejects(locks.request(name, { timeout: Number(timeout) }, never), (error) => {
+      assert(error instanceof LockTimeoutError && error instanceof PlumeriaError);
+      assert.equal(error.code, 'ERR_PLUMERIA_LOCK_TIMEOUT');
+      assert.match(`${error.stack}`, new RegExp(`^LockTimeoutError: '${name}'.*${cause}[^]*locks.test.mjs`));
+      return true;
+    });
+  }
+  await waiters(other, name, 0);
+});
+
+test('two thousand requests of two clients lose no update', async ({ locks, other, name }) => {
+  let counter = 0;
+  const add = async () => {
+    const seen = counter;
+    await nextTurn();
+    counter = seen + 1;
+  };
+  await Promise.all([...Array(2000).keys()].map((number) => (number % 2 ? locks : other).request(name, add)));
+  assert.equal(counter, 2000);
+});
+
+test('a loop over a cached lock lets timers run', async ({ locks, name }) => {
+  await locks.request(name, () => {});
+  let hasFired = false;
+  setTimeout(() => (hasFired = true), 1);
+  for (let uses = 0; !hasFired; uses++) await locks.request(name, () => assert(uses < 100_000));
+});
+
+test('an abort after a grant that the blocked loop has not seen frees the lock', async ({ locks, other, name }) => {
+  const held = await other.acquire(name);
+  const controller = new AbortController();
+  const request = locks.request(name, { signal: controller.signal }, never);
+  await waiters(other, name, 1);
+  held.release();
+  while (lockctl('inspect', '--json', name).includes('"second"'));
+  controller.abort();
+  await assert.rejects(request, { name: 'AbortError' });
+  await other.request(name, () => {});
+});
+
+test('a loss aborts the signal and rejects the request', async ({ locks, name }) => {
+  /** @type {plumeria.Lock[]} */
+  const seen = [];
+  const request = locks.request(name, async (lock) => {
+    seen.push(lock);
+    const aborted = once(lock.signal, 'abort');
+    force(lock);
+    await aborted;
+    return 'ignored';
+  });
+  await assert.rejects(request, (error) => error instanceof LockLostError && error === seen[0].signal.reason);
+  await locks.request(name, (again) => assert(again.token > seen[0].token && !seen[0].valid));
+});
+
+test('a loss keeps the error of the callback as its cause', async ({ locks, name }) => {
+  const cause = new Error('disk full');
+  const request = locks.request(name, async (lock) => {
+    force(lock);
+    await lock.lost();
+    assert(lock.signal.aborted);
+    throw cause;
+  });
+  await assert.rejects(request, { name: 'LockLostError', cause });
+});
+
+test('a maximum hold frees the lock of a blocked event loop', async ({ open, name }) => {
+  const locks = await open({ lease: 5000 });
+  const started = performance.now();
+  const request = locks.request(name, { maxHold: 300 }, (lock) => {
+    assert(lock.validFor <= 300);
+    lockctl('run', name, '--', 'true');
+    assert(performance.now() - started >= 300 + 500);
+    assert(!lock.valid && lock.signal.aborted);
+  });
+  await assert.rejects(request, (/** @type {Error} */ error) => /maximum hold/.test(error.message) && !error.cause);
+});
+
+test('a set is acquired completely or not at all', async ({ locks, other, name }) => {
+  const [a, b, c] = [...'abc'].map((letter) => `${name}/${letter}`);
+  await other.request(b, async () => {
+    await assert.rejects(locks.requestAll([a, b], { timeout: 200 }, never), LockTimeoutError);
+    assert(await isFree(other, a));
+  });
+  const modes = await locks.requestAll([b, a], { shared: [c, a] }, (set) => [...set].map(([key, lock]) => [key, lock.mode]));
+  assert.deepEqual(modes, [[a, 'exclusive'], [b, 'exclusive'], [c, 'shared']]);
+  const request = locks.requestAll([a, b], async (set) => {
+    const [first] = set.values();
+    force(first);
+    await first.lost();
+  });
+  await assert.rejects(request, { name: 'LockLostError', message: new RegExp(a) });
+  await other.request(b, () => {});
+});
+
+test('the hook succeeds before another client gets the lock', async ({ open, other, name }) => {
+  /** @type {unknown[]} */
+  const calls = [];
+  const warned = once(process, 'warning');
+  const locks = await open({
+    async onRevoke(revocation) {
+      await sleep(50);
+      calls.push([revocation.name, revocation.token, revocation.mode, revocation.validFor > 0]);
+      if (calls.length === 1) throw new Error('disk full');
+    },
+  });
+  const token = await locks.request(name, (lock) => lock.token);
+  assert.equal(calls.length, 0);
+  await other.request(name, () => assert.deepEqual(calls, Array(2).fill([name, token, 'exclusive', true])));
+  assert.match((await warned)[0].detail, /disk full/);
+});
+
+test('a close ends holders, waiters and later calls, and runs the hook', async ({ open, other, name }) => {
+  /** @type {string[]} */
+  const flushed = [];
+  const locks = await open({ onRevoke: (revocation) => flushed.push(revocation.name) });
+  const held = await locks.acquire(`${name}/held`);
+  await other.acquire(name);
+  const waiter = assert.rejects(locks.request(name, never), ClosedError);
+  await waiters(other, name, 1);
+  await locks[Symbol.asyncDispose]();
+  assert.deepEqual([flushed, held.valid, await isFree(other, held.name)], [[held.name], false, true]);
+  await waiter;
+  await assert.rejects(locks.request(held.name, never), ClosedError);
+  await assert.rejects(locks.inspect(name), ClosedError);
+});
+
+test('a wrong argument is named', async ({ locks }) => {
+  /** @type {[Promise<unknown>, RegExp][]} */
+  const cases = [
+    [locks.request('', never), /empty/],
+    [locks.request('x'.repeat(256), never), /255/],
+    [locks.request('a\0', never), /control/],
+    [locks.request('\ud800', never), /lone surrogates/],
+    // @ts-expect-error: The name is a number.
+    [locks.request(42, never), /the name must be a string.*not 42/],
+    // @ts-expect-error: The callback is missing.
+    [locks.request('a', {}), /the callback must be a function/],
+    // @ts-expect-error: The option is misspelt.
+    [locks.request('a', { timeOut: 5 }, never), /'timeOut' is unknown; use .*timeout/],
+    // @ts-expect-error: The mode does not exist.
+    [locks.request('a', { mode: 'read' }, never), /mode must be 'exclusive' or 'shared'/],
+    [locks.request('a', { timeout: -1 }, never), /timeout must be a number of 0 or more ms/],
+    [locks.request('a', { maxHold: NaN }, never), /maxHold/],
+    [locks.requestAll([], never), /not 0/],
+    // @ts-expect-error: A string is no list of names.
+    [locks.requestAll('abc', never), /array of strings/],
+    [locks.requestAll(['a', 'b'], { timeout: 0 }, never), /tried/],
+    [locks.watch('').next(), /empty/],
+    [connect({ endpoints: [] }), /empty/],
+    [connect({ endpoints: 'localhost:x' }), /localhost:x/],
+    [connect({ lease: 15 }), /lease must be between 500 and 3600000 ms, not 15/],
+    [connect({ tls: { cert: 'me.crt' } }), /LOCK_TLS_KEY/],
+  ];
+  await Promise.all(cases.map(([call, message]) => assert.rejects(call, { name: InvalidArgumentError.name, message })));
+});

@@ -1,0 +1,140 @@
+// What all suites share. Clients, programs and lockctl find the suite's cluster through LOCK_ENDPOINTS.
+
+import assert from 'node:assert/strict';
+import { execFileSync, spawn } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { createInterface } from 'node:readline';
+import { test as nodeTest } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { connect } from 'plumeria';
+import { startCluster } from 'plumeria/testing';
+
+/** @import { Client, ConnectOptions } from 'plumeria' */
+
+/** Longest wait for something that must happen, in ms. */
+export const PATIENCE = 60_000;
+
+for (const variable of Object.keys(process.env)) {
+  if (variable.startsWith('LOCK_')) delete process.env[variable];
+}
+process.env.LOCK_ENDPOINTS = (await startCluster()).endpoints.join(',');
+
+/**
+ * @typedef {object} Context
+ * @property {string} name A name that no other test uses.
+ * @property {Client} locks
+ * @property {Client} other A second client.
+ * @property {(options?: ConnectOptions) => Promise<Client>} open Connects a client that is closed after the test.
+ * @property {(text: string) => Program} program Starts a module that has `connect` and `NAME`.
+ * @property {(step: () => unknown) => void} defer Runs a step after the test, before all earlier ones.
+ */
+
+/**
+ * @param {string} title
+ * @param {(context: Context) => Promise<unknown>} body
+ */
+export function test(title, body) {
+  void nodeTest(title, { timeout: 3 * PATIENCE }, async (t) => {
+    /** @type {(() => unknown)[]} */
+    const steps = [];
+    t.after(async () => {
+      for (const step of steps.reverse()) await step();
+    });
+    const name = `test/${randomUUID()}`;
+    /** @type {Context['open']} */
+    const open = async (options) => {
+      const client = await connect({ connectTimeout: PATIENCE, ...options });
+      steps.push(() => client.close());
+      return client;
+    };
+    /** @type {Context['program']} */
+    const program = (text) => {
+      const started = new Program(`import { connect } from 'plumeria';\nconst NAME = '${name}';\n${text}`);
+      steps.push(() => started.process.kill('SIGKILL'));
+      return started;
+    };
+    const [locks, other] = await Promise.all([open({ name: 'first' }), open({ name: 'second' })]);
+    await body({ name, locks, other, open, program, defer: (step) => steps.push(step) });
+  });
+}
+
+export class Program {
+  #errors = '';
+  #lines;
+  #ended;
+
+  /** @param {string} text */
+  constructor(text) {
+    this.process = spawn(process.execPath, ['--input-type=module', '--eval', text]);
+    this.process.stderr.setEncoding('utf8').on('data', (text) => (this.#errors += text));
+    this.#lines = createInterface(this.process.stdout)[Symbol.asyncIterator]();
+    this.#ended = once(this.process, 'close');
+  }
+
+  /** @returns {Promise<string>} */
+  async line() {
+    const { value, done } = await this.#lines.next();
+    assert(!done, this.#errors);
+    return value;
+  }
+
+  /** Checks that the program ends by itself with this status. Returns its last lines. */
+  async finish(status = 0) {
+    const lines = [];
+    for await (const line of this.#lines) lines.push(line);
+    assert.deepEqual([(await this.#ended)[0], status ? '' : this.#errors], [status, '']);
+    return lines;
+  }
+}
+
+/** @param {() => unknown} condition */
+export async function until(condition) {
+  const deadline = performance.now() + PATIENCE;
+  while (!(await condition())) {
+    assert(performance.now() < deadline, `never true: ${condition}`);
+    await sleep(10);
+  }
+}
+
+/**
+ * Waits until the cluster lists this number of waiters.
+ * @param {Client} client
+ * @param {string} name
+ * @param {number} count
+ */
+export const waiters = (client, name, count) => until(async () => (await client.inspect(name)).waiters.length === count);
+
+/**
+ * @param {Client} client
+ * @param {string} name
+ */
+export const isFree = async (client, name) => (await client.inspect(name)).holders.length === 0;
+
+/**
+ * Blocks the event loop until lockctl has ended.
+ * @param {string[]} words
+ */
+export const lockctl = (...words) => execFileSync('lockctl', words, { encoding: 'utf8', stdio: 'pipe' });
+
+/**
+ * Takes a lock from its holder, as an operator would.
+ * @param {{ name: string, token: number }} lock
+ */
+export const force = ({ name, token }) => lockctl('force-release', '--now', `--token=${token}`, name);
+
+/** A callback that must not be called. */
+export const never = () => assert.fail('the callback was called');
+
+/**
+ * Returns the block of JavaScript on a page that contains the marker.
+ * @param {string} page
+ * @param {string} marker
+ */
+export function example(page, marker) {
+  const blocks = readFileSync(`${process.env.CHECKOUT}/${page}`, 'utf8').matchAll(/```js\n(.*?)```/gs);
+  const block = [...blocks].find(([, text]) => text.includes(marker));
+  assert(block, `${page} has no example with ${marker}`);
+  return block[1].replace("import { connect } from 'plumeria';", '');
+}
