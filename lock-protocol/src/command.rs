@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FencingToken, LockName, LockSet, Mode, RequestNumber, SessionId};
+use crate::{FencingToken, LockName, LockSet, Mode, PermitSize, RequestNumber, SessionId};
 
 /// Size of a session's request window: the request numbers from its floor on that the session may
 /// use. The server answers a higher number with [`Outcome::LimitReached`]. The window is smaller
@@ -12,7 +12,7 @@ pub const REQUEST_WINDOW: u64 = 4096;
 /// much smaller than the largest frame.
 pub const SUBMISSION_MAX_REQUESTS: usize = 256;
 
-/// An operation on one lock or lock set. Variants are only added at the end.
+/// An operation on one lock, lock set or permit. Variants are only added at the end.
 ///
 /// For each lock, a session has at most one unanswered command, apart from `Cancel` (L13).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,19 +71,44 @@ pub enum Command {
         /// The locks.
         set: LockSet,
     },
+    /// Acquires a permit of a semaphore or joins the end of its queue (L33). The number of this
+    /// request identifies the permit. A client sends it only after `enable_permits` has succeeded,
+    /// and repeats it while it is queued (L11).
+    AcquirePermit {
+        /// The semaphore.
+        name: LockName,
+        /// Limit and weight.
+        size: PermitSize,
+        /// If false, the outcome is `NoPermit` instead of `Queued`.
+        wait: bool,
+    },
+    /// Ends a permit, whether it waits, is held, or was taken by force. An acquire that has not
+    /// arrived yet will not be executed. The outcome is `Cancelled`, also if there is no such permit.
+    ReleasePermit {
+        /// The semaphore.
+        name: LockName,
+        /// Number of the acquire.
+        acquire: RequestNumber,
+    },
 }
 
 impl Command {
-    /// Names of the locks that the command concerns.
+    /// Names of the locks that the command concerns. A permit concerns no lock.
     pub fn names(&self) -> impl Iterator<Item = &LockName> {
         let (one, all) = match self {
             Command::AcquireAll { set } => (None, Some(set.iter().map(|(name, _)| name))),
+            _ if self.is_for_permit() => (None, None),
             _ => (Some(self.name()), None),
         };
         one.into_iter().chain(all.into_iter().flatten())
     }
 
-    /// Name of the lock that the command concerns, or of the first lock of a set.
+    /// Whether the command concerns a semaphore.
+    pub fn is_for_permit(&self) -> bool {
+        matches!(self, Command::AcquirePermit { .. } | Command::ReleasePermit { .. })
+    }
+
+    /// Name of the lock or semaphore that the command concerns, or of the first lock of a set.
     pub fn name(&self) -> &LockName {
         match self {
             Command::AcquireAll { set } => set.first(),
@@ -91,7 +116,9 @@ impl Command {
             | Command::Cancel { name, .. }
             | Command::Release { name, .. }
             | Command::Downgrade { name, .. }
-            | Command::Upgrade { name, .. } => name,
+            | Command::Upgrade { name, .. }
+            | Command::AcquirePermit { name, .. }
+            | Command::ReleasePermit { name, .. } => name,
         }
     }
 }
@@ -173,6 +200,15 @@ pub enum Outcome {
         /// The client and the forbidden action, for people.
         reason: String,
     },
+    /// The session holds the permit.
+    PermitGranted {
+        /// Fencing token of the permit.
+        token: FencingToken,
+        /// The lowest number that no other permit of the semaphore had at the grant.
+        slot: u32,
+    },
+    /// The permit would have to wait, and the request did not allow that.
+    NoPermit,
 }
 
 /// The result of the requeue in a [`Command::Release`].

@@ -26,6 +26,9 @@
 //! The holder of a lock can publish a [`LockValue`] with it ([`Publish`]). Clients can watch all
 //! locks with a common prefix; see [`ReadLocks`] and [`FetchChanges`].
 //!
+//! A **semaphore** grants **permits** up to a limit ([`Command::AcquirePermit`]). A **mark** records
+//! that a job has run in a period ([`SetMark`]).
+//!
 //! Each grant has a [`FencingToken`]. A later grant of the same lock has a greater one, also after
 //! a fail-over, a restart or a restore. A resource that refuses tokens smaller than the greatest it
 //! has seen is safe from a holder that was paused beyond its lease. (Burrows, "The Chubby lock
@@ -101,6 +104,14 @@
 //!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
 //! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
 //!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/fork.rs`)
+//! - **L33, permit.** A semaphore grants only its first waiter, and only if the weights of all
+//!   holders then stay within that request's limit. (`lock-server/src/core/machine/semaphores.rs`)
+//! - **L34, end of a permit.** The client releases a permit only when its user has dropped it, and
+//!   then always, whether it was granted or not. (`lock-client/src/core/permits.rs`)
+//! - **L35, mark.** Only the exclusive holder of a lock sets its mark, and only for a period that
+//!   begins at or after the end of the stored one. (`lock-server/src/core/machine/marks.rs`)
+//! - **L36, new ops.** No op for a permit or mark enters the log before all members know these ops.
+//!   (`lock-server/src/shell/edge/permits.rs`)
 //!
 //! # Limits
 //!
@@ -114,9 +125,12 @@ mod command;
 mod compat;
 mod force;
 mod ids;
+mod listing;
 mod lock_set;
+mod mark;
 mod members;
 mod notice;
+mod permit;
 mod query;
 mod recovery;
 mod service;
@@ -129,9 +143,12 @@ pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSIO
 pub use compat::*;
 pub use force::{ForceRelease, ForcedGrant};
 pub use ids::{FencingToken, LockName, Mode, NameError, RequestNumber, SessionId};
+pub use listing::{Listed, Listing, Party, Resource, SessionEntry, Share, WaitQueue, WaitsPosition};
 pub use lock_set::{LOCK_SET_MAX, LockSet, LockSetError};
-pub use members::MemberChange;
+pub use mark::{Mark, Marked, PERIOD_LEAD_MAX, PERIOD_MAX, Period, PeriodError, SetMark};
+pub use members::{About, MemberChange};
 pub use notice::{NOTICES_MAX, Notice};
+pub use permit::{PERMIT_REVISION, PermitChange, PermitChanges, PermitEntry, PermitEvent, PermitSize, PermitSizeError};
 pub use query::{Activity, Holder, LockEntry, PAGE_MAX_ENTRIES, Query, QueryAnswer, RetainedLocks, Waiter};
 pub use recovery::{
     DeadSession, GroupName, PendingRecovery, RECOVERIES_MAX, RECOVERY_TIMEOUT, Recoverer, RecoveryAnswer,

@@ -34,3 +34,12 @@ pub enum MemberChange {
         member: u64,
     },
 }
+
+/// What a member reports of its installation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct About {
+    /// Name of the cluster, from the member's settings.
+    pub cluster_name: String,
+    /// Version of the member's program, as in "0.1.0".
+    pub version: String,
+}

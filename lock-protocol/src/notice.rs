@@ -49,14 +49,38 @@ pub enum Notice {
     /// until a [`crate::RecoveryReport`] ends the recovery or another session gets it. One answer
     /// has at most [`crate::RECOVERIES_MAX`] of these notices.
     Recover(DeadSession),
+    /// A queued permit was granted. If the notice gets lost, the client learns of the grant when it
+    /// repeats the acquire (L11).
+    PermitGranted {
+        /// Number of the acquire.
+        acquire: RequestNumber,
+        /// Fencing token of the permit.
+        token: FencingToken,
+        /// Slot of the permit.
+        slot: u32,
+    },
+    /// An operator took a permit by force (L23). Every answer to a keep-alive repeats the notice
+    /// until the client confirms it with a [`crate::Command::ReleasePermit`].
+    PermitForced {
+        /// The semaphore.
+        name: LockName,
+        /// Number of the acquire.
+        acquire: RequestNumber,
+    },
 }
 
 impl Notice {
-    /// Name of the lock that the notice concerns. `None` for a recovery.
+    /// Whether the notice ends a grant or permit. The client must act on such a notice before it
+    /// extends its lease with the same answer (L28).
+    pub fn is_forced(&self) -> bool {
+        matches!(self, Notice::Forced { .. } | Notice::PermitForced { .. })
+    }
+
+    /// Name of the lock that the notice concerns. `None` for a recovery or a permit.
     pub fn name(&self) -> Option<&LockName> {
         match self {
             Notice::Revoke { name, .. } | Notice::Granted { name, .. } | Notice::Forced { name, .. } => Some(name),
-            Notice::Recover(_) => None,
+            Notice::Recover(_) | Notice::PermitGranted { .. } | Notice::PermitForced { .. } => None,
         }
     }
 }

@@ -7,9 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant, KeepAlive,
-    LockName, LocksPage, MemberChange, MemberStatus, Notice, Open, OpenWith, Opened, Outcome, Publish, Published,
-    Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Renewed, SessionEnd, SessionId, Submission,
+    About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
+    KeepAlive, Listed, Listing, LockName, LocksPage, Mark, Marked, MemberChange, MemberStatus, Notice, Open, OpenWith,
+    Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport,
+    Renewed, SessionEnd, SessionId, SetMark, Submission,
 };
 
 /// Why a server refused a request. Some variants say that nothing was executed. After any other
@@ -88,6 +89,24 @@ pub trait LockService {
     async fn read_locks(read: ReadLocks) -> Result<LocksPage, Refusal>;
     /// Returns the changes after a position. If there are none yet, it waits for one.
     async fn fetch_changes(fetch: FetchChanges) -> Result<Changes, Refusal>;
+    /// Succeeds if all members know semaphores and marks, and records that in the replicated state
+    /// (L36). Otherwise it returns [`Refusal::Invalid`]. `name` is the semaphore that the client
+    /// wants, for the access rules. This call and the calls below need [`crate::PERMIT_REVISION`].
+    async fn enable_permits(name: LockName) -> Result<(), Refusal>;
+    /// Like `force_release`, for the permit with this token. Returns at most one grant.
+    async fn force_permit(force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal>;
+    /// Marks a period as done. Returns [`Refusal::Invalid`] until all members know marks, and if
+    /// the period begins more than [`crate::PERIOD_LEAD_MAX`] in the future.
+    async fn set_mark(mark: SetMark) -> Result<Marked, Refusal>;
+    /// Deletes the mark of this name if it has this token, and returns it. With the token, a
+    /// repeated request cannot delete the mark of a later run.
+    async fn delete_mark(name: LockName, token: FencingToken) -> Result<Option<Mark>, Refusal>;
+    /// Returns one page. It contains all changes that were made before the call.
+    async fn list(listing: Listing) -> Result<Listed, Refusal>;
+    /// Like `fetch_changes`, for a watch that began with [`Listing::Permits`].
+    async fn fetch_permit_changes(fetch: FetchChanges) -> Result<PermitChanges, Refusal>;
+    /// Returns the name of the cluster and the version of this member, whatever its role.
+    async fn about() -> About;
 }
 
 /// The service of a client on its callback connection.

@@ -1,0 +1,173 @@
+//! Permits of semaphores (L33).
+//!
+//! Semaphores have names of their own, apart from locks. A permit belongs to one request, so a
+//! session can hold several permits of a semaphore and wait for more. It is never cached or revoked.
+//!
+//! The fencing token of a permit is the number of the op that asked for it. A semaphore grants
+//! permits strictly in that order. So tokens rise from grant to grant, and a token identifies one
+//! permit, also while it waits.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{FencingToken, LockName, SessionId, WatchPosition};
+
+/// First [`wire::REVISION`] with semaphores, marks and [`crate::Listing`]s.
+pub const PERMIT_REVISION: u32 = 4;
+
+/// What a request asks of a semaphore. It is granted when it is first in the queue, and its weight
+/// and the weights of all holders together are at most its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "UncheckedSize")]
+pub struct PermitSize {
+    limit: u32,
+    weight: u32,
+}
+
+#[derive(Deserialize)]
+struct UncheckedSize {
+    limit: u32,
+    weight: u32,
+}
+
+/// Why a semaphore could never grant a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PermitSizeError {
+    /// The limit is 0.
+    #[error("the limit of a semaphore must be at least 1")]
+    NoLimit,
+    /// The weight is 0 or above the limit.
+    #[error("the weight of a permit must be from 1 to the limit of {limit}, this one is {weight}")]
+    Weight {
+        /// Limit of the request.
+        limit: u32,
+        /// Weight of the request.
+        weight: u32,
+    },
+}
+
+impl PermitSize {
+    /// A request for `weight` of `limit` units.
+    ///
+    /// # Errors
+    /// One of them is 0, or the weight is above the limit.
+    pub fn new(limit: u32, weight: u32) -> Result<Self, PermitSizeError> {
+        match (limit, weight) {
+            (0, _) => Err(PermitSizeError::NoLimit),
+            _ if weight == 0 || weight > limit => Err(PermitSizeError::Weight { limit, weight }),
+            _ => Ok(PermitSize { limit, weight }),
+        }
+    }
+
+    /// Most units that all holders may have together when this request is granted.
+    pub fn limit(self) -> u32 {
+        self.limit
+    }
+
+    /// Units that the permit takes.
+    pub fn weight(self) -> u32 {
+        self.weight
+    }
+
+    /// Whether the request fits beside holders that have `used` units together.
+    pub fn fits(self, used: u64) -> bool {
+        used <= u64::from(self.limit - self.weight)
+    }
+}
+
+impl TryFrom<UncheckedSize> for PermitSize {
+    type Error = PermitSizeError;
+
+    fn try_from(size: UncheckedSize) -> Result<Self, PermitSizeError> {
+        PermitSize::new(size.limit, size.weight)
+    }
+}
+
+/// A permit that is held or waited for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermitEntry {
+    /// Name of the semaphore.
+    pub name: LockName,
+    /// Fencing token that the permit has, or will have when it is granted.
+    pub token: FencingToken,
+    /// The session that asked for the permit.
+    pub session: SessionId,
+    /// Name that the client chose.
+    pub client: String,
+    /// Name of the client's host.
+    pub host: String,
+    /// Process id of the client.
+    pub pid: u32,
+    /// Limit and weight of the request.
+    pub size: PermitSize,
+    /// The lowest number that no other permit had at the grant. `None` while the permit waits.
+    pub slot: Option<u32>,
+    /// Time since the grant, or since the request if the permit waits, in ms of service time.
+    pub since_ms: u64,
+    /// If an operator took the permit by force: longest time for which it still counts, in ms of
+    /// service time.
+    pub blocked_ms: Option<u64>,
+}
+
+/// A change of one permit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermitEvent {
+    /// Number of the op that made the change. Several changes can have the same one.
+    pub op: u64,
+    /// What has changed.
+    pub change: PermitChange,
+    /// The permit after the change, or before it if the permit has ended.
+    pub permit: PermitEntry,
+}
+
+/// What has happened to a permit. Variants are only added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PermitChange {
+    /// The request joined the end of the queue.
+    Waiting,
+    /// The permit was granted.
+    Granted,
+    /// The session released the permit, or closed normally.
+    Released,
+    /// The session expired or was abandoned, or an operator took the permit by force.
+    Lost,
+    /// The request left the queue without a grant.
+    Left,
+}
+
+impl PermitChange {
+    /// Whether the permit is neither held nor waited for after this change.
+    pub fn is_end(self) -> bool {
+        !matches!(self, PermitChange::Waiting | PermitChange::Granted)
+    }
+}
+
+/// Like [`crate::Changes`], for semaphores. Variants are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PermitChanges {
+    /// The next changes.
+    Next {
+        /// The changes in the order in which they happened. Empty if none happened within the wait.
+        events: Vec<PermitEvent>,
+        /// Position after these changes.
+        position: WatchPosition,
+    },
+    /// The server does not have all changes since the position. The client reads the state again.
+    Lost,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_could_never_be_granted_is_refused_and_does_not_decode() {
+        assert_eq!(PermitSize::new(0, 1), Err(PermitSizeError::NoLimit));
+        assert_eq!(PermitSize::new(3, 0), Err(PermitSizeError::Weight { limit: 3, weight: 0 }));
+        assert_eq!(PermitSize::new(3, 4), Err(PermitSizeError::Weight { limit: 3, weight: 4 }));
+        assert!(postcard::from_bytes::<PermitSize>(&[3, 4]).is_err());
+        let size = postcard::from_bytes::<PermitSize>(&[3, 2]).expect("a valid size");
+        assert!(size.fits(1) && !size.fits(2) && !size.fits(u64::MAX));
+    }
+}
