@@ -78,5 +78,13 @@ bug_switch::known_bugs! {
         WatchTellsEarly = "watch-tells-early",
         /// L27: a value stays when its grant ends.
         KeepsValue = "keeps-value",
+        /// L33: a new request for a permit does not wait for earlier waiters.
+        PermitOvertakes = "permit-overtakes",
+        /// L33: each holder of a permit counts as one unit, whatever its weight.
+        PermitIgnoresWeights = "permit-ignores-weights",
+        /// L23: a permit that is taken by force is free at once.
+        ForcesPermitAtOnce = "forces-permit-at-once",
+        /// L35: a mark keeps out only its own period, so a host with a slow clock replaces it.
+        MarkGoesBack = "mark-goes-back",
     }
 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{LocksPage, ReadLocks, Refusal};
+use lock_protocol::{Listed, Listing, LocksPage, ReadLocks, Refusal};
 use rsm::{Application, SnapshotPart, StateMachine};
 use tokio::sync::watch;
 
@@ -75,6 +75,11 @@ impl LockApplication {
     /// See [`Watches::read`].
     pub(crate) fn read_locks(&mut self, read: &ReadLocks) -> Result<LocksPage, Refusal> {
         self.outlets.watches.read(&mut self.machine, read)
+    }
+
+    /// See [`Watches::list`].
+    pub(crate) fn list(&mut self, listing: &Listing) -> Result<Listed, Refusal> {
+        self.outlets.watches.list(&mut self.machine, listing)
     }
 
     /// Number of times that this member began to serve as primary.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use lock_protocol::About;
 use parking_lot::Mutex;
 use rsm::{Handle, Status};
 use rsm_service::{Member, MemberSettings, ServeError};
@@ -106,6 +107,8 @@ pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> R
         member.spawn(sweep(handle.clone(), pulse.clone()));
         Ok(Edge {
             callbacks,
+            about: About { cluster_name: cluster.clone(), version: env!("CARGO_PKG_VERSION").to_owned() },
+            permits_enabled: false.into(),
             backups: Arc::new(Backups::new(handle.clone(), cluster)),
             keep_alives,
             counters,

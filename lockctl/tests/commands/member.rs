@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use lock_protocol::{
-    Activity, BackupAnswer, BackupHeader, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease,
-    ForcedGrant, KeepAlive, LockEntry, LockName, LockService, LocksPage, MemberChange, MemberStatus, Open, OpenWith,
-    Opened, Outcome, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal,
-    Renewed, Role, SessionEnd, SessionId, Submission, ViewMember, ViewSummary, WatchedLock,
+    About, Activity, BackupAnswer, BackupHeader, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease,
+    ForcedGrant, KeepAlive, Listed, Listing, LockEntry, LockName, LockService, LocksPage, Mark, Marked, MemberChange,
+    MemberStatus, Open, OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
+    RecoveryAnswer, RecoveryReport, Refusal, Renewed, Role, SessionEnd, SessionId, SetMark, Submission, ViewMember,
+    ViewSummary, WatchedLock,
 };
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -188,6 +189,39 @@ impl LockService for Member {
                 Ok(BackupAnswer::Part(rest[..rest.len().min(3)].to_vec()))
             }
         }
+    }
+
+    async fn enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
+        Err(Refusal::Invalid("this server has no semaphores".into()))
+    }
+
+    async fn force_permit(self, _: Context, _: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
+        Ok(Vec::new())
+    }
+
+    async fn set_mark(self, _: Context, _: SetMark) -> Result<Marked, Refusal> {
+        Err(Refusal::Invalid("this server has no marks".into()))
+    }
+
+    async fn delete_mark(self, _: Context, _: LockName, _: FencingToken) -> Result<Option<Mark>, Refusal> {
+        Ok(None)
+    }
+
+    async fn list(self, _: Context, listing: Listing) -> Result<Listed, Refusal> {
+        Ok(match listing {
+            Listing::Permits { .. } => Listed::Permits { op: 1, permits: Vec::new(), more: false, position: None },
+            Listing::Marks { .. } => Listed::Marks { marks: Vec::new(), more: false },
+            Listing::Sessions { .. } => Listed::Sessions { sessions: Vec::new(), more: false },
+            Listing::Waits { .. } => Listed::Waits { queues: Vec::new(), next: None },
+        })
+    }
+
+    async fn fetch_permit_changes(self, _: Context, _: FetchChanges) -> Result<PermitChanges, Refusal> {
+        Err(Refusal::Invalid("this server has no semaphores".into()))
+    }
+
+    async fn about(self, _: Context) -> About {
+        About { cluster_name: "fake".into(), version: "0.0.0".into() }
     }
 
     async fn publish(self, _: Context, _: Publish) -> Result<Published, Refusal> {

@@ -8,7 +8,10 @@ use rsm::{RunningHash, SnapshotPart, StateMachine};
 
 use super::effects::Effects;
 use super::limits::Limits;
+use super::marks::Marks;
 use super::op::{Op, Reply};
+use super::permits::PermitStatistics;
+use super::semaphores::Semaphores;
 use super::sessions::Sessions;
 use super::snapshot::Walk;
 use super::statistics::Statistics;
@@ -32,6 +35,10 @@ pub struct Machine {
     pub(super) opens_from_us: u64,
     pub(super) sessions: Sessions,
     pub(super) table: Table,
+    pub(super) semaphores: Semaphores,
+    pub(super) marks: Marks,
+    /// See [`Machine::has_permits_enabled`].
+    pub(super) has_permits_enabled: bool,
     /// See [`Machine::has_published`].
     pub(super) has_published: bool,
     /// Not part of the state.
@@ -40,6 +47,8 @@ pub struct Machine {
     pub(super) walk: Option<Walk>,
     /// Not part of the state.
     pub(super) statistics: Statistics,
+    /// Not part of the state.
+    pub(super) permit_statistics: PermitStatistics,
 }
 
 impl Machine {
@@ -123,6 +132,9 @@ impl Machine {
     }
 
     fn dispatch(&mut self, op: Op) -> Reply {
+        if op.needs_permits() {
+            self.enable_permits();
+        }
         match op {
             Op::Open(open) => self.on_open(open, SessionOptions::default()),
             Op::OpenWith(with) => self.on_open(with.open, with.options),
@@ -136,6 +148,10 @@ impl Machine {
             Op::Read(query) => Reply::Answer(self.on_read(&query)),
             Op::ForceRelease(force) => self.on_force(&force),
             Op::Publish(publish) => self.on_publish(publish),
+            Op::EnablePermits => Reply::Enabled,
+            Op::ForcePermit(force) => self.on_force_permit(&force),
+            Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark)),
+            Op::DeleteMark { name, token } => Reply::DeletedMark(self.on_delete_mark(&name, token)),
         }
     }
 
@@ -178,7 +194,9 @@ impl Machine {
         for &(session, floor) in keep_alives {
             if !self.sessions.renew(self.applied, session, floor, self.time) {
                 gone.push(session);
-            } else if self.sessions.live(session).is_some_and(|entry| !entry.forced.is_empty()) {
+            } else if self.sessions.live(session).is_some_and(|entry| !entry.forced.is_empty())
+                || self.forced_permit_notices(session).next().is_some()
+            {
                 forced.insert(session);
             }
         }

@@ -4,7 +4,9 @@
 //! for locks that a client watches. For any other lock, a change costs only a search in the watched
 //! prefixes.
 
-use lock_protocol::{ClientIdentity, FencingToken, Holder, LockChange, LockEvent, LockName, Mode, SessionId, Waiter};
+use lock_protocol::{
+    ClientIdentity, FencingToken, Holder, LockChange, LockEvent, LockName, Mode, PermitEvent, SessionId, Waiter,
+};
 
 use super::Machine;
 use super::lock::Grant;
@@ -14,20 +16,21 @@ use crate::core::prefixes::Prefixes;
 use crate::mutant::{self, Mutant};
 
 /// The watched prefixes, and the changes since they were last taken.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Watched {
+#[derive(Clone, Debug)]
+pub(super) struct Watched<E> {
     prefixes: Prefixes<()>,
-    events: Vec<LockEvent>,
+    pub(super) events: Vec<E>,
 }
 
-impl Watched {
-    fn covers(&self, name: &LockName) -> bool {
-        self.prefixes.len() > 0 && self.prefixes.matching(name.as_str()).next().is_some()
+impl<E> Default for Watched<E> {
+    fn default() -> Self {
+        Watched { prefixes: Prefixes::default(), events: Vec::new() }
     }
+}
 
-    /// Stops all watches.
-    pub(super) fn clear(&mut self) {
-        *self = Watched::default();
+impl<E> Watched<E> {
+    pub(super) fn covers(&self, name: &LockName) -> bool {
+        self.prefixes.len() > 0 && self.prefixes.matching(name.as_str()).next().is_some()
     }
 }
 
@@ -46,6 +49,21 @@ impl Machine {
     /// The changes of watched locks since the last call, in order.
     pub fn take_changes(&mut self) -> Vec<LockEvent> {
         std::mem::take(&mut self.effects.watched.events)
+    }
+
+    /// Like [`Machine::watch`], for semaphores.
+    pub fn watch_permits(&mut self, prefix: &str) {
+        self.effects.watched_permits.prefixes.insert(prefix, ());
+    }
+
+    /// Ends [`Machine::watch_permits`].
+    pub fn unwatch_permits(&mut self, prefix: &str) {
+        self.effects.watched_permits.prefixes.remove(prefix);
+    }
+
+    /// Like [`Machine::take_changes`], for semaphores.
+    pub fn take_permit_changes(&mut self) -> Vec<PermitEvent> {
+        std::mem::take(&mut self.effects.watched_permits.events)
     }
 }
 

@@ -14,7 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
-use lock_protocol::{DeadSession, FencingToken, LockName, Mode, Notice, RequestNumber, SessionId};
+use lock_protocol::{
+    DeadSession, FencingToken, LockEvent, LockName, Mode, Notice, PermitEvent, RequestNumber, SessionId,
+};
 
 use super::Machine;
 use super::changes::Watched;
@@ -82,6 +84,14 @@ pub enum Effect {
         /// The dead session.
         dead: DeadSession,
     },
+    /// A queued permit was granted, or an operator took a permit by force. As for locks, the notice
+    /// cannot be derived again.
+    Permit {
+        /// The session that asked for the permit.
+        session: SessionId,
+        /// [`Notice::PermitGranted`] or [`Notice::PermitForced`].
+        notice: Notice,
+    },
 }
 
 /// A grant that has to be given up or downgraded.
@@ -114,7 +124,8 @@ pub(super) struct Effects {
     asked: BTreeMap<SessionId, BTreeSet<LockName>>,
     /// Widely held locks that have to be given up.
     widely_held: BTreeSet<LockName>,
-    pub(super) watched: Watched,
+    pub(super) watched: Watched<LockEvent>,
+    pub(super) watched_permits: Watched<PermitEvent>,
 }
 
 impl Effects {
@@ -193,7 +204,9 @@ impl Effects {
             return;
         }
         let effect = effect();
-        match self.pending.len() < PENDING_MAX || matches!(effect, Effect::Granted { .. }) {
+        match self.pending.len() < PENDING_MAX
+            || matches!(effect, Effect::Granted { .. } | Effect::Permit { notice: Notice::PermitGranted { .. }, .. })
+        {
             true => self.pending.push(effect),
             false => self.has_lost = true,
         }
@@ -206,7 +219,8 @@ impl Machine {
     pub fn set_serving(&mut self, serving: bool) {
         self.effects.serving = serving;
         self.effects.pending = Vec::new();
-        self.effects.watched.clear();
+        self.effects.watched = Watched::default();
+        self.effects.watched_permits = Watched::default();
         self.effects.has_lost = false;
     }
 
@@ -263,13 +277,14 @@ impl Machine {
         names.into_iter().filter_map(|name| self.revoke_of(session, name)).collect()
     }
 
-    /// The notices of one session: recoveries, locks taken by force, then revokes; and whether
+    /// The notices of one session: recoveries, forced locks and permits, then revokes; and whether
     /// there are more than `limit`. With [`lock_protocol::NOTICES_MAX`], all locks taken by force
     /// fit into the answer to a keep-alive.
     pub fn revokes_of(&self, session: SessionId, limit: usize) -> (Vec<Notice>, bool) {
         let revokes = self.revokes_behind(session, None, limit + 1).into_iter().map(Notice::from);
         let (recoveries, more) = self.recoveries_of(session);
-        let mut notices = recoveries.chain(self.forced_notices(session)).chain(revokes);
+        let forced = self.forced_notices(session).chain(self.forced_permit_notices(session));
+        let mut notices = recoveries.chain(forced).chain(revokes);
         let first = notices.by_ref().take(limit).collect();
         (first, more || notices.next().is_some())
     }

@@ -15,6 +15,10 @@ pub(super) const ENTRIES_MAX: u64 = 4_000_000;
 /// Entries that a place in a queue counts as. A place in an otherwise empty queue takes 1300 bytes.
 /// Most of them are for the lock itself.
 pub(super) const PLACE_ENTRIES: u64 = 4;
+/// Entries that a permit counts as, whether it is held or waits. So a grant never needs room.
+pub(super) const PERMIT_ENTRIES: u64 = 4;
+/// Entries that a mark counts as. It has three texts of up to 255 bytes.
+pub(super) const MARK_ENTRIES: u64 = 4;
 /// Largest size of an entry in a snapshot: a name of 255 bytes, and seven numbers.
 pub(super) const ENTRY_MAX_BYTES: u64 = 320;
 const _: () = assert!(ENTRIES_MAX * ENTRY_MAX_BYTES < rsm::limits::SNAPSHOT_MAX_BYTES / 3);
@@ -30,7 +34,7 @@ pub struct Limits {
     pub sessions: u64,
     /// Most locks that a session holds or waits for.
     pub locks_per_session: u64,
-    /// Most queues in which a session waits.
+    /// Most queues of locks in which a session waits. Also most permits that it holds or waits for.
     pub waiters_per_session: u64,
     /// Size of a session's window of request numbers, from its floor on. It limits the number of
     /// remembered outcomes.

@@ -41,6 +41,9 @@
 //!
 //! **Values.** The holder of a lock can publish a text with it. The text ends with the grant.
 //!
+//! **Semaphores** have a table of their own, because a session can hold several permits of one
+//! semaphore and wait for more. **Marks** record the latest period in which a job has run.
+//!
 //! **Restore from a backup.** No session is opened until service time has advanced by the longest
 //! lease of the old cluster.
 //!
@@ -61,7 +64,7 @@
 //! # Limits of this implementation
 //!
 //! - One op grants a whole group of shared waiters, however large, and looks at all lock sets that
-//!   a change frees.
+//!   a change frees. It also grants all permits that fit.
 //! - Shared grants that were made by one op have one token, and one op ends all of them by force.
 //! - [`Limits`] are fixed when the machine is made. No op changes them.
 //! - The limit on lock entries is for the whole cluster. A client that uses all of them keeps
@@ -73,14 +76,18 @@ mod compat;
 mod effects;
 mod force;
 mod limits;
+mod listings;
 mod lock;
+mod marks;
 mod op;
+mod permits;
 mod queries;
 mod queue;
 mod recovery;
 mod requests;
 mod restored;
 mod retained;
+mod semaphores;
 mod sessions;
 mod sets;
 mod snapshot;
@@ -103,6 +110,8 @@ pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
 pub use op::{FormatError, Op, Reply};
+pub(crate) use permits::PermitStatistics;
 pub use retained::RetainedCounts;
+pub(crate) use semaphores::PermitCounts;
 pub use statistics::{DURATION_BOUNDS_US, Durations, Statistics};
 pub use sweep::SWEEP_MAX_STEPS;

@@ -6,8 +6,9 @@
 //! so an op that this release knows only in part has no effect.
 
 use lock_protocol::{
-    FencingToken, ForceRelease, ForcedGrant, LockName, Open, OpenWith, Opened, Outcome, Publish, Published, Query,
-    QueryAnswer, RecoveryAnswer, RecoveryReport, Request, RequestNumber, SessionEnd, SessionId,
+    FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked, Open, OpenWith, Opened, Outcome, Publish,
+    Published, Query, QueryAnswer, RecoveryAnswer, RecoveryReport, Request, RequestNumber, SessionEnd, SessionId,
+    SetMark,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,21 @@ pub enum Op {
     /// Publishes a value with a lock. Reply: `Published`. Needs revision 1 of all members; see
     /// [`wire::REVISION`].
     Publish(Publish),
+    /// Records that all members know permits and marks (L36). Reply: `Enabled`. This op, the ops
+    /// below and the requests for permits need [`lock_protocol::PERMIT_REVISION`] of all members.
+    /// Each of them records that, too.
+    EnablePermits,
+    /// Takes a permit from its holder. Reply: `Forced` or `Busy`.
+    ForcePermit(ForceRelease),
+    /// Marks a period as done. Reply: `Marked`.
+    SetMark(SetMark),
+    /// Deletes a mark. Reply: `DeletedMark`.
+    DeleteMark {
+        /// Name of the mark.
+        name: LockName,
+        /// Fencing token in the mark.
+        token: FencingToken,
+    },
 }
 
 /// The reply to an op. Append-only.
@@ -123,6 +139,12 @@ pub enum Reply {
     SessionGone,
     /// To `Publish`.
     Published(Published),
+    /// To `EnablePermits`.
+    Enabled,
+    /// To `SetMark`.
+    Marked(Marked),
+    /// To `DeleteMark`: the mark, if there was one with this token.
+    DeletedMark(Option<Mark>),
 }
 
 /// Why bytes are not an op or reply.
@@ -140,6 +162,14 @@ pub enum FormatError {
 }
 
 impl Op {
+    /// Whether only members of [`lock_protocol::PERMIT_REVISION`] know this op.
+    pub fn needs_permits(&self) -> bool {
+        match self {
+            Op::Request { request, .. } => request.command.is_for_permit(),
+            other => matches!(other, Op::EnablePermits | Op::ForcePermit(_) | Op::SetMark(_) | Op::DeleteMark { .. }),
+        }
+    }
+
     /// The op as it is written to the log.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)

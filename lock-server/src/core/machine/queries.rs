@@ -71,12 +71,8 @@ impl Machine {
         entry: impl Fn(&LockName, &Lock) -> (usize, Entry),
     ) -> (Vec<Entry>, bool) {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).clamp(1, PAGE_MAX_ENTRIES);
-        let start = match (after, LockName::new(prefix)) {
-            (Some(after), _) if after.as_str() >= prefix => Bound::Excluded(after.clone()),
-            (_, Ok(first)) => Bound::Included(first),
-            (_, Err(_)) if prefix.is_empty() => Bound::Unbounded,
-            // The prefix is too long or has control characters, so no name begins with it.
-            (_, Err(_)) => return (Vec::new(), false),
+        let Some(start) = first_name(prefix, after.map_or(Bound::Unbounded, Bound::Excluded)) else {
+            return (Vec::new(), false);
         };
         let mut locks = self.table.from(start).take_while(|(name, _)| name.as_str().starts_with(prefix));
         let mut entries = Vec::new();
@@ -119,8 +115,18 @@ impl Machine {
         LockEntry { name: name.clone(), holders, waiters: waiters.collect() }
     }
 
-    fn identity(&self, session: SessionId) -> ClientIdentity {
+    pub(super) fn identity(&self, session: SessionId) -> ClientIdentity {
         self.sessions.get(session).map(|session| session.identity.clone()).unwrap_or_default()
+    }
+}
+
+/// Where the names with this prefix begin, but not before `from`. `None` if no name can begin with
+/// the prefix, because it is too long or has control characters.
+pub(super) fn first_name(prefix: &str, from: Bound<&LockName>) -> Option<Bound<LockName>> {
+    match from {
+        Bound::Included(name) | Bound::Excluded(name) if name.as_str() >= prefix => Some(from.cloned()),
+        _ if prefix.is_empty() => Some(Bound::Unbounded),
+        _ => LockName::new(prefix).ok().map(Bound::Included),
     }
 }
 

@@ -5,7 +5,7 @@
 //! many waiters is cheap.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Bound, Range};
 
 use lock_protocol::{Mode, RequestNumber, SessionId};
 
@@ -112,6 +112,11 @@ impl Queue {
 
     /// From head to end.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Waiter)> {
-        self.waiters.iter().inspect(|_| step()).map(|(&place, waiter)| (place, waiter))
+        self.from(Bound::Unbounded)
+    }
+
+    /// From this place to the end.
+    pub(super) fn from(&self, start: Bound<u64>) -> impl Iterator<Item = (u64, &Waiter)> {
+        self.waiters.range((start, Bound::Unbounded)).inspect(|_| step()).map(|(&place, waiter)| (place, waiter))
     }
 }

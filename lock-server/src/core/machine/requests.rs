@@ -46,6 +46,14 @@ impl Machine {
             Command::Downgrade { name, token } => self.downgrade(session, name, *token),
             Command::Upgrade { name, token } => self.upgrade(session, name, *token, request.number),
             Command::AcquireAll { set } => self.acquire_all(session, set, request.number),
+            Command::AcquirePermit { name, size, wait } => {
+                self.acquire_permit(session, request.number, name, *size, *wait)
+            }
+            Command::ReleasePermit { name, acquire } => {
+                let window = self.window();
+                self.release_permit(session, name, *acquire);
+                self.cancel_ahead(session, *acquire, window)
+            }
         }
     }
 
@@ -57,6 +65,7 @@ impl Machine {
             (Command::Acquire { .. } | Command::AcquireAll { .. }, Outcome::Granted { .. } | Outcome::Queued) => {
                 Done::Acquire
             }
+            (Command::AcquirePermit { .. }, Outcome::PermitGranted { .. } | Outcome::Queued) => Done::Acquire,
             (Command::Release { .. }, Outcome::Released { requeued: Some(_) }) => Done::Requeue,
             _ => Done::Outcome(outcome.clone()),
         };
@@ -83,6 +92,9 @@ impl Machine {
         let asks = matches!(request.command, Command::Acquire { .. });
         match done {
             Done::Outcome(outcome) => outcome,
+            _ if request.command.is_for_permit() => {
+                self.permit_outcome(session, request.number).unwrap_or(Outcome::Gone)
+            }
             Done::Requeue if !asks => Outcome::Released { requeued: place },
             _ => place.map_or(Outcome::Gone, Outcome::from),
         }
@@ -95,6 +107,9 @@ impl Machine {
         match request.command {
             Command::Acquire { .. } | Command::AcquireAll { .. } => {
                 self.place(session, request).map_or(Outcome::BelowFloor, Outcome::from)
+            }
+            Command::AcquirePermit { .. } => {
+                self.permit_outcome(session, request.number).unwrap_or(Outcome::BelowFloor)
             }
             _ => Outcome::BelowFloor,
         }
@@ -129,7 +144,9 @@ impl Machine {
     /// executed. A release is executed without its requeue.
     fn after_its_cancel(&mut self, session: SessionId, request: &Request) -> Outcome {
         let outcome = match &request.command {
-            Command::Acquire { .. } | Command::AcquireAll { .. } => return Outcome::Gone,
+            Command::Acquire { .. } | Command::AcquireAll { .. } | Command::AcquirePermit { .. } => {
+                return Outcome::Gone;
+            }
             Command::Upgrade { .. } => return Outcome::NotUpgraded,
             Command::Release { name, token, .. } => self.release(session, name, *token, request.number, None),
             _ => self.execute(session, request),
@@ -300,6 +317,11 @@ impl Machine {
             }
             _ => {}
         }
+        self.cancel_ahead(session, acquire, window)
+    }
+
+    /// Makes sure that an acquire that has not arrived yet will not be executed.
+    fn cancel_ahead(&mut self, session: SessionId, acquire: RequestNumber, window: u64) -> Outcome {
         if let Some(entry) = self.sessions.live(session)
             && entry.window.admit(acquire, window) == Admission::New
             && !mutant::is(Mutant::CancelForgotten)
@@ -348,7 +370,7 @@ pub(super) fn no_entries_left(limits: &Limits) -> String {
     limit_text("what all sessions hold, wait for and are answered", limits.entries)
 }
 
-fn limit_reached(what: &str, limit: u64) -> Outcome {
+pub(super) fn limit_reached(what: &str, limit: u64) -> Outcome {
     Outcome::LimitReached { limit: limit_text(what, limit) }
 }
 

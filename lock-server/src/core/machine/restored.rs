@@ -1,8 +1,8 @@
 //! The first state of a cluster that is restored from a backup.
 //!
-//! It contains the limits, the service time and the running hash of the backup. The sessions of the
-//! backup have ended, and all locks are free, because what the clients did after the backup is
-//! unknown. The new cluster has to guarantee:
+//! It contains the limits, the service time, the marks and the running hash of the backup. Its
+//! sessions have ended, and all locks and permits are free, because what the clients did after the
+//! backup is unknown. The new cluster has to guarantee:
 //!
 //! - *Its fencing tokens are above all tokens of the old cluster.* Tokens are op numbers, and the
 //!   caller chooses the op number of this state; see `restore.rs`.
@@ -52,8 +52,13 @@ impl Machine {
         let known = old.sessions.iter().map(|(_, session)| session.lease + session.lock_delay()).max();
         let longest = known.unwrap_or_default().max(longest_lease).min(WAIT_MAX);
         let opens_from_us = old.time.renewed_until(longest).max(old.opens_from_us);
-        let Machine { limits, hash, time, .. } = old;
-        Ok(Machine { limits, hash, time, applied: op, opens_from_us, ..Machine::default() })
+        let Machine { limits, hash, time, marks, .. } = old;
+        let mut new = Machine { limits, hash, time, marks, applied: op, opens_from_us, ..Machine::default() };
+        if new.mark_count() > 0 {
+            new.sessions.count_entries(new.marks.entries());
+            new.enable_permits();
+        }
+        Ok(new)
     }
 
     /// Service time until sessions can be opened; `None` if the cluster does not wait.

@@ -7,6 +7,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use lock_protocol::{
@@ -150,6 +151,11 @@ impl Sessions {
         self.by_id.iter().map(|(&id, session)| (id, session))
     }
 
+    /// Like [`Sessions::iter`], behind this session.
+    pub(super) fn after(&self, last: Option<SessionId>) -> impl Iterator<Item = (SessionId, &Session)> {
+        self.by_id.range((last.map_or(Unbounded, Excluded), Unbounded)).map(|(&id, session)| (id, session))
+    }
+
     /// Opens a session. Its id is the number of the op.
     pub(super) fn open(&mut self, op: u64, now: ServiceTime, open: Open, mut options: SessionOptions) -> &Session {
         options.lock_delay_ms = options.lock_delay_ms.min(LOCK_DELAY_MAX.as_millis() as u64);
@@ -246,12 +252,12 @@ impl Sessions {
         }
     }
 
-    /// Counts the entries of sessions that come from a snapshot. `values` is the number of entries
-    /// that the values of their locks count as.
-    pub(super) fn count_entries(&mut self, values: u64) {
+    /// Counts the entries of sessions that come from a snapshot. `others` is the number of entries
+    /// that values, permits and marks count as.
+    pub(super) fn count_entries(&mut self, others: u64) {
         let places = |session: &Session| PLACE_ENTRIES * session.waiting.len() as u64;
         let entries = |session: &Session| session.held.len() as u64 + places(session) + session.window.len();
-        self.entries = EntryCount::new(values + self.by_id.iter().map(|(_, session)| entries(session)).sum::<u64>());
+        self.entries = EntryCount::new(others + self.by_id.iter().map(|(_, session)| entries(session)).sum::<u64>());
     }
 
     /// Ends all sessions that have expired. Returns their number, and the locks that

@@ -1,7 +1,7 @@
 //! Snapshots: the whole state as bytes, at once or in parts, and back.
 //!
 //! ```text
-//!   magic and version (8) │ header │ sessions by id │ locks by name
+//!   magic and version (8) │ header │ sessions by id │ locks by name │ permits by token │ marks by name
 //! ```
 //!
 //! While a restored cluster waits, its wait precedes all this; see `restored.rs`.
@@ -19,7 +19,7 @@
 //!
 //! # Formats
 //!
-//! There are three formats, and a member writes the oldest one that can express the state. So members
+//! There are four formats, and a member writes the oldest one that can express the state. So members
 //! of two releases can work together and exchange snapshots, and a downgrade is possible, until a
 //! client uses a feature that needs the newer format. The state alone determines the format, so all
 //! members write the same bytes.
@@ -29,6 +29,7 @@
 //! A snapshot is the state at one op. An op at or below `applied` is not executed again, whether it
 //! comes from the log or from a batch that begins before the snapshot.
 
+mod permits;
 mod records;
 
 use std::collections::BTreeMap;
@@ -39,12 +40,13 @@ use rsm::{RunningHash, SnapshotPart};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::permits::{CountsRecord, take_marks, take_permits};
 use self::records::{
     LockRecord, LockRecordV7, SessionRecordV3, SessionRecordV6, WaiterRecordV3, WaiterRecordV6, check_recoveries,
 };
 use super::Machine;
 use super::effects::Effects;
-use super::limits::Limits;
+use super::limits::{Limits, PERMIT_ENTRIES};
 use super::lock::Lock;
 use super::restored::{may_wait, take_wait};
 use super::sessions::{Session, Sessions};
@@ -67,6 +69,8 @@ pub(super) enum Format {
     V6,
     /// Can also express values of locks.
     V7,
+    /// Can also express permits and marks. Their numbers follow the header.
+    V8,
 }
 
 impl Format {
@@ -75,6 +79,7 @@ impl Format {
             Format::V3 => 3,
             Format::V6 => 6,
             Format::V7 => 7,
+            Format::V8 => 8,
         };
         let mut magic = [number; 8];
         magic[..7].copy_from_slice(&MAGIC_NAME);
@@ -82,7 +87,7 @@ impl Format {
     }
 
     fn of(magic: [u8; 8]) -> Result<Format, SnapshotError> {
-        [Format::V3, Format::V6, Format::V7]
+        [Format::V3, Format::V6, Format::V7, Format::V8]
             .into_iter()
             .find(|format| format.magic() == magic)
             .ok_or(SnapshotError::Magic)
@@ -118,6 +123,8 @@ type Held = BTreeMap<SessionId, (Vec<LockName>, u64)>;
 pub(super) enum Walk {
     Sessions,
     Locks,
+    Permits,
+    Marks,
 }
 
 impl Machine {
@@ -126,11 +133,16 @@ impl Machine {
         let mut bytes = self.write_header(format);
         self.sessions.iter().for_each(|(id, session)| session.write(&id, format, &mut bytes));
         self.table.from(Bound::Unbounded).for_each(|(name, lock)| lock.write(name, format, &mut bytes));
+        self.semaphores.permits.iter().for_each(|(token, permit)| permit.write(token, format, &mut bytes));
+        self.marks.by_name.iter().for_each(|(name, mark)| mark.write(name, format, &mut bytes));
         bytes
     }
 
     /// The oldest format that can express the state.
     fn snapshot_format(&self) -> Format {
+        if self.has_permits_enabled {
+            return Format::V8;
+        }
         if self.has_published {
             return Format::V7;
         }
@@ -152,6 +164,10 @@ impl Machine {
         let mut bytes = self.write_wait();
         bytes.extend(format.magic());
         put(&mut bytes, &header);
+        if format == Format::V8 {
+            let (permits, marks) = (self.semaphores.permits.len() as u64, self.mark_count() as u64);
+            put(&mut bytes, &CountsRecord { permits, marks });
+        }
         bytes
     }
 
@@ -160,6 +176,10 @@ impl Machine {
         let header = self.write_header(format);
         self.sessions.versioned().freeze(self.applied, format);
         self.table.locks.freeze(self.applied, format);
+        if format == Format::V8 {
+            self.semaphores.permits.freeze(self.applied, format);
+            self.marks.by_name.freeze(self.applied, format);
+        }
         self.walk = Some(Walk::Sessions);
         self.walk_on(header, budget_bytes)
     }
@@ -170,11 +190,15 @@ impl Machine {
             let is_done = match walk {
                 Walk::Sessions => self.sessions.versioned().write_some(budget_bytes, &mut bytes),
                 Walk::Locks => self.table.locks.write_some(budget_bytes, &mut bytes),
+                Walk::Permits => self.semaphores.permits.write_some(budget_bytes, &mut bytes),
+                Walk::Marks => self.marks.by_name.write_some(budget_bytes, &mut bytes),
             };
             self.walk = match walk {
                 _ if !is_done => return SnapshotPart { bytes, is_last: false },
                 Walk::Sessions => Some(Walk::Locks),
-                Walk::Locks => None,
+                Walk::Locks => Some(Walk::Permits),
+                Walk::Permits => Some(Walk::Marks),
+                Walk::Marks => None,
             };
         }
         SnapshotPart { bytes, is_last: true }
@@ -183,6 +207,8 @@ impl Machine {
     pub(super) fn end_walk(&mut self) {
         self.sessions.versioned().thaw();
         self.table.locks.thaw();
+        self.semaphores.permits.thaw();
+        self.marks.by_name.thaw();
         self.walk = None;
     }
 
@@ -193,6 +219,7 @@ impl Machine {
         let (magic, mut rest) = snapshot.split_first_chunk::<8>().ok_or(SnapshotError::Magic)?;
         let format = Format::of(*magic)?;
         let header: HeaderRecord = take(&mut rest)?;
+        let counts: CountsRecord = if format == Format::V8 { take(&mut rest)? } else { CountsRecord::default() };
         check(header.applied < 1 << 53, "its op number is too large")?;
         let time = ServiceTime(header.time_us);
         check(may_wait(opens_from_us, time, header.sessions), "it waits after a restore, and has sessions")?;
@@ -202,7 +229,7 @@ impl Machine {
         for _ in 0..header.sessions {
             let mut record = match format {
                 Format::V3 => SessionRecordV6::from(take::<SessionRecordV3>(&mut rest)?),
-                Format::V6 | Format::V7 => take(&mut rest)?,
+                Format::V6 | Format::V7 | Format::V8 => take(&mut rest)?,
             };
             let v3 = &mut record.v3;
             check(last < Some(v3.id), "sessions are out of order")?;
@@ -220,7 +247,7 @@ impl Machine {
             let (name, lock) = match format {
                 Format::V3 => take::<LockRecord<WaiterRecordV3>>(&mut rest)?.check(&header, &mut sessions)?,
                 Format::V6 => take::<LockRecord<WaiterRecordV6>>(&mut rest)?.check(&header, &mut sessions)?,
-                Format::V7 => take::<LockRecordV7>(&mut rest)?.check(&header, &mut sessions)?,
+                Format::V7 | Format::V8 => take::<LockRecordV7>(&mut rest)?.check(&header, &mut sessions)?,
             };
             values += lock.values().map(GrantValue::entries).sum::<u64>();
             check(locks.last().is_none_or(|(last, _)| *last < name), "locks are out of order")?;
@@ -231,13 +258,15 @@ impl Machine {
             }
             locks.push((name, lock));
         }
+        let semaphores = take_permits(&mut rest, counts.permits, &header, &sessions)?;
+        let marks = take_marks(&mut rest, counts.marks, &header)?;
         check(rest.is_empty(), "there is something behind its end")?;
         let mut table = Table::restored(locks);
         for (session, (names, exclusive)) in held {
             let holder = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a holder has no session"))?;
             (holder.held, holder.exclusive) = (names.into_iter().collect(), exclusive);
         }
-        sessions.count_entries(values);
+        sessions.count_entries(values + PERMIT_ENTRIES * counts.permits + marks.entries());
         table.derive_sets().map_err(SnapshotError::Contradiction)?;
         let mut last = None;
         for (session, record) in forced {
@@ -257,7 +286,11 @@ impl Machine {
             opens_from_us,
             sessions,
             table,
-            has_published: format == Format::V7,
+            semaphores,
+            marks,
+            has_permits_enabled: format == Format::V8,
+            has_published: matches!(format, Format::V7 | Format::V8),
+            permit_statistics: std::mem::take(&mut self.permit_statistics),
             effects,
             walk: None,
             statistics: Statistics { waiters, ..std::mem::take(&mut self.statistics) },
@@ -278,7 +311,7 @@ impl Object<SessionId> for Session {
         }
         match format {
             Format::V3 => put(bytes, &v3),
-            Format::V6 | Format::V7 => put(bytes, &SessionRecordV6::of(v3, self)),
+            Format::V6 | Format::V7 | Format::V8 => put(bytes, &SessionRecordV6::of(v3, self)),
         }
     }
 }
@@ -292,7 +325,7 @@ impl Object<LockName> for Lock {
         match format {
             Format::V3 => put(bytes, &LockRecord::of(name, self, WaiterRecordV3::of)),
             Format::V6 => put(bytes, &LockRecord::of(name, self, WaiterRecordV6::of)),
-            Format::V7 => put(bytes, &LockRecordV7::of(name, self)),
+            Format::V7 | Format::V8 => put(bytes, &LockRecordV7::of(name, self)),
         }
     }
 }

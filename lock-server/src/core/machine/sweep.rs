@@ -12,24 +12,30 @@ use super::Machine;
 use super::op::Reply;
 use super::sessions::Ending;
 
-/// Most steps of one op. A step frees a lock, skips a retained one, leaves a queue or removes a
-/// session. Leaving all queues of a lock set is one step.
+/// Most steps of one op. A step frees a lock, skips a retained one, leaves a queue, ends a permit,
+/// or removes a mark or a session. Leaving all queues of a lock set is one step.
 pub const SWEEP_MAX_STEPS: usize = 1000;
 
 impl Machine {
     /// Whether a sweep op has something to do.
     pub fn needs_sweep(&self) -> bool {
-        self.sessions.first_unswept().is_some() || self.is_unblocking_due() || self.has_delay_ended()
+        self.sessions.first_unswept().is_some()
+            || self.is_unblocking_due()
+            || self.has_delay_ended()
+            || self.semaphores.first_due(self.time.0).is_some()
+            || self.marks.first_due(self.time.0).is_some()
     }
 
     pub(super) fn on_sweep(&mut self) -> Reply {
         let steps = self.free_due_blocked(SWEEP_MAX_STEPS);
+        let steps = self.free_due_permits(steps);
         let mut steps = self.end_due_delays(steps);
         while steps > 0
             && let Some(session) = self.sessions.first_unswept()
         {
             steps = self.clean_up(session, steps);
         }
+        self.remove_due_marks(steps);
         Reply::Swept { more: self.needs_sweep() }
     }
 
@@ -62,6 +68,10 @@ impl Machine {
             && let Some(entry) = self.sessions.get(session).filter(|entry| !entry.is_swept())
         {
             steps -= 1;
+            if let Some(token) = self.next_swept_permit(session) {
+                self.sweep_permit(session, token);
+                continue;
+            }
             let waits = entry.waiting.first_key_value().map(|(name, _)| name.clone());
             let holds = entry.next_swept().cloned();
             match (waits, holds) {

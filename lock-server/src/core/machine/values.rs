@@ -30,7 +30,8 @@ impl GrantValue {
 }
 
 impl Machine {
-    /// Whether any session has ever tried to publish a value. From then on, snapshots have a format
+    /// Whether any session has ever tried to publish a value, or permits are enabled. From then on,
+    /// snapshots have a format
     /// that releases without values cannot read.
     pub fn has_published(&self) -> bool {
         self.has_published

@@ -7,7 +7,7 @@
 //! releases that can work together. Some of them are replaced by clearer ones here; see
 //! `REWORDED`.
 
-use lock_protocol::{ForcedGrant, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal};
+use lock_protocol::{ForcedGrant, Mark, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal};
 use rsm::{MemberId, Rejection, View};
 
 #[doc(hidden)]
@@ -123,6 +123,40 @@ pub fn published(bytes: &[u8]) -> Result<Published, Refusal> {
     match reply(bytes)? {
         Reply::Published(Published::LimitReached { limit }) => Ok(Published::LimitReached { limit: reword(limit) }),
         Reply::Published(answer) => Ok(answer),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to the op that enables permits.
+///
+/// # Errors
+/// The reply belongs to another op.
+pub fn enabled(bytes: &[u8]) -> Result<(), Refusal> {
+    match reply(bytes)? {
+        Reply::Enabled => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to a new mark.
+///
+/// # Errors
+/// The reply belongs to another op.
+pub fn marked(bytes: &[u8]) -> Result<Marked, Refusal> {
+    match reply(bytes)? {
+        Reply::Marked(Marked::LimitReached { limit }) => Ok(Marked::LimitReached { limit: reword(limit) }),
+        Reply::Marked(answer) => Ok(answer),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to the deletion of a mark.
+///
+/// # Errors
+/// The reply belongs to another op.
+pub fn deleted_mark(bytes: &[u8]) -> Result<Option<Mark>, Refusal> {
+    match reply(bytes)? {
+        Reply::DeletedMark(mark) => Ok(mark),
         other => Err(unexpected(&other)),
     }
 }

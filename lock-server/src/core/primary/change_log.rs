@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use lock_protocol::{Changes, LockChange, LockEvent, WatchPosition};
+use lock_protocol::{Changes, LockChange, LockEvent, LockName, PermitChanges, PermitEvent, WatchPosition};
 
 use crate::core::prefixes::Prefixes;
 use crate::mutant::{self, Mutant};
@@ -35,15 +35,16 @@ const SCAN_MAX: usize = 4096;
 /// An answer ends with the change that reaches this size.
 const ANSWER_BYTES: usize = 128 << 10;
 
-/// The log of changes. `N` is a notifier for the watchers of a prefix.
+/// The log of changes. `N` is a notifier for the watchers of a prefix. Locks and semaphores each
+/// have a log, with changes of the type `E`.
 #[derive(Debug)]
-pub struct ChangeLog<N> {
+pub struct ChangeLog<N, E = LockEvent> {
     /// Number of the next watch. `None` while this member does not serve.
     next_watch: Option<u64>,
     /// Number of the first change in the log. The first change after this member begins to serve
     /// has number 0.
     first: u64,
-    events: VecDeque<LockEvent>,
+    events: VecDeque<E>,
     bytes: usize,
     prefixes: Prefixes<Watch<N>>,
 }
@@ -61,9 +62,9 @@ struct Watch<N> {
 
 /// The result of one step of a fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fetched<N> {
+pub enum Fetched<N, A = Changes> {
     /// The fetch can be answered now.
-    Answer(Changes),
+    Answer(A),
     /// No change of the prefix up to this position. The log has more changes to look at.
     More(WatchPosition),
     /// No further change of the prefix in the log. The notifier tells when to look again from this
@@ -71,13 +72,13 @@ pub enum Fetched<N> {
     Nothing(WatchPosition, N),
 }
 
-impl<N> Default for ChangeLog<N> {
+impl<N, E> Default for ChangeLog<N, E> {
     fn default() -> Self {
         ChangeLog { next_watch: None, first: 0, events: VecDeque::new(), bytes: 0, prefixes: Prefixes::default() }
     }
 }
 
-impl<N: Clone> ChangeLog<N> {
+impl<N: Clone, E: Logged> ChangeLog<N, E> {
     /// This member begins to serve. Its watches are numbered from `first_watch`. No other term of
     /// any member may use these numbers, so the caller chooses a random one.
     pub fn begin(&mut self, first_watch: u64) {
@@ -126,33 +127,33 @@ impl<N: Clone> ChangeLog<N> {
     }
 
     /// Appends changes. Returns the notifiers of their watchers.
-    pub fn append(&mut self, events: Vec<LockEvent>) -> Vec<N> {
+    pub fn append(&mut self, events: Vec<E>) -> Vec<N> {
         let mut told = std::collections::BTreeMap::new();
         for event in events {
-            for (prefix, watch) in self.prefixes.matching(event.name.as_str()) {
+            for (prefix, watch) in self.prefixes.matching(event.name().as_str()) {
                 if !told.contains_key(prefix) {
                     told.insert(prefix.to_owned(), watch.notifier.clone());
                 }
             }
-            self.bytes += size_bytes(&event);
+            self.bytes += event.size_bytes();
             self.events.push_back(event);
         }
         while self.bytes > LOG_MAX_BYTES
             && let Some(dropped) = self.events.pop_front()
         {
-            self.bytes -= size_bytes(&dropped);
+            self.bytes -= dropped.size_bytes();
             self.first += 1;
         }
         told.into_values().collect()
     }
 
     /// Looks for changes of a prefix from a position on.
-    pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Fetched<N> {
+    pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Fetched<N, E::Answer> {
         let (first, next) = (self.first, self.next());
         let goes_on = mutant::is(Mutant::WatchSkipsLost);
         let is_same = |watch: &&mut Watch<N>| watch.number == position.watch || goes_on;
         let Some(watch) = self.prefixes.get_mut(prefix).filter(is_same) else {
-            return Fetched::Answer(Changes::Lost);
+            return Fetched::Answer(E::LOST);
         };
         watch.fetched = now;
         let number = watch.number;
@@ -160,7 +161,7 @@ impl<N: Clone> ChangeLog<N> {
         let position = match position.next {
             at if stored.contains(&at) => at,
             _ if goes_on => *stored.start(),
-            _ => return Fetched::Answer(Changes::Lost),
+            _ => return Fetched::Answer(E::LOST),
         };
         let notifier = watch.notifier.clone();
         let mut answer = Vec::new();
@@ -168,8 +169,8 @@ impl<N: Clone> ChangeLog<N> {
         let skipped = usize::try_from(position - first).unwrap_or(usize::MAX);
         for event in self.events.iter().skip(skipped).take(SCAN_MAX) {
             at += 1;
-            if event.name.as_str().starts_with(prefix) {
-                bytes += size_bytes(event);
+            if event.name().as_str().starts_with(prefix) {
+                bytes += event.size_bytes();
                 answer.push(event.clone());
                 if bytes >= ANSWER_BYTES {
                     break;
@@ -179,24 +180,67 @@ impl<N: Clone> ChangeLog<N> {
         let position = WatchPosition { watch: number, next: at };
         match answer.is_empty() {
             false if mutant::is(Mutant::WatchRepeats) => {
-                Fetched::Answer(Changes::Next { events: answer, position: WatchPosition { next: at - 1, ..position } })
+                Fetched::Answer(E::next(answer, WatchPosition { next: at - 1, ..position }))
             }
-            false => Fetched::Answer(Changes::Next { events: answer, position }),
+            false => Fetched::Answer(E::next(answer, position)),
             true if at < next => Fetched::More(position),
             true => Fetched::Nothing(position, notifier),
         }
     }
 }
 
-/// Approximate memory of a change.
-fn size_bytes(event: &LockEvent) -> usize {
-    let texts = match &event.change {
-        LockChange::Granted(holder) => holder.client.len() + holder.host.len(),
-        LockChange::Waiting(waiter) => waiter.client.len() + waiter.host.len(),
-        LockChange::Published { value, .. } => value.as_str().len(),
-        _ => 0,
-    };
-    size_of::<LockEvent>() + event.name.as_str().len() + texts
+/// A change that a [`ChangeLog`] keeps.
+pub trait Logged: Clone {
+    /// The answer to a fetch.
+    type Answer: PartialEq;
+    /// The answer if changes are missing.
+    const LOST: Self::Answer;
+    /// The answer with these changes.
+    fn next(events: Vec<Self>, position: WatchPosition) -> Self::Answer;
+    /// Name of the lock or semaphore.
+    fn name(&self) -> &LockName;
+    /// Approximate memory of the change.
+    fn size_bytes(&self) -> usize;
+}
+
+impl Logged for LockEvent {
+    type Answer = Changes;
+    const LOST: Changes = Changes::Lost;
+
+    fn next(events: Vec<Self>, position: WatchPosition) -> Changes {
+        Changes::Next { events, position }
+    }
+
+    fn name(&self) -> &LockName {
+        &self.name
+    }
+
+    fn size_bytes(&self) -> usize {
+        let texts = match &self.change {
+            LockChange::Granted(holder) => holder.client.len() + holder.host.len(),
+            LockChange::Waiting(waiter) => waiter.client.len() + waiter.host.len(),
+            LockChange::Published { value, .. } => value.as_str().len(),
+            _ => 0,
+        };
+        size_of::<Self>() + self.name.as_str().len() + texts
+    }
+}
+
+impl Logged for PermitEvent {
+    type Answer = PermitChanges;
+    const LOST: PermitChanges = PermitChanges::Lost;
+
+    fn next(events: Vec<Self>, position: WatchPosition) -> PermitChanges {
+        PermitChanges::Next { events, position }
+    }
+
+    fn name(&self) -> &LockName {
+        &self.permit.name
+    }
+
+    fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.permit.name.as_str().len() + self.permit.client.len() + self.permit.host.len()
+    }
 }
 
 #[cfg(test)]

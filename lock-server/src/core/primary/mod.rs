@@ -35,7 +35,7 @@ use std::time::Duration;
 use lock_protocol::{LockName, Notice, SessionId};
 
 use crate::core::machine::{Effect, Revoke};
-pub use change_log::{ChangeLog, Fetched, PREFIXES_MAX};
+pub use change_log::{ChangeLog, Fetched, Logged, PREFIXES_MAX};
 pub use raw_time::RawTime;
 pub use retryer::{Retryer, RetryerEvent};
 pub use revoker::{Action, Revoker, RevokerEvent, Wanted, pages};
@@ -86,6 +86,8 @@ pub fn news(effects: Vec<Effect>) -> News {
             }
             Effect::Forced { session, name, token } => news.notices.push((session, Notice::Forced { name, token })),
             Effect::Recover { session, dead } => news.notices.push((session, Notice::Recover(dead))),
+            Effect::Permit { session, notice } if notice.is_forced() => news.notices.push((session, notice)),
+            Effect::Permit { session, notice } => news.grants.push((session, notice)),
             Effect::Crowd { name, holders } => news.crowds.push((name, holders)),
             Effect::Lost => news.has_lost = true,
         }

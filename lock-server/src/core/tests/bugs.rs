@@ -3,7 +3,7 @@
 use lock_protocol::{Command, FencingToken, LockSet, Notice, Outcome, RecoveryStep, RequestNumber, SessionId};
 use rsm::StateMachine;
 
-use super::{Primary, S, X, ms, name, token, watches};
+use super::{Primary, S, X, ms, name, permits, token, watches};
 use crate::core::machine::Op;
 use crate::mutant::{self, MUTANTS, Mutant};
 
@@ -46,6 +46,10 @@ fn scenario(mutant: Mutant) -> Scenario {
         Mutant::WatchRepeats => watches::watcher_gets_a_change_twice,
         Mutant::WatchTellsEarly => watches::watcher_sees_a_holder_that_still_waits,
         Mutant::KeepsValue => watches::value_outlives_its_grant,
+        Mutant::PermitOvertakes => permits::small_request_overtakes_a_large_one,
+        Mutant::PermitIgnoresWeights => permits::weights_exceed_the_limit,
+        Mutant::ForcesPermitAtOnce => permits::forced_permit_passes_on_before_its_holder_knows,
+        Mutant::MarkGoesBack => permits::period_has_two_starts,
     }
 }
 

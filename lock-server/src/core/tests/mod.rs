@@ -16,6 +16,8 @@
 //! - L25: [`recovery`]; known bugs: frees-unrecovered, any-recoverer.
 //! - L26, L27: [`watches`]; known bugs: watch-skips-lost, watch-repeats, watch-tells-early,
 //!   keeps-value.
+//! - L33, L35: [`permits`]; known bugs: permit-overtakes, permit-ignores-weights,
+//!   forces-permit-at-once, mark-goes-back.
 //!
 //! Names without a link are test scripts of the machine.
 
@@ -23,6 +25,7 @@ mod bugs;
 mod duties;
 mod force;
 mod leases;
+mod permits;
 mod recovery;
 mod watches;
 mod widely_held;

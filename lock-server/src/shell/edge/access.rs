@@ -30,11 +30,11 @@ use crate::shell::program::PROGRAM;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Action {
-    /// Acquire locks, and publish values with them.
+    /// Acquire locks and permits, publish values, and set marks.
     Acquire,
-    /// Query or watch the holders and waiters of locks.
+    /// Query or watch the holders and waiters of locks and semaphores, and list marks.
     List,
-    /// End grants by force.
+    /// End grants and permits by force, and delete marks.
     ForceRelease,
     /// Add, remove and replace members.
     Members,
@@ -224,9 +224,15 @@ impl Caller {
     pub(crate) fn denied(&self, requests: &[Request]) -> Vec<Option<Outcome>> {
         let denied = |request: &Request| {
             let acquires = match &request.command {
+                Command::AcquirePermit { name, .. } => {
+                    return self.check(Action::Acquire, name.as_str()).err().map(|reason| Outcome::Denied { reason });
+                }
                 Command::Acquire { .. } | Command::AcquireAll { .. } => true,
                 Command::Release { requeue, .. } => requeue.is_some(),
-                Command::Cancel { .. } | Command::Downgrade { .. } | Command::Upgrade { .. } => false,
+                Command::Cancel { .. }
+                | Command::Downgrade { .. }
+                | Command::Upgrade { .. }
+                | Command::ReleasePermit { .. } => false,
             };
             let mut names = request.command.names().filter(|_| acquires);
             let refused = names.find_map(|name| self.check(Action::Acquire, name.as_str()).err());

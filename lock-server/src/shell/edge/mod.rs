@@ -3,13 +3,17 @@
 pub(crate) mod access;
 mod next_primary;
 mod owners;
+mod permits;
 mod service;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use lock_protocol::{LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId};
+use lock_protocol::{
+    About, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
+};
 use parking_lot::Mutex;
-use rsm::Handle;
+use rsm::{Handle, MemberId};
 use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_calls};
 use tarpc::server::InFlightRequest;
 use tokio::sync::{Semaphore, watch};
@@ -35,6 +39,7 @@ pub(crate) const QUERIES_MAX: usize = 16;
 pub(crate) struct Edge {
     pub(crate) handle: Handle,
     pub(crate) callbacks: Arc<Callbacks>,
+    pub(crate) about: About,
     pub(crate) backups: Arc<Backups>,
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) counters: Arc<Counters>,
@@ -44,6 +49,8 @@ pub(crate) struct Edge {
     /// requests.
     pub(crate) queries: Semaphore,
     pub(crate) pulse: watch::Receiver<Pulse>,
+    /// Set when the state was seen to have permits enabled. It never changes back.
+    pub(crate) permits_enabled: AtomicBool,
     pub(crate) watches: Arc<Watches>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
@@ -206,16 +213,21 @@ impl Edge {
             Some(false) => {}
             None => return Err(Refusal::Busy("this member is overloaded".into())),
         }
-        let status = self.handle.status();
-        let slots = status.view.iter().flat_map(|view| &view.slots);
-        let mut others = slots.map(|slot| slot.member).filter(|&member| member != self.handle.member());
-        match others.find(|&member| self.handle.revision_of(member) < 1) {
+        match self.member_before(1) {
             None => Ok(()),
             Some(member) => Err(Refusal::Invalid(format!(
                 "the first value can be published when all members know values: member {member} has an older release, \
                  or is not connected"
             ))),
         }
+    }
+
+    /// A member that has an older revision than this, or is not connected.
+    fn member_before(&self, revision: u32) -> Option<MemberId> {
+        let status = self.handle.status();
+        let slots = status.view.iter().flat_map(|view| &view.slots);
+        let mut others = slots.map(|slot| slot.member).filter(|&member| member != self.handle.member());
+        others.find(|&member| self.handle.revision_of(member) < revision)
     }
 
     /// The refusal for a request that needs a serving primary; `None` if this member is one.

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lock_protocol::{
-    Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant, KeepAlive,
-    LockName, LockService, LocksPage, MemberChange, MemberStatus, Open, OpenWith, Opened, Outcome, Publish, Published,
-    Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal, Renewed, SessionEnd, SessionId, Submission,
+    About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
+    KeepAlive, Listed, Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Open,
+    OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer,
+    RecoveryReport, Refusal, Renewed, SessionEnd, SessionId, SetMark, Submission,
 };
 use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::Call;
@@ -27,6 +28,7 @@ use crate::shell::admission::Obstacle;
 use crate::shell::application::LockApplication;
 use crate::shell::edge::access::{Action, Caller};
 use crate::shell::metrics::Request;
+use crate::shell::watches::{Collected, Watchers};
 
 /// The handler of one request.
 #[derive(Clone)]
@@ -171,9 +173,7 @@ impl LockService for Service {
         let work = async {
             self.caller.may(Action::List, &read.prefix)?;
             let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
-            // This op changes nothing. When it is executed, this member is still the primary, and
-            // its state is not older than the call.
-            answers::answer(&self.submit_one(Op::Read(Query::Kept { after: None, limit: 1 })).await?)?;
+            self.confirm_primary().await?;
             let page = self.edge.handle.visit(move |application: &mut LockApplication| application.read_locks(&read));
             page.await.unwrap_or_else(|| Err(Refusal::Busy("this member is overloaded".into())))
         };
@@ -181,18 +181,36 @@ impl LockService for Service {
     }
 
     async fn fetch_changes(self, _: Context, fetch: FetchChanges) -> Result<Changes, Refusal> {
-        let work = async {
-            self.caller.may(Action::List, &fetch.prefix)?;
-            let changes = self.edge.watches.fetch(fetch).await;
-            if let Changes::Lost = changes
-                && let Some(refusal) = self.edge.refusal_now()
-            {
-                return Err(refusal);
-            }
-            self.call.large.take().await;
-            Ok(changes)
-        };
-        self.count(Request::Watch, work).await
+        self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch)).await
+    }
+
+    async fn enable_permits(self, _: Context, name: LockName) -> Result<(), Refusal> {
+        self.count(Request::EnablePermits, self.on_enable_permits(&name)).await
+    }
+
+    async fn force_permit(self, _: Context, force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
+        self.count(Request::ForceRelease, self.on_force_permit(force)).await
+    }
+
+    async fn set_mark(self, _: Context, mark: SetMark) -> Result<Marked, Refusal> {
+        self.count(Request::SetMark, self.on_set_mark(mark)).await
+    }
+
+    async fn delete_mark(self, _: Context, name: LockName, token: FencingToken) -> Result<Option<Mark>, Refusal> {
+        self.count(Request::DeleteMark, self.on_delete_mark(name, token)).await
+    }
+
+    async fn list(self, _: Context, listing: Listing) -> Result<Listed, Refusal> {
+        self.call.large.take().await;
+        self.count(Request::Query, self.on_list(listing)).await
+    }
+
+    async fn fetch_permit_changes(self, _: Context, fetch: FetchChanges) -> Result<PermitChanges, Refusal> {
+        self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch)).await
+    }
+
+    async fn about(self, _: Context) -> About {
+        self.edge.about.clone()
     }
 
     async fn change_members(self, _: Context, change: MemberChange) -> Result<u64, Refusal> {
@@ -239,7 +257,8 @@ impl Service {
         let acquires = counters.commands(submission.requests.iter().map(|request| &request.command));
         counters.answer(commands::bounded(&submission))?;
         counters.answer(self.check_owner(submission.session).await)?;
-        let denied = self.caller.denied(&submission.requests);
+        let mut denied = self.caller.denied(&submission.requests);
+        counters.answer(self.deny_permits(&submission.requests, &mut denied).await)?;
         let mut places = denied.iter();
         submission.requests.retain(|_| places.next().is_some_and(Option::is_none));
         let commands = counters.answer(commands::commands(submission))?;
@@ -248,6 +267,18 @@ impl Service {
         counters.outcomes(&outcomes);
         counters.acquired(acquires, began.elapsed());
         Ok(outcomes)
+    }
+
+    async fn fetch<E: Collected>(&self, watchers: &Watchers<E>, fetch: FetchChanges) -> Result<E::Answer, Refusal> {
+        self.caller.may(Action::List, &fetch.prefix)?;
+        let changes = watchers.fetch(fetch).await;
+        if changes == E::LOST
+            && let Some(refusal) = self.edge.refusal_now()
+        {
+            return Err(refusal);
+        }
+        self.call.large.take().await;
+        Ok(changes)
     }
 
     /// Opens a session. Its nonce proves that the session belongs to this client.
@@ -259,7 +290,7 @@ impl Service {
         Ok(opened)
     }
 
-    async fn check_owner(&self, session: SessionId) -> Result<(), Refusal> {
+    pub(super) async fn check_owner(&self, session: SessionId) -> Result<(), Refusal> {
         self.edge.check_owner(session, self.names.as_ref()).await
     }
 
@@ -269,7 +300,7 @@ impl Service {
         self.edge.counters.answer(work.await)
     }
 
-    async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
+    pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
         let command = commands::command(&op)?;

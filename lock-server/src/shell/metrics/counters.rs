@@ -29,6 +29,11 @@ label! {
         AcquireAll = "acquire_all",
         Publish = "publish",
         Watch = "watch",
+        AcquirePermit = "acquire_permit",
+        ReleasePermit = "release_permit",
+        EnablePermits = "enable_permits",
+        SetMark = "set_mark",
+        DeleteMark = "delete_mark",
     }
 }
 
@@ -95,13 +100,15 @@ impl Counters {
                 Command::Downgrade { .. } => Request::Downgrade,
                 Command::Upgrade { .. } => Request::Upgrade,
                 Command::AcquireAll { .. } => Request::AcquireAll,
+                Command::AcquirePermit { .. } => Request::AcquirePermit,
+                Command::ReleasePermit { .. } => Request::ReleasePermit,
             };
             counts[request as usize] += 1;
         }
         for (index, count) in counts.into_iter().enumerate().filter(|(_, count)| *count > 0) {
             self.requests.add(index, count);
         }
-        counts[Request::Acquire as usize] + counts[Request::AcquireAll as usize]
+        [Request::Acquire, Request::AcquireAll, Request::AcquirePermit].map(|kind| counts[kind as usize]).iter().sum()
     }
 
     /// Counts acquires that were answered this long after they were read.

@@ -18,6 +18,14 @@ rsm_service::families! {
     REVOKES: Counter "revokes_total" "Holders that were asked to release a lock for another session; only from the primary.";
     OLDEST_REVOKE: Gauge "oldest_revoke_seconds" "Longest service time for which a holder without a value has not released a lock that another session waits for; only from the primary.";
 
+    SEMAPHORES: Gauge "semaphores" "Semaphores that have holders or waiters.";
+    PERMITS: Gauge "permits" "Permits of all semaphores, held or waiting.";
+    PERMIT_GRANTS: Counter "permit_grants_total" "Permits granted: at once, or after waiting in the queue.";
+    PERMITS_LOST: Counter "permits_lost_total" "Permits that ended by force, or because their session expired or was abandoned.";
+    PERMIT_WAIT: Histogram "permit_wait_seconds" "Service time between an acquire and its grant, for permits that had to wait and were granted.";
+    MARKS: Gauge "marks" "Stored marks of jobs that run once per period.";
+    MARKED: Counter "marks_set_total" "Periods that were marked as done.";
+
     REQUESTS: Counter "requests_total" "Requests of clients by kind, including repeated ones.";
     REFUSALS: Counter "refusals_total" "Refused requests, by reason.";
     ACQUIRE: Histogram "acquire_seconds" "Time from reading an acquire to answering it with granted or queued.";

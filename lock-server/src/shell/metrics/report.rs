@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::counters::Counters;
 use super::families::*;
-use crate::core::machine::{DURATION_BOUNDS_US, Durations, RetainedCounts, Statistics};
+use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
 
@@ -33,6 +33,9 @@ struct MachineReport {
     locks: usize,
     retained: RetainedCounts,
     terms: u64,
+    semaphores: (usize, PermitCounts),
+    marks: usize,
+    permits: PermitStatistics,
 }
 
 impl Families for LockFamilies {
@@ -45,6 +48,9 @@ impl Families for LockFamilies {
                 locks: application.machine().lock_count(),
                 retained: application.machine().retained_counts(),
                 terms: application.terms(),
+                semaphores: application.machine().semaphore_counts(),
+                marks: application.machine().mark_count(),
+                permits: application.machine().permit_statistics().clone(),
             });
             let (report, oldest) =
                 tokio::join!(timeout(VISIT_TIMEOUT, visit), timeout(VISIT_TIMEOUT, oldest_revoke(handle)));
@@ -91,7 +97,16 @@ async fn oldest_revoke(handle: &Handle) -> Option<Duration> {
 }
 
 fn machine(page: &mut Page, report: &MachineReport) {
-    let MachineReport { statistics, sessions, locks, retained, terms } = report;
+    let MachineReport {
+        statistics,
+        sessions,
+        locks,
+        retained,
+        terms,
+        semaphores: (semaphores, counts),
+        marks,
+        permits,
+    } = report;
     page.value(&TERMS, terms);
     page.value(&SESSIONS, sessions);
     page.value(&LOCKS, locks);
@@ -107,6 +122,13 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.labelled(&GRANTS, "how", grants);
     add_durations(page, &WAIT, &statistics.waits);
     add_durations(page, &HOLD, &statistics.holds);
+    page.value(&SEMAPHORES, semaphores);
+    page.labelled(&PERMITS, "state", [("held", counts.held), ("waiting", counts.waiting)]);
+    page.labelled(&PERMIT_GRANTS, "how", [("at_once", permits.granted_at_once), ("queued", permits.waits.count())]);
+    page.value(&PERMITS_LOST, permits.lost);
+    add_durations(page, &PERMIT_WAIT, &permits.waits);
+    page.value(&MARKS, marks);
+    page.value(&MARKED, permits.marked);
 }
 
 /// Adds a histogram of durations.

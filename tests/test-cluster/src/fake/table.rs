@@ -86,6 +86,7 @@ impl Table {
         let outcome = match &request.command {
             Command::Acquire { .. } => unreachable!("answered above"),
             Command::AcquireAll { .. } => panic!("this server knows no sets"),
+            Command::AcquirePermit { .. } | Command::ReleasePermit { .. } => panic!("this server has no semaphores"),
             Command::Cancel { acquire, .. } => {
                 entry.queue.retain(|place| (place.0, place.1) != (session, *acquire));
                 entry.holders.retain(|(place, _)| (place.0, place.1) != (session, *acquire));

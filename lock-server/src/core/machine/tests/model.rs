@@ -2,10 +2,13 @@
 //! searches from the front.
 
 mod deaths;
+mod force;
 mod parts;
+mod permits;
 mod queues;
 mod reference;
 mod run;
+mod values;
 
 use lock_protocol::Mode;
 use rsm::StateMachine;

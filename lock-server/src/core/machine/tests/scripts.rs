@@ -3,6 +3,7 @@
 mod formats;
 mod lock_delay;
 mod locks;
+mod permits;
 mod queries;
 mod requests;
 mod restored;

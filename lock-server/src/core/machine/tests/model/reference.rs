@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lock_protocol::{
-    Command, FencingToken, ForceRelease, ForcedGrant, LockName, LockValue, Mode, Open, Opened, Outcome, Publish,
-    Published, RecoveryGroup, Request, RequestNumber, Requeued, SessionEnd, SessionId, SessionOptions,
+    Command, FencingToken, LockName, LockValue, Mark, Mode, Notice, Open, Opened, Outcome, RecoveryGroup, Request,
+    RequestNumber, Requeued, SessionEnd, SessionId, SessionOptions,
 };
 
 use super::LIMITS;
 use super::deaths::ModelRetention;
-use crate::core::machine::force::{WAITS_FOR_DELAY, WAITS_FOR_RECOVERY};
+use super::permits::{self, ModelPermit};
+use super::values::value_entries;
 use crate::core::machine::{Op, Reply, Revoke};
 
 /// Number of entries that a place in a queue counts as. A grant counts as one.
@@ -69,6 +70,12 @@ pub(super) struct Model {
     pub(super) granted: Vec<ModelEntry>,
     /// Values by session, lock and token, with their numbers. Also those of grants that have ended.
     pub(super) values: BTreeMap<(u64, LockName, u64), (u64, LockValue)>,
+    /// By token.
+    pub(super) permits: Vec<ModelPermit>,
+    /// Notices about permits that the current op has caused.
+    pub(super) permit_notices: Vec<(SessionId, Notice)>,
+    /// Marks with the numbers of their attempts.
+    pub(super) marks: BTreeMap<LockName, (Mark, u64)>,
 }
 
 impl Model {
@@ -87,6 +94,7 @@ impl Model {
     pub(super) fn step(&mut self, op: &Op) -> Reply {
         self.op += 1;
         self.granted.clear();
+        self.permit_notices.clear();
         let reply = self.dispatch(op);
         self.assign();
         reply
@@ -118,34 +126,11 @@ impl Model {
             Op::ForceKept { name, token } => self.force_retained(name, *token),
             Op::ForceRelease(force) => self.force(force),
             Op::Publish(publish) => Reply::Published(self.publish(publish)),
-            Op::Read(_) => unreachable!("not generated"),
+            Op::ForcePermit(force) => self.force_permit(force),
+            Op::SetMark(set) => Reply::Marked(self.set_mark(set)),
+            Op::DeleteMark { name, token } => Reply::DeletedMark(self.delete_mark(name, *token)),
+            Op::Read(_) | Op::EnablePermits => unreachable!("not generated"),
         }
-    }
-
-    fn publish(&mut self, publish: &Publish) -> Published {
-        let Publish { session, name, token, number, value } = publish;
-        let is_it = |held: &ModelEntry| (held.session, held.token, &held.name) == (session.0, token.0, name);
-        let is_held = self.held.iter().any(is_it) && self.alive(session.0) && self.forced(session.0, name).is_none();
-        if !is_held {
-            return Published::NotHeld;
-        }
-        let key = (session.0, name.clone(), token.0);
-        let before = self.values.get(&key).cloned();
-        if before.as_ref().is_some_and(|(before, _)| before >= number) {
-            return Published::Done;
-        }
-        let (had, needs) = (before.map_or(0, |(_, value)| value_entries(&value)), value_entries(value));
-        if needs > had && !self.has_room_for(needs - had) {
-            let Outcome::LimitReached { limit } = no_entries_left() else { unreachable!("it is a limit") };
-            return Published::LimitReached { limit };
-        }
-        self.values.insert(key, (*number, value.clone()));
-        Published::Done
-    }
-
-    /// The value of a grant.
-    pub(super) fn value(&self, held: &ModelEntry) -> Option<&LockValue> {
-        self.values.get(&(held.session, held.name.clone(), held.token)).map(|(_, value)| value)
     }
 
     fn end(&mut self, id: u64, end: SessionEnd) -> Reply {
@@ -205,6 +190,8 @@ impl Model {
                 session.deadline_us = session.deadline_us.max(now_us + session.lease_us);
                 session.floor = session.floor.max(floor.0);
                 forced.extend(self.forced.iter().filter(|forced| forced.grant.session == id.0).map(|_| *id));
+                let is_forced = |permit: &ModelPermit| permit.session == id.0 && permit.forced_until_us.is_some();
+                forced.extend(self.permits.iter().any(is_forced).then_some(*id));
             } else {
                 gone.push(*id);
             }
@@ -215,57 +202,12 @@ impl Model {
         }
     }
 
-    fn force(&mut self, force: &ForceRelease) -> Reply {
-        if let Some(retained) = self.retained_grant(&force.name, force.token) {
-            let waits =
-                self.session(retained.session).retained.as_ref().is_some_and(|retained| retained.recovery.is_some());
-            return Reply::Refused(if waits { WAITS_FOR_RECOVERY } else { WAITS_FOR_DELAY }.into());
-        }
-        let is_meant =
-            |held: &&ModelEntry| held.name == force.name && held.token == force.token.0 && self.alive(held.session);
-        let mut grants: Vec<ModelEntry> = self.held.iter().filter(is_meant).cloned().collect();
-        grants.sort_by_key(|grant| grant.session);
-        for grant in &grants {
-            if self.forced(grant.session, &grant.name).is_none() {
-                let lease_us = self.session(grant.session).lease_us;
-                let until_us = self.now_us + lease_us + cap_us(lease_us);
-                self.forced.push(ModelForced { grant: grant.clone(), until_us, blocked: true });
-            }
-        }
-        let mut ended = Vec::new();
-        for grant in grants {
-            if force.now {
-                self.unblock(grant.session, &grant.name);
-            }
-            let forced = self.forced(grant.session, &grant.name).expect("forced above");
-            let withheld_ms = forced.blocked.then(|| forced.until_us.saturating_sub(self.now_us) / 1000);
-            ended.push(ForcedGrant { session: SessionId(grant.session), withheld_ms });
-        }
-        Reply::Forced(ended)
-    }
-
-    pub(super) fn forced(&self, session: u64, name: &LockName) -> Option<ModelForced> {
-        let is_it = |forced: &&ModelForced| forced.grant.session == session && forced.grant.name == *name;
-        self.forced.iter().find(is_it).cloned()
-    }
-
-    fn unblock(&mut self, session: u64, name: &LockName) {
-        let is_it = |forced: &&mut ModelForced| forced.grant.session == session && forced.grant.name == *name;
-        if let Some(forced) = self.forced.iter_mut().find(is_it).filter(|forced| forced.blocked) {
-            forced.blocked = false;
-            self.drop_held(session, name);
-        }
-    }
-
-    pub(super) fn confirm(&mut self, session: u64, name: &LockName) {
-        self.forced.retain(|forced| forced.grant.session != session || forced.grant.name != *name);
-    }
-
     fn sweep(&mut self) {
         let due = |forced: &&ModelForced| forced.blocked && forced.until_us <= self.now_us;
         let mut due: Vec<ModelForced> = self.forced.iter().filter(due).cloned().collect();
         due.sort_by_key(|forced| (forced.until_us, forced.grant.session, forced.grant.name.clone()));
         due.iter().for_each(|forced| self.unblock(forced.grant.session, &forced.grant.name));
+        self.free_due_permits();
         self.end_due_delays();
         let dead: Vec<u64> = self.sessions.iter().filter(|session| session.dead).map(|session| session.id).collect();
         dead.into_iter().for_each(|id| self.clean(id));
@@ -275,6 +217,7 @@ impl Model {
         let names = |entries: &[ModelEntry]| -> BTreeSet<LockName> {
             entries.iter().filter(|entry| entry.session == id).map(|entry| entry.name.clone()).collect()
         };
+        self.drop_permits(id);
         for name in names(&self.queue) {
             self.drop_waiting(id, &name);
         }
@@ -302,6 +245,7 @@ impl Model {
         if number < session.floor {
             let place = match request.command {
                 Command::Acquire { .. } | Command::AcquireAll { .. } => self.ask_the_lock(id, false, request),
+                Command::AcquirePermit { .. } => self.ask_the_semaphore(id, number),
                 _ => Outcome::Gone,
             };
             return if place == Outcome::Gone { Outcome::BelowFloor } else { place };
@@ -313,6 +257,10 @@ impl Model {
         let mut command = request.command.clone();
         match (done, &mut command) {
             (Some(ModelDone::Outcome(outcome)), _) => return outcome,
+            (Some(ModelDone::AskTheLock { .. }), command) if command.is_for_permit() => {
+                return self.ask_the_semaphore(id, number);
+            }
+            (Some(ModelDone::Cancelled), Command::AcquirePermit { .. }) => return Outcome::Gone,
             (Some(ModelDone::AskTheLock { release }), command) => {
                 let asks = matches!(command, Command::Acquire { .. });
                 return self.ask_the_lock(id, release && !asks, request);
@@ -324,7 +272,9 @@ impl Model {
         }
         let outcome = self.execute(id, number, &command);
         let done = match &outcome {
-            Outcome::Granted { .. } | Outcome::Queued => ModelDone::AskTheLock { release: false },
+            Outcome::Granted { .. } | Outcome::PermitGranted { .. } | Outcome::Queued => {
+                ModelDone::AskTheLock { release: false }
+            }
             Outcome::Released { requeued: Some(_) } => ModelDone::AskTheLock { release: true },
             other => ModelDone::Outcome(other.clone()),
         };
@@ -393,12 +343,12 @@ impl Model {
                 if held.is_some_and(|held| held.acquire == acquire.0) {
                     self.drop_held(id, &name);
                 }
-                let session = self.session(id);
-                let in_window = acquire.0 >= session.floor && acquire.0 < session.floor + LIMITS.request_window;
-                if in_window && session.done.iter().all(|(done, _)| *done != acquire.0) {
-                    session.done.push((acquire.0, ModelDone::Cancelled));
-                }
-                Outcome::Cancelled
+                self.cancel_ahead(id, *acquire)
+            }
+            Command::AcquirePermit { size, wait, .. } => self.acquire_permit(id, number, &name, *size, *wait),
+            Command::ReleasePermit { acquire, .. } => {
+                self.release_permit(id, &name, acquire.0);
+                self.cancel_ahead(id, *acquire)
             }
             Command::Release { token, requeue, .. } => {
                 if let Some(forced) = self.forced(id, &name).filter(|forced| forced.grant.token == token.0) {
@@ -435,6 +385,15 @@ impl Model {
         }
     }
 
+    fn cancel_ahead(&mut self, id: u64, acquire: RequestNumber) -> Outcome {
+        let session = self.session(id);
+        let in_window = acquire.0 >= session.floor && acquire.0 < session.floor + LIMITS.request_window;
+        if in_window && session.done.iter().all(|(done, _)| *done != acquire.0) {
+            session.done.push((acquire.0, ModelDone::Cancelled));
+        }
+        Outcome::Cancelled
+    }
+
     fn upgrade(&mut self, held: Option<&ModelEntry>, token: u64, number: u64) -> Outcome {
         let Some(held) = held.filter(|held| held.token == token) else { return Outcome::NotHeld };
         if held.mode == Mode::Exclusive {
@@ -463,7 +422,8 @@ impl Model {
             .filter(|session| !session.dead)
             .flat_map(|session| session.done.iter().filter(|(number, _)| *number >= session.floor));
         let values: usize = self.held.iter().filter_map(|held| self.value(held)).map(value_entries).sum();
-        (self.held.len() + PLACE * self.queue.len() + outcomes.count() + values + entries) as u64 <= LIMITS.entries
+        let others = values + permits::ENTRIES * (self.permits.len() + self.marks.len());
+        (self.held.len() + PLACE * self.queue.len() + outcomes.count() + others + entries) as u64 <= LIMITS.entries
     }
 
     fn waiting(&self, id: u64) -> u64 {
@@ -516,10 +476,6 @@ impl Model {
         revokes.sort_by_key(|revoke| (revoke.session, revoke.name.clone()));
         revokes
     }
-}
-
-fn value_entries(value: &LockValue) -> usize {
-    1 + value.as_str().len().div_ceil(256)
 }
 
 /// The result of a requeue. `None` if there was no room for it.

@@ -9,6 +9,7 @@ use lock_protocol::{
 };
 use rsm::StateMachine;
 
+use super::permits::PermitView;
 use super::reference::{Model, ModelDone, ModelEntry};
 use super::{LIMITS, Random};
 use crate::core::machine::{Effect, Machine, Op, Reply, Revoke};
@@ -33,6 +34,9 @@ pub(super) struct Run {
     is_slow: bool,
     /// Whether sessions publish values. Then snapshots have format 7.
     has_values: bool,
+    /// Whether sessions use permits and marks. Then snapshots have format 8.
+    has_permits: bool,
+    pub(super) permit_view: PermitView,
 }
 
 impl Run {
@@ -40,6 +44,7 @@ impl Run {
         let mut primary = Machine::new(LIMITS);
         primary.set_serving(true);
         primary.watch("");
+        primary.watch_permits("");
         Run {
             random: Random(seed),
             primary,
@@ -55,6 +60,8 @@ impl Run {
             view: BTreeMap::new(),
             is_slow: seed % 2 == 1,
             has_values: seed.is_multiple_of(3),
+            has_permits: matches!(seed % 5, 1 | 2),
+            permit_view: PermitView::new(),
         }
     }
 
@@ -76,6 +83,12 @@ impl Run {
         }
         if self.has_values && self.random.one_in(15) && !self.model.held.is_empty() {
             return self.any_publish();
+        }
+        if self.has_permits
+            && self.random.one_in(8)
+            && let Some(op) = self.any_permit_op()
+        {
+            return op;
         }
         match self.random.below(100) {
             0..4 => {
@@ -182,6 +195,7 @@ impl Run {
         }
         let token = FencingToken(token);
         let command = match self.random.below(12) {
+            _ if self.has_permits && self.random.one_in(2) => self.any_permit_command(session, number),
             0..5 => {
                 let name = LockName::new(format!("{}", self.random.below(5))).expect("a name");
                 Command::Acquire { name, mode: self.random.mode() }
@@ -245,6 +259,7 @@ impl Run {
         }
         self.check_locks(&now, number);
         self.check_changes(number);
+        self.check_permits();
         self.check_retained();
         self.check_effects();
         self.before = now;
@@ -356,6 +371,7 @@ impl Run {
             assert_eq!(told.collect::<Vec<_>>(), forced, "the notices are the unconfirmed forced grants");
         }
         let (mut granted, mut told, mut widely_held) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut permit_notices = Vec::new();
         for effect in self.primary.take_effects() {
             match effect {
                 Effect::Granted { session, name, acquire, token, others_waiting } => {
@@ -376,6 +392,7 @@ impl Run {
                 }
                 Effect::Revoke { revoke, .. } => told.push(revoke),
                 Effect::Crowd { name, .. } => drop(widely_held.insert(name)),
+                Effect::Permit { session, notice } => permit_notices.push((session, notice)),
                 Effect::Lost => panic!("there are few of them"),
                 Effect::Forced { session, name, token } => {
                     let forced = self.model.forced(session.0, &name).expect("it was forced");
@@ -387,6 +404,7 @@ impl Run {
                 }
             }
         }
+        assert_eq!(permit_notices, self.model.permit_notices);
         // If one op grants several locks, the order of the grants is not defined.
         let by_name = |entry: &ModelEntry| (entry.name.clone(), entry.session);
         granted.sort_by_key(by_name);
@@ -431,6 +449,7 @@ impl Run {
         assert_eq!(restored.outstanding_revokes(None, 1000), self.primary.outstanding_revokes(None, 1000));
         restored.set_serving(true);
         restored.watch("");
+        restored.watch_permits("");
         self.primary = restored;
     }
 }

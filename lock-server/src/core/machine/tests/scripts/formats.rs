@@ -109,7 +109,7 @@ fn format_7_is_written_from_the_first_value_on() {
 
 #[test]
 fn snapshots_in_unknown_formats_are_refused() {
-    for format in [0, 1, 2, 4, 5, 8] {
+    for format in [0, 1, 2, 4, 5, 9] {
         let mut bytes = v3();
         bytes[7] = format;
         let mut machine = Machine::default();

@@ -1,0 +1,234 @@
+//! Pages of permits, marks, sessions and waits. They are read without an op.
+
+use std::ops::Bound::{self, Excluded, Unbounded};
+use std::ops::ControlFlow;
+
+use lock_protocol::{
+    ClientIdentity, FencingToken, Listed, Listing, LockName, PAGE_MAX_ENTRIES, Party, Resource, SessionEntry,
+    SessionId, Share, WaitQueue, WaitsPosition,
+};
+
+use super::Machine;
+use super::lock::{FullLock, Lock};
+use super::queries::first_name;
+use super::semaphores::Semaphore;
+use super::sessions::Session;
+use super::time::ServiceTime;
+
+/// A page ends with the entry that reaches this size.
+const PAGE_BYTES: usize = 128 << 10;
+/// Size of an entry without its texts, roughly.
+const ENTRY_BYTES: usize = 60;
+/// Most locks and semaphores that one page of waits looks at. That takes less than a millisecond.
+/// The limit is small in tests, because their machines have few locks.
+const LOOKED_AT_MAX: usize = if cfg!(test) { 3 } else { 32_768 };
+/// Most entries of a page. Small in tests, for the same reason.
+const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { PAGE_MAX_ENTRIES };
+
+/// How much of a page is used.
+#[derive(Default)]
+struct Filled {
+    entries: usize,
+    bytes: usize,
+}
+
+impl Filled {
+    /// Counts an entry with these texts. Returns whether the page is full.
+    fn add(&mut self, texts: [&str; 3]) -> bool {
+        self.entries += 1;
+        self.bytes += ENTRY_BYTES + texts.iter().map(|text| text.len()).sum::<usize>();
+        self.entries >= ENTRIES_MAX || self.bytes >= PAGE_BYTES
+    }
+}
+
+/// The first entries, and whether there are more.
+fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&str; 3]) -> (Vec<T>, bool) {
+    let (mut page, mut filled) = (Vec::new(), Filled::default());
+    while let Some(entry) = entries.next() {
+        let is_full = filled.add(texts(&entry));
+        page.push(entry);
+        if is_full {
+            return (page, entries.next().is_some());
+        }
+    }
+    (page, false)
+}
+
+/// A page of waits that is being written.
+#[derive(Default)]
+struct Waits {
+    queues: Vec<WaitQueue>,
+    filled: Filled,
+    looked_at: usize,
+}
+
+/// The keys of the holders and of the waiters that follow a position. `None` if no holder follows.
+type Rest = (Option<Bound<u64>>, Bound<u64>);
+
+fn rest_of(name: &LockName, after: Option<&WaitsPosition>) -> Rest {
+    match after.filter(|after| after.resource.name() == name) {
+        None => (Some(Unbounded), Unbounded),
+        Some(after) if after.is_waiter => (None, Excluded(after.key)),
+        Some(after) => (Some(Excluded(after.key)), Unbounded),
+    }
+}
+
+impl Waits {
+    /// Adds holders and waiters, which come with their sort keys. Breaks if the page is full.
+    fn add(
+        &mut self,
+        resource: Resource,
+        holders: impl Iterator<Item = (u64, Party)>,
+        waiters: impl Iterator<Item = (u64, Party)>,
+    ) -> ControlFlow<WaitsPosition> {
+        let mut queue = WaitQueue { resource, holders: Vec::new(), waiters: Vec::new() };
+        let mut flow = ControlFlow::Continue(());
+        for (is_waiter, (key, party)) in holders.map(|entry| (false, entry)).chain(waiters.map(|entry| (true, entry))) {
+            let is_full = self.filled.add([queue.resource.name().as_str(), &party.client, &party.host]);
+            if is_waiter { &mut queue.waiters } else { &mut queue.holders }.push(party);
+            if is_full {
+                flow = ControlFlow::Break(WaitsPosition { resource: queue.resource.clone(), is_waiter, key });
+                break;
+            }
+        }
+        if !queue.holders.is_empty() || !queue.waiters.is_empty() {
+            self.queues.push(queue);
+        }
+        flow
+    }
+
+    /// Counts a lock or semaphore that is done. Breaks if the page has looked at enough of them.
+    fn pass(&mut self, resource: impl FnOnce() -> Resource) -> ControlFlow<WaitsPosition> {
+        self.looked_at += 1;
+        match self.looked_at < LOOKED_AT_MAX {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(WaitsPosition { resource: resource(), is_waiter: true, key: u64::MAX }),
+        }
+    }
+}
+
+impl Machine {
+    /// One page of the current state. A page of permits has no position.
+    pub fn list(&self, listing: &Listing) -> Listed {
+        match listing {
+            Listing::Permits { prefix, after, .. } => self.list_permits(prefix, after.as_ref()),
+            Listing::Marks { prefix, after } => {
+                let start = first_name(prefix, after.as_ref().map_or(Unbounded, Excluded));
+                let marks = start.into_iter().flat_map(|start| self.marks.by_name.range((start, Unbounded)));
+                let marks = marks.take_while(|(name, _)| name.as_str().starts_with(prefix));
+                let marks = marks.map(|(_, stored)| stored.mark.clone());
+                let (marks, more) = page(marks, |mark| [mark.name.as_str(), &mark.client, &mark.host]);
+                Listed::Marks { marks, more }
+            }
+            Listing::Sessions { after } => {
+                let sessions = self.sessions.after(*after).map(|(id, session)| self.session_entry(id, session));
+                let (sessions, more) = page(sessions, |entry| ["", &entry.client, &entry.host]);
+                Listed::Sessions { sessions, more }
+            }
+            Listing::Waits { prefix, after } => {
+                let mut waits = Waits::default();
+                let next = self.list_waits(prefix, after.as_ref(), &mut waits).break_value();
+                Listed::Waits { queues: waits.queues, next }
+            }
+        }
+    }
+
+    /// The semaphores with this prefix, from the name `from` on.
+    fn semaphores_from(&self, prefix: &str, from: Option<&LockName>) -> impl Iterator<Item = (&LockName, &Semaphore)> {
+        let start = first_name(prefix, from.map_or(Unbounded, Bound::Included));
+        let semaphores = start.into_iter().flat_map(|start| self.semaphores.by_name.range((start, Unbounded)));
+        semaphores.take_while(move |(name, _)| name.as_str().starts_with(prefix))
+    }
+
+    fn list_permits(&self, prefix: &str, after: Option<&(LockName, FencingToken)>) -> Listed {
+        let tokens = self.semaphores_from(prefix, after.map(|(name, _)| name)).flat_map(|(name, semaphore)| {
+            let start = after.filter(|(last, _)| last == name).map_or(Unbounded, |(_, token)| Excluded(*token));
+            semaphore.holders.range((start, Unbounded)).chain(semaphore.waiters.range((start, Unbounded)))
+        });
+        let permits = tokens.filter_map(|token| Some(self.permit_entry(*token, self.semaphores.permits.get(token)?)));
+        let (permits, more) = page(permits, |permit| [permit.name.as_str(), &permit.client, &permit.host]);
+        Listed::Permits { op: self.applied, permits, more, position: None }
+    }
+
+    fn session_entry(&self, id: SessionId, session: &Session) -> SessionEntry {
+        let ClientIdentity { client, host, pid } = session.identity.clone();
+        let permits = self.semaphores.of_session(id).map(|owned| owned.counts).unwrap_or_default();
+        SessionEntry {
+            session: id,
+            client,
+            host,
+            pid,
+            lease_ms: u64::try_from(session.lease.as_millis()).unwrap_or(u64::MAX),
+            lease_left_ms: self.lease_left_ms(id),
+            locks: session.held.len() as u64,
+            permits: permits.held,
+            waits: session.waiting.len() as u64 + permits.waiting,
+        }
+    }
+
+    /// A new session has up to one tick cap more than its lease, which would only confuse people.
+    fn lease_left_ms(&self, session: SessionId) -> Option<u64> {
+        let session = self.sessions.live(session)?;
+        Some(ServiceTime(session.deadline_us.min(self.time.renewed_until(session.lease))).ms_since(self.time.0))
+    }
+
+    fn list_waits(&self, prefix: &str, after: Option<&WaitsPosition>, waits: &mut Waits) -> ControlFlow<WaitsPosition> {
+        let in_semaphores = after.filter(|after| matches!(after.resource, Resource::Semaphore(_)));
+        let start = first_name(prefix, after.map_or(Unbounded, |after| Bound::Included(after.resource.name())));
+        let locks = start.filter(|_| in_semaphores.is_none()).into_iter().flat_map(|start| self.table.from(start));
+        for (name, lock) in locks.take_while(|(name, _)| name.as_str().starts_with(prefix)) {
+            if let Lock::Full(lock) = lock
+                && !lock.queue.is_empty()
+            {
+                self.add_lock(name, lock, rest_of(name, after), waits)?;
+            }
+            waits.pass(|| Resource::Lock(name.clone()))?;
+        }
+        for (name, semaphore) in self.semaphores_from(prefix, in_semaphores.map(|after| after.resource.name())) {
+            if !semaphore.waiters.is_empty() {
+                self.add_semaphore(name, semaphore, rest_of(name, in_semaphores), waits)?;
+            }
+            waits.pass(|| Resource::Semaphore(name.clone()))?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn add_lock(&self, name: &LockName, lock: &FullLock, rest: Rest, waits: &mut Waits) -> ControlFlow<WaitsPosition> {
+        let holders = rest.0.into_iter().flat_map(|start| lock.holders.range((start.map(SessionId), Unbounded)));
+        let holders = holders.map(|(&session, grant)| {
+            let until_us = self.forced(session, name).and_then(|forced| forced.blocked_until_us);
+            let blocked_ms = until_us.map(|until_us| ServiceTime(until_us).ms_since(self.time.0));
+            let party = self.party(session, Share::Lock(grant.mode()), grant.token().0, grant.since_us);
+            (session.0, Party { blocked_ms, ..party })
+        });
+        let waiters = lock.queue.from(rest.1);
+        let waiters =
+            waiters.map(|(place, at)| (place, self.party(at.session, Share::Lock(at.mode), place, at.since_us)));
+        waits.add(Resource::Lock(name.clone()), holders, waiters)
+    }
+
+    fn add_semaphore(
+        &self,
+        name: &LockName,
+        semaphore: &Semaphore,
+        rest: Rest,
+        waits: &mut Waits,
+    ) -> ControlFlow<WaitsPosition> {
+        let party = |token: &FencingToken| {
+            let permit = self.semaphores.permits.get(token)?;
+            let share = Share::Permit { size: permit.size, slot: permit.state.slot() };
+            let party = self.party(permit.session, share, token.0, permit.since_us);
+            Some((token.0, Party { blocked_ms: self.blocked_ms(permit), ..party }))
+        };
+        let holders =
+            rest.0.into_iter().flat_map(|start| semaphore.holders.range((start.map(FencingToken), Unbounded)));
+        let waiters = semaphore.waiters.range((rest.1.map(FencingToken), Unbounded));
+        waits.add(Resource::Semaphore(name.clone()), holders.filter_map(party), waiters.filter_map(party))
+    }
+
+    fn party(&self, session: SessionId, share: Share, number: u64, since_us: u64) -> Party {
+        let ClientIdentity { client, host, pid } = self.identity(session);
+        let (since_ms, lease_left_ms) = (self.time.ms_since(since_us), self.lease_left_ms(session));
+        Party { session, client, host, pid, share, number, since_ms, lease_left_ms, blocked_ms: None }
+    }
+}

@@ -1,0 +1,237 @@
+//! The ops that acquire and end permits (L33).
+//!
+//! A permit ends when its session releases it, with its session, or by force. Like a shared lock,
+//! it is never retained. A forced permit follows the rule of `force.rs` (L23): it counts until its
+//! holder confirms or the holder's lease would have ended, and each answer to a keep-alive reports
+//! it until the holder confirms.
+
+use lock_protocol::{
+    ClientIdentity, FencingToken, ForceRelease, ForcedGrant, LockName, NOTICES_MAX, Notice, Outcome, PermitChange,
+    PermitEntry, PermitEvent, PermitSize, RECOVERIES_MAX, RequestNumber, SessionId,
+};
+
+use super::Machine;
+use super::effects::Effect;
+use super::force::FORCED_MAX;
+use super::limits::PERMIT_ENTRIES;
+use super::op::Reply;
+use super::requests::{limit_reached, no_entries_left};
+use super::semaphores::{Permit, PermitCounts, PermitState};
+use super::sessions::Ending;
+use super::statistics::Durations;
+use super::time::ServiceTime;
+use crate::mutant::{self, Mutant};
+
+/// Most unconfirmed forced permits of a session.
+pub(super) const FORCED_PERMITS_MAX: usize = 128;
+const _: () = assert!(RECOVERIES_MAX + FORCED_MAX + FORCED_PERMITS_MAX < NOTICES_MAX, "one answer reports all");
+
+/// What the ops for permits and marks did. Not part of the state; see `statistics.rs`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PermitStatistics {
+    pub(crate) granted_at_once: u64,
+    /// Time that permits waited before they were granted.
+    pub(crate) waits: Durations,
+    /// Permits that ended because their session died without a close, or by force.
+    pub(crate) lost: u64,
+    /// Marks that were stored.
+    pub(crate) marked: u64,
+}
+
+impl Machine {
+    /// Whether the log has had an op for permits or marks. Then all members know these ops (L36),
+    /// and snapshots have a format that older releases cannot read.
+    pub fn has_permits_enabled(&self) -> bool {
+        self.has_permits_enabled
+    }
+
+    pub(super) fn enable_permits(&mut self) {
+        // A release that knows permits also knows values.
+        (self.has_permits_enabled, self.has_published) = (true, true);
+    }
+
+    /// Number of semaphores that have holders or waiters, and of their permits.
+    pub(crate) fn semaphore_counts(&self) -> (usize, PermitCounts) {
+        (self.semaphores.by_name.len(), self.semaphores.counts)
+    }
+
+    pub(crate) fn permit_statistics(&self) -> &PermitStatistics {
+        &self.permit_statistics
+    }
+
+    pub(super) fn acquire_permit(
+        &mut self,
+        session: SessionId,
+        acquire: RequestNumber,
+        name: &LockName,
+        size: PermitSize,
+        wait: bool,
+    ) -> Outcome {
+        let slot = self.semaphores.slot_at_once(name, size);
+        if slot.is_none() && !wait {
+            return Outcome::NoPermit;
+        }
+        let owned = self.semaphores.of_session(session).map_or(0, |owned| owned.by_acquire.len());
+        if owned as u64 >= self.limits.waiters_per_session {
+            return limit_reached("permits that a session holds or waits for", self.limits.waiters_per_session);
+        }
+        if !self.sessions.entries.has_room_for(PERMIT_ENTRIES, &self.limits) {
+            return Outcome::LimitReached { limit: no_entries_left(&self.limits) };
+        }
+        self.sessions.entries.add(PERMIT_ENTRIES);
+        self.permit_statistics.granted_at_once += u64::from(slot.is_some());
+        let (state, change) = match slot {
+            Some(slot) => (PermitState::Held { slot }, PermitChange::Granted),
+            None => (PermitState::Waiting, PermitChange::Waiting),
+        };
+        let (token, since_us, changed) = (FencingToken(self.applied), self.time.0, self.applied);
+        let permit = Permit { name: name.clone(), session, acquire, size, state, since_us, changed };
+        self.report_permit(change, token, &permit);
+        self.semaphores.insert(token, permit);
+        slot.map_or(Outcome::Queued, |slot| Outcome::PermitGranted { token, slot })
+    }
+
+    /// The current outcome of an acquire whose permit waits or is held.
+    pub(super) fn permit_outcome(&self, session: SessionId, acquire: RequestNumber) -> Option<Outcome> {
+        let (token, permit) = self.semaphores.find(session, acquire)?;
+        match permit.state {
+            PermitState::Waiting => Some(Outcome::Queued),
+            PermitState::Held { slot } => Some(Outcome::PermitGranted { token, slot }),
+            PermitState::Blocked { .. } | PermitState::Unconfirmed => None,
+        }
+    }
+
+    /// Ends a permit on the request of its session, which also confirms a forced release.
+    pub(super) fn release_permit(&mut self, session: SessionId, name: &LockName, acquire: RequestNumber) {
+        if let Some((token, _)) = self.semaphores.find(session, acquire).filter(|(_, permit)| permit.name == *name) {
+            self.end_permit(token, false);
+        }
+    }
+
+    /// The permit of a dead session that the sweep ends next.
+    pub(super) fn next_swept_permit(&self, session: SessionId) -> Option<FencingToken> {
+        self.semaphores.of_session(session)?.by_acquire.values().next().copied()
+    }
+
+    /// Ends a permit of a dead session.
+    pub(super) fn sweep_permit(&mut self, session: SessionId, token: FencingToken) {
+        let is_closed = self.sessions.get(session).is_some_and(|entry| entry.ending == Some(Ending::Closed));
+        self.end_permit(token, !is_closed);
+    }
+
+    fn end_permit(&mut self, token: FencingToken, is_lost: bool) {
+        let Some(permit) = self.semaphores.remove(token) else { return };
+        self.sessions.entries.subtract(PERMIT_ENTRIES);
+        let change = match permit.state {
+            PermitState::Unconfirmed => return,
+            PermitState::Waiting => PermitChange::Left,
+            PermitState::Held { .. } if !is_lost => PermitChange::Released,
+            PermitState::Held { .. } | PermitState::Blocked { .. } => PermitChange::Lost,
+        };
+        self.permit_statistics.lost += u64::from(change == PermitChange::Lost);
+        self.report_permit(change, token, &permit);
+        self.grant_permits(&permit.name);
+    }
+
+    /// Grants the first waiters as long as they fit. A waiter whose session is dead stays in the way
+    /// until a sweep removes it.
+    fn grant_permits(&mut self, name: &LockName) {
+        while let Some((token, session, slot)) = self.semaphores.next_fitting(name)
+            && self.lives(session)
+            && let Some(waiter) = self.semaphores.remove(token)
+        {
+            self.permit_statistics.waits.record(self.time.0.saturating_sub(waiter.since_us));
+            let (state, since_us, changed) = (PermitState::Held { slot }, self.time.0, self.applied);
+            let permit = Permit { state, since_us, changed, ..waiter };
+            let notice = Notice::PermitGranted { acquire: permit.acquire, token, slot };
+            self.effects.report(|| Effect::Permit { session, notice });
+            self.report_permit(PermitChange::Granted, token, &permit);
+            self.semaphores.insert(token, permit);
+        }
+    }
+
+    pub(super) fn on_force_permit(&mut self, force: &ForceRelease) -> Reply {
+        let token = force.token;
+        let held = self.semaphores.permits.get(&token).filter(|permit| permit.name == force.name);
+        // Permits of dead sessions do not count, because a sweep frees them.
+        let held = held.and_then(|permit| Some((permit, permit.state.slot()?, self.sessions.live(permit.session)?)));
+        let Some((&Permit { session, acquire, state, .. }, slot, holder)) = held else {
+            return Reply::Forced(Vec::new());
+        };
+        let until_us = match state {
+            PermitState::Blocked { until_us, .. } => until_us,
+            _ => self.time.opened_until(holder.lease),
+        };
+        if !state.is_forced() {
+            if self.semaphores.of_session(session).is_some_and(|owned| owned.forced.len() >= FORCED_PERMITS_MAX) {
+                return Reply::Busy(format!(
+                    "at most {FORCED_PERMITS_MAX} forced permits of a session can wait for its confirmation"
+                ));
+            }
+            self.set_permit_state(token, PermitState::Blocked { slot, until_us });
+            let notice = Notice::PermitForced { name: force.name.clone(), acquire };
+            self.effects.report(|| Effect::Permit { session, notice });
+        }
+        let is_free = force.now || mutant::is(Mutant::ForcesPermitAtOnce);
+        if is_free {
+            self.free_blocked_permit(token);
+        }
+        let withheld_ms = (!is_free).then(|| ServiceTime(until_us).ms_since(self.time.0));
+        Reply::Forced(vec![ForcedGrant { session, withheld_ms }])
+    }
+
+    /// Frees blocked permits that are due, in up to `steps` steps. Returns how many steps are left.
+    pub(super) fn free_due_permits(&mut self, mut steps: usize) -> usize {
+        while steps > 0
+            && let Some(token) = self.semaphores.first_due(self.time.0)
+        {
+            steps -= 1;
+            self.free_blocked_permit(token);
+        }
+        steps
+    }
+
+    fn free_blocked_permit(&mut self, token: FencingToken) {
+        let Some(blocked) = self.set_permit_state(token, PermitState::Unconfirmed) else { return };
+        self.permit_statistics.lost += 1;
+        self.report_permit(PermitChange::Lost, token, &blocked);
+        self.grant_permits(&blocked.name);
+    }
+
+    /// Returns the permit as it was before.
+    fn set_permit_state(&mut self, token: FencingToken, state: PermitState) -> Option<Permit> {
+        let before = self.semaphores.remove(token)?;
+        self.semaphores.insert(token, Permit { state, changed: self.applied, ..before.clone() });
+        Some(before)
+    }
+
+    /// The notices about forced permits of a live session. Every answer to a keep-alive must contain
+    /// all of them.
+    pub(super) fn forced_permit_notices(&self, session: SessionId) -> impl Iterator<Item = Notice> {
+        let owned = self.semaphores.of_session(session).filter(|_| self.lives(session));
+        let forced = owned.into_iter().flat_map(|owned| &owned.forced);
+        let forced = forced.filter_map(|token| self.semaphores.permits.get(token));
+        forced.map(|permit| Notice::PermitForced { name: permit.name.clone(), acquire: permit.acquire })
+    }
+
+    pub(super) fn permit_entry(&self, token: FencingToken, permit: &Permit) -> PermitEntry {
+        let ClientIdentity { client, host, pid } = self.identity(permit.session);
+        let blocked_ms = self.blocked_ms(permit);
+        let Permit { session, size, state, since_us, .. } = *permit;
+        let (name, slot, since_ms) = (permit.name.clone(), state.slot(), self.time.ms_since(since_us));
+        PermitEntry { name, token, session, client, host, pid, size, slot, since_ms, blocked_ms }
+    }
+
+    /// Longest time for which a forced permit still counts, in ms of service time.
+    pub(super) fn blocked_ms(&self, permit: &Permit) -> Option<u64> {
+        let PermitState::Blocked { until_us, .. } = permit.state else { return None };
+        Some(ServiceTime(until_us).ms_since(self.time.0))
+    }
+
+    fn report_permit(&mut self, change: PermitChange, token: FencingToken, permit: &Permit) {
+        if self.effects.watched_permits.covers(&permit.name) {
+            let event = PermitEvent { op: self.applied, change, permit: self.permit_entry(token, permit) };
+            self.effects.watched_permits.events.push(event);
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The table of semaphores and their permits (L33).
+//!
+//! # Invariants
+//!
+//! - A permit's token is the number of the op that asked for it. Only the first waiter is granted,
+//!   so all holders of a semaphore have smaller tokens than its waiters.
+//! - A grant leaves the weights of all holders within the limit of the granted request. A permit
+//!   that is blocked after a forced release counts as held.
+//! - The first waiter does not fit, or its session is dead.
+//! - The holders of a semaphore have different slots.
+//!
+//! Only the permits are part of snapshots. Everything else here is derived from them. Each change
+//! is a [`Semaphores::remove`] and an [`Semaphores::insert`], which keep all indexes up to date.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber, SessionId};
+use serde::{Deserialize, Serialize};
+
+use super::versioned::Versioned;
+use crate::mutant::{self, Mutant};
+
+/// A permit that is held, waited for, or not confirmed. Its bytes are part of snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Permit {
+    pub(super) name: LockName,
+    pub(super) session: SessionId,
+    /// Number of the acquire.
+    pub(super) acquire: RequestNumber,
+    pub(super) size: PermitSize,
+    pub(super) state: PermitState,
+    /// Service time of the grant, or of the acquire while the permit waits, µs.
+    pub(super) since_us: u64,
+    /// The op that last changed this permit.
+    pub(super) changed: u64,
+}
+
+/// Append-only, because it is part of snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum PermitState {
+    Waiting,
+    Held {
+        slot: u32,
+    },
+    /// Taken by force. It counts until its holder confirms, at most until this service time, µs.
+    Blocked {
+        slot: u32,
+        until_us: u64,
+    },
+    /// Taken by force and free. The session still has to confirm.
+    Unconfirmed,
+}
+
+impl PermitState {
+    /// The slot, if the permit counts against the limit.
+    pub(super) fn slot(self) -> Option<u32> {
+        match self {
+            PermitState::Held { slot } | PermitState::Blocked { slot, .. } => Some(slot),
+            PermitState::Waiting | PermitState::Unconfirmed => None,
+        }
+    }
+
+    pub(super) fn is_forced(self) -> bool {
+        matches!(self, PermitState::Blocked { .. } | PermitState::Unconfirmed)
+    }
+}
+
+/// A semaphore that has holders or waiters.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Semaphore {
+    pub(super) holders: BTreeSet<FencingToken>,
+    pub(super) waiters: BTreeSet<FencingToken>,
+    /// Sum of the holders' weights.
+    pub(super) used: u64,
+    pub(super) slots: Slots,
+}
+
+/// The permits of one session.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Owned {
+    pub(super) by_acquire: BTreeMap<RequestNumber, FencingToken>,
+    /// Permits that were taken by force and are not confirmed.
+    pub(super) forced: BTreeSet<FencingToken>,
+    pub(super) counts: PermitCounts,
+}
+
+/// Numbers of permits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PermitCounts {
+    pub(crate) held: u64,
+    pub(crate) waiting: u64,
+}
+
+impl PermitCounts {
+    fn of(&mut self, state: PermitState) -> Option<&mut u64> {
+        match state {
+            PermitState::Waiting => Some(&mut self.waiting),
+            PermitState::Held { .. } | PermitState::Blocked { .. } => Some(&mut self.held),
+            PermitState::Unconfirmed => None,
+        }
+    }
+}
+
+/// All permits, with indexes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Semaphores {
+    pub(super) permits: Versioned<FencingToken, Permit>,
+    pub(super) by_name: BTreeMap<LockName, Semaphore>,
+    by_session: BTreeMap<SessionId, Owned>,
+    /// Blocked permits, by the service time at which they become free, µs.
+    blocked: BTreeSet<(u64, FencingToken)>,
+    pub(super) counts: PermitCounts,
+}
+
+impl Semaphores {
+    /// The permits of a session. `None` if it has none.
+    pub(super) fn of_session(&self, session: SessionId) -> Option<&Owned> {
+        self.by_session.get(&session)
+    }
+
+    /// The permit that this acquire asked for.
+    pub(super) fn find(&self, session: SessionId, acquire: RequestNumber) -> Option<(FencingToken, &Permit)> {
+        let token = *self.of_session(session)?.by_acquire.get(&acquire)?;
+        Some((token, self.permits.get(&token)?))
+    }
+
+    /// The slot for a new request, if it need not wait.
+    pub(super) fn slot_at_once(&self, name: &LockName, size: PermitSize) -> Option<u32> {
+        let Some(semaphore) = self.by_name.get(name) else { return Some(0) };
+        semaphore.slot_for(size).filter(|_| semaphore.waiters.is_empty() || mutant::is(Mutant::PermitOvertakes))
+    }
+
+    /// The first waiter with its slot, if it fits.
+    pub(super) fn next_fitting(&self, name: &LockName) -> Option<(FencingToken, SessionId, u32)> {
+        let semaphore = self.by_name.get(name)?;
+        let token = *semaphore.waiters.first()?;
+        let permit = self.permits.get(&token)?;
+        Some((token, permit.session, semaphore.slot_for(permit.size)?))
+    }
+
+    /// A blocked permit whose time is over.
+    pub(super) fn first_due(&self, now_us: u64) -> Option<FencingToken> {
+        self.blocked.first().filter(|(until_us, _)| *until_us <= now_us).map(|(_, token)| *token)
+    }
+
+    /// Adds a permit. Its token, its acquire and its slot must be unused.
+    pub(super) fn insert(&mut self, token: FencingToken, permit: Permit) {
+        let owned = self.by_session.entry(permit.session).or_default();
+        owned.by_acquire.insert(permit.acquire, token);
+        if permit.state.is_forced() {
+            owned.forced.insert(token);
+        }
+        [owned.counts.of(permit.state), self.counts.of(permit.state)].into_iter().flatten().for_each(|n| *n += 1);
+        if let PermitState::Blocked { until_us, .. } = permit.state {
+            self.blocked.insert((until_us, token));
+        }
+        if permit.state != PermitState::Unconfirmed {
+            self.by_name.entry(permit.name.clone()).or_default().enter(token, &permit);
+        }
+        self.permits.entry(token).or_insert(permit);
+    }
+
+    /// Removes a permit and returns it.
+    pub(super) fn remove(&mut self, token: FencingToken) -> Option<Permit> {
+        let Entry::Occupied(entry) = self.permits.entry(token) else { return None };
+        let permit = entry.remove();
+        if let Entry::Occupied(mut entry) = self.by_session.entry(permit.session) {
+            let owned = entry.get_mut();
+            owned.by_acquire.remove(&permit.acquire);
+            owned.forced.remove(&token);
+            [owned.counts.of(permit.state), self.counts.of(permit.state)].into_iter().flatten().for_each(|n| *n -= 1);
+            if owned.by_acquire.is_empty() {
+                entry.remove();
+            }
+        }
+        if let PermitState::Blocked { until_us, .. } = permit.state {
+            self.blocked.remove(&(until_us, token));
+        }
+        if let Some(semaphore) = self.by_name.get_mut(&permit.name) {
+            semaphore.leave(token, &permit);
+            if semaphore.holders.is_empty() && semaphore.waiters.is_empty() {
+                self.by_name.remove(&permit.name);
+            }
+        }
+        Some(permit)
+    }
+}
+
+impl Semaphore {
+    /// The lowest free slot, if the request fits. It is below the limit, because each holder has a
+    /// weight of at least 1.
+    fn slot_for(&self, size: PermitSize) -> Option<u32> {
+        let used = if mutant::is(Mutant::PermitIgnoresWeights) { self.holders.len() as u64 } else { self.used };
+        size.fits(used).then(|| self.slots.lowest_free())
+    }
+
+    fn enter(&mut self, token: FencingToken, permit: &Permit) {
+        let Some(slot) = permit.state.slot() else {
+            self.waiters.insert(token);
+            return;
+        };
+        self.holders.insert(token);
+        self.used += u64::from(permit.size.weight());
+        self.slots.take(slot);
+    }
+
+    fn leave(&mut self, token: FencingToken, permit: &Permit) {
+        let Some(slot) = permit.state.slot() else {
+            self.waiters.remove(&token);
+            return;
+        };
+        self.holders.remove(&token);
+        self.used -= u64::from(permit.size.weight());
+        self.slots.free(slot);
+    }
+}
+
+/// The slots in use, as runs from a first slot up to the next free one. So memory and time depend
+/// on the number of holders, not on the limit. Runs do not touch each other.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Slots(BTreeMap<u32, u32>);
+
+impl Slots {
+    fn lowest_free(&self) -> u32 {
+        self.0.get(&0).copied().unwrap_or(0)
+    }
+
+    pub(super) fn is_taken(&self, slot: u32) -> bool {
+        self.0.range(..=slot).next_back().is_some_and(|(_, end)| slot < *end)
+    }
+
+    /// Takes a free slot. It is below a limit, so it is not `u32::MAX`.
+    fn take(&mut self, slot: u32) {
+        let end = self.0.remove(&(slot + 1)).unwrap_or(slot + 1);
+        match self.0.range_mut(..slot).next_back() {
+            Some((_, before)) if *before == slot => *before = end,
+            _ => drop(self.0.insert(slot, end)),
+        }
+    }
+
+    fn free(&mut self, slot: u32) {
+        let Some((&first, &end)) = self.0.range(..=slot).next_back() else { return };
+        match first == slot {
+            true => self.0.remove(&first),
+            false => self.0.insert(first, slot),
+        };
+        if slot + 1 < end {
+            self.0.insert(slot + 1, end);
+        }
+    }
+}
