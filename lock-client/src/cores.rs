@@ -14,5 +14,6 @@ pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::standby::StandbyEvent;
 pub use crate::core::watch::{WatchQuestion, Watching};
+pub use crate::shell::permits::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, HookCall, SimulatedClient};
 pub use wire::route::Route;

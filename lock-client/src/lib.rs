@@ -101,6 +101,11 @@
 //!
 //! [`LockClient::watch`] shows how the others follow the leader.
 //!
+//! # Limit the number of jobs, or run a job once
+//!
+//! [`LockClient::semaphore`] lets a given number of users work at the same time.
+//! [`LockClient::run_once`] chooses one of several hosts for each period of a scheduled job.
+//!
 //! # Close the client
 //!
 //! ```no_run
@@ -167,9 +172,15 @@ pub use crate::api::blocking;
 pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};
 pub use crate::api::connect::Builder;
 pub use crate::api::fenced::{FencedStore, StaleToken};
-pub use crate::api::members::{change_members, check_connection, member_activity, member_kept, member_status};
-pub use crate::api::watch::Watch;
+pub use crate::api::members::{
+    change_members, check_connection, member_about, member_activity, member_kept, member_status,
+};
+pub use crate::api::once::{Once, OnceError, Retry, Run};
+pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
+pub use crate::api::watch::{SemaphoreWatch, Watch};
 pub use crate::compat::*;
+pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
+pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
 pub use crate::core::watch::{WatchEvent, WatchedState};
 pub use crate::error::{
     AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError, Tried,
@@ -177,6 +188,10 @@ pub use crate::error::{
 pub use crate::shell::acquire::TRY_WAIT;
 pub use crate::shell::guard::{LockGuard, UpgradeError};
 pub use crate::shell::releaser::Revocation;
+pub use lock_protocol::{
+    About, Listed, Listing, Mark, PERIOD_LEAD_MAX, PERIOD_MAX, Party, Period, PeriodError, PermitChange, PermitEntry,
+    PermitEvent, PermitSize, PermitSizeError, Resource, SessionEntry, Share, WaitQueue, WaitsPosition,
+};
 pub use lock_protocol::{
     Activity, BackupError, BackupHeader, ClientIdentity, DeadSession, FencingToken, ForceRelease, ForcedGrant,
     GroupName, Holder, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LOCK_SET_MAX, LockChange, LockEntry, LockEvent, LockName,

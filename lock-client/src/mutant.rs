@@ -42,6 +42,10 @@ bug_switch::known_bugs! {
         CachesValue = "caches-value",
         /// L28: the client releases a grant whose guard became invalid before the time that it reported.
         BreaksPromise = "breaks-promise",
+        /// L34: the client does not release a permit whose user has stopped waiting.
+        ForgetsQueuedPermit = "forgets-queued-permit",
+        /// L23: the client uses a permit after an operator has taken it.
+        IgnoresForcedPermit = "ignores-forced-permit",
     }
 }
 
@@ -51,6 +55,7 @@ mod tests {
 
     use super::*;
     use crate::core::cache::tests::scenarios::{self as lock, forced, mode_change, turns};
+    use crate::core::permits::tests as permits;
     use crate::core::session::tests as lease;
     use crate::shell::tests::session::{self, promises};
 
@@ -88,6 +93,11 @@ mod tests {
             Mutant::BreaksPromise,
             promises::l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time,
         ),
+        (
+            Mutant::ForgetsQueuedPermit,
+            permits::l34_a_user_that_stops_waiting_releases_its_permit_unless_the_server_cannot_have_it,
+        ),
+        (Mutant::IgnoresForcedPermit, permits::l23_a_forced_permit_stays_forced_when_its_grant_arrives_later),
     ];
 
     #[test]

@@ -15,6 +15,8 @@
 //! It needs no async runtime. In a thread that runs one, its calls block the other tasks of that
 //! thread.
 
+mod semaphores;
+
 use std::borrow::Borrow;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -31,6 +33,7 @@ use crate::core::watch::WatchEvent;
 use crate::error::{AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError};
 use crate::shell::guard::{LockGuard, UpgradeError};
 use crate::shell::releaser::Revocation;
+pub use semaphores::{Semaphore, SemaphoreWatch};
 
 /// A session with the lock service; see [`crate::LockClient`].
 #[derive(Clone, Debug)]
@@ -441,11 +444,12 @@ mod tests {
 
     #[test]
     fn the_blocking_client_has_every_function_of_the_async_client() {
-        let here = include_str!("blocking.rs");
+        let here = concat!(include_str!("blocking.rs"), include_str!("blocking/semaphores.rs"));
         let parts =
             [include_str!("hooks.rs"), include_str!("operators.rs"), include_str!("sets.rs"), include_str!("watch.rs")];
-        let client = include_str!("client.rs").to_owned() + &parts.concat();
-        for (of, only_here) in [("LockClient", &["as_async", "connect"][..]), ("Lock", &[])] {
+        let jobs = [include_str!("listings.rs"), include_str!("once.rs"), include_str!("semaphores.rs")];
+        let client = include_str!("client.rs").to_owned() + &parts.concat() + &jobs.concat();
+        for (of, only_here) in [("LockClient", &["as_async", "connect"][..]), ("Lock", &[]), ("Semaphore", &[])] {
             let mut expected = methods(&client, of);
             assert!(expected.len() > 3, "{expected:?}");
             expected.extend(only_here);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    Activity, LockServiceClient, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, Query, QueryAnswer, Refusal,
-    RetainedLocks,
+    About, Activity, LockServiceClient, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, PERMIT_REVISION, Query,
+    QueryAnswer, Refusal, RetainedLocks,
 };
 use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, EndpointError, Tls};
@@ -67,6 +67,19 @@ pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option
     ask_member(endpoint, tls, |service| async move { service.activity(context()).await }).await
 }
 
+/// Returns the cluster's name and the version of one member's program. `None` if the member has a
+/// release that does not report them. Needs a tokio runtime.
+///
+/// # Errors
+/// The endpoint is not an address, or the member did not answer.
+pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<About>, QueryError> {
+    let (service, ends) = dial_member(endpoint, tls).await?;
+    match ends.revision < PERMIT_REVISION {
+        true => Ok(None),
+        false => answer_of(endpoint, service.about(context())).await.map(Some),
+    }
+}
+
 /// Returns dead sessions with retained locks, and whether there are more than these. Asks the
 /// primary. Needs a tokio runtime.
 ///
@@ -97,8 +110,12 @@ where
     Fut: Future<Output = Result<R, RpcError>>,
 {
     let (service, _ends) = dial_member(endpoint, tls).await?;
+    answer_of(endpoint, ask(service)).await
+}
+
+async fn answer_of<R>(endpoint: &str, call: impl Future<Output = Result<R, RpcError>>) -> Result<R, QueryError> {
     let refused = |why: String| QueryError::Refused(format!("{}: {why}", endpoint.trim()));
-    match tokio::time::timeout(QUERY_TIMEOUT, ask(service)).await {
+    match tokio::time::timeout(QUERY_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(error)) => Err(refused(format!("the connection broke: {error}"))),
         Err(_) => Err(refused(format!("no answer within {QUERY_TIMEOUT:?}"))),

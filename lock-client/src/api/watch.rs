@@ -4,9 +4,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{LockName, LockServiceClient};
+use lock_protocol::{FetchChanges, Listed, LockName, LockServiceClient, PERMIT_REVISION};
 
 use crate::api::client::LockClient;
+use crate::api::listings::another_answer;
+use crate::core::permit_watch::{PermitQuestion, PermitWatching, SemaphoreEvent};
 use crate::core::watch::{WAIT_MS, WatchEvent, WatchQuestion, Watching};
 use crate::error::QueryError;
 use crate::shell::calls::WATCH_REVISION;
@@ -41,55 +43,129 @@ impl Watch {
     }
 }
 
+/// A watch of all semaphores whose names have a common prefix; see [`LockClient::watch_semaphores`].
+#[derive(Debug)]
+pub struct SemaphoreWatch {
+    client: LockClient,
+    watching: PermitWatching,
+}
+
+impl SemaphoreWatch {
+    /// Like [`Watch::next`].
+    ///
+    /// # Errors
+    /// See [`Watch::next`].
+    pub async fn next(&mut self) -> Result<SemaphoreEvent, QueryError> {
+        let shared = self.client.shared();
+        shared.confine(QueryError::Closed, next_event(shared, &mut self.watching)).await
+    }
+}
+
+/// The core of a watch, with its calls to the primary.
+trait Follower {
+    type Event;
+    const NEXT_EVENT: fn(&mut Self) -> Option<Self::Event>;
+    const IS_SILENT: fn(&Self) -> bool;
+    const ON_SILENCE: fn(&mut Self);
+
+    /// Asks the next question, and takes in its answer.
+    async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError>;
+}
+
 /// The lease shows whether a primary serves, because each renewal needs a commit. An answer to the
 /// watch does not: a primary that is cut off from the other members also reports no changes.
-async fn next_event(shared: &Shared, watching: &mut Watching) -> Result<WatchEvent, QueryError> {
+async fn next_event<W: Follower>(shared: &Shared, watching: &mut W) -> Result<W::Event, QueryError> {
     let is_suspended = || shared.lease.left().is_zero() && !shared.is_over();
     loop {
-        if let Some(event) = watching.next_event() {
+        if let Some(event) = W::NEXT_EVENT(watching) {
             return Ok(event);
         }
-        if watching.is_silent() {
+        if W::IS_SILENT(watching) {
             shared.lease.until(|| !is_suspended()).await;
         }
-        let is_answered = match select(pin!(shared.lease.until(is_suspended)), pin!(ask(shared, watching))).await {
-            Either::Right((Ok(()), _)) => true,
-            Either::Left(_) | Either::Right((Err(QueryError::NoPrimary { .. }), _)) => false,
-            Either::Right((Err(error), _)) => return Err(error),
+        // The timeout matters only if the primary renews the lease and refuses the watch.
+        let timeout = match takes_turns(shared) {
+            true => IN_TURN_TIMEOUT,
+            false => shared.lease_length().max(2 * Duration::from_millis(WAIT_MS.into())),
         };
+        let is_answered =
+            match select(pin!(shared.lease.until(is_suspended)), pin!(watching.ask(shared, timeout))).await {
+                Either::Right((Ok(()), _)) => true,
+                Either::Left(_) | Either::Right((Err(QueryError::NoPrimary { .. }), _)) => false,
+                Either::Right((Err(error), _)) => return Err(error),
+            };
         if !is_answered {
-            watching.on_silence();
+            W::ON_SILENCE(watching);
         }
     }
 }
 
-async fn ask(shared: &Shared, watching: &mut Watching) -> Result<(), QueryError> {
-    let takes_turns = || shared.calls.fetches.available_permits() == 0;
-    // The timeout matters only if the primary renews the lease and refuses the watch.
-    let timeout = match takes_turns() {
-        true => IN_TURN_TIMEOUT,
-        false => shared.lease_length().max(2 * Duration::from_millis(WAIT_MS.into())),
-    };
-    match watching.question() {
-        WatchQuestion::Read(read) => {
-            let ask = |service: LockServiceClient| {
-                let read = read.clone();
-                async move { service.read_locks(context(), read).await }
-            };
-            watching.on_page(shared.call_revision(WATCH_REVISION, &shared.calls.questions, timeout, ask).await?);
+fn takes_turns(shared: &Shared) -> bool {
+    shared.calls.fetches.available_permits() == 0
+}
+
+/// The fetch, with a shorter wait if other watches wait for their turn.
+fn in_turn(shared: &Shared, fetch: &FetchChanges) -> FetchChanges {
+    let wait_ms = if takes_turns(shared) { fetch.wait_ms.min(WAIT_IN_TURN_MS) } else { fetch.wait_ms };
+    FetchChanges { wait_ms, ..fetch.clone() }
+}
+
+impl Follower for Watching {
+    type Event = WatchEvent;
+    const NEXT_EVENT: fn(&mut Self) -> Option<WatchEvent> = Self::next_event;
+    const IS_SILENT: fn(&Self) -> bool = Self::is_silent;
+    const ON_SILENCE: fn(&mut Self) = Self::on_silence;
+
+    async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError> {
+        match self.question() {
+            WatchQuestion::Read(read) => {
+                let ask = |service: LockServiceClient| {
+                    let read = read.clone();
+                    async move { service.read_locks(context(), read).await }
+                };
+                self.on_page(shared.call_revision(WATCH_REVISION, &shared.calls.questions, timeout, ask).await?);
+            }
+            WatchQuestion::Fetch(fetch) => {
+                let ask = |service: LockServiceClient| {
+                    let fetch = in_turn(shared, &fetch);
+                    async move { service.fetch_changes(context(), fetch).await }
+                };
+                self.on_changes(shared.call_revision(WATCH_REVISION, &shared.calls.fetches, timeout, ask).await?);
+            }
         }
-        WatchQuestion::Fetch(fetch) => {
-            let ask = |service: LockServiceClient| {
-                let mut fetch = fetch.clone();
-                if takes_turns() {
-                    fetch.wait_ms = fetch.wait_ms.min(WAIT_IN_TURN_MS);
-                }
-                async move { service.fetch_changes(context(), fetch).await }
-            };
-            watching.on_changes(shared.call_revision(WATCH_REVISION, &shared.calls.fetches, timeout, ask).await?);
-        }
+        Ok(())
     }
-    Ok(())
+}
+
+impl Follower for PermitWatching {
+    type Event = SemaphoreEvent;
+    const NEXT_EVENT: fn(&mut Self) -> Option<SemaphoreEvent> = Self::next_event;
+    const IS_SILENT: fn(&Self) -> bool = Self::is_silent;
+    const ON_SILENCE: fn(&mut Self) = Self::on_silence;
+
+    async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError> {
+        match self.question() {
+            PermitQuestion::Read(listing) => {
+                let ask = |service: LockServiceClient| {
+                    let listing = listing.clone();
+                    async move { service.list(context(), listing).await }
+                };
+                let page = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, timeout, ask).await?;
+                let Listed::Permits { op, permits, more, position: Some(position) } = page else {
+                    return Err(another_answer());
+                };
+                self.on_page(op, permits, more, position);
+            }
+            PermitQuestion::Fetch(fetch) => {
+                let ask = |service: LockServiceClient| {
+                    let fetch = in_turn(shared, &fetch);
+                    async move { service.fetch_permit_changes(context(), fetch).await }
+                };
+                self.on_changes(shared.call_revision(PERMIT_REVISION, &shared.calls.fetches, timeout, ask).await?);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl LockClient {
@@ -144,5 +220,10 @@ impl LockClient {
     /// The name is not a valid lock name.
     pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
         Ok(Watch { client: self.clone(), watching: Watching::exact(&LockName::new(name)?) })
+    }
+
+    /// Like [`LockClient::watch`], for semaphores. The state has all their holders and waiters.
+    pub fn watch_semaphores(&self, prefix: impl AsRef<str>) -> SemaphoreWatch {
+        SemaphoreWatch { client: self.clone(), watching: PermitWatching::new(prefix.as_ref()) }
     }
 }

@@ -50,7 +50,7 @@ pub struct Outbox {
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
     names_in_flight: BTreeSet<LockName>,
     /// Queued acquires to repeat. Their numbers may be below the floor.
-    again: BTreeMap<RequestNumber, (LockName, Mode)>,
+    again: BTreeMap<RequestNumber, Command>,
 }
 
 impl Default for Outbox {
@@ -98,8 +98,13 @@ impl Outbox {
 
     /// Repeats a queued acquire. The server does not execute it again, but reports its state.
     pub fn ask_again(&mut self, number: RequestNumber, name: LockName, mode: Mode) {
+        self.repeat(number, Command::Acquire { name, mode });
+    }
+
+    /// Like [`Outbox::ask_again`], for any acquire.
+    pub fn repeat(&mut self, number: RequestNumber, acquire: Command) {
         if !mutant::is(Mutant::NeverAsksAgain) {
-            self.again.insert(number, (name, mode));
+            self.again.insert(number, acquire);
         }
     }
 
@@ -119,9 +124,9 @@ impl Outbox {
         let floor = self.floor();
         let mut requests = Vec::new();
         while requests.len() < SUBMISSION_MAX_REQUESTS
-            && let Some((number, (name, mode))) = self.again.pop_first()
+            && let Some((number, command)) = self.again.pop_first()
         {
-            requests.push(Request { number, command: Command::Acquire { name, mode } });
+            requests.push(Request { number, command });
         }
         let mut numbers = Vec::new();
         let mut names = BTreeSet::new();

@@ -7,7 +7,10 @@
 
 use std::ops::DerefMut;
 
-use lock_protocol::{DeadSession, LockName, NOTICES_MAX, Notice, Outcome, Refusal, Renewed, Request, SessionEnd};
+use lock_protocol::{
+    DeadSession, FencingToken, LockName, NOTICES_MAX, Notice, Outcome, Refusal, Renewed, Request, RequestNumber,
+    SessionEnd,
+};
 
 use crate::core::cache::{CachedLock, Step};
 use crate::core::clock::Clocks;
@@ -134,6 +137,15 @@ pub(crate) trait Locks {
     /// The server assigned the recovery of `dead` to this session.
     fn recover(&self, dead: DeadSession);
 
+    /// The answer to a request for a permit.
+    fn on_permit_outcome(&self, request: Request, outcome: Outcome);
+
+    /// A queued permit was granted.
+    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32);
+
+    /// An operator took a permit by force.
+    fn on_permit_forced(&self, acquire: RequestNumber);
+
     /// Tells the program about an event that the locks already know.
     fn tell(&self, event: SessionEvent);
 
@@ -166,7 +178,7 @@ pub(crate) fn on_time(locks: &impl Locks, now: Clocks) {
 pub(crate) fn on_renewed(locks: &impl Locks, now: Clocks, renewed: Renewed) -> bool {
     // The server does not block a forced lock for the renewed lease. So its guards must be invalid
     // before they can report the new deadline (L28).
-    let (forced, others) = renewed.notices.into_iter().partition(|notice| matches!(notice, Notice::Forced { .. }));
+    let (forced, others) = renewed.notices.into_iter().partition(Notice::is_forced);
     on_notices(locks, forced);
     let change = locks.session().on_renewed(renewed.stamp, now);
     on_lease_change(locks, change);
@@ -219,6 +231,8 @@ pub(crate) fn on_notices(locks: &impl Locks, notices: Vec<Notice>) -> bool {
                 locks.step(&name, true, |lock, step| lock.on_forced(token, valid_until_ns, step));
             }
             Notice::Recover(dead) => locks.recover(dead),
+            Notice::PermitGranted { acquire, token, slot } => locks.on_permit_granted(acquire, token, slot),
+            Notice::PermitForced { acquire, .. } => locks.on_permit_forced(acquire),
             Notice::Granted { name, acquire, token, others_waiting } => {
                 locks.step(&name, false, |lock, step| lock.on_granted(acquire, token, others_waiting, step));
             }
@@ -232,6 +246,10 @@ pub(crate) fn on_outcomes(locks: &impl Locks, requests: Vec<Request>, outcomes: 
     for (request, outcome) in requests.into_iter().zip(outcomes) {
         if outcome == Outcome::SessionGone {
             return locks.end(Stage::Lost);
+        }
+        if request.command.is_for_permit() {
+            locks.on_permit_outcome(request, outcome);
+            continue;
         }
         for name in request.command.names() {
             locks.step(name, false, |lock, step| lock.on_outcome(request.number, outcome.clone(), step));

@@ -7,7 +7,7 @@ use lock_protocol::{LockServiceClient, Refusal};
 use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 
-use crate::error::QueryError;
+use crate::error::{QueryError, UNKNOWN_CALL};
 use crate::shell::dial::Server;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
@@ -67,9 +67,7 @@ impl From<QueryError> for CallError {
 impl From<CallError> for QueryError {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::UnknownCall => {
-                QueryError::Refused("the server has a release that does not know this call".to_owned())
-            }
+            CallError::UnknownCall => QueryError::Refused(UNKNOWN_CALL.to_owned()),
             CallError::Query(error) => error,
         }
     }

@@ -83,6 +83,7 @@ impl Shared {
     /// last: a hook's task that checks its lock before the lock has ended would not check again.
     fn end_locks(&self, end: impl FnOnce(&Shared)) {
         end(self);
+        self.wake_permits();
         self.lease.changed.notify_waiters();
     }
 
@@ -116,6 +117,7 @@ impl Shared {
         }
         self.end_locks(|locks| session_events::begin_close(locks, false));
         self.until_no_lock(has_stale_users).await;
+        self.until_permits_unused().await;
         self.leave_server(Some(SessionEnd::Abandoned)).await
     }
 
@@ -151,8 +153,10 @@ impl Shared {
             Stage::Open | Stage::Closing | Stage::Leaving => {}
         }
         session_events::begin_close(self, self.releaser.has_revoke_hook());
+        self.wake_permits();
         // This takes at most one lease, because the guards are invalid and get no new promise.
         self.until_no_lock(has_stale_users).await;
+        self.until_permits_unused().await;
         let lease = self.lease_length();
         if self.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
             let unflushed = self.unflushed();

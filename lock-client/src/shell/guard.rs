@@ -12,6 +12,7 @@ use crate::error::{AcquireError, PublishError, QueryError};
 use crate::shell::calls::{QUERY_TIMEOUT, WATCH_REVISION};
 use crate::shell::dial::context;
 use crate::shell::local_lock::LocalLock;
+use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
 
 /// The use of a lock, until the guard is dropped or lost.
@@ -111,9 +112,8 @@ impl LockGuard {
     /// See [`PublishError`].
     pub async fn publish(&self, value: impl AsRef<str>) -> Result<(), PublishError> {
         let value = LockValue::new(value)?;
-        let Some(shared) = self.local.shared().filter(|_| self.is_valid()) else { return Err(PublishError::NotHeld) };
         // This comes before the request, because the answer can get lost.
-        self.local.on_published(self.key);
+        let shared = self.stop_caching().ok_or(PublishError::NotHeld)?;
         let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
         let (session, name, token) = (shared.session_id(), self.name().clone(), self.key.token);
         let publish = Publish { session, name, token, number, value };
@@ -130,6 +130,12 @@ impl LockGuard {
             Published::NotHeld => Err(PublishError::NotHeld),
             Published::LimitReached { limit } => Err(PublishError::Limit(limit)),
         }
+    }
+
+    /// Lets the session release the grant after its last use (L27). Returns the session, or `None` if
+    /// the guard is invalid.
+    pub(crate) fn stop_caching(&self) -> Option<Arc<Shared>> {
+        self.local.shared().filter(|_| self.is_valid()).inspect(|_| self.local.on_published(self.key))
     }
 
     /// Makes an exclusive guard shared. Its token stays the same. Other users of this process can

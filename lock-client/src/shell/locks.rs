@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::DerefMut;
 
-use lock_protocol::{DeadSession, LockName, Refusal, SessionEnd};
+use lock_protocol::{DeadSession, FencingToken, LockName, Outcome, Refusal, Request, RequestNumber, SessionEnd};
 
 use crate::core::cache::{CachedLock, Step};
 use crate::core::outbox::Outbox;
@@ -88,6 +88,7 @@ impl Locks for Shared {
         self.upkeep.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
         self.upkeep.next_shard.store(0, Ordering::Relaxed);
         self.settle_more();
+        self.wake_permits();
     }
 
     fn promise_end_ns(&self) -> Option<u64> {
@@ -140,6 +141,7 @@ impl Locks for Shared {
             queued.is_some()
         });
         self.upkeep.queued.lock().append(&mut names);
+        self.ask_permits_again();
     }
 
     fn end_term(&self) -> u64 {
@@ -188,6 +190,18 @@ impl Locks for Shared {
         drop(recoveries);
         // The clerk starts the hook and reports to the server.
         self.signals.work.notify_one();
+    }
+
+    fn on_permit_outcome(&self, request: Request, outcome: Outcome) {
+        self.take_permit_outcome(request, outcome);
+    }
+
+    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
+        self.take_permit_grant(acquire, token, slot);
+    }
+
+    fn on_permit_forced(&self, acquire: RequestNumber) {
+        self.take_forced_permit(acquire);
     }
 
     fn tell(&self, event: SessionEvent) {

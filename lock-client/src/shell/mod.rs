@@ -13,6 +13,7 @@ pub(crate) mod loan;
 pub(crate) mod local_lock;
 mod locks;
 pub(crate) mod other_member;
+pub(crate) mod permits;
 pub(crate) mod platform;
 pub(crate) mod recoverer;
 pub(crate) mod releaser;

@@ -19,6 +19,7 @@ use crate::shell::clock::Clock;
 use crate::shell::closing::Closing;
 use crate::shell::lease::Lease;
 use crate::shell::locks::Upkeep;
+use crate::shell::permits::PermitTable;
 use crate::shell::recoverer::Recoverer;
 use crate::shell::releaser::Releaser;
 use crate::shell::sets::Sets;
@@ -39,6 +40,7 @@ pub(crate) struct Shared {
     pub(crate) table: Table,
     pub(crate) outbox: Mutex<Outbox>,
     pub(crate) sets: Sets,
+    pub(crate) permits: PermitTable,
     pub(crate) session: Mutex<Session>,
     pub(crate) releaser: Releaser,
     pub(crate) recoverer: Recoverer,
@@ -83,6 +85,7 @@ impl Shared {
             lease,
             outbox: Mutex::new(Outbox::new()),
             sets: Sets::default(),
+            permits: PermitTable::new(),
             session: Mutex::new(session),
             releaser,
             recoverer,

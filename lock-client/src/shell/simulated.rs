@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
-use lock_protocol::{FencingToken, LockName, LockSet, Mode, Notice, RecoveryGroup, RecoveryToken, SessionId};
+use lock_protocol::{
+    FencingToken, LockName, LockSet, Mode, Notice, PermitSize, RecoveryGroup, RecoveryToken, SessionId,
+};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use wire::Endpoint;
@@ -25,6 +27,7 @@ use crate::shell::acquire::acquire;
 use crate::shell::clock::Clock;
 use crate::shell::guard::LockGuard;
 use crate::shell::local_lock::Reply;
+use crate::shell::permits::{HeldPermit, acquire_permit};
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::releaser::{Flush, Job, Releaser};
 use crate::shell::sets;
@@ -183,6 +186,17 @@ impl SimulatedClient {
             sets::acquire_all(&shared, locks).await
         };
         acquire.boxed()
+    }
+
+    /// As [`crate::Semaphore::acquire`], or as [`crate::Semaphore::try_acquire`] without a timeout.
+    pub fn acquire_permit(
+        &self,
+        name: &LockName,
+        size: PermitSize,
+        wait: bool,
+    ) -> BoxFuture<'static, Result<Option<HeldPermit>, AcquireError>> {
+        let (shared, name) = (Arc::clone(&self.shared), name.clone());
+        async move { acquire_permit(&shared, &name, size, wait).await }.boxed()
     }
 
     /// As [`crate::LockClient::close`], without a limit for the time that the hooks or the server

@@ -11,4 +11,5 @@ mod recovery;
 mod ring;
 mod rolling_upgrade;
 mod security;
+mod semaphores;
 mod watches;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use lock_client::{
-    AcquireError, ForceRelease, LockClient, MemberChange, Mode, QueryError, Refusal, Tls, TlsFiles, change_members,
-    member_status,
+    AcquireError, ForceRelease, LockClient, MemberChange, Mode, Once, Period, PermitError, QueryError, Refusal, Retry,
+    Tls, TlsFiles, change_members, member_status,
 };
 use lock_server::certificates::{Authority, Holder, Issued};
 use plumeria_tests::lab::{Cluster, Turn};
@@ -270,6 +270,41 @@ const RULES: &str = r#"
     client = "operator"
     may = ["list", "force-release", "members", "promote"]
 "#;
+
+#[test]
+fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
+    run(async {
+        let rules = tempfile::tempdir().expect("a directory");
+        let path = rules.path().join("access.toml");
+        write(&path, RULES);
+        let secured = Secured::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
+        let (indexer, operator) = (secured.connect("indexer-7").await, secured.connect("operator").await);
+        let acquire = async |name| indexer.semaphore(name, 9).expect("a semaphore").acquire().await;
+        let reason = "no access rule allows the client indexer-7 to acquire 'billing/a'";
+        let denied = PermitError::Acquire(AcquireError::Denied(reason.into()));
+        assert_eq!(acquire("billing/a").await.expect_err("before the first permit"), denied);
+        until("all members are connected", || async { acquire("index/a").await.is_ok() }).await;
+        assert_eq!(acquire("billing/a").await.expect_err("after the first permit"), denied);
+        let permit = acquire("index/a").await.expect("allowed");
+        let period = Period::new(0, 1).expect("a period");
+        assert!(matches!(indexer.run_once("index/a", period, Retry::Never).await, Ok(Once::Run(_))));
+
+        assert_eq!(indexer.semaphores("index/").await.expect("allowed").len(), 1);
+        let force = ForceRelease { name: permit.name().clone(), token: permit.token(), now: true };
+        let refusals = [
+            indexer.semaphores("").await.err(),
+            indexer.watch_semaphores("").next().await.err(),
+            indexer.marks("").await.err(),
+            indexer.sessions().await.err(),
+            indexer.wait_graph("").await.err(),
+            indexer.force_permit(force.clone()).await.err(),
+            indexer.delete_mark("index/a").await.err(),
+        ];
+        assert!(refusals.iter().all(|error| matches!(error, Some(QueryError::Denied(_)))), "{refusals:?}");
+        assert_eq!(operator.force_permit(force).await.expect("allowed").len(), 1);
+        assert!(operator.delete_mark("index/a").await.expect("allowed").is_some());
+    });
+}
 
 #[test]
 fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {

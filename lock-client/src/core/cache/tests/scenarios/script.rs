@@ -93,6 +93,9 @@ impl Script {
                     Command::Downgrade { token, .. } => format!("downgrade {token}"),
                     Command::Upgrade { token, .. } => format!("upgrade {token}"),
                     Command::AcquireAll { set } => format!("acquire {}", set.len()),
+                    Command::AcquirePermit { .. } | Command::ReleasePermit { .. } => {
+                        unreachable!("the test uses no permits")
+                    }
                 };
                 (request.number.0, text)
             }));

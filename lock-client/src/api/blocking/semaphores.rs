@@ -1,0 +1,198 @@
+//! Semaphores, run-once and their listings for programs without async.
+
+use std::time::Duration;
+
+use lock_protocol::{ForceRelease, ForcedGrant, Listed, Listing, LockName, Mark, Period, SessionEntry};
+
+use super::{LockClient, block_on};
+use crate::api::once::{Once, OnceError, Retry, Run};
+use crate::api::semaphores::{Permit, PermitError};
+use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
+use crate::core::wait_graph::{Deadlock, WaitGraph};
+use crate::error::QueryError;
+
+impl LockClient {
+    /// Returns a handle of a semaphore; see [`crate::LockClient::semaphore`].
+    ///
+    /// # Errors
+    /// The name is not a valid lock name, or the limit is 0.
+    pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Result<Semaphore, PermitError> {
+        self.client.semaphore(name, limit).map(|semaphore| Semaphore { semaphore })
+    }
+
+    /// See [`crate::LockClient::run_once`].
+    ///
+    /// # Errors
+    /// See [`OnceError`].
+    pub fn run_once(&self, name: impl AsRef<str>, period: Period, retry: Retry) -> Result<Once, OnceError> {
+        block_on(self.client.run_once(name, period, retry))
+    }
+
+    /// See [`crate::LockClient::semaphores`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn semaphores(&self, prefix: &str) -> Result<Vec<SemaphoreEntry>, QueryError> {
+        block_on(self.client.semaphores(prefix))
+    }
+
+    /// See [`crate::LockClient::inspect_semaphore`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<SemaphoreEntry, QueryError> {
+        block_on(self.client.inspect_semaphore(name))
+    }
+
+    /// See [`crate::LockClient::force_permit`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
+        block_on(self.client.force_permit(force))
+    }
+
+    /// See [`crate::LockClient::marks`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn marks(&self, prefix: &str) -> Result<Vec<Mark>, QueryError> {
+        block_on(self.client.marks(prefix))
+    }
+
+    /// See [`crate::LockClient::delete_mark`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn delete_mark(&self, name: impl AsRef<str>) -> Result<Option<Mark>, QueryError> {
+        block_on(self.client.delete_mark(name))
+    }
+
+    /// See [`crate::LockClient::sessions`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn sessions(&self) -> Result<Vec<SessionEntry>, QueryError> {
+        block_on(self.client.sessions())
+    }
+
+    /// See [`crate::LockClient::wait_graph`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn wait_graph(&self, prefix: &str) -> Result<WaitGraph, QueryError> {
+        block_on(self.client.wait_graph(prefix))
+    }
+
+    /// See [`crate::LockClient::deadlocks`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn deadlocks(&self, prefix: &str) -> Result<Vec<Deadlock>, QueryError> {
+        block_on(self.client.deadlocks(prefix))
+    }
+
+    /// See [`crate::LockClient::list`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn list(&self, listing: Listing) -> Result<Listed, QueryError> {
+        block_on(self.client.list(listing))
+    }
+
+    /// See [`crate::LockClient::watch_semaphores`].
+    pub fn watch_semaphores(&self, prefix: impl AsRef<str>) -> SemaphoreWatch {
+        SemaphoreWatch { watch: self.client.watch_semaphores(prefix) }
+    }
+}
+
+/// Handle of one semaphore; see [`crate::Semaphore`].
+#[derive(Clone, Debug)]
+pub struct Semaphore {
+    semaphore: crate::Semaphore,
+}
+
+impl Semaphore {
+    /// Name of the semaphore.
+    pub fn name(&self) -> &LockName {
+        self.semaphore.name()
+    }
+
+    /// Most units that all holders may have together.
+    pub fn limit(&self) -> u32 {
+        self.semaphore.limit()
+    }
+
+    /// See [`crate::Semaphore::with_weight`].
+    ///
+    /// # Errors
+    /// The weight is 0 or above the limit.
+    pub fn with_weight(&self, weight: u32) -> Result<Semaphore, PermitError> {
+        self.semaphore.with_weight(weight).map(|semaphore| Semaphore { semaphore })
+    }
+
+    /// See [`crate::Semaphore::acquire`].
+    ///
+    /// # Errors
+    /// See [`PermitError`].
+    pub fn acquire(&self) -> Result<Permit, PermitError> {
+        block_on(self.semaphore.acquire())
+    }
+
+    /// See [`crate::Semaphore::try_acquire`].
+    ///
+    /// # Errors
+    /// See [`PermitError`].
+    pub fn try_acquire(&self) -> Result<Option<Permit>, PermitError> {
+        block_on(self.semaphore.try_acquire())
+    }
+
+    /// See [`crate::Semaphore::acquire_timeout`].
+    ///
+    /// # Errors
+    /// See [`PermitError`].
+    pub fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
+        block_on(self.semaphore.acquire_timeout(timeout))
+    }
+}
+
+impl Permit {
+    /// Like [`Permit::release`], but blocks the thread.
+    ///
+    /// # Errors
+    /// See [`Permit::release`].
+    pub fn release_blocking(self) -> Result<(), QueryError> {
+        block_on(self.release())
+    }
+
+    /// Blocks the thread until the permit is invalid; see [`Permit::lost`].
+    pub fn wait_lost(&self) {
+        block_on(self.lost());
+    }
+}
+
+impl Run {
+    /// Like [`Run::succeeded`], but blocks the thread.
+    ///
+    /// # Errors
+    /// See [`OnceError`].
+    pub fn succeeded_blocking(&self) -> Result<(), OnceError> {
+        block_on(self.succeeded())
+    }
+}
+
+/// A watch of semaphores; see [`crate::SemaphoreWatch`].
+///
+/// It is an iterator without an end. Each step waits for the next event.
+#[derive(Debug)]
+pub struct SemaphoreWatch {
+    watch: crate::SemaphoreWatch,
+}
+
+impl Iterator for SemaphoreWatch {
+    type Item = Result<SemaphoreEvent, QueryError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(block_on(self.watch.next()))
+    }
+}

@@ -1,0 +1,266 @@
+//! Semaphores and their permits.
+
+use std::fmt;
+use std::time::Duration;
+
+use lock_protocol::{
+    FencingToken, LockName, LockServiceClient, NameError, PERMIT_REVISION, PermitSize, PermitSizeError,
+};
+
+use crate::api::client::LockClient;
+use crate::error::{AcquireError, QueryError};
+use crate::shell::acquire::with_timeout;
+use crate::shell::calls::QUERY_TIMEOUT;
+use crate::shell::dial::context;
+use crate::shell::permits::{HeldPermit, acquire_permit};
+use crate::shell::sync::atomic::Ordering;
+
+/// Why a permit was not acquired.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PermitError {
+    /// The limit or the weight is not valid.
+    #[error(transparent)]
+    Size(#[from] PermitSizeError),
+    /// A member has a release without semaphores. Or this is the cluster's first use of them, and a
+    /// member is not connected.
+    #[error("{0}")]
+    Unsupported(String),
+    /// A cause that can also keep a client from acquiring a lock.
+    #[error("{}", describe(.0))]
+    Acquire(AcquireError),
+}
+
+fn describe(error: &AcquireError) -> String {
+    match error {
+        AcquireError::Timeout { waited, reason } => format!("no permit was acquired within {waited:?}: {reason}"),
+        other => other.to_string(),
+    }
+}
+
+impl From<AcquireError> for PermitError {
+    fn from(error: AcquireError) -> Self {
+        PermitError::Acquire(error)
+    }
+}
+
+impl From<NameError> for PermitError {
+    fn from(error: NameError) -> Self {
+        PermitError::Acquire(error.into())
+    }
+}
+
+impl LockClient {
+    /// Returns a handle of a semaphore, which lets at most `limit` users work at the same time.
+    /// Semaphores have names of their own: a lock with the same name is unrelated.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lock_client::LockClient) -> Result<(), lock_client::PermitError> {
+    /// let permit = client.semaphore("encode", 3)?.acquire().await?;
+    /// println!("encoding on GPU {}", permit.slot());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// If programs use different limits for one name, each request's own limit applies.
+    ///
+    /// # Errors
+    /// The name is not a valid lock name, or the limit is 0.
+    pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Result<Semaphore, PermitError> {
+        Ok(Semaphore { name: LockName::new(name)?, size: PermitSize::new(limit, 1)?, client: self.clone() })
+    }
+}
+
+/// Handle of one semaphore; see [`LockClient::semaphore`].
+///
+/// Each acquire asks the server, because permits are not cached. Waiters are served in order. A user
+/// that holds a permit and waits for another can cause a deadlock, so ask for a weight instead.
+#[derive(Clone, Debug)]
+pub struct Semaphore {
+    name: LockName,
+    size: PermitSize,
+    client: LockClient,
+}
+
+impl Semaphore {
+    /// Name of the semaphore.
+    pub fn name(&self) -> &LockName {
+        &self.name
+    }
+
+    /// Most units that all holders may have together.
+    pub fn limit(&self) -> u32 {
+        self.size.limit()
+    }
+
+    /// Returns a handle whose permits take `weight` units of the limit instead of one.
+    ///
+    /// # Errors
+    /// The weight is 0 or above the limit.
+    pub fn with_weight(&self, weight: u32) -> Result<Semaphore, PermitError> {
+        Ok(Semaphore { size: PermitSize::new(self.limit(), weight)?, ..self.clone() })
+    }
+
+    /// Acquires a permit, and waits without a limit. Dropping the future leaves the queue.
+    ///
+    /// # Errors
+    /// See [`PermitError`].
+    pub async fn acquire(&self) -> Result<Permit, PermitError> {
+        self.client.shared().confine(AcquireError::SessionLost.into(), self.wait()).await
+    }
+
+    /// Acquires a permit if it fits and no other request waits. Otherwise returns `None`.
+    ///
+    /// # Errors
+    /// See [`PermitError`]. A timeout means that no primary answered. This takes about 5 s, or longer
+    /// if the cluster has been answering slowly.
+    pub async fn try_acquire(&self) -> Result<Option<Permit>, PermitError> {
+        let shared = self.client.shared();
+        let tried = async {
+            let waited = shared.timeout(QUERY_TIMEOUT);
+            let reason = "no primary reported whether one is free";
+            shared.within(waited, self.ask(false)).await.unwrap_or(Err(AcquireError::Timeout { waited, reason }.into()))
+        };
+        shared.confine(AcquireError::SessionLost.into(), tried).await
+    }
+
+    /// Acquires a permit, and waits at most `timeout`.
+    ///
+    /// # Errors
+    /// See [`PermitError`].
+    pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
+        with_timeout(self.client.shared(), timeout, async { Ok(self.wait().await) }).await?
+    }
+
+    async fn wait(&self) -> Result<Permit, PermitError> {
+        let refused = || PermitError::Unsupported("the server did not queue a request that may wait".into());
+        self.ask(true).await?.ok_or_else(refused)
+    }
+
+    async fn ask(&self, wait: bool) -> Result<Option<Permit>, PermitError> {
+        let shared = self.client.shared();
+        if !shared.permits.is_enabled.load(Ordering::Relaxed) {
+            Box::pin(self.enable()).await?;
+        }
+        let held = acquire_permit(shared, &self.name, self.size, wait).await?;
+        Ok(held.map(|held| Permit { held, semaphore: self.clone() }))
+    }
+
+    /// Makes sure that every member knows permits (L36). A member that does not would close the
+    /// connection whenever the client sent it the request, and the session would be lost.
+    async fn enable(&self) -> Result<(), PermitError> {
+        let shared = self.client.shared();
+        let ask = |service: LockServiceClient| {
+            let name = self.name.clone();
+            async move { service.enable_permits(context(), name).await }
+        };
+        loop {
+            let answer = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await;
+            match answer.map_err(QueryError::from) {
+                Ok(()) => break,
+                Err(QueryError::NoPrimary { .. }) => {}
+                Err(QueryError::Refused(reason)) => return Err(PermitError::Unsupported(reason)),
+                Err(QueryError::Denied(reason)) => return Err(AcquireError::Denied(reason).into()),
+                Err(QueryError::Name(error)) => return Err(error.into()),
+                Err(QueryError::Closed) => return Err(shared.ending().unwrap_or(AcquireError::SessionLost).into()),
+            }
+        }
+        shared.permits.is_enabled.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// A permit of a semaphore, until it is dropped or lost.
+///
+/// It keeps its session open, like a clone of the client. A permit that has become invalid still
+/// counts against the limit until it is dropped, its session ends, or a forced release takes effect.
+#[must_use = "the permit is released as soon as it is dropped"]
+pub struct Permit {
+    /// Dropped before the client, so that the release comes before the end of the session.
+    held: HeldPermit,
+    semaphore: Semaphore,
+}
+
+impl Permit {
+    /// Name of the semaphore.
+    pub fn name(&self) -> &LockName {
+        self.semaphore.name()
+    }
+
+    /// Fencing token of the permit. A later permit of this semaphore has a greater one. Several
+    /// permits are valid at the same time, so a resource must compare tokens for each slot apart.
+    pub fn token(&self) -> FencingToken {
+        self.held.token
+    }
+
+    /// The lowest number, from 0, that no other permit had when this one was granted. It is below the
+    /// limit. A permit has one slot, whatever its weight.
+    pub fn slot(&self) -> u32 {
+        self.held.slot
+    }
+
+    /// Units of the limit that the permit takes.
+    pub fn weight(&self) -> u32 {
+        self.semaphore.size.weight()
+    }
+
+    /// Limit with which the permit was acquired.
+    pub fn limit(&self) -> u32 {
+        self.semaphore.limit()
+    }
+
+    /// Like [`crate::LockGuard::is_valid`].
+    pub fn is_valid(&self) -> bool {
+        self.held.is_valid()
+    }
+
+    /// Like [`crate::LockGuard::valid_for`], with the same promise.
+    pub fn valid_for(&self) -> Duration {
+        self.held.valid_for()
+    }
+
+    /// Like [`crate::LockGuard::is_inherited`].
+    pub fn is_inherited(&self) -> bool {
+        self.semaphore.client.is_inherited()
+    }
+
+    /// Resolves when the permit is invalid, like [`crate::LockGuard::lost`].
+    pub async fn lost(&self) {
+        let shared = self.semaphore.client.shared();
+        let invalid = async {
+            shared.lease.until(|| !self.is_valid()).await;
+            Ok(())
+        };
+        // In a forked process the permit is invalid, too.
+        shared.confine((), invalid).await.ok();
+    }
+
+    /// Releases the permit like a drop, and waits until the server has confirmed that.
+    ///
+    /// # Errors
+    /// The session has ended, or no primary answered in time. In the second case the client keeps
+    /// trying.
+    pub async fn release(self) -> Result<(), QueryError> {
+        let Permit { held, semaphore } = self;
+        let shared = semaphore.client.shared();
+        let release = held.release().ok_or(QueryError::Closed)?;
+        let confirmed = async {
+            let waited = shared.timeout(QUERY_TIMEOUT);
+            match shared.within(waited, shared.until_released(&release)).await {
+                Some(true) => Ok(()),
+                Some(false) => Err(QueryError::Closed),
+                None => Err(QueryError::NoPrimary { waited, last: None }),
+            }
+        };
+        shared.confine(QueryError::Closed, confirmed).await
+    }
+}
+
+impl fmt::Debug for Permit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Permit")
+            .field("name", self.name())
+            .field("token", &self.token())
+            .field("slot", &self.slot())
+            .finish_non_exhaustive()
+    }
+}

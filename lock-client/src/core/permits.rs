@@ -1,0 +1,272 @@
+//! The permits that the users of one session hold or wait for (L34).
+//!
+//! A permit is identified by the number of its acquire. The client knows it from that acquire until
+//! its user drops it. Then the client sends a release, whatever it knows of the acquire's outcome.
+//! The server ends the permit in any state, and does not execute an acquire that arrives after its
+//! release. So no permit is left behind, and the client can ignore answers and notices about permits
+//! that it does not know.
+//!
+//! The client never releases a permit that a user still has, even if the permit is invalid. So only
+//! the end of the session has to wait for a promise (L28).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lock_protocol::{Command, FencingToken, LockName, Outcome, PermitSize, Request, RequestNumber};
+
+use crate::core::outbox::Outbox;
+use crate::mutant::{self, Mutant};
+
+/// What the client knows of a permit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PermitState {
+    /// The acquire has no answer.
+    Asked,
+    Queued,
+    Granted {
+        token: FencingToken,
+        slot: u32,
+    },
+    /// An operator took it by force.
+    Forced,
+    /// It would have to wait, and its user does not want to.
+    Full,
+    /// The server refused it because of this limit.
+    Limited(String),
+    /// The access rules do not allow it, for this reason.
+    Denied(String),
+}
+
+#[derive(Debug)]
+struct Wanted<W> {
+    name: LockName,
+    size: PermitSize,
+    state: PermitState,
+    waker: Option<W>,
+    /// Boot time until which the user may rely on the permit, ns.
+    promised_ns: u64,
+}
+
+/// A release without an answer: the semaphore, and the number of the first request for the release.
+pub(crate) type Release = (LockName, RequestNumber);
+
+/// The permits of a session. `W` wakes a waiting user.
+#[derive(Debug)]
+pub(crate) struct Permits<W> {
+    wanted: BTreeMap<RequestNumber, Wanted<W>>,
+    /// By the number of the acquire.
+    releases: BTreeMap<RequestNumber, Release>,
+    releases_by_name: BTreeSet<Release>,
+}
+
+impl<W> Default for Permits<W> {
+    fn default() -> Self {
+        Permits { wanted: BTreeMap::new(), releases: BTreeMap::new(), releases_by_name: BTreeSet::new() }
+    }
+}
+
+impl<W> Permits<W> {
+    /// Asks for a permit. The user must call [`Permits::end`] with the returned number.
+    pub(crate) fn acquire(
+        &mut self,
+        name: &LockName,
+        size: PermitSize,
+        wait: bool,
+        outbox: &mut Outbox,
+    ) -> RequestNumber {
+        let acquire = outbox.send(Command::AcquirePermit { name: name.clone(), size, wait });
+        let wanted = Wanted { name: name.clone(), size, state: PermitState::Asked, waker: None, promised_ns: 0 };
+        self.wanted.insert(acquire, wanted);
+        acquire
+    }
+
+    /// The user has dropped the permit or stopped waiting. Returns the release, if one is needed.
+    pub(crate) fn end(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Release> {
+        let Wanted { name, state, .. } = self.wanted.remove(&acquire)?;
+        let is_forgotten = state == PermitState::Queued && mutant::is(Mutant::ForgetsQueuedPermit);
+        if state == PermitState::Full || outbox.withdraw(acquire) || is_forgotten {
+            return None;
+        }
+        let release = (name.clone(), outbox.send(Command::ReleasePermit { name, acquire }));
+        self.releases.insert(acquire, release.clone());
+        self.releases_by_name.insert(release.clone());
+        Some(release)
+    }
+
+    pub(crate) fn state(&self, acquire: RequestNumber) -> Option<&PermitState> {
+        self.wanted.get(&acquire).map(|wanted| &wanted.state)
+    }
+
+    /// Stores the waker that the next change of the permit returns.
+    pub(crate) fn wait(&mut self, acquire: RequestNumber, waker: W) {
+        if let Some(wanted) = self.wanted.get_mut(&acquire) {
+            wanted.waker = Some(waker);
+        }
+    }
+
+    /// Takes the wakers of all waiting users.
+    pub(crate) fn wake_all(&mut self) -> Vec<W> {
+        self.wanted.values_mut().filter_map(|wanted| wanted.waker.take()).collect()
+    }
+
+    /// The answer to a request, or to a queued acquire that was repeated.
+    pub(crate) fn on_outcome(&mut self, request: Request, outcome: Outcome, outbox: &mut Outbox) -> Option<W> {
+        if let Command::ReleasePermit { acquire, .. } = request.command {
+            match outcome {
+                // The server's window is smaller than usual, and it has not executed the release.
+                Outcome::LimitReached { .. } => drop(outbox.send(request.command)),
+                _ => drop(self.releases.remove(&acquire).map(|release| self.releases_by_name.remove(&release))),
+            }
+            return None;
+        }
+        let state = match outcome {
+            Outcome::Queued => PermitState::Queued,
+            Outcome::PermitGranted { token, slot } => PermitState::Granted { token, slot },
+            Outcome::NoPermit => PermitState::Full,
+            Outcome::LimitReached { limit } => PermitState::Limited(limit),
+            Outcome::Denied { reason } => PermitState::Denied(reason),
+            // The server does not have the permit. Only an operator can have ended it.
+            _ => PermitState::Forced,
+        };
+        self.on_answer(request.number, state)
+    }
+
+    /// Takes in what the server says of an acquire. A late answer changes nothing.
+    pub(crate) fn on_answer(&mut self, acquire: RequestNumber, state: PermitState) -> Option<W> {
+        let wanted = self.wanted.get_mut(&acquire)?;
+        if !matches!(wanted.state, PermitState::Asked | PermitState::Queued) {
+            return None;
+        }
+        wanted.state = state;
+        wanted.waker.take_if(|_| wanted.state != PermitState::Queued)
+    }
+
+    /// An operator took the permit. Returns `None` if the client knew that or has released the
+    /// permit, and otherwise the waker of its user, if the user waits.
+    pub(crate) fn on_forced(&mut self, acquire: RequestNumber) -> Option<Option<W>> {
+        let wanted = self.wanted.get_mut(&acquire).filter(|_| !mutant::is(Mutant::IgnoresForcedPermit))?;
+        let before = std::mem::replace(&mut wanted.state, PermitState::Forced);
+        (before != PermitState::Forced).then(|| wanted.waker.take())
+    }
+
+    /// Repeats all queued acquires (L11).
+    pub(crate) fn ask_again(&self, outbox: &mut Outbox) {
+        for (&number, wanted) in self.wanted.iter().filter(|(_, wanted)| wanted.state == PermitState::Queued) {
+            outbox.repeat(number, Command::AcquirePermit { name: wanted.name.clone(), size: wanted.size, wait: true });
+        }
+    }
+
+    /// Promises the user that the client keeps the session until this boot time, ns.
+    pub(crate) fn promise(&mut self, acquire: RequestNumber, until_ns: u64) {
+        if let Some(wanted) = self.wanted.get_mut(&acquire) {
+            wanted.promised_ns = wanted.promised_ns.max(until_ns);
+        }
+    }
+
+    /// The first permit from this number on whose promise lasts beyond `now_ns`, and its end.
+    pub(crate) fn next_promise(&self, from: RequestNumber, now_ns: u64) -> Option<(RequestNumber, u64)> {
+        let mut promises = self.wanted.range(from..).map(|(&acquire, wanted)| (acquire, wanted.promised_ns));
+        promises.find(|(_, until_ns)| *until_ns > now_ns)
+    }
+
+    /// The latest release of this semaphore that has no answer.
+    pub(crate) fn last_release(&self, name: &LockName) -> Option<Release> {
+        let all = (name.clone(), RequestNumber(0))..=(name.clone(), RequestNumber(u64::MAX));
+        self.releases_by_name.range(all).next_back().cloned()
+    }
+
+    /// Whether this release and all earlier ones of its semaphore are answered.
+    pub(crate) fn is_released(&self, release: &Release) -> bool {
+        self.releases_by_name.range((release.0.clone(), RequestNumber(0))..=release.clone()).next().is_none()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    const GRANTED: PermitState = PermitState::Granted { token: FencingToken(9), slot: 1 };
+
+    #[derive(Default)]
+    struct Script {
+        permits: Permits<char>,
+        outbox: Outbox,
+    }
+
+    fn name() -> LockName {
+        LockName::new("encode").expect("a name")
+    }
+
+    impl Script {
+        fn acquire(&mut self, wait: bool) -> RequestNumber {
+            self.permits.acquire(&name(), PermitSize::new(3, 1).expect("a size"), wait, &mut self.outbox)
+        }
+
+        /// Answers all requests with this outcome. Returns them, and the users that were woken.
+        fn answer(&mut self, outcome: &Outcome) -> (Vec<Command>, String) {
+            let Some(batch) = self.outbox.take() else { return Default::default() };
+            self.outbox.on_answered(batch.id);
+            let commands = batch.requests.iter().map(|request| request.command.clone()).collect();
+            let answer = |request| self.permits.on_outcome(request, outcome.clone(), &mut self.outbox);
+            (commands, batch.requests.into_iter().filter_map(answer).collect())
+        }
+
+        fn end(&mut self, acquire: RequestNumber) -> Option<Release> {
+            self.permits.end(acquire, &mut self.outbox)
+        }
+    }
+
+    #[test]
+    pub(crate) fn l34_a_user_that_stops_waiting_releases_its_permit_unless_the_server_cannot_have_it() {
+        let mut script = Script::default();
+        let unsent = script.acquire(true);
+        assert_eq!(script.end(unsent), None);
+        let tried = script.acquire(false);
+        assert_eq!(script.answer(&Outcome::NoPermit).0.len(), 1);
+        assert_eq!(script.end(tried), None);
+
+        let acquire = script.acquire(true);
+        script.answer(&Outcome::Queued);
+        script.end(acquire).expect("a release");
+        assert_eq!(script.permits.on_answer(acquire, GRANTED), None);
+        assert_eq!(script.answer(&Outcome::Cancelled).0, [Command::ReleasePermit { name: name(), acquire }]);
+        assert!(script.permits.wanted.is_empty() && script.permits.releases.is_empty());
+    }
+
+    #[test]
+    fn l11_a_queued_permit_is_repeated_until_it_is_granted_and_a_late_answer_changes_nothing() {
+        let mut script = Script::default();
+        let acquire = script.acquire(true);
+        script.permits.wait(acquire, 'a');
+        let (asked, woken) = script.answer(&Outcome::Queued);
+        assert_eq!(woken, "");
+        script.permits.ask_again(&mut script.outbox);
+        assert_eq!(script.permits.on_answer(acquire, GRANTED), Some('a'));
+        assert_eq!(script.answer(&Outcome::Queued).0, asked);
+        assert_eq!(script.permits.state(acquire), Some(&GRANTED));
+        script.permits.ask_again(&mut script.outbox);
+        assert!(!script.outbox.has_unsent());
+    }
+
+    #[test]
+    pub(crate) fn l23_a_forced_permit_stays_forced_when_its_grant_arrives_later() {
+        let mut script = Script::default();
+        let acquire = script.acquire(true);
+        script.permits.on_forced(acquire);
+        script.answer(&Outcome::PermitGranted { token: FencingToken(9), slot: 1 });
+        assert_eq!(script.permits.state(acquire), Some(&PermitState::Forced));
+        assert!(!script.outbox.has_unsent(), "only the drop confirms");
+    }
+
+    #[test]
+    fn a_release_beyond_the_window_of_a_full_server_is_sent_again() {
+        let mut script = Script::default();
+        let acquire = script.acquire(true);
+        script.answer(&Outcome::Queued);
+        let release = script.end(acquire).expect("a release");
+        let (first, _) = script.answer(&Outcome::LimitReached { limit: "window".into() });
+        assert_eq!(script.permits.last_release(&name()).as_ref(), Some(&release));
+        assert!(!script.permits.is_released(&release));
+        assert_eq!(script.answer(&Outcome::Cancelled).0, first);
+        assert!(script.permits.is_released(&release));
+    }
+}

@@ -1,0 +1,207 @@
+//! Finds possible deadlocks.
+//!
+//! A cycle alone proves nothing for a semaphore, because a holder outside the cycle can make room. So
+//! the graph is reduced first, as in Holt, "Some deadlock properties of computer systems" (1972). A
+//! session that waits for nothing releases what it holds. Each queue then serves its waiters in
+//! order. A served waiter leaves at once, but a lock set stays in the way until all its queues have
+//! served it. This repeats until nothing changes. The cycles in what remains are reported.
+//!
+//! Both steps look at each holder and waiter a fixed number of times.
+
+use std::collections::BTreeMap;
+
+use lock_protocol::{Mode, Party, Resource, SessionId, Share};
+
+use super::WaitGraph;
+
+/// The units that an exclusive holder takes of a lock. More than all shared holders together.
+const EXCLUSIVE: u64 = 1 << 32;
+
+/// Sessions that wait for each other in a cycle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deadlock {
+    /// The session of each link's blocker is the waiter of the next link, or of the first one.
+    pub links: Vec<WaitLink>,
+}
+
+/// One session waits for another, or for itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WaitLink {
+    /// What the waiter waits for.
+    pub resource: Resource,
+    /// The session that waits.
+    pub waiter: Party,
+    /// A session that blocks the waiter, or blocks a waiter before it.
+    pub blocker: Party,
+    /// Whether the blocker holds the resource. Otherwise it is ahead in the queue with a lock set.
+    pub blocker_holds: bool,
+}
+
+/// A node of the graph. Edges lead from a session or request to the queues that have not served it,
+/// and from a queue to the sessions and requests that are in its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Node {
+    Session(SessionId),
+    /// A waiter or lock set, by its number.
+    Request(u64),
+    Queue(usize),
+}
+
+fn units(party: &Party) -> u64 {
+    match party.share {
+        Share::Lock(Mode::Exclusive) => EXCLUSIVE,
+        Share::Lock(Mode::Shared) => 1,
+        Share::Permit { size, .. } => size.weight().into(),
+    }
+}
+
+fn fits(party: &Party, used: u64) -> bool {
+    match party.share {
+        Share::Lock(_) => used + units(party) <= EXCLUSIVE,
+        Share::Permit { size, .. } => size.fits(used),
+    }
+}
+
+/// The state of the reduction.
+struct Reduced<'a> {
+    graph: &'a WaitGraph,
+    /// For each queue, the number of waiters that it has served.
+    served: Vec<usize>,
+    /// For each queue, the units that are in the way.
+    used: Vec<u64>,
+    /// For each session and request that still waits, the number of its places that are not served.
+    waiting: BTreeMap<Node, usize>,
+    /// The queues in whose way each of them is, with the units.
+    taken: BTreeMap<Node, Vec<(usize, u64)>>,
+}
+
+impl<'a> Reduced<'a> {
+    fn of(graph: &'a WaitGraph) -> Self {
+        let sessions = graph.by_session.iter().map(|(&session, places)| (Node::Session(session), places.len()));
+        let requests = graph.by_request.iter().map(|(&number, places)| (Node::Request(number), places.len()));
+        let count = graph.queues.len();
+        let waiting = sessions.chain(requests).collect();
+        let mut reduced =
+            Reduced { graph, served: vec![0; count], used: vec![0; count], waiting, taken: BTreeMap::new() };
+        for (at, queue) in graph.queues.iter().enumerate() {
+            // A forced grant and the grant of a dead session do not depend on the holder's waits.
+            for holder in queue.holders.iter().filter(|holder| is_active(holder)) {
+                reduced.take(Node::Session(holder.session), at, holder);
+            }
+        }
+        let mut open: Vec<usize> = (0..count).collect();
+        while let Some(at) = open.pop() {
+            while let Some(waiter) = graph.queues[at].waiters.get(reduced.served[at])
+                && fits(waiter, reduced.used[at])
+            {
+                reduced.served[at] += 1;
+                reduced.take(Node::Request(waiter.number), at, waiter);
+                reduced.serve(Node::Request(waiter.number), &mut open);
+                reduced.serve(Node::Session(waiter.session), &mut open);
+            }
+        }
+        reduced
+    }
+
+    fn take(&mut self, node: Node, at: usize, party: &Party) {
+        if self.waiting.contains_key(&node) {
+            self.used[at] += units(party);
+            self.taken.entry(node).or_default().push((at, units(party)));
+        }
+    }
+
+    /// Counts a served place. After the last one, the node gets out of the way of its queues.
+    fn serve(&mut self, node: Node, open: &mut Vec<usize>) {
+        let Some(places) = self.waiting.get_mut(&node) else { return };
+        *places -= 1;
+        if *places == 0 {
+            self.waiting.remove(&node);
+            for (at, units) in self.taken.remove(&node).unwrap_or_default() {
+                self.used[at] -= units;
+                open.push(at);
+            }
+        }
+    }
+
+    /// The edges of a node, each with the holder or waiter that it stands for.
+    fn edges(&self, node: Node) -> Vec<(Node, &'a Party)> {
+        let graph = self.graph;
+        let places = match node {
+            Node::Session(session) => graph.places_of(session),
+            Node::Request(number) => &graph.by_request[&number],
+            Node::Queue(at) => {
+                let queue = &graph.queues[at];
+                let holders = queue.holders.iter().filter(|holder| is_active(holder));
+                let holders = holders.map(|holder| (Node::Session(holder.session), holder));
+                let sets = queue.waiters[..self.served[at]].iter().map(|ahead| (Node::Request(ahead.number), ahead));
+                return holders.chain(sets).filter(|(node, _)| self.waiting.contains_key(node)).collect();
+            }
+        };
+        let unserved = places.iter().filter(|(at, position)| *position >= self.served[*at]);
+        unserved.map(|&place| (Node::Queue(place.0), graph.waiter(place))).collect()
+    }
+}
+
+fn is_active(holder: &Party) -> bool {
+    holder.blocked_ms.is_none() && holder.lease_left_ms.is_some()
+}
+
+/// A node on the path of the search.
+struct Visit<'a> {
+    node: Node,
+    edges: std::vec::IntoIter<(Node, &'a Party)>,
+    /// The edge that the search follows.
+    followed: Option<(Node, &'a Party)>,
+}
+
+impl WaitGraph {
+    /// The cycles in which no waiter can be served, if no session releases anything while it waits.
+    /// Each lock, semaphore and session is reported in at most one cycle.
+    ///
+    /// A cycle is only a *possible* deadlock. A session can have many threads, and one of them may
+    /// release a lock while another waits. For example, two programs that each lead one service and
+    /// stand by for the other form a healthy cycle.
+    pub fn deadlocks(&self) -> Vec<Deadlock> {
+        let reduced = Reduced::of(self);
+        let visit = |node| Visit { node, edges: reduced.edges(node).into_iter(), followed: None };
+        // The depth of each node on the path, or `None` if the search is done with it.
+        let mut seen: BTreeMap<Node, Option<usize>> = BTreeMap::new();
+        let mut found = Vec::new();
+        for &start in reduced.waiting.keys() {
+            if seen.contains_key(&start) {
+                continue;
+            }
+            seen.insert(start, Some(0));
+            let mut path = vec![visit(start)];
+            while let Some(last) = path.last_mut() {
+                last.followed = last.edges.next();
+                let keep = match last.followed.map(|(next, _)| (next, seen.get(&next).copied())) {
+                    None => path.len() - 1,
+                    Some((_, Some(None))) => continue,
+                    Some((_, Some(Some(depth)))) => {
+                        found.push(self.cycle(&path[depth..]));
+                        depth
+                    }
+                    Some((next, None)) => {
+                        seen.insert(next, Some(path.len()));
+                        path.push(visit(next));
+                        continue;
+                    }
+                };
+                seen.extend(path.drain(keep..).map(|done| (done.node, None)));
+            }
+        }
+        found
+    }
+
+    /// In a cycle, every second edge leads to a queue.
+    fn cycle(&self, path: &[Visit<'_>]) -> Deadlock {
+        let next = path.iter().cycle().skip(1);
+        let links = path.iter().zip(next).filter_map(|(one, next)| {
+            let ((Node::Queue(at), waiter), (node, blocker)) = (one.followed?, next.followed?) else { return None };
+            let (resource, blocker_holds) = (self.queues[at].resource.clone(), matches!(node, Node::Session(_)));
+            Some(WaitLink { resource, waiter: waiter.clone(), blocker: blocker.clone(), blocker_holds })
+        });
+        Deadlock { links: links.collect() }
+    }
+}

@@ -1,0 +1,132 @@
+use lock_protocol::{LockName, Mode, PermitSize, Share};
+
+use super::*;
+
+const X: Share = Share::Lock(Mode::Exclusive);
+const S: Share = Share::Lock(Mode::Shared);
+
+fn units(weight: u32, limit: u32) -> Share {
+    Share::Permit { size: PermitSize::new(limit, weight).expect("a size"), slot: None }
+}
+
+fn lock(name: &str) -> Resource {
+    Resource::Lock(LockName::new(name).expect("a name"))
+}
+
+/// Holders and waiters are a session, a share and a number.
+fn queue(name: &str, holders: &[(u64, Share, u64)], waiters: &[(u64, Share, u64)]) -> WaitQueue {
+    let party = |&(session, share, number): &(u64, Share, u64)| Party {
+        session: SessionId(session),
+        client: String::new(),
+        host: String::new(),
+        pid: 0,
+        share,
+        number,
+        since_ms: 0,
+        lease_left_ms: Some(1),
+        blocked_ms: None,
+    };
+    let is_lock = holders.iter().chain(waiters).all(|(_, share, _)| matches!(share, Share::Lock(_)));
+    let resource = if is_lock { lock(name) } else { Resource::Semaphore(lock(name).name().clone()) };
+    WaitQueue { resource, holders: holders.iter().map(party).collect(), waiters: waiters.iter().map(party).collect() }
+}
+
+/// Each link as "waiter resource blocker", with "behind" for a blocker that does not hold.
+fn cycles(queues: Vec<WaitQueue>) -> Vec<String> {
+    let link = |link: &WaitLink| {
+        let behind = if link.blocker_holds { "" } else { "behind " };
+        format!("{} {} {behind}{}", link.waiter.session, link.resource.name(), link.blocker.session)
+    };
+    let cycle = |cycle: &Deadlock| cycle.links.iter().map(link).collect::<Vec<_>>().join(", ");
+    WaitGraph::new(queues).deadlocks().iter().map(cycle).collect()
+}
+
+fn chain(queues: Vec<WaitQueue>, name: &str) -> Vec<String> {
+    let step = |step: ChainStep<'_>| {
+        let by = step.waiter.map(|waiter| format!(" by {}", waiter.session)).unwrap_or_default();
+        let end =
+            [(step.is_repeated, " repeated"), (step.is_cycle, " cycle")].map(|(is, text)| if is { text } else { "" });
+        format!("{} {}{by}{}", step.depth, step.queue.resource.name(), end.concat())
+    };
+    WaitGraph::new(queues).chain(&lock(name)).into_iter().map(step).collect()
+}
+
+fn crossed() -> Vec<WaitQueue> {
+    vec![queue("a", &[(1, X, 1)], &[(3, X, 10), (2, X, 11)]), queue("b", &[(2, X, 2)], &[(1, X, 12)])]
+}
+
+#[test]
+fn two_sessions_that_wait_for_each_other_form_one_cycle_without_the_bystander() {
+    assert_eq!(cycles(crossed()), ["1 b 2, 2 a 1"]);
+    assert_eq!(chain(crossed(), "a"), ["0 a", "1 b by 1", "2 a by 2 repeated cycle"]);
+    assert_eq!(chain(crossed(), "free"), [""; 0]);
+}
+
+#[test]
+fn a_chain_that_ends_at_a_working_holder_is_no_deadlock() {
+    let queues = || {
+        vec![
+            queue("a", &[(1, S, 1), (2, S, 1)], &[(9, X, 10)]),
+            queue("pool", &[(3, units(2, 2), 3)], &[(1, units(1, 2), 11), (2, units(1, 2), 12)]),
+        ]
+    };
+    assert_eq!(chain(queues(), "a"), ["0 a", "1 pool by 1", "1 pool by 2 repeated"]);
+    assert_eq!(cycles(queues()), [""; 0]);
+}
+
+#[test]
+fn a_reader_behind_a_waiting_writer_waits_for_the_other_readers() {
+    let queues = vec![queue("a", &[(1, S, 1)], &[(3, X, 10), (2, S, 11)]), queue("b", &[(2, X, 2)], &[(1, X, 12)])];
+    assert_eq!(cycles(queues), ["1 b 2, 2 a 1"]);
+}
+
+#[test]
+fn a_lock_set_that_is_ahead_in_the_queue_of_a_free_lock_closes_a_cycle() {
+    let queues = || vec![queue("a", &[], &[(2, X, 10), (1, X, 11)]), queue("b", &[(1, X, 1)], &[(2, X, 10)])];
+    assert_eq!(cycles(queues()), ["1 a behind 2, 2 b 1"]);
+    assert_eq!(chain(queues(), "a"), ["0 a", "1 b by 2", "2 a by 1 repeated cycle"]);
+}
+
+#[test]
+fn a_cycle_through_a_semaphore_counts_only_if_the_other_holders_cannot_make_room() {
+    let queues = |weight| {
+        let holders = [(1, units(1, 3), 1), (5, units(2, 3), 2)];
+        vec![queue("pool", &holders, &[(2, units(weight, 3), 10)]), queue("b", &[(2, X, 3)], &[(1, X, 11)])]
+    };
+    assert_eq!(cycles(queues(2)), [""; 0]);
+    assert_eq!(cycles(queues(3)), ["1 b 2, 2 pool 1"]);
+}
+
+#[test]
+fn a_session_waits_for_itself_only_if_it_holds_the_permits_that_it_needs() {
+    let one = units(1, 1);
+    assert_eq!(cycles(vec![queue("pool", &[(1, one, 1)], &[(1, one, 10)])]), ["1 pool 1"]);
+    assert_eq!(cycles(vec![queue("pool", &[(2, one, 1)], &[(1, one, 10), (1, one, 11)])]), [""; 0]);
+}
+
+#[test]
+fn a_forced_grant_and_a_changed_place_break_a_cycle() {
+    let mut forced = crossed();
+    forced[0].holders[0].blocked_ms = Some(500);
+    assert_eq!(cycles(forced), [""; 0]);
+    let (earlier, mut later) = (WaitGraph::new(crossed()), crossed());
+    assert_eq!(earlier.unchanged_since(&earlier), earlier);
+    later[1].waiters[0].number += 1;
+    assert_eq!(WaitGraph::new(later).unchanged_since(&earlier).deadlocks(), []);
+}
+
+#[test]
+fn the_parts_of_a_queue_from_two_pages_are_joined() {
+    let parts = vec![queue("a", &[(1, X, 1)], &[]), queue("a", &[], &[(2, X, 5)]), queue("b", &[(1, X, 1)], &[])];
+    assert_eq!(WaitGraph::new(parts).queues(), [queue("a", &[(1, X, 1)], &[(2, X, 5)])]);
+}
+
+#[test]
+fn a_long_cycle_and_many_short_ones_are_all_found() {
+    let link = |at: u64, next: u64| queue(&at.to_string(), &[(at, X, 1)], &[(next, X, 100 + at)]);
+    let long = (0..10_000).map(|at| link(at, (at + 1) % 10_000));
+    let graph = WaitGraph::new(long.chain((10_000..10_100).map(|at| link(at, at ^ 1))).collect());
+    let lengths: Vec<usize> = graph.deadlocks().iter().map(|cycle| cycle.links.len()).collect();
+    assert_eq!(lengths, [vec![10_000], vec![2; 50]].concat());
+    assert_eq!(graph.chain(&lock("0")).len(), 10_001);
+}
