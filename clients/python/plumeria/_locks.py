@@ -6,7 +6,6 @@ import functools
 import inspect
 import threading
 from collections.abc import Callable
-from types import TracebackType
 from typing import ParamSpec, TypeVar
 
 from plumeria import _native
@@ -105,13 +104,7 @@ class _Blocking(_native.Request):
         """Whether a thread of this process holds the lock through this object."""
         return self._is_locked()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self._give(threading.get_ident(), error)
+    __exit__ = _native.Request._exit
 
     def __enter__(self) -> object:
         raise NotImplementedError

@@ -1,3 +1,4 @@
+from types import TracebackType
 from typing import Any, Generic, Literal, TypeAlias, TypeVar, final
 
 from typing_extensions import Self
@@ -88,6 +89,13 @@ class Request:
         self, granted: Granted, empty: list[_H], owner: int, is_block: bool
     ) -> None: ...
     def _give(self, owner: int, error: BaseException | None, /) -> None: ...
+    def _exit(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+        /,
+    ) -> None: ...
     def _held(self, owner: int) -> Any: ...
     def _is_locked(self) -> bool: ...
 

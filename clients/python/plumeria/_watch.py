@@ -46,7 +46,7 @@ class LockState:
 
     @property
     def value(self) -> str | None:
-        """What the oldest holder has published. None if there is no such value."""
+        """What the oldest holder has published, or None without such a value."""
         return self.holders[0].value if self.holders else None
 
 

@@ -19,6 +19,8 @@ use crate::watch::{Watch, lock_row};
 pub(crate) struct Client {
     pub(crate) client: lock_binding::Client,
     pub(crate) holds: Mutex<Holds>,
+    /// The module `threading`.
+    pub(crate) threading: Py<PyModule>,
 }
 
 /// The attributes of `plumeria._session.Settings`.
@@ -39,7 +41,7 @@ struct Arguments {
 #[pymethods]
 impl Client {
     #[new]
-    fn new(arguments: Arguments) -> PyResult<Self> {
+    fn new(py: Python<'_>, arguments: Arguments) -> PyResult<Self> {
         let options = Options {
             endpoints: arguments.endpoints,
             name: arguments.name,
@@ -53,7 +55,7 @@ impl Client {
             has_revoke_hook: arguments.on_revoke.is_some(),
         };
         let client = lock_binding::Client::new(Settings::new(&options).map_err(exception)?);
-        Ok(Client { client, holds: Mutex::default() })
+        Ok(Client { client, holds: Mutex::default(), threading: py.import("threading")?.unbind() })
     }
 
     fn connect(&self) -> Operation {

@@ -27,41 +27,46 @@ pub(crate) struct Hold {
 /// The holds of each lock, oldest first. Dropping a hold can run Python code, so every method
 /// returns the holds that it removes.
 #[derive(Default)]
-pub(crate) struct Holds(HashMap<LockName, Vec<Hold>>);
+pub(crate) struct Holds {
+    by_name: HashMap<LockName, Vec<Hold>>,
+    /// An empty list, whose memory the next lock uses.
+    spare: Vec<Hold>,
+}
 
 impl Holds {
     pub(crate) fn add(&mut self, name: &LockName, hold: Hold) {
-        self.0.entry(name.clone()).or_default().push(hold);
+        self.by_name.entry(name.clone()).or_insert_with(|| std::mem::take(&mut self.spare)).push(hold);
     }
 
     pub(crate) fn of(&self, name: &LockName) -> &[Hold] {
-        self.0.get(name).map_or(&[], Vec::as_slice)
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Hold> {
-        self.0.values().flatten()
+        self.by_name.values().flatten()
     }
 
-    /// Position of the hold that `owner` means when it uses `request`: its own newest one through
-    /// this object. Without one, a reentrant lock takes the owner's hold through another object.
-    /// Any other lock takes its only hold, because any thread may release a `threading.Lock`.
-    pub(crate) fn find(&self, name: &LockName, owner: Owner, request: &Bound<'_, Request>) -> Option<usize> {
-        let holds = self.of(name);
-        holds.iter().rposition(|hold| hold.owner == owner && hold.request.is(request)).or_else(|| {
-            if request.get().is_reentrant {
-                return holds.iter().rposition(|hold| hold.owner == owner);
-            }
-            let mut of_object = (0..holds.len()).filter(|at| holds[*at].request.is(request));
-            of_object.next().filter(|_| of_object.next().is_none())
-        })
-    }
-
-    pub(crate) fn remove(&mut self, name: &LockName, position: usize) -> Option<Hold> {
-        let hashbrown::hash_map::EntryRef::Occupied(mut holds) = self.0.entry_ref(name) else { return None };
+    /// Removes the hold at the position that `choose` returns.
+    pub(crate) fn remove(&mut self, name: &LockName, choose: impl FnOnce(&[Hold]) -> Option<usize>) -> Option<Hold> {
+        let hashbrown::hash_map::EntryRef::Occupied(mut holds) = self.by_name.entry_ref(name) else { return None };
+        let position = choose(holds.get())?;
         let hold = holds.get_mut().remove(position);
         if holds.get().is_empty() {
-            holds.remove();
+            self.spare = holds.remove();
         }
         Some(hold)
     }
+}
+
+/// Position of the hold that `owner` means when it uses `request`: its own newest one through
+/// this object. Without one, a reentrant lock takes the owner's hold through another object.
+/// Any other lock takes its only hold, because any thread may release a `threading.Lock`.
+pub(crate) fn find(holds: &[Hold], owner: Owner, request: &Bound<'_, Request>) -> Option<usize> {
+    holds.iter().rposition(|hold| hold.owner == owner && hold.request.is(request)).or_else(|| {
+        if request.get().is_reentrant {
+            return holds.iter().rposition(|hold| hold.owner == owner);
+        }
+        let mut of_object = (0..holds.len()).filter(|at| holds[*at].request.is(request));
+        of_object.next().filter(|_| of_object.next().is_none())
+    })
 }

@@ -1,6 +1,7 @@
 //! The module `plumeria._native`, on which the Python package is built.
 //!
-//! While the interpreter runs, this module neither waits nor runs Python code:
+//! While the interpreter runs, this module neither waits nor runs Python code, except for gevent's
+//! replacement of `threading.get_ident`:
 //!
 //! - Each call that can wait returns an `Operation`. Python polls it, and waits for the descriptor
 //!   of a `Doorbell` in between. So Ctrl-C, asyncio and gevent work as they do with sockets.

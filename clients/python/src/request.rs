@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use crate::client::Client;
 use crate::errors::{Deadlock, LockLost, NotHeld, exception};
 use crate::held::Held;
-use crate::holds::{Hold, Owner};
+use crate::holds::{Hold, Owner, find};
 use crate::operation::Operation;
 
 /// Base of the lock classes: what to acquire, and how.
@@ -98,22 +98,39 @@ impl Request {
         Ok(())
     }
 
-    /// Releases all locks of the request. `error` is the exception that ends a `with` block. A loss
-    /// does not replace an exception that ends the task or the program, or that reports a loss.
+    /// Releases all locks of the request. `error` is the exception that ends a `with` block.
     #[pyo3(signature = (owner, error, /))]
     fn _give(this: &Bound<'_, Self>, owner: Owner, error: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         let results = this.get().names().map(|name| Self::give_one(this, name, owner));
-        let result = results.fold(Ok(()), Result::and);
-        let prevails =
-            |error: &Bound<'_, PyAny>| !error.is_instance_of::<PyException>() || error.is_instance_of::<LockLost>();
-        if result.is_err() && error.is_some_and(prevails) { Ok(()) } else { result }
+        unless_prevailing(results.fold(Ok(()), Result::and), error)
+    }
+
+    /// `__exit__` for threads. In the usual case, it needs neither a Python frame nor the owner.
+    #[pyo3(signature = (_kind, error, _traceback, /))]
+    fn _exit(
+        this: &Bound<'_, Self>,
+        _kind: &Bound<'_, PyAny>,
+        error: Option<&Bound<'_, PyAny>>,
+        _traceback: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let (request, py) = (this.get(), this.py());
+        if let ([(name, _)], false) = (request.request.locks.as_slice(), request.is_reentrant) {
+            let only = |holds: &[Hold]| matches!(holds, [hold] if hold.request.is(this)).then_some(0);
+            let hold = request.client.get().holds.lock().remove(name, only);
+            if let Some(hold) = hold {
+                return unless_prevailing(hold.held.get().get()?.release().map_err(exception), error);
+            }
+        }
+        // gevent replaces this function, so each call looks it up.
+        let owner = request.client.get().threading.call_method0(py, "get_ident")?;
+        Self::_give(this, owner.extract(py)?, error)
     }
 
     /// The object that a release by `owner` would end.
     fn _held(this: &Bound<'_, Self>, owner: Owner) -> Option<Py<Held>> {
         let name = this.get().names().next()?;
         let holds = this.get().client.get().holds.lock();
-        holds.find(name, owner, this).map(|at| holds.of(name)[at].held.clone_ref(this.py()))
+        find(holds.of(name), owner, this).map(|at| holds.of(name)[at].held.clone_ref(this.py()))
     }
 
     /// Whether any thread or task holds a valid lock through this object.
@@ -166,7 +183,7 @@ impl Request {
 
     fn give_one(this: &Bound<'_, Self>, name: &LockName, owner: Owner) -> PyResult<()> {
         let mut holds = this.get().client.get().holds.lock();
-        let hold = holds.find(name, owner, this).and_then(|at| holds.remove(name, at));
+        let hold = holds.remove(name, |holds| find(holds, owner, this));
         let hold = hold.ok_or_else(|| NotHeld::new_err(format!("the lock '{name}' is not held here")))?;
         let is_nested = holds.of(name).iter().any(|outer| outer.held.is(&hold.held));
         drop(holds);
@@ -177,6 +194,13 @@ impl Request {
             false => held.release().map_err(exception),
         }
     }
+}
+
+/// A loss does not replace an exception that ends the task or the program, or that reports a loss.
+fn unless_prevailing(released: PyResult<()>, error: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
+    let prevails =
+        |error: &Bound<'_, PyAny>| !error.is_instance_of::<PyException>() || error.is_instance_of::<LockLost>();
+    if released.is_err() && error.is_some_and(prevails) { Ok(()) } else { released }
 }
 
 pub(crate) fn is_valid(hold: &Hold) -> bool {
