@@ -75,6 +75,21 @@ export interface Client extends AsyncDisposable {
   requestAll<T>(names: readonly string[], callback: Callback<Map<string, Lock>, T>): Promise<T>;
   requestAll<T>(names: readonly string[], options: SetOptions, callback: Callback<Map<string, Lock>, T>): Promise<T>;
 
+  /**
+   * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
+   * unrelated.
+   */
+  semaphore(name: string, limit: number): Semaphore;
+
+  /**
+   * Calls the job, unless the current period has had its run or a run is active. The job holds the lock `name`. Its
+   * error rejects this call.
+   *
+   * @throws {LockLostError} The job's lock was lost.
+   * @throws {UnavailableError} No primary answered. The period may count as done.
+   */
+  runOnce<T>(name: string, options: OnceOptions, job: Callback<Run, T>): Promise<OnceResult<T>>;
+
   /** Returns the holders and waiters of a lock, with the published values. */
   inspect(name: string, options?: { signal?: AbortSignal }): Promise<LockState>;
 
@@ -159,6 +174,57 @@ export interface Lock extends Held {
    */
   publish(value: string): Promise<void>;
 }
+
+/** Its methods work like those of {@link Client}. Waiters are served in order, and permits are never cached. */
+export interface Semaphore {
+  readonly name: string;
+  readonly limit: number;
+  request<T>(callback: Callback<Permit, T>): Promise<T>;
+  request<T>(options: PermitOptions & Waits, callback: Callback<Permit, T>): Promise<T>;
+  request<T>(options: PermitOptions, callback: Callback<Permit | null, T>): Promise<T>;
+  acquire(options?: PermitOptions & Waits): Promise<Permit>;
+  acquire(options: PermitOptions): Promise<Permit | null>;
+}
+
+export interface PermitOptions extends WaitOptions {
+  /** Units of the limit that the permit takes. Default: 1. */
+  weight?: number;
+  /** Gives null if the permit does not fit or other requests wait. It excludes `signal` and `timeout`. */
+  ifAvailable?: boolean;
+}
+
+export interface Permit extends Held {
+  /**
+   * The lowest number, from 0, that no other permit had at the grant. Several permits are valid at once, so compare
+   * only tokens of the same slot.
+   */
+  readonly slot: number;
+}
+
+export interface OnceOptions {
+  /** Length of a period, at most 366 days. */
+  period: number;
+  /** Start of the first period, in ms since 1970 in UTC. It must be shorter than the period. Default: 0. */
+  offset?: number;
+  /**
+   * By default, a period has at most one start. With true, a later call starts the job again until it has succeeded, so
+   * it can run twice.
+   */
+  retry?: boolean;
+  /** See {@link WaitOptions.maxHold}. */
+  maxHold?: number;
+}
+
+/** The lock of a job, while the job runs. */
+export interface Run extends Lock {
+  readonly periodStart: Date;
+}
+
+/**
+ * `done` means that the period has had its run. `active` means that another run has not ended, which can be of an
+ * earlier period. `by` is the client of that run, if the cluster has reported it.
+ */
+export type OnceResult<T> = { status: 'ran'; value: T } | { status: 'done' | 'active'; by: Party | null };
 
 /** A lock that the client is about to give up. */
 export interface Revocation {

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use lock_client::{CloseError, LockClient, LockGuard, LockName, Mode, WatchedLock};
 
+use crate::guard::Guard;
 use crate::sessions::Sessions;
 use crate::{Error, ErrorKind, Held, Mutex, ProcessLocal, Request, Revocations, Settings, Wait, Watch};
 
@@ -27,7 +28,7 @@ impl Client {
     }
 
     /// The sessions of this process (B1).
-    fn sessions(&self) -> Arc<Sessions> {
+    pub(crate) fn sessions(&self) -> Arc<Sessions> {
         let mut local = self.sessions.lock();
         if let Some(sessions) = local.get() {
             return Arc::clone(sessions);
@@ -50,7 +51,7 @@ impl Client {
     pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.sessions.lock().get()?.with_open(|session| session.acquire_cached(name.as_str(), *mode))?;
-        Some(Held::new(guard, request.cache))
+        Some(Held::new(Guard::Lock(guard), request.cache))
     }
 
     /// Acquires the locks, ordered by name. If the session is lost meanwhile, the wait goes on in
@@ -65,7 +66,8 @@ impl Client {
             let attempt = |session: LockClient| async move {
                 let guards = acquire(&session, &request.locks, wait, started).await?;
                 let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
-                guards.into_iter().map(|guard| hold(sessions, &session, guard, request)).collect()
+                let locks = guards.into_iter().map(|guard| Held::new(Guard::Lock(guard), request.cache));
+                locks.map(|held| held.limited(request.max_hold, &session, sessions)).collect()
             };
             sessions.call_within(wait, started, attempt).await.map_err(|error| request.named(error))
         }
@@ -159,12 +161,4 @@ async fn acquire(
         }
     };
     acquired.map_err(|error| wait.error(error))
-}
-
-fn hold(sessions: &Sessions, session: &LockClient, guard: LockGuard, request: &Request) -> Result<Held, Error> {
-    let mut held = Held::new(guard, request.cache);
-    if let Some(max_hold) = request.max_hold {
-        held.limit(max_hold, session.lease(), sessions.timer()?);
-    }
-    Ok(held)
 }

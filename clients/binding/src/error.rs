@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use lock_client::{AcquireError, CloseError, ConnectError, LockName, PublishError, QueryError};
+use lock_client::{AcquireError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError};
 
 /// What the caller can do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +109,19 @@ impl From<PublishError> for Error {
             PublishError::NotHeld | PublishError::Query(QueryError::Closed) => ErrorKind::Lost,
             PublishError::Limit(_) => ErrorKind::Limit,
             PublishError::Query(error) => return error.into(),
+            _ => ErrorKind::Other,
+        };
+        Error::new(kind, error)
+    }
+}
+
+impl From<OnceError> for Error {
+    fn from(error: OnceError) -> Self {
+        let kind = match error {
+            OnceError::NotHeld | OnceError::Query(QueryError::Closed) => ErrorKind::Lost,
+            OnceError::Limit(_) => ErrorKind::Limit,
+            OnceError::Acquire(error) => return error.into(),
+            OnceError::Query(error) => return error.into(),
             _ => ErrorKind::Other,
         };
         Error::new(kind, error)

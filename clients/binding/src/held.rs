@@ -1,4 +1,4 @@
-//! The use of a lock, for languages in which a value has no single owner.
+//! The use of a lock or permit, for languages in which a value has no single owner.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
@@ -7,24 +7,28 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use lock_client::{LockGuard, LockName, Mode, lease_margin};
+use lock_client::{LockClient, LockName, Mode, Period, lease_margin};
 
+use crate::guard::{Guard, Owned};
+use crate::sessions::Sessions;
 use crate::timer::Timer;
 use crate::{Error, ErrorKind, Mutex, ProcessLocal};
 
-/// The use of a lock, until it is released, lost or dropped.
+/// The use of a lock or permit, until it is released, lost or dropped.
 pub struct Held {
     name: LockName,
     token: u64,
     mode: Mode,
+    slot: Option<u32>,
+    period: Option<Period>,
     /// End of the maximum hold.
     deadline: Option<Instant>,
     state: ProcessLocal<Arc<Mutex<State>>>,
 }
 
 struct State {
-    /// `None` after the release. Only `calls` have clones.
-    guard: Option<Arc<LockGuard>>,
+    /// `None` after the release. Only `calls` borrow it.
+    guard: Option<Owned>,
     /// Whether the session keeps the lock cached after the release.
     cache: bool,
     /// Running calls on the guard. The release drops their futures (B2).
@@ -42,14 +46,32 @@ struct Call {
 }
 
 impl Held {
-    pub(crate) fn new(guard: LockGuard, cache: bool) -> Self {
-        let (name, token, mode) = (guard.name().clone(), guard.token().0, guard.mode());
-        let state = State { guard: Some(Arc::new(guard)), cache, calls: Vec::new(), timer: None, expiry: None };
-        Held { name, token, mode, deadline: None, state: ProcessLocal::new(Arc::new(Mutex::new(state))) }
+    pub(crate) fn new(guard: Guard, cache: bool) -> Self {
+        let (name, token, mode, slot, period) = match &guard {
+            Guard::Lock(lock) => (lock.name(), lock.token(), lock.mode(), None, None),
+            Guard::Permit(permit) => (permit.name(), permit.token(), Mode::Shared, Some(permit.slot()), None),
+            Guard::Run(run) => (run.guard().name(), run.guard().token(), Mode::Exclusive, None, Some(run.period())),
+        };
+        let (name, token) = (name.clone(), token.0);
+        let state = State { guard: Some(Owned::Alone(guard)), cache, calls: Vec::new(), timer: None, expiry: None };
+        Held { name, token, mode, slot, period, deadline: None, state: ProcessLocal::new(Arc::new(Mutex::new(state))) }
+    }
+
+    /// Applies the maximum hold of a request, if it has one.
+    pub(crate) fn limited(
+        mut self,
+        max_hold: Option<Duration>,
+        session: &LockClient,
+        sessions: &Sessions,
+    ) -> Result<Self, Error> {
+        if let Some(max_hold) = max_hold {
+            self.limit(max_hold, session.lease(), sessions.timer()?);
+        }
+        Ok(self)
     }
 
     /// Makes the lock invalid after `max_hold`, and releases it one margin later (B3).
-    pub(crate) fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
+    fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
         let Some(state) = self.state.get() else { return };
         let deadline = Instant::now() + max_hold;
         self.deadline = Some(deadline);
@@ -67,7 +89,7 @@ impl Held {
         (state.timer, state.expiry) = (Some(timer), Some(expiry));
     }
 
-    /// Name of the lock.
+    /// Name of the lock or semaphore.
     pub fn name(&self) -> &LockName {
         &self.name
     }
@@ -77,9 +99,19 @@ impl Held {
         self.token
     }
 
-    /// Mode in which the lock is used.
+    /// Mode in which the lock is used. A permit counts as shared.
     pub fn mode(&self) -> Mode {
         self.mode
+    }
+
+    /// Slot of a permit.
+    pub fn slot(&self) -> Option<u32> {
+        self.slot
+    }
+
+    /// Period of a job's run.
+    pub fn period(&self) -> Option<Period> {
+        self.period
     }
 
     /// Whether the parent of this process acquired the lock.
@@ -87,7 +119,7 @@ impl Held {
         self.state.get().is_none()
     }
 
-    /// See [`LockGuard::is_valid`].
+    /// See [`lock_client::LockGuard::is_valid`].
     pub fn is_valid(&self) -> bool {
         self.state.get().is_some_and(|state| self.is_valid_in(&state.lock()))
     }
@@ -100,7 +132,7 @@ impl Held {
         self.deadline.is_some_and(|deadline| deadline <= Instant::now())
     }
 
-    /// See [`LockGuard::valid_for`].
+    /// See [`lock_client::LockGuard::valid_for`].
     pub fn valid_for(&self) -> Duration {
         let left = self.state.get().and_then(|state| Some(state.lock().guard.as_ref()?.valid_for()));
         let left = left.unwrap_or_default();
@@ -116,7 +148,8 @@ impl Held {
         } else {
             "it was released, its lease or its session has ended, or an operator took it by force"
         };
-        Error::new(ErrorKind::Lost, format!("the lock '{}' is lost: {cause}", self.name))
+        let what = if self.slot.is_some() { "permit of" } else { "lock" };
+        Error::new(ErrorKind::Lost, format!("the {what} '{}' is lost: {cause}", self.name))
     }
 
     /// Frees the lock.
@@ -134,9 +167,14 @@ impl Held {
         if was_valid { Ok(()) } else { Err(self.loss()) }
     }
 
-    /// See [`LockGuard::publish`].
+    /// See [`lock_client::LockGuard::publish`].
     pub fn publish(&self, value: String) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.call(|guard| async move { Ok(guard.publish(value).await?) }.boxed())
+        self.call(|guard| async move { guard.publish(value).await }.boxed())
+    }
+
+    /// See [`lock_client::Run::succeeded`].
+    pub fn succeeded(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.call(|guard| async move { guard.succeeded().await }.boxed())
     }
 
     /// Resolves when the lock is invalid or released.
@@ -161,12 +199,14 @@ impl Held {
     /// Runs a future that uses the guard. It fails if the lock is invalid, or is released meanwhile.
     fn call<F>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F>
     where
-        F: FnOnce(Arc<LockGuard>) -> BoxFuture<'static, Result<(), Error>>,
+        F: FnOnce(Arc<Guard>) -> BoxFuture<'static, Result<(), Error>>,
     {
         let call = Arc::new(Mutex::new(Call { future: None, waker: Waker::noop().clone() }));
         if let Some(state) = self.state.get() {
             let mut state = state.lock();
-            call.lock().future = state.guard.clone().filter(|_| self.is_valid_in(&state)).map(start);
+            let guard = state.guard.take().map(Owned::into_shared);
+            state.guard = guard.clone().map(Owned::Lent);
+            call.lock().future = guard.filter(|_| self.is_valid_in(&state)).map(start);
             state.calls.retain(|call| call.strong_count() > 0);
             state.calls.push(Arc::downgrade(&call));
         }
@@ -189,10 +229,10 @@ impl State {
         if let Some(expiry) = self.expiry.take() {
             expiry.abort();
         }
-        if let Some(guard) = self.guard.take().and_then(Arc::into_inner)
+        if let Some(guard) = self.guard.take()
             && !self.cache
         {
-            guard.release();
+            guard.release_uncached();
         }
     }
 }

@@ -19,8 +19,11 @@
 
 mod client;
 mod error;
+mod guard;
 mod held;
 mod mutex;
+mod once;
+mod permits;
 mod process_local;
 mod request;
 mod revocations;
@@ -33,6 +36,7 @@ pub use client::Client;
 pub use error::{Error, ErrorKind};
 pub use held::Held;
 pub use mutex::Mutex;
+pub use once::{Job, Turn};
 pub use process_local::ProcessLocal;
 pub use request::{Request, Wait};
 pub use revocations::{PendingRevocation, Revocations};

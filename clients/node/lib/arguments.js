@@ -60,6 +60,19 @@ function checkOptions(options, rules) {
 }
 
 /**
+ * Reads `callback` or `options, callback`.
+ * @template {object} O
+ * @template {Function} C
+ * @param {[C] | [O | undefined, C]} rest
+ * @returns {[Partial<O>, C]}
+ */
+function optionsAndCallback(rest) {
+  const [options, callback] = rest.length === 1 ? [undefined, rest[0]] : rest;
+  check('the callback', callback, RULES.callback);
+  return [options ?? {}, callback];
+}
+
+/**
  * The error of Web Locks for options that it or this library does not support.
  * @param {string} message
  */
@@ -78,4 +91,4 @@ function timeoutOf({ ifAvailable, timeout, signal }) {
   return ifAvailable ? 0 : timeout;
 }
 
-module.exports = { RULES, check, checkOptions, notSupported, timeoutOf };
+module.exports = { RULES, check, checkOptions, notSupported, optionsAndCallback, timeoutOf };

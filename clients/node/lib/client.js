@@ -3,14 +3,15 @@
 
 const { basename } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
-const { RULES, check, checkOptions, notSupported, timeoutOf } = require('./arguments.js');
+const { RULES, check, checkOptions, notSupported, optionsAndCallback, timeoutOf } = require('./arguments.js');
 const { Callbacks } = require('./callbacks.js');
-const { LockTimeoutError, PlumeriaError, typed } = require('./errors.js');
+const { PlumeriaError, typed } = require('./errors.js');
 const { endAtExit, forget } = require('./exit.js');
-const { Lock } = require('./held.js');
+const { Lock, Run } = require('./held.js');
 const { runHook } = require('./hook.js');
 const native = require('./native.js');
-const { operations, wait } = require('./waiting.js');
+const { Semaphore } = require('./semaphore.js');
+const { operations, wait, waitForGrant } = require('./waiting.js');
 const { watch } = require('./watch.js');
 
 /** @import * as api from '../index.js' */
@@ -18,12 +19,22 @@ const { watch } = require('./watch.js');
 /** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
 const REQUESTS_PER_TURN = 1024;
 
-const { callback: CALLBACK, flag, mode, object, signal, text, texts, textOrTexts, time } = RULES;
-const CONNECT = { endpoints: textOrTexts, name: text, lease: time, lockDelay: time, connectTimeout: time, tls: object, onRevoke: CALLBACK, signal };
+const { callback: CALLBACK, count, flag, mode, object, signal, text, texts, textOrTexts, time } = RULES;
+const CONNECT = {
+  endpoints: textOrTexts,
+  name: text,
+  lease: time,
+  lockDelay: time,
+  connectTimeout: time,
+  tls: object,
+  onRevoke: CALLBACK,
+  signal,
+};
 const TLS = { cert: text, key: text, ca: text, cluster: text };
 const WAIT = { signal, timeout: time, maxHold: time };
 const LOCK = { mode, ifAvailable: flag, steal: flag, cache: flag, ...WAIT };
 const SET = { shared: texts, cache: flag, ...WAIT };
+const ONCE = { period: time, offset: time, retry: flag, maxHold: time };
 const WATCH = { prefix: flag, signal };
 
 /** @type {typeof api.connect} */
@@ -53,35 +64,6 @@ async function connect(options = {}) {
   endAtExit(client, settings.hasRevokeHook);
   if (onRevoke) void runHook(client, onRevoke);
   return /** @type {api.Client} */ (new Client(client));
-}
-
-/**
- * Reads `callback` or `options, callback`.
- * @template {object} O
- * @template {Function} C
- * @param {[C] | [O | undefined, C]} rest
- * @returns {[Partial<O>, C]}
- */
-function optionsAndCallback(rest) {
-  const [options, callback] = rest.length === 1 ? [undefined, rest[0]] : rest;
-  check('the callback', callback, CALLBACK);
-  return [options ?? {}, callback];
-}
-
-/**
- * Waits for a grant. Returns null if a try finds no room.
- * @template T
- * @param {(timeout: number | undefined) => native.Operation<T>} start
- * @param {{ ifAvailable?: boolean, timeout?: number, signal?: AbortSignal }} options
- */
-async function granted(start, options) {
-  const timeout = timeoutOf(options);
-  try {
-    return await wait(() => start(timeout), options.signal);
-  } catch (error) {
-    if (options.ifAvailable && error instanceof LockTimeoutError) return null;
-    throw error;
-  }
 }
 
 class Client {
@@ -118,10 +100,11 @@ class Client {
     signal?.throwIfAborted();
 
     const client = this.#client;
-    const cached = maxHold === undefined ? client.acquireCached(name, mode === 'shared', cache) : null;
+    const isShared = mode === 'shared';
+    const cached = maxHold === undefined ? client.acquireCached(name, isShared, cache) : null;
     const grant = cached
       ? { key: cached[0], token: cached[1], name, mode }
-      : (await granted((timeout) => client.acquire([[name, mode === 'shared']], timeout, cache, maxHold), options))?.[0];
+      : (await waitForGrant((timeout) => client.acquire([[name, isShared]], timeout, cache, maxHold), options))?.[0];
     if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
     return grant ? new Lock(client, grant) : null;
   }
@@ -142,6 +125,42 @@ class Client {
     const grants = await wait(() => this.#client.acquire(all, timeout, cache, maxHold), signal);
     const locks = grants.map((grant) => new Lock(this.#client, grant));
     return await this.#callbacks.run(locks, signal, () => callback(new Map(locks.map((lock) => [lock.name, lock]))));
+  }
+
+  /**
+   * @param {string} name
+   * @param {number} limit
+   */
+  semaphore(name, limit) {
+    check('the name', name, text);
+    check('the limit', limit, count);
+    return new Semaphore(this.#client, this.#callbacks, name, limit);
+  }
+
+  /**
+   * @template T
+   * @param {string} name
+   * @param {api.OnceOptions} options
+   * @param {api.Callback<Run, T>} job
+   * @returns {Promise<api.OnceResult<T>>}
+   */
+  async runOnce(name, options, job) {
+    check('the name', name, text);
+    checkOptions(options, ONCE);
+    const { period, offset, retry = false, maxHold } = options;
+    check('period', period, time);
+    check('the job', job, CALLBACK);
+    const turn = await wait(() => this.#client.runOnce(name, period, offset, retry, maxHold));
+    if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
+    const run = new Run(this.#client, turn.grant);
+    return await this.#callbacks.run([run], undefined, async () => {
+      const value = await job(run);
+      if (retry) {
+        run.check();
+        await wait(() => this.#client.succeeded(turn.grant.key));
+      }
+      return { status: turn.status, value };
+    });
   }
 
   /**

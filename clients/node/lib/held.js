@@ -115,4 +115,28 @@ class Lock extends Held {
   }
 }
 
-module.exports = { Held, Lock };
+/** @implements {api.Run} */
+class Run extends Lock {
+  /**
+   * @param {Client} client
+   * @param {Grant & { periodStart: number }} grant
+   */
+  constructor(client, grant) {
+    super(client, grant);
+    this.periodStart = new Date(grant.periodStart);
+  }
+}
+
+/** @implements {api.Permit} */
+class Permit extends Held {
+  /**
+   * @param {Client} client
+   * @param {Grant & { slot: number }} grant
+   */
+  constructor(client, grant) {
+    super(client, grant);
+    this.slot = grant.slot;
+  }
+}
+
+module.exports = { Held, Lock, Permit, Run };

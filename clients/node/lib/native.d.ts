@@ -1,6 +1,6 @@
 // The native module, which the folder src defines. Times are in ms.
 
-import type { LockMode, LockState, WatchEvent } from '../index.js';
+import type { LockMode, LockState, Party, WatchEvent } from '../index.js';
 
 declare const result: unique symbol;
 
@@ -51,6 +51,21 @@ export class Client {
     cache: boolean,
     maxHold: number | undefined,
   ): Operation<Grant[]>;
+  acquirePermit(
+    name: string,
+    limit: number,
+    weight: number,
+    timeout: number | undefined,
+    maxHold: number | undefined,
+  ): Operation<Grant & { slot: number }>;
+  runOnce(
+    name: string,
+    period: number,
+    offset: number | undefined,
+    retry: boolean,
+    maxHold: number | undefined,
+  ): Operation<{ status: 'ran'; grant: Grant & { periodStart: number } } | { status: 'done' | 'active'; by: Party | null }>;
+  succeeded(key: number): Operation<void>;
   loss(key: number): string | null;
   validFor(key: number): number;
   release(key: number): string | null;

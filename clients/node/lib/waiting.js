@@ -2,7 +2,8 @@
 'use strict';
 
 const { addAbortListener } = require('node:events');
-const { typed } = require('./errors.js');
+const { timeoutOf } = require('./arguments.js');
+const { LockTimeoutError, typed } = require('./errors.js');
 const { Operations } = require('./native.js');
 
 /**
@@ -88,9 +89,25 @@ async function wait(start, signal, keepsAlive = true) {
   }
 }
 
+/**
+ * Waits for a grant. Returns null if a try finds no room.
+ * @template T
+ * @param {(timeout: number | undefined) => import('./native.js').Operation<T>} start
+ * @param {{ ifAvailable?: boolean, timeout?: number, signal?: AbortSignal }} options
+ */
+async function waitForGrant(start, options) {
+  const timeout = timeoutOf(options);
+  try {
+    return await wait(() => start(timeout), options.signal);
+  } catch (error) {
+    if (options.ifAvailable && error instanceof LockTimeoutError) return null;
+    throw error;
+  }
+}
+
 /** Whether a call of the program has not ended. */
 function isBusy() {
   return foreground > 0;
 }
 
-module.exports = { isBusy, keepAlive, operations, wait };
+module.exports = { isBusy, keepAlive, operations, wait, waitForGrant };

@@ -9,13 +9,13 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::{Error, ErrorKind, Held, PendingRevocation, Request, Wait, Watch};
-use lock_client::LockName;
+use lock_binding::{Error, ErrorKind, Held, Job, PendingRevocation, Request, Wait, Watch};
+use lock_client::{LockName, PermitSize};
 use napi_derive::napi;
 
 use crate::errors::{Code, thrown};
 use crate::operations::{Operations, Pending};
-use crate::rows::{Change, Grant, LockState, Revoked};
+use crate::rows::{Change, Decision, Grant, LockState, Revoked};
 use crate::settings::{Arguments, from_ms, to_ms};
 use crate::table::{Key, Table};
 
@@ -77,6 +77,47 @@ impl Client {
                 move |locks: Vec<Held>| locks.into_iter().map(|held| Grant::keep(held, &table)).collect::<Vec<_>>();
             Ok(self.client.acquire(request, Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
         })
+    }
+
+    #[napi]
+    pub fn acquire_permit(
+        &self,
+        name: String,
+        limit: u32,
+        weight: u32,
+        timeout_ms: Option<f64>,
+        max_hold_ms: Option<f64>,
+    ) -> napi::Result<Key, Code> {
+        self.try_start(|| {
+            let name = LockName::new(name).map_err(Error::invalid)?;
+            let (size, table) = (PermitSize::new(limit, weight).map_err(Error::invalid)?, self.held.clone());
+            let acquired =
+                self.client.acquire_permit(name, size, from_ms(max_hold_ms)?, Wait::of(from_ms(timeout_ms)?));
+            Ok(acquired.map_ok(move |permit| Grant::keep(permit, &table)))
+        })
+    }
+
+    #[napi]
+    pub fn run_once(
+        &self,
+        name: String,
+        period_ms: f64,
+        offset_ms: Option<f64>,
+        retry: bool,
+        max_hold_ms: Option<f64>,
+    ) -> napi::Result<Key, Code> {
+        self.try_start(|| {
+            let (name, table) = (LockName::new(name).map_err(Error::invalid)?, self.held.clone());
+            let (period, offset) =
+                (from_ms(Some(period_ms))?.unwrap_or_default(), from_ms(offset_ms)?.unwrap_or_default());
+            let job = Job { name, period, offset, retry, max_hold: from_ms(max_hold_ms)? };
+            Ok(self.client.run_once(job).map_ok(move |turn| Decision::keep(turn, &table)))
+        })
+    }
+
+    #[napi]
+    pub fn succeeded(&self, key: Key) -> napi::Result<Key, Code> {
+        self.try_start(|| self.with_held(key, |held| Ok(held.succeeded())))
     }
 
     /// Returns why the lock is invalid, or null if it is valid.

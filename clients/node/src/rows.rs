@@ -2,7 +2,7 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_binding::{Held, Update};
+use lock_binding::{Held, Turn, Update};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
 use napi_derive::napi;
 
@@ -14,13 +14,41 @@ pub struct Grant {
     pub name: String,
     pub mode: &'static str,
     pub token: f64,
+    pub slot: Option<u32>,
+    pub period_start: Option<f64>,
 }
 
 impl Grant {
     /// Keeps the lock in the table until JavaScript releases it.
     pub(crate) fn keep(held: Held, table: &Table<Held>) -> Self {
         let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.token() as f64);
-        Grant { key: table.add(held), name, mode, token }
+        let (slot, period_start) = (held.slot(), held.period().map(|period| period.from_ms() as f64));
+        Grant { key: table.add(held), name, mode, token, slot, period_start }
+    }
+}
+
+#[napi(object, object_from_js = false)]
+pub struct Party {
+    pub client: String,
+    pub host: String,
+    pub pid: u32,
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub struct Decision {
+    pub status: &'static str,
+    pub grant: Option<Grant>,
+    pub by: Option<Party>,
+}
+
+impl Decision {
+    pub(crate) fn keep(turn: Turn, table: &Table<Held>) -> Self {
+        match turn {
+            Turn::Run(held) => Decision { status: "ran", grant: Some(Grant::keep(held, table)), by: None },
+            Turn::Skip { status, by } => {
+                Decision { status, grant: None, by: by.map(|(client, host, pid)| Party { client, host, pid }) }
+            }
+        }
     }
 }
 

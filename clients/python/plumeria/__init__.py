@@ -15,6 +15,8 @@ from plumeria._async_locks import AsyncHeld, AsyncLock, AsyncLockSet
 from plumeria._client import Client
 from plumeria._locks import Held, Lock, LockSet, RLock
 from plumeria._native import VERSION, Revocation
+from plumeria._once import AsyncRun, OnceResult, Run
+from plumeria._semaphores import AsyncPermit, AsyncSemaphore, Permit, Semaphore
 from plumeria._watch import AsyncWatch, Holder, LockState, Waiter, Watch, WatchEvent
 from plumeria.errors import (
     Closed,
@@ -36,6 +38,9 @@ __all__ = [
     "AsyncHeld",
     "AsyncLock",
     "AsyncLockSet",
+    "AsyncPermit",
+    "AsyncRun",
+    "AsyncSemaphore",
     "AsyncWatch",
     "Client",
     "Closed",
@@ -51,9 +56,13 @@ __all__ = [
     "LockState",
     "LockTimeout",
     "NotHeld",
+    "OnceResult",
+    "Permit",
     "PlumeriaError",
     "RLock",
     "Revocation",
+    "Run",
+    "Semaphore",
     "Unavailable",
     "Waiter",
     "Watch",

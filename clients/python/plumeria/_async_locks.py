@@ -7,7 +7,7 @@ import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._locks import describe, timeout_of
@@ -16,6 +16,7 @@ from plumeria.errors import LockTimeout
 
 P = ParamSpec("P")
 R = TypeVar("R")
+H = TypeVar("H", bound=_native.Held)
 
 
 class AsyncHeld(_native.Held):
@@ -40,15 +41,18 @@ def current_owner() -> int:
         return 0
 
 
-class _Awaiting(_native.Request):
-    __slots__ = ()
+class Awaiting(_native.Request, Generic[H]):
+    """What locks, sets and semaphores for asyncio have in common."""
 
-    async def _acquire(self, timeout: float | None, is_block: bool) -> list[AsyncHeld]:
+    __slots__ = ()
+    _empty: type[H]
+
+    async def _acquire(self, timeout: float | None, is_block: bool) -> list[H]:
         self._client.prepare()
         owner = current_owner()
-        if held := self._take(AsyncHeld(), owner, is_block):
+        if held := self._take(self._empty(), owner, is_block):
             return [held]
-        locks = [AsyncHeld() for _ in self._names]
+        locks = [self._empty() for _ in self._names]
         granted = await wait_async(self._begin(timeout, owner))
         self._record(granted, locks, owner, is_block)
         return locks
@@ -101,10 +105,11 @@ class _Awaiting(_native.Request):
         return describe(self)
 
 
-class AsyncLock(_Awaiting):
+class AsyncLock(Awaiting[AsyncHeld]):
     """Like `Lock`, for `async with`. Tasks can share this object."""
 
     __slots__ = ()
+    _empty = AsyncHeld
 
     async def __aenter__(self) -> AsyncHeld:
         return (await self._acquire(self._timeout, True))[0]
@@ -121,10 +126,11 @@ class AsyncLock(_Awaiting):
         return held
 
 
-class AsyncLockSet(_Awaiting):
+class AsyncLockSet(Awaiting[AsyncHeld]):
     """Like `LockSet`, for `async with`."""
 
     __slots__ = ()
+    _empty = AsyncHeld
 
     async def __aenter__(self) -> dict[str, AsyncHeld]:
         return {held.name: held for held in await self._acquire(self._timeout, True)}

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from plumeria._hooks import HookThread
-from plumeria._locks import Lock, LockSet, RLock
+from plumeria._locks import Lock, LockSet, RLock, check_runs_at_once
+from plumeria._once import OnceResult, Run, running
+from plumeria._semaphores import Semaphore
 from plumeria._session import BaseClient, name_pairs
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
+
+R = TypeVar("R")
 
 
 class Client(BaseClient):
@@ -72,6 +77,64 @@ class Client(BaseClient):
         """
         pairs = name_pairs(names, shared)
         return LockSet(self._session, pairs, None, timeout, cache, max_hold, False)
+
+    def semaphore(
+        self,
+        name: str,
+        limit: int,
+        *,
+        weight: int = 1,
+        timeout: float | None = None,
+        max_hold: float | None = None,
+    ) -> Semaphore:
+        """Like `lock`, for a permit of a semaphore. Waiters are served in order.
+
+        Args:
+            name: Name of the semaphore. A lock with the same name is unrelated.
+            limit: Most units that all holders may have together.
+            weight: Units that each permit of this object takes.
+        """
+        size = (name, limit, weight)
+        return Semaphore(self._session, size, None, timeout, False, max_hold, False)
+
+    def run_once(
+        self,
+        name: str,
+        job: Callable[[Run], R],
+        *,
+        period: float,
+        offset: float = 0,
+        retry: bool = False,
+        max_hold: float | None = None,
+    ) -> OnceResult[R]:
+        """Calls `job`, unless the current period has had its run or a run is active.
+
+        The job holds the lock `name`. Its exception ends this call.
+
+        Args:
+            period: Length of a period in seconds, at most 366 days.
+            offset: Start of the first period, in seconds since 1970 in UTC.
+            retry: With False, a period has at most one start. With True, a later call
+                starts the job again until it has succeeded, so it can run twice.
+            max_hold: See `lock`.
+
+        Raises:
+            LockLost: The job's lock was lost.
+            Unavailable: No primary answered. The period may count as done.
+        """
+        if not callable(job):
+            raise TypeError(f"the job must be callable, not {job!r}")
+        check_runs_at_once(job)
+        lock = self.lock(name, cache=False, max_hold=max_hold)
+        self._session.prepare()
+        granted, status, by = wait(lock._begin_once(period, offset, retry))
+        if granted is None:
+            return OnceResult(status, None, *(by or (None, None, None)))
+        run = Run()
+        with running(lock, granted, run, threading.get_ident()):
+            value = job(run)
+            wait(run._succeeded())
+        return OnceResult(status, value)
 
     def inspect(self, name: str) -> LockState:
         """Returns the holders and waiters of a lock, with the published values."""

@@ -6,7 +6,7 @@ import functools
 import inspect
 import threading
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from typing import Generic, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._waiting import wait, wait_at_most
@@ -14,6 +14,7 @@ from plumeria.errors import InvalidArgument, LockTimeout
 
 P = ParamSpec("P")
 R = TypeVar("R")
+H = TypeVar("H", bound=_native.Held)
 
 
 class Held(_native.Held):
@@ -61,13 +62,29 @@ def describe(request: _native.Request) -> str:
     return f"<{state} plumeria.{kind} object {names} at {id(request):#x}>"
 
 
-class _Blocking(_native.Request):
-    __slots__ = ()
+def check_runs_at_once(function: Callable[..., object]) -> None:
+    """Refuses a function whose body would run after the release."""
+    if (
+        inspect.iscoroutinefunction(function)
+        or inspect.isgeneratorfunction(function)
+        or inspect.isasyncgenfunction(function)
+    ):
+        raise TypeError(
+            f"{function!r} returns before its body runs, so the lock would not "
+            "protect it; use a with block inside it, or AsyncClient"
+        )
 
-    def _wait(self, timeout: float | None, is_block: bool) -> list[Held]:
+
+class Blocking(_native.Request, Generic[H]):
+    """What locks, sets and semaphores for threads have in common."""
+
+    __slots__ = ()
+    _empty: type[H]
+
+    def _wait(self, timeout: float | None, is_block: bool) -> list[H]:
         self._client.prepare()
         owner = threading.get_ident()
-        locks = [Held() for _ in self._names]
+        locks = [self._empty() for _ in self._names]
         self._record(wait(self._begin(timeout, owner)), locks, owner, is_block)
         return locks
 
@@ -85,7 +102,7 @@ class _Blocking(_native.Request):
         """
         timeout = timeout_of(self, blocking, timeout)
         try:
-            if self._take(Held(), threading.get_ident(), False) is None:
+            if self._take(self._empty(), threading.get_ident(), False) is None:
                 self._wait(timeout, False)
         except LockTimeout:
             return False
@@ -111,15 +128,7 @@ class _Blocking(_native.Request):
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a function, so that each call holds the lock."""
-        if (
-            inspect.iscoroutinefunction(function)
-            or inspect.isgeneratorfunction(function)
-            or inspect.isasyncgenfunction(function)
-        ):
-            raise TypeError(
-                f"{function!r} returns before its body runs, so the lock would not "
-                "protect it; use a with block inside it, or AsyncClient"
-            )
+        check_runs_at_once(function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -132,7 +141,7 @@ class _Blocking(_native.Request):
         return describe(self)
 
 
-class Lock(_Blocking):
+class Lock(Blocking[Held]):
     """A lock of the cluster, from `Client.lock`. Threads can share this object.
 
     Entering a `with` block returns a `Held`, or raises `LockTimeout`. Leaving it raises
@@ -140,6 +149,7 @@ class Lock(_Blocking):
     """
 
     __slots__ = ()
+    _empty = Held
 
     def __enter__(self) -> Held:
         held = self._take(Held(), threading.get_ident(), True)
@@ -168,7 +178,7 @@ class RLock(Lock):
     __slots__ = ()
 
 
-class LockSet(_Blocking):
+class LockSet(Blocking[Held]):
     """Several locks that are acquired in one step, from `Client.lock_all`.
 
     Entering a `with` block returns the `Held` of each name. A set cannot be tried
@@ -176,6 +186,7 @@ class LockSet(_Blocking):
     """
 
     __slots__ = ()
+    _empty = Held
 
     def __enter__(self) -> dict[str, Held]:
         return {held.name: held for held in self._wait(self._timeout, True)}

@@ -25,6 +25,9 @@ LockRow: TypeAlias = tuple[
     list[tuple[str, str, int, bool, int, str | None]],
     list[tuple[str, str, int, bool]],
 ]
+Turn: TypeAlias = tuple[
+    Granted | None, Literal["ran", "done", "active"], tuple[str, str, int] | None
+]
 
 VERSION: str
 
@@ -63,13 +66,18 @@ class Held:
     def check(self) -> None:
         """Raises `LockLost` if the lock is invalid."""
     def _publish(self, value: str) -> Operation[bool]: ...
+    @property
+    def _slot(self) -> int: ...
+    @property
+    def _period_start_ms(self) -> int: ...
+    def _succeeded(self) -> Operation[object]: ...
     def _lost(self) -> Operation[bool]: ...
 
 class Request:
     def __new__(
         cls,
         client: Client,
-        names: str | list[tuple[str, bool]],
+        names: str | list[tuple[str, bool]] | tuple[str, int, int],
         shared: bool | None,
         timeout_s: float | None,
         cache: bool,
@@ -85,10 +93,14 @@ class Request:
     def _names(self) -> list[str]: ...
     def _take(self, empty: _H, owner: int, is_block: bool, /) -> _H | None: ...
     def _begin(self, timeout_s: float | None, owner: int) -> Operation[Granted]: ...
+    def _begin_once(
+        self, period_s: float, offset_s: float, retry: bool
+    ) -> Operation[Turn]: ...
     def _record(
         self, granted: Granted, empty: list[_H], owner: int, is_block: bool
     ) -> None: ...
     def _give(self, owner: int, error: BaseException | None, /) -> None: ...
+    def _give_held(self, held: Held) -> None: ...
     def _exit(
         self,
         kind: type[BaseException] | None,

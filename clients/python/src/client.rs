@@ -19,6 +19,8 @@ use crate::watch::{Watch, lock_row};
 pub(crate) struct Client {
     pub(crate) client: lock_binding::Client,
     pub(crate) holds: Mutex<Holds>,
+    /// Semaphores have names of their own.
+    pub(crate) permits: Mutex<Holds>,
     /// The module `threading`.
     pub(crate) threading: Py<PyModule>,
 }
@@ -55,7 +57,12 @@ impl Client {
             has_revoke_hook: arguments.on_revoke.is_some(),
         };
         let client = lock_binding::Client::new(Settings::new(&options).map_err(exception)?);
-        Ok(Client { client, holds: Mutex::default(), threading: py.import("threading")?.unbind() })
+        Ok(Client {
+            client,
+            holds: Mutex::default(),
+            permits: Mutex::default(),
+            threading: py.import("threading")?.unbind(),
+        })
     }
 
     fn connect(&self) -> Operation {
@@ -74,15 +81,16 @@ impl Client {
         Revocations(ProcessLocal::new(self.client.revocations()))
     }
 
-    /// The threads or tasks that hold valid locks.
+    /// The threads or tasks that hold valid locks or permits.
     fn owners(&self) -> Vec<Owner> {
-        self.holds.lock().all().filter(|hold| is_valid(hold)).map(|hold| hold.owner).collect()
+        let (holds, permits) = (self.holds.lock(), self.permits.lock());
+        holds.all().chain(permits.all()).filter(|hold| is_valid(hold)).map(|hold| hold.owner).collect()
     }
 
     /// Frees the locks of one owner, or of all. Their later release raises `LockLost`.
     fn free_locks(&self, owner: Option<Owner>) {
-        let holds = self.holds.lock();
-        let owned = holds.all().filter(|hold| owner.is_none_or(|owner| hold.owner == owner));
+        let (holds, permits) = (self.holds.lock(), self.permits.lock());
+        let owned = holds.all().chain(permits.all()).filter(|hold| owner.is_none_or(|owner| hold.owner == owner));
         owned.filter_map(|hold| hold.held.get().get().ok()).for_each(|held| drop(held.release()));
     }
 

@@ -70,6 +70,20 @@ impl Held {
         Ok(Operation::new(async move { published.await.map(|()| true) }))
     }
 
+    #[getter]
+    fn _slot(&self) -> PyResult<Option<u32>> {
+        Ok(self.get()?.slot())
+    }
+
+    #[getter]
+    fn _period_start_ms(&self) -> PyResult<Option<u64>> {
+        Ok(self.get()?.period().map(lock_client::Period::from_ms))
+    }
+
+    fn _succeeded(&self) -> PyResult<Operation> {
+        Ok(Operation::new(self.get()?.succeeded()))
+    }
+
     fn _lost(&self) -> PyResult<Operation> {
         let lost = self.get()?.lost();
         Ok(Operation::new(async move {
@@ -81,6 +95,7 @@ impl Held {
     fn __repr__(&self) -> PyResult<String> {
         let held = self.get()?;
         let state = if held.is_valid() { "valid" } else { "invalid" };
-        Ok(format!("<{state} {} lock {:?} with token {}>", held.mode(), held.name().as_str(), held.token()))
+        let what = held.slot().map_or_else(|| format!("{} lock", held.mode()), |slot| format!("permit {slot} of"));
+        Ok(format!("<{state} {what} {:?} with token {}>", held.name().as_str(), held.token()))
     }
 }

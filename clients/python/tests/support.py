@@ -1,4 +1,6 @@
 import json
+import pathlib
+import re
 import subprocess
 import sys
 import textwrap
@@ -88,3 +90,9 @@ class Script:
     def kill(self):
         self.process.kill()
         self.process.wait()
+
+
+def example(page, marker):
+    text = (pathlib.Path(__file__).parents[3] / page).read_text()
+    blocks = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    return next(block for block in blocks if marker in block)

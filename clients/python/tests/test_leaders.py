@@ -1,12 +1,10 @@
 import os
-import pathlib
-import re
 import signal
 import subprocess
 import sys
 
 import pytest
-from support import PATIENCE, in_thread, until
+from support import PATIENCE, example, in_thread, until
 
 import plumeria
 
@@ -78,12 +76,6 @@ def test_a_watch_reports_the_loss_of_its_session_and_goes_on(script, client, nam
         program.process.send_signal(signal.SIGCONT)
         lines = list(iter(program.line, "resumed new"))
     assert lines[-2].startswith("silent") and lines[-1] == "state new"
-
-
-def example(page, marker):
-    text = (pathlib.Path(__file__).parents[3] / page).read_text()
-    blocks = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    return next(block for block in blocks if marker in block)
 
 
 def test_the_program_in_the_readme_takes_a_lock():

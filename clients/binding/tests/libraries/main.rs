@@ -17,6 +17,8 @@ mod node;
 mod python;
 
 const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+/// Default of `--test-threads`. It is more than two cores, because the suites mostly wait for leases to end.
+const SUITES_AT_ONCE: usize = 4;
 
 /// The variable `PATH`, with this program as `lock-server` and `lockctl`.
 static PATH: LazyLock<OsString> = LazyLock::new(|| {
@@ -33,7 +35,11 @@ fn main() -> ExitCode {
     match this_program().file_name().and_then(|name| name.to_str()) {
         Some("lock-server") => lock_server::command_line(),
         Some("lockctl") => lockctl::main(env::args_os()),
-        _ => libtest_mimic::run(&Arguments::from_args(), python::trials().chain(node::trials()).collect()).exit_code(),
+        _ => {
+            let mut arguments = Arguments::from_args();
+            arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
+            libtest_mimic::run(&arguments, python::trials().chain(node::trials()).collect()).exit_code()
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use libtest_mimic::{Completion, Failed, Trial};
 
 use crate::{CHECKOUT, PATH, copy_files, native_module, run, skipped};
 
-const SUITES: [&str; 5] = ["processes", "cluster", "locks", "web-locks", "leaders"];
+const SUITES: [&str; 6] = ["processes", "cluster", "locks", "web-locks", "leaders", "jobs"];
 
 /// A copy of the package with its native module and its tests, or why Node cannot run them.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {

@@ -11,7 +11,7 @@ use test_size::short_or_long;
 
 use crate::{CHECKOUT, PATH, copy_files, empty_folder, native_module, run, skipped};
 
-const SUITES: [&str; 5] = ["processes", "locks", "asyncio", "cluster", "leaders"];
+const SUITES: [&str; 6] = ["processes", "locks", "asyncio", "cluster", "leaders", "jobs"];
 /// Suites that run the tests of other projects, or need large packages.
 const LONG_SUITES: [&str; 3] = ["tooz", "cpython", "servers"];
 

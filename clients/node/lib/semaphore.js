@@ -1,0 +1,50 @@
+// Semaphores. index.d.ts describes the class.
+'use strict';
+
+const { RULES, checkOptions, optionsAndCallback } = require('./arguments.js');
+const { Permit } = require('./held.js');
+const { waitForGrant } = require('./waiting.js');
+
+/** @import { Callback, PermitOptions } from '../index.js' */
+
+const { count, flag, signal, time } = RULES;
+const PERMIT = { weight: count, ifAvailable: flag, signal, timeout: time, maxHold: time };
+
+class Semaphore {
+  #client;
+  #callbacks;
+
+  /**
+   * @param {import('./native.js').Client} client
+   * @param {import('./callbacks.js').Callbacks} callbacks
+   * @param {string} name
+   * @param {number} limit
+   */
+  constructor(client, callbacks, name, limit) {
+    this.#client = client;
+    this.#callbacks = callbacks;
+    this.name = name;
+    this.limit = limit;
+  }
+
+  /**
+   * @template T
+   * @param {[Callback<Permit | null, T>] | [PermitOptions | undefined, Callback<Permit | null, T>]} rest
+   */
+  async request(...rest) {
+    const [options, callback] = optionsAndCallback(rest);
+    const permit = await this.acquire(options);
+    return await this.#callbacks.run(permit ? [permit] : [], options.signal, () => callback(permit));
+  }
+
+  /** @param {PermitOptions} options */
+  async acquire(options = {}) {
+    checkOptions(options, PERMIT);
+    const { weight = 1, maxHold } = options;
+    const { name, limit } = this;
+    const grant = await waitForGrant((ms) => this.#client.acquirePermit(name, limit, weight, ms, maxHold), options);
+    return grant && new Permit(this.#client, grant);
+  }
+}
+
+module.exports = { Semaphore };
