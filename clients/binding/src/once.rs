@@ -7,6 +7,9 @@ use lock_client::{LockClient, LockName, Once, OnceError, Period, Retry};
 use crate::guard::Guard;
 use crate::{Client, Error, Held, Wait};
 
+/// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
+const ROUNDING: Duration = Duration::from_micros(1);
+
 /// A job and its periods.
 #[derive(Clone, Debug)]
 pub struct Job {
@@ -38,7 +41,8 @@ pub enum Turn {
 impl Client {
     /// Decides whether the caller runs the job in the period that contains the time of this call.
     pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
-        let (sessions, period) = (self.sessions(), Period::containing(SystemTime::now(), job.period, job.offset));
+        let (length, offset) = (job.period.saturating_add(ROUNDING), job.offset.saturating_add(ROUNDING));
+        let (sessions, period) = (self.sessions(), Period::containing(SystemTime::now(), length, offset));
         async move {
             let (sessions, job, period) = (&sessions, &job, period.map_err(Error::invalid)?);
             let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };

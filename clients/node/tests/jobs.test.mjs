@@ -65,6 +65,11 @@ test('a job runs once, and other callers learn where', async ({ locks, other, na
   for (const client of [locks, other]) assert.deepEqual(await client.runOnce(name, ONCE, never), { status: 'done', by });
 });
 
+test('an offset that is inexact in seconds keeps its last ms', async ({ locks, name }) => {
+  const offset = 16_485_531_768;
+  await locks.runOnce(name, { period: YEAR, offset }, (run) => assert.equal(+run.periodStart % YEAR, offset));
+});
+
 test('a job runs again in the next period', async ({ locks, name }) => {
   /** @type {number[]} */
   const starts = [];
