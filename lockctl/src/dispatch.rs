@@ -10,7 +10,10 @@ use lock_client::input::variable;
 use tracing_subscriber::EnvFilter;
 
 use crate::acquire::holder;
-use crate::commands::{bench, completions, force, locks, man, members, serve, sessions, snapshot, status, watch};
+use crate::commands::{
+    bench, completions, deadlocks, force, locks, man, marks, members, semaphores, serve, sessions, snapshot, status,
+    watch, why,
+};
 use crate::options::arguments::{Action, Arguments, SnapshotAction};
 use crate::options::usage;
 use crate::options::variables;
@@ -77,8 +80,13 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
         Action::Locks(options) => on_main_thread(locks::list(&options, &common)),
         Action::Inspect { name } => on_main_thread(locks::inspect(&name, &common)),
+        Action::Why(options) => on_main_thread(why::why(&options, &common)),
+        Action::Deadlocks { prefix } => on_main_thread(deadlocks::list(&prefix, &common)),
+        Action::Semaphores { prefix } => on_main_thread(semaphores::list(&prefix, &common)),
+        Action::Marks { prefix, wide } => on_main_thread(marks::list(&prefix, wide, &common)),
+        Action::DeleteMark { name } => on_main_thread(marks::delete(&name, &common)),
         Action::Watch(options) => on_main_thread(watch::watch(&options, &common)),
-        Action::Sessions => on_main_thread(sessions::list(&common)),
+        Action::Sessions { all } => on_main_thread(sessions::list(all, &common)),
         Action::Serve(options) => on_main_thread(serve::run(options, common)),
         Action::ForceRelease(options) => on_main_thread(force::release(&options, &common)),
         Action::Status(options) => on_main_thread(status::show(&options, &common)),

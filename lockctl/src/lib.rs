@@ -23,7 +23,7 @@
 //! | `run` | `lockctl run`: the command under its locks, when to end it, its watchdog and its terminal |
 //! | `acquire` | `lockctl acquire` and `release`: the background process, and the process for which it holds a lock |
 //! | `commands` | all other commands |
-//! | `cluster` | sessions, requests for locks, and the state of the members |
+//! | `cluster` | sessions, requests for locks, permits and periods, and the state of the members |
 //! | `options` | the command line, its help and its errors, the variables and the configuration files |
 //! | `process` | the runtime, the signals and the open files of this process |
 //! | `platform` | what depends on the operating system, for Linux and for other Unix systems |
@@ -37,7 +37,6 @@
 //! - A script that lost a lock of `acquire` continues. `release` reports the loss.
 //! - `acquire` decides from a script's text for which process it holds a lock. Beyond one rule, it
 //!   guesses and prints a warning.
-//! - `sessions` lists only sessions that hold or wait for locks.
 //! - Made for Linux. On other Unix systems, some guarantees are weaker, and nothing is tested there:
 //!   see `platform`.
 #![forbid(unsafe_code)]

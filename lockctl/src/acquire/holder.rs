@@ -47,6 +47,7 @@ pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
 pub(crate) struct Acquired {
     pub(crate) token: u64,
     pub(crate) waited_ms: u64,
+    pub(crate) slot: Option<u32>,
 }
 
 /// The owner, if this is the background process.
@@ -104,7 +105,7 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
         close_stderr();
         Failure::quiet(exit::OK)
     };
-    let held = acquire(&LockRequest::new(&names, &options.how), common, interrupted).await?;
+    let held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
     if !is_reported(&held, &mut front).await {
         held.release().await;
         return Ok(exit::OK);
@@ -135,7 +136,7 @@ async fn hold_until_released(options: &Acquire, owner: &Owner, common: &Common) 
 async fn is_reported(held: &HeldLocks, front: &mut Front) -> bool {
     let waited_ms = u64::try_from(held.waited.as_millis()).unwrap_or(u64::MAX);
     let token = held.tokens().first().copied().unwrap_or_default();
-    print_json(&Acquired { token, waited_ms }).is_ok() && front.confirmed().await
+    print_json(&Acquired { token, waited_ms, slot: held.slot() }).is_ok() && front.confirmed().await
 }
 
 /// Closes standard error. Otherwise a program that reads the caller's standard error to its end

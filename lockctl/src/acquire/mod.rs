@@ -40,7 +40,7 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
     };
     let mut line = String::new();
     BufReader::new(from_holder).read_line(&mut line).map_err(cannot)?;
-    let Ok(Acquired { token, waited_ms }) = serde_json::from_str(&line) else {
+    let Ok(Acquired { token, waited_ms, slot }) = serde_json::from_str(&line) else {
         // The background process has reported the reason.
         let ended = holder.wait().map_err(cannot)?;
         let exit = ended.code().or(ended.signal().map(|signal| signal + i32::from(exit::SIGNAL)));
@@ -50,10 +50,13 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
     if let Some(doubt) = doubt {
         say(&doubt.to_string());
     }
+    let mut report =
+        json!({ "name": options.name, "token": token, "pid": owner.pid().as_raw_pid(), "waited_ms": waited_ms });
+    if let Some(slot) = slot {
+        report["slot"] = slot.into();
+    }
     let printed = match common.json {
-        true => print_json(
-            &json!({ "name": options.name, "token": token, "pid": owner.pid().as_raw_pid(), "waited_ms": waited_ms }),
-        ),
+        true => print_json(&report),
         false => print(&format!("{token}\n")),
     };
     // A caller that closed the output wants the lock without its token. After another error, the

@@ -44,7 +44,9 @@ impl<'a> LockPages<'a> {
 /// Locks for tests.
 #[cfg(test)]
 pub(crate) mod examples {
-    use lock_client::{FencingToken, Holder, LockEntry, LockName, Mode, SessionId, Waiter};
+    use lock_client::{
+        FencingToken, Holder, LockEntry, LockName, Mark, Mode, Period, PermitEntry, PermitSize, SessionId, Waiter,
+    };
 
     pub(crate) fn holder(session: u64) -> Holder {
         Holder {
@@ -66,6 +68,36 @@ pub(crate) mod examples {
             pid: 9,
             mode: Mode::Exclusive,
             since_ms: 1500,
+        }
+    }
+
+    /// A permit with the weight 2 and the limit 3.
+    pub(crate) fn permit(name: &str, session: u64, slot: Option<u32>) -> PermitEntry {
+        PermitEntry {
+            name: LockName::new(name).expect("a name"),
+            token: FencingToken(session + 10),
+            session: SessionId(session),
+            client: "encoder".into(),
+            host: "gpu1".into(),
+            pid: 42,
+            size: PermitSize::new(3, 2).expect("a valid size"),
+            slot,
+            since_ms: 61_000,
+            blocked_ms: None,
+        }
+    }
+
+    /// The mark of the second hour of 1970.
+    pub(crate) fn mark(name: &str) -> Mark {
+        Mark {
+            name: LockName::new(name).expect("a name"),
+            period: Period::new(3_600_000, 7_200_000).expect("a period"),
+            started_ms: 3_602_000,
+            session: SessionId(3),
+            client: "cron".into(),
+            host: "db1".into(),
+            pid: 42,
+            token: FencingToken(17),
         }
     }
 

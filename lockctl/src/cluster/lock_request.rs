@@ -1,4 +1,4 @@
-//! Acquires the locks that a command line asks for, and holds them together.
+//! Acquires the locks or the permit that a command line asks for, and holds them together.
 //!
 //! Several locks are acquired in one step (`acquire_all`). If a client held the first while it
 //! waits for the second, two clients could wait for each other for ever.
@@ -10,13 +10,13 @@
 use std::time::Duration;
 
 use futures::future::{FutureExt, select_all};
-use lock_client::{AcquireError, LockClient, LockGuard, LockName, LockValue, Mode};
+use lock_client::{AcquireError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize};
 
 use crate::cluster::session::{close, connect};
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::options::locking::LockOptions;
-use crate::output::failure::Failure;
+use crate::output::failure::{Failure, exit};
 
 /// How long to wait for the locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,22 +27,41 @@ pub(crate) enum WaitLimit {
     Try,
 }
 
+impl WaitLimit {
+    fn duration(self) -> Option<Duration> {
+        match self {
+            WaitLimit::None => None,
+            WaitLimit::For(limit) => Some(limit),
+            WaitLimit::Try => Some(Duration::ZERO),
+        }
+    }
+}
+
 /// The locks that a command line asks for.
 #[derive(Debug)]
 pub(crate) struct LockRequest<'a> {
     /// In the order typed. Never empty.
     pub(crate) names: &'a [LockName],
     pub(crate) mode: Mode,
+    /// If set, the only name is that of a semaphore.
+    pub(crate) permit: Option<PermitSize>,
     pub(crate) lease: Duration,
     pub(crate) limit: WaitLimit,
     /// Published with each lock.
     pub(crate) value: Option<&'a LockValue>,
+    /// The wait is not reported, except at a terminal.
+    pub(crate) is_quiet: bool,
 }
 
 impl<'a> LockRequest<'a> {
-    pub(crate) fn new(names: &'a [LockName], how: &'a LockOptions) -> Self {
-        LockRequest {
+    pub(crate) fn new(names: &'a [LockName], how: &'a LockOptions) -> Result<Self, Failure> {
+        let permit = how.permit().map_err(Failure::usage)?;
+        if permit.is_some() && names.len() > 1 {
+            return Err(Failure::usage("--limit takes one name: a permit is not acquired together with others"));
+        }
+        Ok(LockRequest {
             names,
+            permit,
             mode: if how.shared { Mode::Shared } else { Mode::Exclusive },
             lease: how.lease,
             limit: match (how.try_only, how.wait) {
@@ -51,16 +70,18 @@ impl<'a> LockRequest<'a> {
                 (false, None) => WaitLimit::None,
             },
             value: how.value.as_ref(),
-        }
+            is_quiet: false,
+        })
     }
 }
 
-/// All locks of a request.
+/// All locks of a request, or its permit.
 #[derive(Debug)]
 pub(crate) struct HeldLocks {
     pub(crate) client: LockClient,
     /// In the order of the request.
-    guards: Vec<LockGuard>,
+    pub(super) guards: Vec<LockGuard>,
+    pub(super) permit: Option<Permit>,
     /// Time from the request to the last grant.
     pub(crate) waited: Duration,
 }
@@ -68,33 +89,68 @@ pub(crate) struct HeldLocks {
 impl HeldLocks {
     /// Time for which all of them are certainly held.
     pub(crate) fn valid_for(&self) -> Duration {
-        self.guards.iter().map(LockGuard::valid_for).min().unwrap_or_default()
+        self.guards
+            .iter()
+            .map(LockGuard::valid_for)
+            .chain(self.permit.iter().map(Permit::valid_for))
+            .min()
+            .unwrap_or_default()
     }
 
     /// Resolves when one of them is lost.
     pub(crate) async fn lost(&self) {
-        if !self.guards.is_empty() {
+        if let Some(permit) = &self.permit {
+            permit.lost().await;
+        } else if !self.guards.is_empty() {
             select_all(self.guards.iter().map(|guard| guard.lost().boxed())).await;
         }
     }
 
     /// The fencing tokens, in the order of the request.
     pub(crate) fn tokens(&self) -> Vec<u64> {
-        self.guards.iter().map(|guard| guard.token().0).collect()
+        self.guards
+            .iter()
+            .map(LockGuard::token)
+            .chain(self.permit.iter().map(Permit::token))
+            .map(|token| token.0)
+            .collect()
+    }
+
+    /// The slot of the permit.
+    pub(crate) fn slot(&self) -> Option<u32> {
+        self.permit.as_ref().map(Permit::slot)
     }
 
     /// Releases the locks and closes the session. Returns false if the cluster does not confirm it.
     /// Then the locks are free when the lease ends.
     pub(crate) async fn release(self) -> bool {
-        drop(self.guards);
+        drop((self.guards, self.permit));
         close(&self.client).await
     }
 }
 
-enum NotAcquired {
+pub(super) enum NotAcquired {
     /// The request continues in a new session.
     SessionLost,
+    /// The cluster says that others hold it.
+    InUse(Failure),
     Failed(Failure),
+}
+
+impl NotAcquired {
+    /// For the failure with which [`Waiting`] ends a wait.
+    fn after_wait(failure: Failure) -> Self {
+        if failure.exit == exit::NOT_HAD { NotAcquired::InUse(failure) } else { NotAcquired::Failed(failure) }
+    }
+}
+
+impl From<PermitError> for NotAcquired {
+    fn from(error: PermitError) -> Self {
+        match error {
+            PermitError::Acquire(error) => error.into(),
+            error => NotAcquired::Failed(error.into()),
+        }
+    }
 }
 
 impl From<AcquireError> for NotAcquired {
@@ -111,28 +167,44 @@ impl From<AcquireError> for NotAcquired {
 pub(crate) async fn acquire(
     request: &LockRequest<'_>,
     common: &Common,
-    mut interrupted: impl AsyncFnMut() -> Failure,
+    interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<HeldLocks, Failure> {
-    let mut waiting = Waiting::new(request.names);
+    let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| match (request.permit, request.names) {
+        (Some(size), [name]) => {
+            Ok((Vec::new(), Some(acquire_permit(client, name, size, request.limit, waiting).await?)))
+        }
+        _ => Ok((acquire_locks(client, request, waiting).await?, None)),
+    };
+    let (client, (guards, permit), waited) = in_session(request, common, interrupted, attempt).await?;
+    let held = HeldLocks { client, guards, permit, waited };
+    let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
+    tracing::debug!(?names, tokens = ?held.tokens(), ?waited, "acquired");
+    Ok(held)
+}
+
+/// Makes the attempt in a new session, and again after each loss of the session. Returns the
+/// session, the result and the time taken.
+pub(super) async fn in_session<T>(
+    request: &LockRequest<'_>,
+    common: &Common,
+    mut interrupted: impl AsyncFnMut() -> Failure,
+    attempt: impl AsyncFn(&LockClient, &mut Waiting<'_>) -> Result<T, NotAcquired>,
+) -> Result<(LockClient, T, Duration), Failure> {
+    let mut waiting = Waiting::new(request);
     loop {
         let client = tokio::select! {
             client = connect(common, request.lease, common.connect_timeout) => client?,
             failure = interrupted() => return Err(failure),
         };
         let acquired = tokio::select! {
-            acquired = acquire_and_publish(&client, request, &mut waiting) => acquired,
+            acquired = attempt(&client, &mut waiting) => acquired,
             failure = interrupted() => Err(NotAcquired::Failed(failure)),
         };
         waiting.clear();
         match acquired {
-            Ok(guards) => {
-                let held = HeldLocks { client, guards, waited: waiting.elapsed() };
-                let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
-                tracing::debug!(?names, tokens = ?held.tokens(), waited = ?held.waited, "acquired");
-                return Ok(held);
-            }
+            Ok(acquired) => return Ok((client, acquired, waiting.elapsed())),
             Err(NotAcquired::SessionLost) => client.abandon(),
-            Err(NotAcquired::Failed(failure)) => {
+            Err(NotAcquired::InUse(failure) | NotAcquired::Failed(failure)) => {
                 close(&client).await;
                 return Err(failure);
             }
@@ -140,7 +212,32 @@ pub(crate) async fn acquire(
     }
 }
 
-async fn acquire_and_publish(
+async fn acquire_permit(
+    client: &LockClient,
+    name: &LockName,
+    size: PermitSize,
+    limit: WaitLimit,
+    waiting: &mut Waiting<'_>,
+) -> Result<Permit, NotAcquired> {
+    let semaphore = client.semaphore(name.as_str(), size.limit())?.with_weight(size.weight())?;
+    if limit == WaitLimit::Try {
+        return match semaphore.try_acquire().await {
+            Ok(Some(permit)) => Ok(permit),
+            Ok(None) => Err(NotAcquired::InUse(waiting.in_use(client).await)),
+            Err(PermitError::Acquire(AcquireError::Timeout { reason, .. })) => {
+                Err(NotAcquired::Failed(waiting.unanswered(reason)))
+            }
+            Err(error) => Err(error.into()),
+        };
+    }
+    tokio::select! {
+        permit = semaphore.acquire() => Ok(permit?),
+        failure = waiting.report_until(client, limit.duration()) => Err(NotAcquired::after_wait(failure)),
+    }
+}
+
+/// Acquires the locks of the request, and publishes its value.
+pub(super) async fn acquire_locks(
     client: &LockClient,
     request: &LockRequest<'_>,
     waiting: &mut Waiting<'_>,
@@ -162,19 +259,14 @@ async fn acquire_in(
     if let ([name], WaitLimit::Try) = (request.names, request.limit) {
         return match client.try_acquire(name.as_str(), request.mode).await {
             Ok(Some(guard)) => Ok(vec![guard]),
-            Ok(None) => Err(NotAcquired::Failed(waiting.in_use(client).await)),
+            Ok(None) => Err(NotAcquired::InUse(waiting.in_use(client).await)),
             Err(AcquireError::Timeout { reason, .. }) => Err(NotAcquired::Failed(waiting.unanswered(reason))),
             Err(error) => Err(error.into()),
         };
     }
-    let limit = match request.limit {
-        WaitLimit::None => None,
-        WaitLimit::For(limit) => Some(limit),
-        WaitLimit::Try => Some(Duration::ZERO),
-    };
     tokio::select! {
         guards = acquire_all(client, request) => Ok(guards?),
-        failure = waiting.report_until(client, limit) => Err(NotAcquired::Failed(failure)),
+        failure = waiting.report_until(client, request.limit.duration()) => Err(NotAcquired::after_wait(failure)),
     }
 }
 

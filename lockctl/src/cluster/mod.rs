@@ -1,9 +1,11 @@
 //! Sessions with the cluster, requests for locks, and the state of the members.
 
 pub(crate) mod expiry;
+pub(crate) mod listings;
 pub(crate) mod lock_pages;
 pub(crate) mod lock_request;
 pub(crate) mod observer;
+pub(crate) mod period_request;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod unreachable;

@@ -46,6 +46,20 @@ pub(crate) async fn connect_to_ask(common: &Common) -> Result<LockClient, Failur
     connect(common, QUERY_LEASE, common.connect_timeout).await
 }
 
+/// Opens a session, asks, and ends the session.
+pub(crate) async fn ask<T, E>(
+    common: &Common,
+    question: impl AsyncFnOnce(&LockClient) -> Result<T, E>,
+) -> Result<T, Failure>
+where
+    Failure: From<E>,
+{
+    let client = connect_to_ask(common).await?;
+    let answer = question(&client).await;
+    close(&client).await;
+    Ok(answer?)
+}
+
 /// Ends a session. Returns whether the cluster confirmed it.
 pub(crate) async fn close(client: &LockClient) -> bool {
     let closed = tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await;

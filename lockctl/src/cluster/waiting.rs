@@ -3,13 +3,15 @@
 use std::io::stderr;
 use std::time::{Duration, Instant};
 
-use lock_client::{Holder, LockClient, LockEntry, LockName, QueryError, SessionId, TRY_WAIT};
+use lock_client::{Holder, LockClient, LockEntry, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT};
 use rustix::termios::isatty;
 
+use crate::cluster::listings::first_permits;
 use crate::cluster::lock_pages::WAITERS_MAX;
+use crate::cluster::lock_request::LockRequest;
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::messages;
-use crate::output::text::{age, cut, one_line};
+use crate::output::text::{age, cut, one_line, process};
 use crate::output::{columns, say};
 
 /// Time until the first report of a wait, and between two reports at a terminal.
@@ -22,6 +24,7 @@ const QUEUE_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Waiting<'a> {
     names: &'a [LockName],
+    permit: Option<PermitSize>,
     at_terminal: bool,
     is_shown: bool,
     since: Instant,
@@ -36,8 +39,9 @@ struct Queued {
 }
 
 impl<'a> Waiting<'a> {
-    pub(crate) fn new(names: &'a [LockName]) -> Self {
-        Waiting { names, at_terminal: isatty(stderr()), is_shown: false, since: Instant::now() }
+    pub(crate) fn new(request: &LockRequest<'a>) -> Self {
+        let (names, permit, at_terminal) = (request.names, request.permit, isatty(stderr()));
+        Waiting { names, permit, at_terminal, is_shown: request.is_quiet && !at_terminal, since: Instant::now() }
     }
 
     /// Time since the request.
@@ -54,6 +58,10 @@ impl<'a> Waiting<'a> {
     pub(crate) async fn report_until(&mut self, client: &LockClient, limit: Option<Duration>) -> Failure {
         let mut was_queued = false;
         loop {
+            if limit.is_none() && self.is_shown && !self.at_terminal {
+                // Nothing more is written, so further checks would only put load on the cluster.
+                return std::future::pending().await;
+            }
             let left = limit.map_or(REPORT_INTERVAL, |limit| limit.saturating_sub(self.elapsed()));
             tokio::time::sleep(left.clamp(TRY_WAIT, REPORT_INTERVAL)).await;
             let queued = self.inspect(client).await;
@@ -67,7 +75,8 @@ impl<'a> Waiting<'a> {
                 }
                 (Ok(queued), _) => {
                     was_queued = queued.is_queued;
-                    self.show(queued.blocked_by.as_deref().unwrap_or("the lock is free"));
+                    let free = if self.permit.is_some() { "a permit is free" } else { "the lock is free" };
+                    self.show(queued.blocked_by.as_deref().unwrap_or(free));
                 }
                 // The request ends as well, and reports the reason.
                 (Err(QueryError::Closed), _) => {}
@@ -100,17 +109,25 @@ impl<'a> Waiting<'a> {
     }
 
     fn subject(&self, one: &str, several: &str) -> String {
-        match self.names {
-            [name] => format!("{name} {one}"),
-            names => format!("{} {several}", list(names)),
-        }
+        format!("{} {}", self.wanted(), if self.names.len() == 1 { one } else { several })
+    }
+
+    fn wanted(&self) -> String {
+        format!("{}{}", if self.permit.is_some() { "a permit of " } else { "" }, list(self.names))
     }
 
     async fn inspect(&self, client: &LockClient) -> Result<Queued, QueryError> {
         let mut all = Queued::default();
         for name in self.names {
-            let queued = match client.inspect(name.as_str()).await {
-                Ok(entry) => queued(&entry, client.session()),
+            let own = client.session();
+            let answer = match self.permit {
+                Some(size) => {
+                    first_permits(client, name.as_str()).await.map(|page| queued_permit(name, size, &page, own))
+                }
+                None => client.inspect(name.as_str()).await.map(|entry| queued(&entry, own)),
+            };
+            let queued = match answer {
+                Ok(queued) => queued,
                 Err(QueryError::Denied(_)) => Queued {
                     is_queued: true,
                     blocked_by: Some("the access rules do not let this client see the holder".into()),
@@ -127,7 +144,7 @@ impl<'a> Waiting<'a> {
     }
 
     fn show(&mut self, state: &str) {
-        let line = format!("waiting for {} ({}): {state}", list(self.names), seconds(self.elapsed()));
+        let line = format!("waiting for {} ({}): {state}", self.wanted(), seconds(self.elapsed()));
         let line = one_line(&line);
         if self.at_terminal {
             let line = cut(&format!("lockctl: {line}"), columns(stderr()) - 1);
@@ -160,33 +177,52 @@ fn list(names: &[LockName]) -> String {
 fn queued(entry: &LockEntry, own: SessionId) -> Queued {
     let place = entry.waiters.iter().position(|waiter| waiter.session == own);
     let before = place.unwrap_or(entry.waiters.len());
-    let others: Vec<&Holder> = entry.holders.iter().filter(|holder| holder.session != own).collect();
-    let holders = match others.as_slice() {
-        [] => None,
-        [one] => Some(format!("held by {} for {}", holder(one), age(one.since_ms))),
-        [first, rest @ ..] => {
-            Some(format!("held by {} for {} and {} more", holder(first), age(first.since_ms), rest.len()))
-        }
-    };
-    let waiters = match before {
-        0 => None,
-        1 => Some("1 client waits before this one".to_owned()),
-        _ => Some(format!("{before} clients wait before this one")),
-    };
-    let parts: Vec<String> = holders.into_iter().chain(waiters).collect();
-    let blocked_by = (!parts.is_empty()).then(|| parts.join("; "));
-    Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by }
+    let others = entry.holders.iter().filter(|holder| holder.session != own);
+    let holders = held_by(others.map(|Holder { client, host, pid, since_ms, .. }| (client, host, *pid, *since_ms)));
+    Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by: blocked_by(holders, before) }
 }
 
-/// "indexer-7 (host db1, pid 42)".
-pub(crate) fn holder(holder: &Holder) -> String {
-    one_line(&format!("{} (host {}, pid {})", holder.client, holder.host, holder.pid))
+/// How the first page of permits describes the request of session `own` for the semaphore `name`.
+fn queued_permit(name: &LockName, size: PermitSize, page: &(Vec<PermitEntry>, bool), own: SessionId) -> Queued {
+    let (permits, has_more) = page;
+    let is_cut = *has_more && permits.last().is_some_and(|last| last.name == *name);
+    let (holders, waiters): (Vec<_>, Vec<_>) =
+        permits.iter().filter(|permit| permit.name == *name).partition(|permit| permit.slot.is_some());
+    if holders.iter().any(|holder| holder.session == own) {
+        return Queued::default();
+    }
+    let place = waiters.iter().position(|waiter| waiter.session == own);
+    let used: u64 = holders.iter().map(|holder| u64::from(holder.size.weight())).sum();
+    let held = held_by(holders.iter().map(|it| (&it.client, &it.host, it.pid, it.since_ms)));
+    let at_least = if is_cut && place.is_none() { "at least " } else { "" };
+    let held = held.map(|held| format!("{at_least}{used} of {} in use, {held}", size.limit()));
+    Queued { is_queued: place.is_some() || is_cut, blocked_by: blocked_by(held, place.unwrap_or(waiters.len())) }
+}
+
+/// Names the first of the holders, which come with client, host, process id and time in ms.
+fn held_by<'a>(mut holders: impl Iterator<Item = (&'a String, &'a String, u32, u64)>) -> Option<String> {
+    let (client, host, pid, since_ms) = holders.next()?;
+    let first = format!("held by {} for {}", process(client, host, pid), age(since_ms));
+    Some(match holders.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    })
+}
+
+fn blocked_by(holders: Option<String>, waiters_before: usize) -> Option<String> {
+    let waiters = match waiters_before {
+        0 => None,
+        1 => Some("1 client waits before this one".to_owned()),
+        _ => Some(format!("{waiters_before} clients wait before this one")),
+    };
+    let parts: Vec<String> = holders.into_iter().chain(waiters).collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::lock_pages::examples::{entry, holder, waiter};
+    use crate::cluster::lock_pages::examples::{entry, holder, permit, waiter};
 
     #[test]
     fn the_holder_and_the_clients_before_this_one_are_named_in_one_line() {
@@ -198,6 +234,21 @@ mod tests {
         let held = entry("a", &[first, holder(4)], &[5, 6, 7].map(waiter));
         let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held, own) else { panic!("in the queue") };
         assert!(who.ends_with("for 3.2 s and 1 more; 2 clients wait before this one"), "{who}");
+    }
+
+    #[test]
+    fn a_wait_for_a_permit_is_described_from_the_permits_of_its_own_semaphore() {
+        let first = permit("a", 3, Some(0));
+        let (name, size) = (first.name.clone(), first.size);
+        let of = |permits: &[PermitEntry], has_more, own| {
+            queued_permit(&name, size, &(permits.to_vec(), has_more), SessionId(own))
+        };
+        let permits = [first, permit("a", 4, None), permit("a", 7, None), permit("ab", 9, Some(0))];
+        let who = "2 of 3 in use, held by encoder (host gpu1, pid 42) for 1m 1s; 1 client waits before this one";
+        assert_eq!(of(&permits, true, 7), Queued { is_queued: true, blocked_by: Some(who.to_owned()) });
+        assert_eq!(of(&permits, true, 3), Queued::default(), "it was just granted");
+        assert!(!of(&permits, true, 9).is_queued);
+        assert!(of(&permits[..3], true, 9).is_queued, "the request can be on a later page");
     }
 
     #[test]

@@ -10,18 +10,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::{join_all, try_join_all};
-use lock_client::{AcquireError, Builder, Lock, LockClient, Mode, Role};
+use lock_client::{AcquireError, Builder, Lock, LockClient, Mode, PermitError, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use crate::cluster::observer;
-use crate::cluster::session::{close, connect_with};
+use crate::cluster::session::{ask, close, connect_with};
 use crate::commands::bench::latency::{Latencies, Latency};
 use crate::commands::bench::workloads::{Measured, Workload};
 use crate::options::arguments::{Bench, Common};
 use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Layout, Table};
+use crate::output::text::one_line;
 use crate::output::{layout, print, print_json, say};
 use crate::platform::program_name;
 
@@ -62,6 +63,8 @@ struct Workloads {
     each_name_once: Measured,
     names_move: Measured,
     names_stay: Measured,
+    /// Null if a member has a release without semaphores.
+    permits: Option<Measured>,
 }
 
 /// `lockctl bench`.
@@ -74,6 +77,7 @@ pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure>
         each_name_once: of(Workload::EachNameOnce).await?,
         names_move: of(Workload::NamesMove).await?,
         names_stay: of(Workload::NamesStay).await?,
+        permits: if has_semaphores(options, common).await? { Some(of(Workload::Permits).await?) } else { None },
     };
     // These measurements come last, because one of them kills the primary.
     let always_cache = |builder: Builder| builder.cache(CACHE.0, CACHE.1);
@@ -86,6 +90,21 @@ pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure>
         print(&format!("{}\n{}", figures.table().render(layout), figures.workloads_text(layout)))?;
     }
     Ok(exit::OK)
+}
+
+/// Whether all members know semaphores. If not, reports the reason.
+async fn has_semaphores(options: &Bench, common: &Common) -> Result<bool, Failure> {
+    ask(common, async |client| {
+        let name = Names::new(options, std::slice::from_ref(client)).stem;
+        match client.semaphore(name, 1)?.try_acquire().await {
+            Err(PermitError::Unsupported(reason)) => {
+                say(&format!("permits are not measured: {}", one_line(&reason)));
+                Ok(false)
+            }
+            acquired => acquired.map(|_| true),
+        }
+    })
+    .await
 }
 
 /// Opens the sessions, measures, and closes them, which releases all their locks.
@@ -335,9 +354,11 @@ impl Figures {
             ("LOAD-P99", Right),
             ("PER-SECOND", Right),
         ]);
-        let Workloads { each_name_once, names_move, names_stay } = &self.workloads;
+        let Workloads { each_name_once, names_move, names_stay, permits } = &self.workloads;
         let rows = [("each name once", each_name_once), ("names move", names_move), ("names stay", names_stay)];
-        for (name, Measured { per_s, under_load_us: load, one_at_a_time_us: alone }) in rows {
+        let permits = permits.as_ref().map(|permits| ("permits, limit 1000", permits));
+        for (name, Measured { per_s, under_load_us: load, one_at_a_time_us: alone }) in rows.into_iter().chain(permits)
+        {
             let figures = [alone.p50, alone.p99, load.p50, load.p99, *per_s].map(number);
             table.row([name.to_owned()].into_iter().chain(figures));
         }
@@ -374,6 +395,7 @@ mod tests {
                 each_name_once: measured(5.0),
                 names_move: measured(6.0),
                 names_stay: measured(7.0),
+                permits: None,
             },
         };
         assert_eq!(figures.table().render(Layout::default()).lines().count(), 6);

@@ -3,14 +3,17 @@
 //! The scripts for bash, zsh and fish leave the command of `run` to the shell's own completion. All
 //! else is completed here, from the definition of the command line and the names of the locks.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use clap_complete::Shell;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, complete as candidates};
+use lock_client::{Listed, Listing, LockClient, LockName, QueryError};
 
-use crate::cluster::session::{close, connect_to_ask};
+use crate::cluster::listings::{first_marks, first_permits};
+use crate::cluster::session::ask;
 use crate::options::arguments::{Arguments, Common};
 use crate::options::variables;
 use crate::output::failure::{Failure, exit};
@@ -19,15 +22,45 @@ use crate::process::on_main_thread;
 
 /// Longest wait for the names of locks: a person waits for the completion.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
-/// Commands that take lock names, each with the argument for the names.
-const NAMES: [(&str, &str); 6] = [
-    ("run", "names"),
-    ("acquire", "name"),
-    ("release", "name"),
-    ("inspect", "name"),
-    ("force-release", "name"),
-    ("locks", "prefix"),
+/// Commands that take names, each with the argument for the names and the kinds that it offers.
+const NAMES: [(&str, &str, &[Kind]); 11] = [
+    ("run", "names", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
+    ("acquire", "name", &[Kind::Lock, Kind::Semaphore]),
+    ("release", "name", &[Kind::Lock, Kind::Semaphore]),
+    ("inspect", "name", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
+    ("force-release", "name", &[Kind::Lock, Kind::Semaphore]),
+    ("locks", "prefix", &[Kind::Lock]),
+    ("semaphores", "prefix", &[Kind::Semaphore]),
+    ("marks", "prefix", &[Kind::Mark]),
+    ("delete-mark", "name", &[Kind::Mark]),
+    ("why", "name", &[Kind::WaitedFor]),
+    ("deadlocks", "prefix", &[Kind::WaitedFor]),
 ];
+
+/// What a name stands for.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Lock,
+    Semaphore,
+    Mark,
+    /// A lock or semaphore that has waiters.
+    WaitedFor,
+}
+
+impl Kind {
+    /// The names on the first page.
+    async fn names(self, client: &LockClient, prefix: &str) -> Result<Vec<LockName>, QueryError> {
+        Ok(match self {
+            Kind::Lock => client.locks_page(prefix, None, usize::MAX).await?.0.into_iter().map(|it| it.name).collect(),
+            Kind::Semaphore => first_permits(client, prefix).await?.0.into_iter().map(|it| it.name).collect(),
+            Kind::Mark => first_marks(client, prefix).await?.into_iter().map(|it| it.name).collect(),
+            Kind::WaitedFor => match client.list(Listing::Waits { prefix: prefix.to_owned(), after: None }).await? {
+                Listed::Waits { queues, .. } => queues.iter().map(|it| it.resource.name().clone()).collect(),
+                _ => Vec::new(),
+            },
+        })
+    }
+}
 
 /// Prints the script for one shell.
 pub(crate) fn script(shell: Shell) -> Result<u8, Failure> {
@@ -56,9 +89,9 @@ fn visible_command() -> Command {
 /// Prints a line for each completion of the last word: the completion, and its description after a
 /// tab.
 pub(crate) fn complete(words: &[OsString]) -> Result<u8, Failure> {
-    let mut command = NAMES.iter().fold(visible_command(), |command, (name, argument)| {
+    let mut command = NAMES.iter().fold(visible_command(), |command, (name, argument, kinds)| {
         let before = words.to_vec();
-        let completer = ArgValueCompleter::new(move |prefix: &OsStr| lock_names(&before, prefix));
+        let completer = ArgValueCompleter::new(move |prefix: &OsStr| names(&before, prefix, kinds));
         // `mut_arg` would move the argument behind the others.
         let add = |found: Arg| if found.get_id() == *argument { found.add(completer.clone()) } else { found };
         command.mut_subcommand(name, |command| command.mut_args(add))
@@ -75,18 +108,20 @@ pub(crate) fn complete(words: &[OsString]) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// The first locks whose names start with `prefix`. Empty if the cluster does not answer in time.
-fn lock_names(words: &[OsString], prefix: &OsStr) -> Vec<CompletionCandidate> {
+/// The first names that start with `prefix`. Empty if the cluster does not answer in time.
+fn names(words: &[OsString], prefix: &OsStr, kinds: &[Kind]) -> Vec<CompletionCandidate> {
     let Some(prefix) = prefix.to_str() else { return Vec::new() };
     let Some(common) = common(words) else { return Vec::new() };
-    let ask = async {
-        let client = connect_to_ask(&common).await?;
-        let page = client.locks_page(prefix, None, usize::MAX).await;
-        close(&client).await;
-        Ok::<_, Failure>(page?.0)
-    };
-    let entries = on_main_thread(async { tokio::time::timeout(NAMES_TIMEOUT, ask).await.unwrap_or(Ok(Vec::new())) });
-    entries.unwrap_or_default().iter().map(|entry| CompletionCandidate::new(entry.name.as_str())).collect()
+    let mut names = BTreeSet::new();
+    let asked = ask(&common, async |client| {
+        for kind in kinds {
+            names.extend(kind.names(client, prefix).await?);
+        }
+        Ok::<_, QueryError>(())
+    });
+    // The names that have arrived before an error are offered.
+    on_main_thread(async { tokio::time::timeout(NAMES_TIMEOUT, asked).await.unwrap_or(Ok(())) }).ok();
+    names.iter().map(|name| CompletionCandidate::new(name.as_str())).collect()
 }
 
 /// Returns the connection options of an incomplete command line.

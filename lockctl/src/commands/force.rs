@@ -1,11 +1,12 @@
-//! `lockctl force-release`: takes a lock away from its holder.
+//! `lockctl force-release`: takes a lock or a permit away from its holder.
 
 use std::time::Duration;
 
-use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName};
+use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockClient, LockName, QueryError};
 use serde::Serialize;
 
-use crate::cluster::session::{close, connect_to_ask};
+use crate::cluster::listings::if_supported;
+use crate::cluster::session::ask;
 use crate::options::arguments::{self, Common};
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::table::Layout;
@@ -24,13 +25,11 @@ struct Report<'a> {
 pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) -> Result<u8, Failure> {
     let arguments::ForceRelease { name, token, now, without_recovery } = options;
     let (token, now) = (FencingToken(*token), *now);
-    let client = connect_to_ask(common).await?;
-    let ended = match without_recovery {
+    let ended = ask(common, async |client| match without_recovery {
         true => client.force_kept(name.as_str(), token).await,
-        false => client.force_release(ForceRelease { name: name.clone(), token, now }).await,
-    };
-    close(&client).await;
-    let ended = ended?;
+        false => force(client, ForceRelease { name: name.clone(), token, now }).await,
+    });
+    let ended = ended.await?;
     let printed = match common.json {
         true => print_json(&Report { name, token, ended: &ended }),
         false => print(&text(name, &ended, layout(false))),
@@ -47,6 +46,16 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         say("the old holder may still use the lock until its lease ends: only fencing tokens protect the data");
     }
     printed.map(|()| exit::OK)
+}
+
+/// A token is the number of an op, and no op both grants a lock and asks for a permit. So at most
+/// one of the two has this token.
+async fn force(client: &LockClient, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
+    let ended = client.force_release(force.clone()).await?;
+    if !ended.is_empty() {
+        return Ok(ended);
+    }
+    Ok(if_supported(client.force_permit(force).await)?.unwrap_or_default())
 }
 
 /// A line for each session that lost the lock.

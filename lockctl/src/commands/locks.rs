@@ -3,20 +3,24 @@
 use std::collections::BTreeSet;
 
 use lock_client::{
-    ForcedGrant, LockClient, LockName, Mode, Query, QueryAnswer, RetainedLocks, SessionId, WatchedHolder, WatchedLock,
+    ForcedGrant, LockClient, LockName, Mark, Mode, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId,
+    WatchedHolder, WatchedLock,
 };
 use serde::Serialize;
 
+use crate::cluster::listings::{self, first_permits, if_supported};
 use crate::cluster::lock_pages::{LockPages, WAITERS_MAX};
-use crate::cluster::session::{close, connect_to_ask};
+use crate::cluster::session::{ask, close, connect_to_ask};
 use crate::commands::dead_sessions;
 use crate::commands::lock_json::LockJson;
+use crate::commands::marks::{self, MarkJson};
 use crate::commands::screen;
+use crate::commands::semaphores::{self, SemaphoreJson};
 use crate::options::arguments::{Common, Locks};
 use crate::options::usage::wildcard_hint;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Layout, Table};
-use crate::output::text::{age, lock_name, quoted};
+use crate::output::text::{age, client_on_host, lock_name, quoted};
 use crate::output::{json, layout, print, print_json, say};
 
 /// `lockctl locks`.
@@ -24,10 +28,8 @@ pub(crate) async fn list(options: &Locks, common: &Common) -> Result<u8, Failure
     if options.watch.watch {
         return watch(options, common).await;
     }
-    let client = connect_to_ask(common).await?;
-    let printed = print_all(options, &client, common.json).await;
-    close(&client).await;
-    printed.map(|()| exit::OK)
+    ask(common, async |client| print_all(options, client, common.json).await).await?;
+    Ok(exit::OK)
 }
 
 /// Prints each page as it comes, so a list of any length takes little memory.
@@ -63,7 +65,11 @@ async fn print_all(options: &Locks, client: &LockClient, is_json: bool) -> Resul
         return print(if is_first { "[]\n" } else { "]\n" });
     }
     let dead = dead_sessions::among(dead_sessions::all(client).await?, |session| holders.contains(&session));
-    print(&dead_sessions::text(&dead, layout))
+    print(&dead_sessions::text(&dead, layout))?;
+    if first_permits(client, &options.prefix).await.is_ok_and(|(permits, _)| !permits.is_empty()) {
+        say("semaphores are in use too: 'lockctl semaphores' lists them");
+    }
+    Ok(())
 }
 
 /// `lockctl locks --watch`: the first page, again and again.
@@ -156,39 +162,67 @@ fn waiters(entry: &WatchedLock) -> String {
     format!("{}{more}", entry.waiters.len())
 }
 
-/// "indexer-7 on db1", or only the client's name if it contains the host.
-fn client_on_host(client: &str, host: &str) -> String {
-    if client.contains(host) { client.to_owned() } else { format!("{client} on {host}") }
-}
-
 /// `lockctl inspect`.
 pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Failure> {
-    let client = connect_to_ask(common).await?;
-    let asked = ask(name, &client).await;
-    close(&client).await;
-    let (entry, forced, dead) = asked?;
-    if common.json {
-        print_json(&Inspected { entry: LockJson::from(&entry), forced: &forced, kept: &dead })?;
-    } else {
-        let layout = layout(false);
-        print(&(details(&entry, layout) + &blocked(&forced, layout) + &dead_sessions::text(&dead, layout)))?;
+    let found = ask(common, async |client| Named::read(name, client).await).await?;
+    match common.json {
+        true => print_json(&found.json())?,
+        false => print(&found.text(layout(false)))?,
     }
     Ok(exit::OK)
 }
 
-async fn ask(
-    name: &LockName,
-    client: &LockClient,
-) -> Result<(WatchedLock, Vec<ForcedGrant>, Vec<RetainedLocks>), Failure> {
-    // Names are sorted, so the name itself comes before all longer names that start with it.
-    let (page, _) = client.values_page(name.as_str(), None, 1).await?;
-    let entry = page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone()));
-    let QueryAnswer::Forced(forced) = client.query(Query::Forced { name: name.clone() }).await? else {
-        return Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind"));
-    };
-    let is_holder = |session: SessionId| entry.holders.iter().any(|held| held.holder.session == session);
-    let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
-    Ok((entry, forced, dead))
+/// All that the cluster has under one name.
+pub(super) struct Named {
+    lock: WatchedLock,
+    forced: Vec<ForcedGrant>,
+    dead: Vec<RetainedLocks>,
+    semaphore: Option<SemaphoreEntry>,
+    mark: Option<Mark>,
+}
+
+impl Named {
+    pub(super) async fn read(name: &LockName, client: &LockClient) -> Result<Self, Failure> {
+        // Names are sorted, so the name itself comes before all longer names that start with it.
+        let (page, _) = client.values_page(name.as_str(), None, 1).await?;
+        let lock = page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone()));
+        let QueryAnswer::Forced(forced) = client.query(Query::Forced { name: name.clone() }).await? else {
+            return Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind"));
+        };
+        let is_holder = |session: SessionId| lock.holders.iter().any(|held| held.holder.session == session);
+        let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
+        let semaphore = if_supported(client.inspect_semaphore(name.as_str()).await)?;
+        let semaphore = semaphore.filter(|entry| !entry.holders.is_empty() || !entry.waiters.is_empty());
+        let mark = if_supported(listings::mark(client, name).await)?.flatten();
+        Ok(Named { lock, forced, dead, semaphore, mark })
+    }
+
+    fn has_lock(&self) -> bool {
+        !self.lock.holders.is_empty() || !self.lock.waiters.is_empty() || !self.forced.is_empty()
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        !self.has_lock() && self.semaphore.is_none() && self.mark.is_none()
+    }
+
+    pub(super) fn text(&self, layout: Layout) -> String {
+        let lock = (self.has_lock() || self.semaphore.is_none()).then(|| {
+            details(&self.lock, layout) + &blocked(&self.forced, layout) + &dead_sessions::text(&self.dead, layout)
+        });
+        let semaphore = self.semaphore.as_ref().map(|entry| semaphores::details(entry, layout));
+        let mark = self.mark.as_ref().map(|mark| layout.wrap(&marks::describe(mark)));
+        [lock, semaphore, mark].into_iter().flatten().collect::<Vec<_>>().join("\n")
+    }
+
+    fn json(&self) -> Inspected<'_> {
+        Inspected {
+            entry: LockJson::from(&self.lock),
+            forced: &self.forced,
+            kept: &self.dead,
+            semaphore: self.semaphore.as_ref().map(SemaphoreJson::from),
+            mark: self.mark.as_ref().map(MarkJson::from),
+        }
+    }
 }
 
 /// What `inspect --json` prints: the entry, and further keys only if they have content.
@@ -200,6 +234,10 @@ struct Inspected<'a> {
     forced: &'a [ForcedGrant],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     kept: &'a [RetainedLocks],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    semaphore: Option<SemaphoreJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mark: Option<MarkJson<'a>>,
 }
 
 /// A line for each former holder that lost the lock by force and has not confirmed it. The lock is
@@ -316,7 +354,14 @@ mod tests {
         let line = "blocked: session 3 lost it by force-release and has not confirmed; free in 1.5 s at the latest\n";
         assert_eq!((blocked(&forced, Layout::default()).as_str(), blocked(&[], Layout::default())), (line, "".into()));
         let json = |forced| {
-            serde_json::to_string(&Inspected { entry: (&entry("a")).into(), forced, kept: &[] }).expect("plain data")
+            serde_json::to_string(&Inspected {
+                entry: (&entry("a")).into(),
+                forced,
+                kept: &[],
+                semaphore: None,
+                mark: None,
+            })
+            .expect("plain data")
         };
         assert_eq!(json(&[]), serde_json::to_string(&LockJson::from(&entry("a"))).expect("plain data"));
         assert!(json(&forced).ends_with(r#","forced":[{"session":3,"withheld_ms":1500}]}"#));

@@ -1,20 +1,21 @@
-//! `lockctl sessions`: the sessions that hold or wait for locks.
+//! `lockctl sessions`: the sessions that hold or wait for locks or permits.
 //!
-//! The servers do not list sessions. So this command collects the sessions from the holders and
-//! waiters of all locks.
+//! Servers of earlier releases do not list sessions. For them, this command collects the sessions
+//! from the holders and waiters of all locks.
 
 use std::collections::BTreeMap;
 
-use lock_client::{LockClient, SessionId, WatchedLock};
+use lock_client::{LockClient, SessionEntry, SessionId, WatchedLock};
 use serde::Serialize;
 
+use crate::cluster::listings::if_supported;
 use crate::cluster::lock_pages::{LockPages, WAITERS_MAX};
-use crate::cluster::session::{close, connect_to_ask};
+use crate::cluster::session::ask;
 use crate::commands::dead_sessions;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Table};
-use crate::output::text::lock_name;
+use crate::output::text::{age, lock_name};
 use crate::output::{layout, print, print_json, say};
 
 /// A session and its number of locks.
@@ -26,8 +27,27 @@ struct Session {
     pid: u32,
     /// Locks that it holds, including cached ones.
     held: u64,
-    /// Locks that it waits for.
+    /// Locks and permits that it waits for.
     waiting: u64,
+    /// Missing if the server does not list sessions.
+    #[serde(flatten)]
+    listed: Option<Listed>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+struct Listed {
+    permits: u64,
+    lease_ms: u64,
+    /// Null if the session is dead.
+    lease_left_ms: Option<u64>,
+}
+
+impl From<SessionEntry> for Session {
+    fn from(entry: SessionEntry) -> Self {
+        let SessionEntry { session, client, host, pid, lease_ms, lease_left_ms, locks, permits, waits } = entry;
+        let listed = Some(Listed { permits, lease_ms, lease_left_ms });
+        Session { session, client, host, pid, held: locks, waiting: waits, listed }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -44,17 +64,35 @@ impl Sessions {
     }
 
     fn of(&mut self, session: SessionId, client: &str, host: &str, pid: u32) -> &mut Session {
-        let new = || Session { session, client: client.to_owned(), host: host.to_owned(), pid, held: 0, waiting: 0 };
+        let new = || Session {
+            session,
+            client: client.to_owned(),
+            host: host.to_owned(),
+            pid,
+            held: 0,
+            waiting: 0,
+            listed: None,
+        };
         self.0.entry(session).or_insert_with(new)
     }
 
     fn table(&self) -> Table {
         use Align::{Left, Right};
-        let columns =
-            [("SESSION", Right), ("CLIENT", Left), ("HOST", Left), ("PID", Right), ("HELD", Right), ("WAITING", Right)];
+        let columns = [
+            ("SESSION", Right),
+            ("CLIENT", Left),
+            ("HOST", Left),
+            ("PID", Right),
+            ("HELD", Right),
+            ("WAITING", Right),
+            ("PERMITS", Right),
+            ("LEASE-LEFT", Right),
+        ];
         let mut table = Table::new(&columns);
-        for Session { session, client, host, pid, held, waiting } in self.0.values() {
-            let numbers = [pid.to_string(), held.to_string(), waiting.to_string()];
+        for Session { session, client, host, pid, held, waiting, listed } in self.0.values() {
+            let permits = listed.map(|it| it.permits.to_string()).unwrap_or_default();
+            let lease = listed.map(|it| it.lease_left_ms.map_or("dead".to_owned(), age)).unwrap_or_default();
+            let numbers = [pid.to_string(), held.to_string(), waiting.to_string(), permits, lease];
             table.row([session.to_string(), client.clone(), host.clone()].into_iter().chain(numbers));
         }
         table
@@ -62,12 +100,11 @@ impl Sessions {
 }
 
 /// `lockctl sessions`.
-pub(crate) async fn list(common: &Common) -> Result<u8, Failure> {
-    let client = connect_to_ask(common).await?;
-    let gathered = gather(&client).await;
-    let dead = dead_sessions::all(&client).await;
-    close(&client).await;
-    let (sessions, dead) = (gathered?, dead?);
+pub(crate) async fn list(with_idle: bool, common: &Common) -> Result<u8, Failure> {
+    let read = async |client: &LockClient| {
+        Ok::<_, Failure>((read(client, with_idle).await?, dead_sessions::all(client).await?))
+    };
+    let (sessions, dead) = ask(common, read).await?;
     if common.json {
         print_json(&sessions.0.values().collect::<Vec<_>>())?;
     } else {
@@ -75,6 +112,17 @@ pub(crate) async fn list(common: &Common) -> Result<u8, Failure> {
         print(&(sessions.table().render(layout) + &dead_sessions::text(&dead, layout)))?;
     }
     Ok(exit::OK)
+}
+
+async fn read(client: &LockClient, with_idle: bool) -> Result<Sessions, Failure> {
+    let entries = match client.sessions().await {
+        answer if with_idle => Some(answer?),
+        answer => if_supported(answer)?,
+    };
+    let Some(entries) = entries else { return gather(client).await };
+    let is_shown =
+        |it: &SessionEntry| it.session != client.session() && (with_idle || it.locks + it.permits + it.waits > 0);
+    Ok(Sessions(entries.into_iter().filter(is_shown).map(|entry| (entry.session, entry.into())).collect()))
 }
 
 async fn gather(client: &LockClient) -> Result<Sessions, Failure> {
@@ -104,8 +152,8 @@ mod tests {
         sessions.count(&entry("c", &[holder(4)], &[]).into());
         let text = sessions.table().render(Layout::default());
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(lines[1], ["3", "indexer-7", "db1", "42", "2", "0"]);
-        assert_eq!(lines[2], ["4", "web", "db2", "9", "1", "2"]);
+        assert_eq!(lines[1], ["3", "indexer-7", "db1", "42", "2", "0", "-", "-"]);
+        assert_eq!(lines[2], ["4", "web", "db2", "9", "1", "2", "-", "-"]);
         let json = serde_json::to_string(&sessions.0[&SessionId(3)]).expect("plain data");
         assert_eq!(json, r#"{"session":3,"client":"indexer-7","host":"db1","pid":42,"held":2,"waiting":0}"#);
     }

@@ -1,13 +1,15 @@
-//! `lockctl watch`: prints each change of locks.
+//! `lockctl watch`: prints each change of locks and semaphores.
 
 use std::io::{IsTerminal, stdout};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_client::{QueryError, WatchEvent};
+use lock_client::{LockClient, LockName, QueryError, SemaphoreEvent, WatchEvent};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::cluster::listings::if_supported;
 use crate::cluster::session::{close, connect_to_ask};
 use crate::commands::watch_lines::{event_json, event_text};
+use crate::commands::watch_permits::{change_json, change_text, state_json, state_text};
 use crate::options::arguments::{Common, WatchLocks};
 use crate::options::usage::wildcard_hint;
 use crate::options::values::lock_name;
@@ -43,23 +45,10 @@ async fn reader_gone() {
 
 async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failure> {
     let mut client = connect_to_ask(common).await?;
-    let mut printer = Printer { options, is_json: common.json, is_silent: false };
+    let mut printer = Printer { options, is_json: common.json, is_silent: false, has_semaphores: false };
     let mut hint = wildcard_hint(&options.prefix);
     loop {
-        let mut watch =
-            if options.exact { client.watch_exact(&options.prefix)? } else { client.watch(&options.prefix) };
-        let ended = loop {
-            let event = match watch.next().await {
-                Ok(event) => event,
-                Err(error) => break error,
-            };
-            printer.print(&event)?;
-            if let WatchEvent::State(state) = &event {
-                // A watch of a new session does not know of the silence before it.
-                printer.print(&WatchEvent::Resumed)?;
-                hint.take().filter(|_| state.locks.is_empty()).iter().for_each(|hint| say(hint));
-            }
-        };
+        let ended = follow(&client, &mut printer, &mut hint).await?;
         if ended != QueryError::Closed {
             close(&client).await;
             return Err(ended.into());
@@ -75,11 +64,48 @@ async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failu
     }
 }
 
+/// Prints the events of one session. Returns the error that ended its watch.
+async fn follow(
+    client: &LockClient,
+    printer: &mut Printer<'_>,
+    hint: &mut Option<String>,
+) -> Result<QueryError, Failure> {
+    let WatchLocks { prefix, exact, .. } = printer.options;
+    let mut locks = if *exact { client.watch_exact(prefix)? } else { client.watch(prefix) };
+    let mut semaphores = client.watch_semaphores(prefix);
+    // The state of the locks is the first event.
+    let (mut has_state, mut is_supported) = (false, true);
+    loop {
+        tokio::select! {
+            event = locks.next() => {
+                let event = match event {
+                    Ok(event) => event,
+                    Err(error) => return Ok(error),
+                };
+                printer.print(&event)?;
+                if let WatchEvent::State(state) = &event {
+                    has_state = true;
+                    // A watch of a new session does not know of the silence before it.
+                    printer.print(&WatchEvent::Resumed)?;
+                    hint.take().filter(|_| state.locks.is_empty()).iter().for_each(|hint| say(hint));
+                }
+            }
+            event = semaphores.next(), if has_state && is_supported => match if_supported(event) {
+                Ok(Some(event)) => printer.print_semaphores(event)?,
+                Ok(None) => is_supported = false,
+                Err(error) => return Ok(error),
+            },
+        }
+    }
+}
+
 struct Printer<'a> {
     options: &'a WatchLocks,
     is_json: bool,
     /// Silence was printed, and not yet its end.
     is_silent: bool,
+    /// A semaphore was printed, so an empty state of the semaphores is news.
+    has_semaphores: bool,
 }
 
 impl Printer<'_> {
@@ -91,6 +117,35 @@ impl Printer<'_> {
                 return Ok(());
             }
         }
+        self.write(|time| event_json(event, time), || event_text(event))
+    }
+
+    /// Prints an event of semaphores. The watch of the locks reports silence for both.
+    fn print_semaphores(&mut self, event: SemaphoreEvent) -> Result<(), Failure> {
+        let is_watched = |name: &LockName| !self.options.exact || name.as_str() == self.options.prefix;
+        match event {
+            SemaphoreEvent::State { op, mut semaphores } => {
+                semaphores.retain(|entry| is_watched(&entry.name));
+                if semaphores.is_empty() && !self.has_semaphores {
+                    return Ok(());
+                }
+                self.write(|time| state_json(op, &semaphores, time), || state_text(op, &semaphores))?;
+            }
+            SemaphoreEvent::Change(event) if is_watched(&event.permit.name) => {
+                self.write(|time| change_json(&event, time), || change_text(&event))?;
+            }
+            _ => return Ok(()),
+        }
+        self.has_semaphores = true;
+        Ok(())
+    }
+
+    /// Prints one of the two forms of an event, with the time if that is wanted.
+    fn write(
+        &self,
+        json: impl FnOnce(Option<&str>) -> serde_json::Result<String>,
+        text: impl FnOnce() -> String,
+    ) -> Result<(), Failure> {
         let now = humantime::format_rfc3339_seconds(SystemTime::now().max(UNIX_EPOCH)).to_string();
         // Programs read pipes and files, so these get the time only on request.
         let time = match self.options.time {
@@ -98,11 +153,10 @@ impl Printer<'_> {
             false => now.split_once('T').map(|(_, time)| time).filter(|_| !self.is_json && stdout().is_terminal()),
         };
         if self.is_json {
-            let json =
-                event_json(event, time).map_err(|error| Failure::system(format!("cannot write JSON: {error}")))?;
+            let json = json(time).map_err(|error| Failure::system(format!("cannot write JSON: {error}")))?;
             return print(&(json + "\n"));
         }
         let before = time.map(|time| format!("{time} ")).unwrap_or_default();
-        print(&event_text(event).lines().map(|line| format!("{before}{line}\n")).collect::<String>())
+        print(&text().lines().map(|line| format!("{before}{line}\n")).collect::<String>())
     }
 }

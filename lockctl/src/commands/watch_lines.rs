@@ -41,7 +41,11 @@ pub(crate) fn event_json(event: &WatchEvent, time: Option<&str>) -> Result<Strin
     }
 }
 
-fn timed(event: &'static str, content: impl Serialize, time: Option<&str>) -> Result<String, serde_json::Error> {
+pub(super) fn timed(
+    event: &'static str,
+    content: impl Serialize,
+    time: Option<&str>,
+) -> Result<String, serde_json::Error> {
     serde_json::to_string(&EventJson { event, content, time })
 }
 
@@ -144,7 +148,7 @@ fn state_text(state: &WatchedState) -> String {
     text
 }
 
-fn line(op: u64, event: &str, name: &str, details: &str) -> String {
+pub(super) fn line(op: u64, event: &str, name: &str, details: &str) -> String {
     let mut line = String::new();
     let written = writeln!(line, "{op:>8}  {event:<10}  {}  {details}", lock_name(name));
     debug_assert!(written.is_ok(), "a String takes all");

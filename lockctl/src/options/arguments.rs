@@ -84,7 +84,7 @@ pub(crate) struct TlsOptions {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Run a command while holding locks
+    /// Run a command under locks, under a semaphore, or once per period
     #[command(after_help = help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
     Run(Run),
     /// Acquire a lock for the calling script and print its fencing token
@@ -93,7 +93,7 @@ pub(crate) enum Action {
     /// Release a lock that the same script acquired with 'acquire'
     #[command(after_help = help::RELEASE)]
     Release {
-        /// Name of the lock
+        /// Name of the lock or semaphore
         #[arg(value_parser = lock_name)]
         name: LockName,
         /// Process for which the lock was acquired [default: the calling script]
@@ -103,23 +103,61 @@ pub(crate) enum Action {
     /// List the locks that are held or waited for
     #[command(after_help = help::LOCKS)]
     Locks(Locks),
-    /// Show the holders and waiters of one lock
+    /// Show the holders and waiters of one lock or semaphore
     #[command(after_help = help::INSPECT)]
     Inspect {
-        /// Name of the lock
+        /// Name of the lock or semaphore
         #[arg(value_parser = lock_name)]
         name: LockName,
     },
-    /// Print each change of the locks that start with a text, until Ctrl-C
+    /// Show why clients wait: who holds a lock, and what that holder waits for
+    #[command(after_help = help::WHY)]
+    Why(Why),
+    /// List cycles of clients that wait for each other
+    #[command(after_help = help::DEADLOCKS)]
+    Deadlocks {
+        /// Look only at names that start with this text
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
+    /// List the semaphores that are held or waited for
+    #[command(after_help = help::SEMAPHORES)]
+    Semaphores {
+        /// List only names that start with this text
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
+    /// List the latest run of each job of 'run --once-per'
+    #[command(after_help = help::MARKS)]
+    Marks {
+        /// List only names that start with this text
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+        /// Also show process, session and fencing token of the run
+        #[arg(long)]
+        wide: bool,
+    },
+    /// Delete the mark of a job, so that it can run again in this period
+    #[command(after_help = help::DELETE_MARK)]
+    DeleteMark {
+        /// Name of the job
+        #[arg(value_parser = lock_name)]
+        name: LockName,
+    },
+    /// Print each change of locks and semaphores, until Ctrl-C
     #[command(after_help = help::WATCH)]
     Watch(WatchLocks),
-    /// List the sessions that hold or wait for locks
+    /// List the sessions that hold or wait for locks or permits
     #[command(after_help = help::SESSIONS)]
-    Sessions,
+    Sessions {
+        /// Also list sessions that neither hold nor wait
+        #[arg(long)]
+        all: bool,
+    },
     /// Serve an HTTP API for programs in any language, and a web page that shows the cluster
     #[command(after_help = serve::HELP)]
     Serve(Serve),
-    /// Take a lock away from a holder that does not release it
+    /// Take a lock or permit away from a holder that does not release it
     #[command(after_help = help::FORCE_RELEASE)]
     ForceRelease(ForceRelease),
     /// Show whether the cluster serves, and the state of each member
@@ -194,13 +232,24 @@ pub(crate) struct Locks {
     pub(crate) watch: WatchOptions,
 }
 
+/// `lockctl why`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Why {
+    /// Name of the lock or semaphore [default: list all clients that wait]
+    #[arg(value_parser = lock_name)]
+    pub(crate) name: Option<LockName>,
+    /// Look only at names that start with this text, if the access rules hide the others
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+}
+
 /// `lockctl watch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchLocks {
     /// Watch only names that start with this text
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Watch only the lock with exactly this name
+    /// Watch only exactly this name
     #[arg(long, requires = "prefix")]
     pub(crate) exact: bool,
     /// Add the date and the time in UTC to each event. A terminal always shows the time
@@ -232,7 +281,7 @@ pub(crate) struct WatchOptions {
 /// `lockctl force-release`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ForceRelease {
-    /// Name of the lock
+    /// Name of the lock or semaphore
     #[arg(value_parser = lock_name)]
     pub(crate) name: LockName,
     /// Fencing token of the holder, as 'inspect' shows it

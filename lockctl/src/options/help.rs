@@ -4,6 +4,9 @@ pub(crate) const LOCKCTL: &str = "\
 Examples:
   lockctl run backup -- ./backup.sh        run it while no other host does
   lockctl run --try backup -- ./backup.sh  skip it if another host runs it
+  lockctl run --limit 3 encode -- ./job    run at most three at once
+  lockctl run --once-per 1h sync -- ./job  run it on one host each hour
+  lockctl why backup                       show why a job waits for this lock
   lockctl locks orders/                    show which clients hold which locks
   lockctl status                           show whether the cluster serves
 
@@ -12,7 +15,7 @@ and tls-cluster. Options and variables take precedence over it.
 
 Exit status:
   0   success
-  1   the lock is not held as the command line says
+  1   the lock is not held as the command line says, or there is no such mark
   2   error in the command line, a variable or a configuration file
   69  the cluster or its majority does not answer
   71  an operation of this host failed
@@ -28,6 +31,9 @@ The command gets these variables:
   LOCK_NAME, LOCK_TOKEN    name and fencing token of the first lock
   LOCK_NAMES, LOCK_TOKENS  the same of all locks, one per line, if there are
                            several
+  LOCK_SLOT                with --limit: the lowest number from 0 that no other
+                           holder has, for example to choose a GPU or a port
+  LOCK_PERIOD              with --once-per: start of the period, in RFC 3339
 
 If the lease cannot be renewed, lockctl ends the command before another client
 can get the lock: first with SIGTERM, and after --grace with SIGKILL. Processes
@@ -45,6 +51,18 @@ Name all locks that the command needs. A run inside a run can wait for ever.
 
 With --value, others see the text while the lock is held, for example the
 address of a leader.
+
+With --limit, NAME is a semaphore, which is independent of the lock of that
+name. Clients get their permits in the order in which they asked. If their
+limits differ, each waits until it fits under its own.
+
+With --once-per, the first call of each period starts the command. The others
+say who ran it, and exit with 0. So does a call that finds a run still active,
+after --wait if that is given. A failed run counts, unless you pass
+--retry-failed. Each host finds the period by its own clock, so a start near a
+boundary can count for the neighbouring period. --offset moves the boundaries.
+Periods of 1d begin at midnight UTC, and those of 7d on Thursday.
+'lockctl marks' lists the latest runs.
 
 A lock name that starts with '-' needs a '--' before it:
   lockctl run -- -x -- ./job.sh
@@ -65,6 +83,10 @@ Examples:
   lockctl run --wait 30s --lease 1m deploy/web -- ./deploy.sh
   lockctl run --value \"$(hostname):8080\" leader -- ./serve
   lockctl run --shared data -- ./read.sh
+  lockctl run --limit 4 gpu -- sh -c './train --gpu $LOCK_SLOT'
+  lockctl run --limit 3 --weight 2 encode -- ./encode.sh
+  lockctl run --once-per 1d --offset 12h report -- ./report.sh
+  lockctl run --once-per 1h --retry-failed --wait 30m sync -- ./sync.sh
   lockctl run a b -- sh -c 'echo \"$LOCK_NAMES\"'";
 
 pub(crate) const ACQUIRE: &str = "\
@@ -82,6 +104,9 @@ for its caller.
 Use --pid if the lock must belong to another process, for example in the steps
 of a CI job. 'release' then needs the same --pid. SIGTERM to the background
 process also releases the lock. It ignores all other signals.
+
+With --limit, it acquires a permit of the semaphore NAME. --json shows the slot.
+A script can hold one lock or permit of each name.
 
 Exit status:
   0   the lock is held
@@ -108,14 +133,68 @@ Exit status:
 
 pub(crate) const LOCKS: &str = "\
 A client may keep a lock for its next use. Such a lock is listed, too. Names
-with blanks or quotes are shown as a shell takes them.
+with blanks or quotes are shown as a shell takes them. Semaphores have their own
+list: 'lockctl semaphores'.
 
 Examples:
   lockctl locks orders/
   lockctl locks --watch --interval 2s
   lockctl locks --json | jq -r '.[] | select(.waiters != []) | .name'";
 
+pub(crate) const WHY: &str = "\
+It shows the waiters and the holders of NAME. If a holder waits too, it follows
+that wait, up to the holders that wait for nothing. It ends nothing.
+
+Without NAME, it lists all clients that wait, the longest wait first. If no
+client waits for NAME, it lists the waits that have NAME as a part of their
+lock, client or host, or as their process id.
+
+Examples:
+  lockctl why
+  lockctl why deploy/web
+  lockctl why deploy/web --json | jq -r '.blockers[] | [.host, .pid] | @tsv'";
+
+pub(crate) const DEADLOCKS: &str = "\
+It lists a cycle only if two readings, 1 s apart, show the same waits. A cycle
+is a possible deadlock, not a certain one: a program with several tasks can
+release one lock while it waits for another. It ends nothing.
+
+The exit status is 0 with and without cycles.
+
+Examples:
+  lockctl deadlocks
+  lockctl deadlocks --json | jq -e 'length == 0'";
+
+pub(crate) const SEMAPHORES: &str = "\
+A semaphore exists while a client holds or waits for one of its permits. USED is
+the sum of the holders' weights. LIMIT is a range if the clients' limits differ.
+'lockctl inspect NAME' shows each permit.
+
+Examples:
+  lockctl semaphores
+  lockctl semaphores --json | jq '.[] | select(.waiters != []) | .name'";
+
+pub(crate) const MARKS: &str = "\
+A mark records who started a job and when. No run starts for a period that
+begins before DONE-UNTIL. With --retry-failed, only a successful run sets the
+mark. Times are in UTC. Old marks disappear by themselves.
+
+Examples:
+  lockctl marks
+  lockctl marks --json report | jq -r '.[].host'";
+
+pub(crate) const DELETE_MARK: &str = "\
+The next 'lockctl run --once-per' of this job starts its command, unless a run
+is still active.
+
+Exit status: 1 if the job has no mark.
+
+Examples:
+  lockctl delete-mark report";
+
 pub(crate) const INSPECT: &str = "\
+It also shows the semaphore and the mark of this name, if they exist.
+
 Examples:
   lockctl inspect deploy/web
   lockctl inspect -- -x                    a name that starts with '-'";
@@ -129,6 +208,9 @@ A client may keep a lock for its next use. The lock is then held without a
 change, until another client wants it. A lock with a value is never kept.
 
 Events: granted, downgraded, value, released, lost, waiting, left (the queue).
+Events of semaphores: semaphores (their state, if there are any),
+permit_granted, permit_released, permit_lost, permit_waiting, permit_left.
+They are in order among themselves, but not with those of locks.
 
 Examples:
   lockctl watch orders/
@@ -137,8 +219,8 @@ Examples:
 
 pub(crate) const SESSIONS: &str = "\
 A session is one client program or one call of lockctl. HELD includes locks that
-the client only keeps for its next use. Sessions that neither hold nor wait for
-a lock are not listed.
+the client only keeps for its next use. LEASE-LEFT is the time until the session
+expires, unless the client renews its lease.
 
 Examples:
   lockctl sessions
@@ -148,7 +230,8 @@ pub(crate) const FORCE_RELEASE: &str = "\
 The cluster tells the holder that it lost the lock. Other clients can get the
 lock when the holder has confirmed, or when its lease would have ended. With
 --now they can get it immediately, while the old holder may still use it. Then
-only fencing tokens protect your data.
+only fencing tokens protect your data. The same holds for a permit of a
+semaphore. The token says which lock or permit is meant.
 
 A dead session retains its locks for its lock delay, or until a client of its
 recovery group has recovered its work. --without-recovery frees such a lock.
@@ -196,7 +279,8 @@ Examples:
                                            the first member of a new cluster";
 
 pub(crate) const COMPLETIONS: &str = "\
-bash, zsh and fish also complete the names of locks, and the command of 'run'.
+bash, zsh and fish also complete the names of locks, semaphores and marks, and
+the command of 'run'.
 
 Examples:
   lockctl completions bash > /etc/bash_completion.d/lockctl
@@ -216,6 +300,7 @@ runs under load, with --tasks in each of --clients sessions, and one at a time:
   each name once  every acquire has a new name
   names move      all sessions choose among the same 2,000 names
   names stay      95 % of the acquires use 250 names of their own session
+  permits         one semaphore with a limit of 1,000, of which 500 stay held
 A latency includes the call that releases, which does not wait for the cluster.
 
 With the default options, the benchmark takes about 30 s.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use lock_client::input::find_character;
-use lock_client::{LockName, LockValue};
+use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
 
-use crate::options::values::{duration, lease, lock_name, lock_value, process};
+use crate::options::values::{duration, lease, lock_name, lock_value, period, process, units};
 
 /// Mode, wait and lease of `run` and `acquire`.
 #[derive(Clone, Debug, Args)]
@@ -29,6 +29,41 @@ pub(crate) struct LockOptions {
     /// Publish this text with the lock, at most 1024 bytes. 'lockctl watch' shows it
     #[arg(long, value_name = "TEXT", value_parser = lock_value)]
     pub(crate) value: Option<LockValue>,
+    /// Take one of N permits of the semaphore NAME, instead of a lock
+    #[arg(long, value_name = "N", value_parser = units, conflicts_with_all = ["shared", "value"])]
+    pub(crate) limit: Option<u32>,
+    /// With --limit: count as this many holders [default: 1]
+    #[arg(long, value_name = "N", value_parser = units, requires = "limit", conflicts_with_all = ["shared", "value"])]
+    pub(crate) weight: Option<u32>,
+}
+
+impl LockOptions {
+    /// The permit that the options ask for, or `None` for locks.
+    pub(crate) fn permit(&self) -> Result<Option<PermitSize>, String> {
+        let size = self.limit.map(|limit| PermitSize::new(limit, self.weight.unwrap_or(1)));
+        size.transpose().map_err(|error| error.to_string())
+    }
+}
+
+/// Options that do not go together with those of [`OnceOptions`].
+const NOT_ONCE: [&str; 5] = ["shared", "try_only", "value", "limit", "weight"];
+
+/// The options of `run` for scheduled jobs.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Options for scheduled jobs")]
+pub(crate) struct OnceOptions {
+    /// Start the command on only one host in each period of this length, such as 1h or 1d
+    #[arg(long, value_name = "TIME", value_parser = period, conflicts_with_all = NOT_ONCE)]
+    pub(crate) once_per: Option<Duration>,
+    /// Begin each period this much later. Periods count from 1970 in UTC [default: 0s]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    pub(crate) offset: Option<Duration>,
+    /// Count the period as done only if the command succeeds, so that another call can try again
+    #[arg(long, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    pub(crate) retry_failed: bool,
+    /// Do not say why a run is skipped
+    #[arg(long, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    pub(crate) quiet: bool,
 }
 
 /// `lockctl acquire`.
@@ -39,7 +74,7 @@ pub(crate) struct Acquire {
     /// Hold the lock until this process ends [default: the calling script]
     #[arg(long, value_name = "PID", value_parser = process)]
     pub(crate) pid: Option<Pid>,
-    /// Name of the lock
+    /// Name of the lock or semaphore
     #[arg(value_parser = lock_name)]
     pub(crate) name: LockName,
 }
@@ -52,12 +87,14 @@ pub(crate) struct Run {
     /// Time between SIGTERM and SIGKILL [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// Names of the locks
+    /// Names of the locks, or one name with --limit or --once-per
     #[arg(value_name = "NAME", value_parser = lock_name)]
     pub(crate) names: Vec<LockName>,
     /// The command and its arguments
     #[arg(required = true, last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) once: OnceOptions,
 }
 
 impl Run {

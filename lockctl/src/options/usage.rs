@@ -9,7 +9,7 @@ use crate::options::arguments::Arguments;
 use crate::output::text::{quoted, shell_argument};
 
 /// Commands whose positional argument is a lock name.
-const TAKE_A_NAME: [&str; 5] = ["acquire", "release", "inspect", "force-release", "locks"];
+const TAKE_A_NAME: [&str; 7] = ["acquire", "release", "inspect", "force-release", "locks", "why", "delete-mark"];
 /// Commands of other tools, with what to write instead. The parser would suggest similar spellings.
 const OTHER_NAMES: [(&str, &str); 6] = [
     ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire NAME' in a script"),
@@ -61,7 +61,8 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     };
     let cause = match unknown {
         Some(argument) if !argument.starts_with('-') => format!("unexpected argument '{argument}'"),
-        Some(argument) => match error.get(ContextKind::SuggestedArg) {
+        // Without the dashes, the option probably belongs to the command that is to run.
+        Some(argument) => match error.get(ContextKind::SuggestedArg).filter(|_| command != "run" || has_dashes) {
             Some(similar) => format!("unknown option '{argument}'; did you mean '{similar}'?"),
             None => format!("unknown option '{argument}'"),
         },
@@ -76,9 +77,14 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
 
 /// A hint for a prefix that selects no lock, if it looks like a pattern.
 pub(crate) fn wildcard_hint(prefix: &str) -> Option<String> {
+    wildcard_hint_for("lock", prefix)
+}
+
+/// The same hint for another kind of thing, such as "mark".
+pub(crate) fn wildcard_hint_for(kind: &str, prefix: &str) -> Option<String> {
     let (start, _) = prefix.split_once(['*', '?'])?;
     let remedy = if start.is_empty() { "leave it out".to_owned() } else { format!("write {}", shell_argument(start)) };
-    Some(format!("no lock starts with {}: the text is a prefix without wildcards; {remedy}", quoted(prefix)))
+    Some(format!("no {kind} starts with {}: the text is a prefix without wildcards; {remedy}", quoted(prefix)))
 }
 
 /// The parser's message without usage and help, on one line.

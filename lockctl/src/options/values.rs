@@ -3,13 +3,15 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
-use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue};
+use lock_client::{Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, PERIOD_MAX};
 use rustix::process::Pid;
 
 use crate::platform::processes;
 
 /// More frequent updates of `--watch` would put load on the cluster.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Shortest period of `--once-per`. Times are shown in seconds.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Longest duration. A longer one is reduced to it, because it could overflow the clock.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
@@ -79,6 +81,25 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     duration.map(|duration| duration.min(DURATION_MAX)).map_err(|error| format!("{error}; {EXAMPLES}"))
 }
 
+/// The length of a period. All periods are equally long, so months and years are refused.
+pub(crate) fn period(text: &str) -> Result<Duration, String> {
+    const EXAMPLES: &str = "write 15m, 1h, 1d or 7d";
+    let mut units = text.split(|character: char| !character.is_alphabetic());
+    if units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
+        return Err(format!("months and years differ in length; {EXAMPLES}"));
+    }
+    match humantime::parse_duration(text.trim()).map_err(|error| format!("{error}; {EXAMPLES}"))? {
+        length if (PERIOD_MIN..=PERIOD_MAX).contains(&length) => Ok(length),
+        _ => Err("a period has 1s to 366d".to_owned()),
+    }
+}
+
+/// A limit or a weight.
+pub(crate) fn units(text: &str) -> Result<u32, String> {
+    let units = text.trim().parse().ok().filter(|units| *units > 0);
+    units.ok_or_else(|| format!("write a whole number from 1 to {}", u32::MAX))
+}
+
 pub(crate) fn interval(text: &str) -> Result<Duration, String> {
     match duration(text)? {
         interval if interval < INTERVAL_MIN => {
@@ -100,6 +121,19 @@ pub(crate) fn lease(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_period_has_a_fixed_length() {
+        for (text, seconds) in [("1s", 1), ("1h 30m", 5400), ("1 day", 86_400), ("1week", 604_800)] {
+            assert_eq!(period(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for text in ["1M", "1month", "2 months", "1y", "1d 1year"] {
+            assert!(period(text).expect_err(text).contains("months and years differ"), "{text}");
+        }
+        for text in ["0s", "999ms", "367d", "daily", "60", ""] {
+            assert!(period(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn a_duration_has_a_unit_that_cannot_be_mistaken() {

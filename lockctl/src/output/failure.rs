@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::{AcquireError, CloseError, ConnectError, PublishError, QueryError};
+use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError};
 
 use crate::output::text::one_line;
 
@@ -12,7 +12,7 @@ use crate::output::text::one_line;
 pub mod exit {
     /// Success.
     pub const OK: u8 = 0;
-    /// No session holds the lock with that token, or this shell did not acquire it.
+    /// No session holds the lock with that token, this shell did not acquire it, or a job has no mark.
     pub const NOT_HELD: u8 = 1;
     /// Error in the command line, a variable or a configuration file.
     pub const USAGE: u8 = 2;
@@ -84,6 +84,7 @@ impl From<QueryError> for Failure {
         match error {
             QueryError::Name(error) => Failure::usage(error),
             QueryError::Denied(_) => Failure::new(exit::DENIED, error),
+            _ if error.is_unsupported() => Failure::new(exit::UNAVAILABLE, format!("{error}; upgrade the members")),
             QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {
                 Failure::new(exit::UNAVAILABLE, format!("{error}; 'lockctl status' shows what the cluster waits for"))
             }
@@ -110,6 +111,30 @@ impl From<PublishError> for Failure {
             PublishError::NotHeld => Failure::new(exit::LOST, error),
             PublishError::Limit(_) => Failure::new(exit::NOT_HAD, error),
             PublishError::Query(error) => error.into(),
+            _ => Failure::new(exit::UNAVAILABLE, error),
+        }
+    }
+}
+
+impl From<PermitError> for Failure {
+    fn from(error: PermitError) -> Self {
+        match error {
+            PermitError::Size(error) => Failure::usage(error),
+            PermitError::Acquire(error) => error.into(),
+            _ => Failure::new(exit::UNAVAILABLE, error),
+        }
+    }
+}
+
+impl From<OnceError> for Failure {
+    fn from(error: OnceError) -> Self {
+        match error {
+            OnceError::Acquire(error) => error.into(),
+            OnceError::NotHeld => Failure::new(exit::LOST, error),
+            OnceError::Limit(_) => Failure::new(exit::NOT_HAD, error),
+            // The reason is a clock or a release, which `lockctl status` does not show.
+            OnceError::Query(QueryError::Refused(reason)) => Failure::new(exit::UNAVAILABLE, reason),
+            OnceError::Query(error) => error.into(),
             _ => Failure::new(exit::UNAVAILABLE, error),
         }
     }

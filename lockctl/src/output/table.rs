@@ -32,6 +32,12 @@ impl Layout {
     pub(crate) fn wrap(self, text: &str) -> String {
         wrap(text, self.columns.unwrap_or(usize::MAX))
     }
+
+    /// Like [`Layout::wrap`], with `indent` blanks before each line.
+    pub(crate) fn wrap_indented(self, indent: usize, text: &str) -> String {
+        let columns = self.columns.map_or(usize::MAX, |columns| columns.saturating_sub(indent));
+        wrap(text, columns).lines().map(|line| format!("{:indent$}{line}\n", "")).collect()
+    }
 }
 
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();

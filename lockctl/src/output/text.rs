@@ -1,6 +1,7 @@
 //! Text from other clients and members, made safe and unambiguous for a terminal.
 
 use std::fmt::Write;
+use std::time::{Duration, UNIX_EPOCH};
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -114,6 +115,23 @@ pub(crate) fn wrap(text: &str, columns: usize) -> String {
     wrapped
 }
 
+/// "indexer-7 (host db1, pid 42)".
+pub(crate) fn process(client: &str, host: &str, pid: u32) -> String {
+    one_line(&format!("{client} (host {host}, pid {pid})"))
+}
+
+/// "indexer-7 on db1", or only the client's name if it contains the host.
+pub(crate) fn client_on_host(client: &str, host: &str) -> String {
+    if client.contains(host) { client.to_owned() } else { format!("{client} on {host}") }
+}
+
+/// "2026-03-01T14:00:00Z" for a time in ms since 1970.
+pub(crate) fn utc(milliseconds: u64) -> String {
+    /// The end of the year 9999. RFC 3339 has no later times.
+    const LAST_S: u64 = 253_402_300_799;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs((milliseconds / 1000).min(LAST_S))).to_string()
+}
+
 /// "340 ms", "12.4 s", "7m 5s", "3h 20m", "2d 4h".
 pub(crate) fn age(milliseconds: u64) -> String {
     let seconds = milliseconds / 1000;
@@ -134,6 +152,11 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_time_that_a_client_can_send_is_shown() {
+        assert_eq!([utc(86_400_999), utc(u64::MAX)], ["1970-01-02T00:00:00Z", "9999-12-31T23:59:59Z"]);
+    }
 
     #[test]
     fn a_line_cannot_drive_a_terminal_or_become_two() {

@@ -2,6 +2,7 @@
 
 mod command;
 pub(crate) mod launch;
+mod once;
 mod program;
 mod schedule;
 mod supervisor;
@@ -9,17 +10,20 @@ mod terminal;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use lock_client::{LOCK_SET_MAX, LockName, LockSetError};
+use lock_client::{Holder, LOCK_SET_MAX, LockName, LockSetError, Period};
 use serde::Serialize;
 
-use crate::cluster::lock_request::{HeldLocks, LockRequest, acquire};
+use crate::cluster::lock_request::{HeldLocks, LockRequest, WaitLimit, acquire};
+use crate::cluster::period_request::{PeriodRequest, Skip};
+use crate::commands::marks::MarkJson;
 use crate::options::arguments::Common;
 use crate::options::locking::Run;
-use crate::output::failure::Failure;
+use crate::output::failure::{Failure, exit};
 use crate::output::messages;
 use crate::output::say;
+use crate::output::text::utc;
 use crate::platform;
 use crate::process::descriptors;
 use crate::process::on_main_thread;
@@ -39,37 +43,81 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
         say(&warning);
     }
     Schedule::new(options.how.lease, options.grace).map_err(Failure::usage)?;
+    let mut request = LockRequest::new(&options.names, &options.how)?;
+    // A slow connection or a wait must not move the call into the next period.
+    let once = once::request(options, SystemTime::now())?;
+    if once.is_some() && request.limit == WaitLimit::None {
+        request.limit = WaitLimit::Try;
+    }
+    request.is_quiet = options.once.quiet;
     let [program, ..] = options.command.as_slice() else { return Err(Failure::usage("no command was given")) };
     program::check(program)?;
     descriptors::check()?;
     platform::check_visible()?;
-    on_main_thread(run_locked(options, common))
+    on_main_thread(run_locked(options, &request, once, common))
 }
 
-async fn run_locked(options: &Run, common: &Common) -> Result<u8, Failure> {
+async fn run_locked(
+    options: &Run,
+    request: &LockRequest<'_>,
+    once: Option<PeriodRequest>,
+    common: &Common,
+) -> Result<u8, Failure> {
     let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
-    let request = LockRequest::new(&options.names, &options.how);
-    let held = acquire(&request, common, async || signals.interruption().await).await?;
-    let tokens = held.tokens();
-    let waited = held.waited;
-    let begun = Instant::now();
-    let ended = run_command(options, &held, &mut signals).await;
-    let held_for = begun.elapsed();
+    let (asked, period) = (Instant::now(), once.map(|once| once.period));
+    let interrupted = async || signals.interruption().await;
+    let held = match once {
+        None => acquire(request, common, interrupted).await?,
+        Some(once) => match once.acquire(request, common, interrupted).await? {
+            Ok(held) => held,
+            Err(skip) => return Ok(report_skip(options, once.period, &skip, asked.elapsed(), common)),
+        },
+    };
+    let (tokens, slot, waited_ms) = (held.tokens(), held.slot(), ms(held.waited));
+    let (begun, started) = (Instant::now(), SystemTime::now());
+    let mut ended = run_command(options, &held, period, &mut signals).await;
+    if let (Some(once), Ok((exit::OK, _))) = (once, &ended)
+        && let Err(failure) = once.succeeded(&held, started).await
+    {
+        say(&failure.line);
+        ended = Ok((failure.exit, failure.exit == exit::LOST));
+    }
+    let held_ms = ms(begun.elapsed());
     held.release().await;
     let (exit, lost) = ended?;
     if common.json {
-        report(&Report { names: &options.names, tokens, exit, lost, waited_ms: ms(waited), held_ms: ms(held_for) });
+        let once = period.map(|period| OnceReport::new(period, None));
+        report(&Report { names: &options.names, tokens, exit, lost, waited_ms, held_ms, slot, once });
     }
     Ok(exit)
 }
 
-async fn run_command(options: &Run, held: &HeldLocks, signals: &mut Signals) -> Result<(u8, bool), Failure> {
+/// Reports that the command is not started. Returns the exit status.
+fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
+    let (names, exit) = (&options.names, exit::OK);
+    if common.json {
+        let (waited_ms, once) = (ms(waited), Some(OnceReport::new(period, Some(skip))));
+        report(&Report { names, tokens: Vec::new(), exit, lost: false, waited_ms, held_ms: 0, slot: None, once });
+    } else if !options.once.quiet {
+        names.iter().for_each(|name| say(&once::skipped(name, skip)));
+    }
+    exit
+}
+
+async fn run_command(
+    options: &Run,
+    held: &HeldLocks,
+    period: Option<Period>,
+    signals: &mut Signals,
+) -> Result<(u8, bool), Failure> {
     // The server may have granted another lease than the one that was asked for.
     let schedule = Schedule::new(held.client.lease(), options.grace).map_err(Failure::usage)?;
     if let Some(warning) = schedule.warning() {
         say(&warning);
     }
-    let environment = environment(&options.names, &held.tokens());
+    let mut environment = environment(&options.names, &held.tokens());
+    environment.extend(held.slot().map(|slot| ("LOCK_SLOT", slot.to_string())));
+    environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
     supervisor::supervise(&options.command, environment, schedule, held, signals).await
 }
 
@@ -87,6 +135,34 @@ struct Report<'a> {
     lost: bool,
     waited_ms: u64,
     held_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slot: Option<u32>,
+    #[serde(flatten)]
+    once: Option<OnceReport<'a>>,
+}
+
+/// The further keys of a report with `--once-per`.
+#[derive(Debug, Serialize)]
+struct OnceReport<'a> {
+    from_ms: u64,
+    until_ms: u64,
+    /// "done" or "active", or null if the command was started.
+    skipped: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mark: Option<MarkJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holder: Option<&'a Holder>,
+}
+
+impl<'a> OnceReport<'a> {
+    fn new(period: Period, skip: Option<&'a Skip>) -> Self {
+        let (skipped, mark, holder) = match skip {
+            None => (None, None, None),
+            Some(Skip::Done { mark, .. }) => (Some("done"), Some(mark.into()), None),
+            Some(Skip::Active(holder)) => (Some("active"), None, holder.as_ref()),
+        };
+        OnceReport { from_ms: period.from_ms(), until_ms: period.until_ms(), skipped, mark, holder }
+    }
 }
 
 fn report(report: &Report<'_>) {

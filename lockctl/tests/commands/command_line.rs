@@ -291,24 +291,6 @@ fn a_full_disk_is_a_failure_and_a_closed_pipe_is_not() {
 }
 
 #[test]
-fn sessions_are_listed_with_what_they_hold_and_wait_for() {
-    let cluster = Cluster::start(1);
-    let (client, first) = held_elsewhere(&cluster, "a");
-    let second = client.acquire("b", Mode::Exclusive).expect("it is free");
-    let (exit, stdout, stderr) = output(&endpoints(&cluster), &["sessions", "--json"]);
-    assert_eq!(exit, 0, "{stderr}");
-    let listed: Value = serde_json::from_str(&stdout).expect("JSON");
-    let session = client.as_async().session();
-    let expected = serde_json::json!([
-        { "session": session, "client": "someone", "host": "host", "pid": 1, "held": 2, "waiting": 0 }
-    ]);
-    assert_eq!(listed, expected);
-    let (_, stdout, _) = output(&endpoints(&cluster), &["sessions"]);
-    assert!(stdout.starts_with("SESSION  CLIENT") && stdout.lines().count() == 2, "{stdout}");
-    drop((first, second));
-}
-
-#[test]
 fn the_benchmark_kills_only_a_server() {
     let members = member::start(&[1]);
     let (exit, _, stderr) = output(&members.addresses[0], &["bench", "--kill-primary"]);

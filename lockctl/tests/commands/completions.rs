@@ -7,7 +7,7 @@ use crate::fake::Cluster;
 use crate::program::{NO_SERVER, endpoints, held_elsewhere, output};
 
 /// The completions of the last word.
-fn completions(endpoints: &str, words: &[&str]) -> Vec<String> {
+pub(crate) fn completions(endpoints: &str, words: &[&str]) -> Vec<String> {
     let (exit, stdout, stderr) = output(endpoints, &[&["__complete", "--", "lockctl"], words].concat());
     assert_eq!((exit, stderr.as_str()), (0, ""));
     stdout.lines().map(|line| line.split('\t').next().unwrap_or_default().to_owned()).collect()

@@ -49,6 +49,25 @@ impl Server {
         Server { endpoint: endpoints.join(","), cluster }
     }
 
+    /// Starts one member, and waits until it serves.
+    pub(crate) fn serving() -> (Server, blocking::LockClient) {
+        let server = Server::start();
+        let client = server.connect();
+        (server, client)
+    }
+
+    /// The JSON that a successful `lockctl` prints.
+    pub(crate) fn json(&self, arguments: &[&str]) -> serde_json::Value {
+        serde_json::from_str(&self.text(&[&["--json"], arguments].concat())).expect("JSON")
+    }
+
+    /// The standard output of a successful `lockctl`.
+    pub(crate) fn text(&self, arguments: &[&str]) -> String {
+        let (exit, stdout, stderr) = program::output(&self.endpoint, arguments);
+        assert_eq!(exit, 0, "{arguments:?}: {stderr}");
+        stdout
+    }
+
     pub(crate) fn kill(&mut self, member: usize) {
         self.cluster.kill(member + 1);
     }

@@ -106,7 +106,7 @@ fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
     for path in ["/cached_ns", "/uncached_us/p50", "/uncached_us/p99", "/uncached_per_s", "/hand_overs_per_s"] {
         assert!(figure(path) > 0.0, "{path}: {stdout}");
     }
-    for workload in ["each_name_once", "names_move", "names_stay"] {
+    for workload in ["each_name_once", "names_move", "names_stay", "permits"] {
         assert!(figure(&format!("/workloads/{workload}/per_s")) > 0.0, "{workload}: {stdout}");
         for latency in ["under_load_us", "one_at_a_time_us"] {
             let [p50, p99] = ["p50", "p99"].map(|key| figure(&format!("/workloads/{workload}/{latency}/{key}")));
@@ -115,4 +115,5 @@ fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
     }
     assert_eq!(figures["fail_over_gap_ms"], Value::Null);
     assert_eq!(client.locks("").expect("an answer"), []);
+    assert_eq!(client.semaphores("").expect("an answer"), []);
 }

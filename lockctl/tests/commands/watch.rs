@@ -11,14 +11,14 @@ use crate::http::caller::Process;
 use crate::program::{Lines, lockctl, output};
 use crate::server::Server;
 
-fn watch(server: &Server, arguments: &[&str]) -> (Process, Lines) {
+pub(crate) fn watch(server: &Server, arguments: &[&str]) -> (Process, Lines) {
     let mut command = lockctl(&server.endpoint, &[&["watch", "--connect-timeout", "20s"], arguments].concat());
     let mut process = Process(command.stdout(Stdio::piped()).spawn().expect("it starts"));
     let lines = Lines::of(process.0.stdout.take());
     (process, lines)
 }
 
-fn event(lines: &Lines) -> Value {
+pub(crate) fn event(lines: &Lines) -> Value {
     serde_json::from_str(&lines.next().expect("a line")).expect("JSON")
 }
 

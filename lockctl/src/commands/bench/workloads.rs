@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use lock_client::{LockClient, Mode};
+use lock_client::{LockClient, Mode, Permit, PermitError, Semaphore};
 use serde::Serialize;
 
 use crate::commands::bench::latency::{Latencies, Latency};
@@ -22,6 +22,11 @@ const OWN_NAMES: usize = 250;
 /// Share of the acquires of [`Workload::NamesStay`] that use one of the client's own names.
 const OWN_SHARE: f64 = 0.95;
 
+/// Limit of the semaphore.
+const PERMIT_LIMIT: u32 = 1000;
+/// Permits that stay held, so that a grant has to find its slot among many.
+const PERMITS_HELD: usize = 500;
+
 /// What the clients acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
@@ -31,6 +36,8 @@ pub(super) enum Workload {
     NamesMove,
     /// Usually a random one of the client's own names, otherwise as for `NamesMove`.
     NamesStay,
+    /// A permit of one semaphore.
+    Permits,
 }
 
 /// The figures of one workload. A latency is the time of an acquire and the call that releases.
@@ -47,6 +54,7 @@ pub(super) struct Measured {
 impl Workload {
     pub(super) async fn measure(self, options: &Bench, clients: &[LockClient]) -> Result<Measured, Failure> {
         let run = Run { workload: self, names: Names::new(options, clients), clients };
+        let _held = run.held_permits().await?;
         // In this time the clients learn which locks are worth caching.
         run.under_load(options.tasks, options.duration / 2)?;
         let (per_s, under_load_us) = run.under_load(options.tasks, options.duration)?;
@@ -61,6 +69,16 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    fn semaphore(&self, client: &LockClient) -> Result<Semaphore, PermitError> {
+        client.semaphore(&self.names.stem, PERMIT_LIMIT)
+    }
+
+    async fn held_permits(&self) -> Result<Vec<Permit>, PermitError> {
+        let count = if self.workload == Workload::Permits { PERMITS_HELD } else { 0 };
+        let acquire = async |client| self.semaphore(client)?.acquire().await;
+        try_join_all(self.clients.iter().cycle().take(count).map(|client| acquire(client))).await
+    }
+
     /// Returns the acquires per second and their latency.
     fn under_load(&self, tasks: u16, duration: Duration) -> Result<(f64, Latency), Failure> {
         let begun = Instant::now();
@@ -96,6 +114,11 @@ impl Run<'_> {
     async fn use_once(&self, client: &LockClient) -> Result<Duration, Failure> {
         let stem = &self.names.stem;
         let name = match self.workload {
+            Workload::Permits => {
+                let (semaphore, asked) = (self.semaphore(client)?, Instant::now());
+                drop(semaphore.acquire().await?);
+                return Ok(asked.elapsed());
+            }
             Workload::EachNameOnce => self.names.new_name(),
             Workload::NamesStay if rand::random_bool(OWN_SHARE) => {
                 format!("{stem}/of-{}/{}", client.session(), rand::random_range(0..OWN_NAMES))

@@ -1,0 +1,38 @@
+//! Questions about semaphores and marks that take one page.
+
+use lock_client::{Listed, Listing, LockClient, LockName, Mark, PermitEntry, QueryError};
+
+/// The first permits of the semaphores that start with `prefix`, and whether there are more.
+pub(crate) async fn first_permits(client: &LockClient, prefix: &str) -> Result<(Vec<PermitEntry>, bool), QueryError> {
+    match client.list(Listing::Permits { prefix: prefix.to_owned(), after: None, watch: false }).await? {
+        Listed::Permits { permits, more, .. } => Ok((permits, more)),
+        _ => Err(wrong_answer()),
+    }
+}
+
+/// The first marks that start with `prefix`.
+pub(crate) async fn first_marks(client: &LockClient, prefix: &str) -> Result<Vec<Mark>, QueryError> {
+    match client.list(Listing::Marks { prefix: prefix.to_owned(), after: None }).await? {
+        Listed::Marks { marks, .. } => Ok(marks),
+        _ => Err(wrong_answer()),
+    }
+}
+
+/// The mark of one job.
+pub(crate) async fn mark(client: &LockClient, name: &LockName) -> Result<Option<Mark>, QueryError> {
+    // A name comes before all longer names that start with it.
+    Ok(first_marks(client, name.as_str()).await?.into_iter().find(|mark| mark.name == *name))
+}
+
+/// Returns `None` for the refusal of a primary whose release has no semaphores and marks. Commands
+/// for locks must work with such a cluster.
+pub(crate) fn if_supported<T>(answer: Result<T, QueryError>) -> Result<Option<T>, QueryError> {
+    match answer {
+        Err(error) if error.is_unsupported() => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+fn wrong_answer() -> QueryError {
+    QueryError::Refused("the server sent an answer of the wrong kind".to_owned())
+}

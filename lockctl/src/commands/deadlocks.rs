@@ -1,0 +1,105 @@
+//! `lockctl deadlocks`: cycles of sessions that wait for each other.
+
+use lock_client::{Deadlock, WaitLink};
+use serde::Serialize;
+
+use crate::cluster::session::ask;
+use crate::commands::parties::{PartyJson, ResourceJson, wait, who};
+use crate::options::arguments::Common;
+use crate::output::failure::{Failure, exit};
+use crate::output::table::Layout;
+use crate::output::text::age;
+use crate::output::{layout, print, print_json};
+
+const ADVICE: &str = "A cycle is a deadlock only if none of its programs releases a lock while it waits. To end a \
+                      deadlock, stop one of its processes.";
+
+/// A cycle in JSON output. The keys are promised to programs.
+#[derive(Serialize)]
+struct DeadlockJson<'a> {
+    links: Vec<LinkJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct LinkJson<'a> {
+    #[serde(flatten)]
+    resource: ResourceJson<'a>,
+    waiter: PartyJson<'a>,
+    blocker: PartyJson<'a>,
+    /// False if the blocker is an earlier waiter.
+    blocker_holds: bool,
+}
+
+impl<'a> From<&'a WaitLink> for LinkJson<'a> {
+    fn from(link: &'a WaitLink) -> Self {
+        let &WaitLink { ref resource, ref waiter, ref blocker, blocker_holds } = link;
+        let blocker = if blocker_holds { PartyJson::holder(blocker) } else { PartyJson::waiter(blocker) };
+        LinkJson { resource: resource.into(), waiter: PartyJson::waiter(waiter), blocker, blocker_holds }
+    }
+}
+
+/// `lockctl deadlocks`.
+pub(crate) async fn list(prefix: &str, common: &Common) -> Result<u8, Failure> {
+    let cycles = ask(common, async |client| client.deadlocks(prefix).await).await?;
+    if common.json {
+        let json = cycles.iter().map(|cycle| DeadlockJson { links: cycle.links.iter().map(LinkJson::from).collect() });
+        print_json(&json.collect::<Vec<_>>())?;
+    } else {
+        print(&text(&cycles, layout(false)))?;
+    }
+    Ok(exit::OK)
+}
+
+fn text(cycles: &[Deadlock], layout: Layout) -> String {
+    if cycles.is_empty() {
+        return "no clients wait for each other in a cycle\n".to_owned();
+    }
+    let mut text = String::new();
+    for (cycle, number) in cycles.iter().zip(1..) {
+        text += &format!("possible deadlock {number} of {}:\n", cycles.len());
+        for link in &cycle.links {
+            let (blocker, since) = (who(&link.blocker), age(link.blocker.since_ms));
+            text += &layout.wrap_indented(2, &wait(&link.waiter, &link.resource));
+            text += &layout.wrap_indented(
+                6,
+                &match link.blocker_holds {
+                    true => format!("held by {blocker} for {since}"),
+                    false => format!("behind {blocker}, which has waited {since}"),
+                },
+            );
+        }
+        text.push('\n');
+    }
+    text + &layout.wrap(ADVICE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parties::examples::{lock, party};
+
+    #[test]
+    fn a_link_says_whether_the_blocker_holds_or_waits_before() {
+        let link = |name, waiter, blocker, blocker_holds| WaitLink {
+            resource: lock(name, &[], &[]).resource,
+            waiter: party(waiter),
+            blocker: party(blocker),
+            blocker_holds,
+        };
+        let cycle = Deadlock { links: vec![link("a", 1, 2, true), link("b c", 2, 1, false)] };
+        let json =
+            serde_json::to_value(cycle.links.iter().map(LinkJson::from).collect::<Vec<_>>()).expect("plain data");
+        assert!(json[0]["blocker"]["token"] == 12 && json[1]["blocker"].get("token").is_none(), "{json}");
+        let text = text(&[cycle], Layout::default());
+        assert_eq!(
+            text.lines().take(5).collect::<Vec<_>>(),
+            [
+                "possible deadlock 1 of 1:",
+                "  job-1 (host db1, pid 101, session 1) has waited 1.0 s for lock a",
+                "      held by job-2 (host db1, pid 102, session 2) for 2.0 s",
+                "  job-2 (host db1, pid 102, session 2) has waited 2.0 s for lock 'b c'",
+                "      behind job-1 (host db1, pid 101, session 1), which has waited 1.0 s",
+            ]
+        );
+    }
+}

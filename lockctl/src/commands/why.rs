@@ -1,0 +1,82 @@
+//! `lockctl why`: why clients wait.
+//!
+//! It reads only the locks and semaphores that have waiters, so other locks cost it nothing.
+
+mod chain;
+mod waiters;
+
+use lock_client::{LockClient, LockName, QueryError, WaitGraph};
+
+use crate::cluster::session::ask;
+use crate::commands::locks::Named;
+use crate::commands::why::chain::Chain;
+use crate::commands::why::waiters::Waiters;
+use crate::options::arguments::{Common, Why};
+use crate::output::failure::{Failure, exit};
+use crate::output::text::{lock_name, quoted};
+use crate::output::{layout, print, print_json, say};
+
+/// `lockctl why`.
+pub(crate) async fn why(options: &Why, common: &Common) -> Result<u8, Failure> {
+    let Why { name, prefix } = options;
+    if let Some(name) = name.as_ref().filter(|name| !name.as_str().starts_with(prefix)) {
+        return Err(Failure::usage(format!(
+            "{} does not start with --prefix {}",
+            quoted(name.as_str()),
+            quoted(prefix)
+        )));
+    }
+    ask(common, async |client| match name {
+        Some(name) => explain(client, name, prefix, common.json).await,
+        None => list(client, prefix, common.json).await,
+    })
+    .await?;
+    Ok(exit::OK)
+}
+
+async fn list(client: &LockClient, prefix: &str, is_json: bool) -> Result<(), Failure> {
+    let graph = client.wait_graph(prefix).await?;
+    let waiters = Waiters::all(&graph);
+    match (is_json, waiters.is_empty()) {
+        (true, _) => print_json(&waiters.json()),
+        (false, true) => print("no client waits\n"),
+        (false, false) => print(&waiters.text(layout(false))),
+    }
+}
+
+async fn explain(client: &LockClient, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
+    let (graph, layout) = (visible_graph(client, name, prefix).await?, layout(false));
+    let chain = Chain::new(&graph, name);
+    if is_json {
+        return print_json(&chain.json());
+    }
+    if !chain.is_empty() {
+        return print(&chain.text(layout));
+    }
+    let mut text = layout.wrap(&format!("no client waits for {}", lock_name(name.as_str())));
+    let named = Named::read(name, client).await?;
+    let similar = Waiters::all(&graph).matching(name.as_str());
+    if !named.is_unused() {
+        text += &named.text(layout);
+    }
+    if !similar.is_empty() {
+        text += &format!("\nwaits that match {}:\n{}", quoted(name.as_str()), similar.text(layout));
+    } else if !graph.queues().is_empty() {
+        text += "'lockctl why' lists all clients that wait\n";
+    }
+    print(&text)
+}
+
+/// The waits under `prefix`, or only those under `name` if the access rules hide the others.
+async fn visible_graph(client: &LockClient, name: &LockName, prefix: &str) -> Result<WaitGraph, QueryError> {
+    match client.wait_graph(prefix).await {
+        Err(QueryError::Denied(_)) if prefix.is_empty() => {
+            let graph = client.wait_graph(name.as_str()).await?;
+            say(
+                "the access rules hide other names, so the chain can be incomplete; --prefix names those that this client may list",
+            );
+            Ok(graph)
+        }
+        graph => graph,
+    }
+}

@@ -1,0 +1,203 @@
+//! The chain from the waiters of one name to the holders that wait for nothing.
+
+use lock_client::{ChainStep, LockName, Party, Resource, WaitGraph};
+use serde::Serialize;
+
+use crate::commands::parties::{PartyJson, ResourceJson, resource, share, wait, who};
+use crate::output::table::Layout;
+use crate::output::text::{age, count};
+
+/// Most holders, waiters or blockers in one list of the text. JSON has all.
+const PARTIES_MAX: usize = 10;
+/// Most steps in the text.
+const STEPS_MAX: usize = 30;
+
+/// The chains of the lock and of the semaphore that have one name.
+pub(super) struct Chain<'a> {
+    name: &'a LockName,
+    steps: Vec<ChainStep<'a>>,
+    /// The holders that wait for nothing, in the order of the steps.
+    blockers: Vec<(&'a Resource, &'a Party)>,
+}
+
+/// What `why NAME --json` prints. The keys are promised to programs.
+#[derive(Serialize)]
+pub(super) struct ChainJson<'a> {
+    name: &'a LockName,
+    steps: Vec<StepJson<'a>>,
+    blockers: Vec<BlockerJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct StepJson<'a> {
+    depth: usize,
+    #[serde(flatten)]
+    resource: ResourceJson<'a>,
+    /// All waiters at depth 0. Otherwise the one that blocks the parent step.
+    waiters: Vec<PartyJson<'a>>,
+    /// Empty if the step is repeated.
+    holders: Vec<PartyJson<'a>>,
+    repeated: bool,
+    cycle: bool,
+}
+
+#[derive(Serialize)]
+struct BlockerJson<'a> {
+    #[serde(flatten)]
+    resource: ResourceJson<'a>,
+    #[serde(flatten)]
+    holder: PartyJson<'a>,
+}
+
+impl<'a> Chain<'a> {
+    pub(super) fn new(graph: &'a WaitGraph, name: &'a LockName) -> Self {
+        let resources = [Resource::Lock(name.clone()), Resource::Semaphore(name.clone())];
+        let steps: Vec<_> = resources.iter().flat_map(|resource| graph.chain(resource)).collect();
+        let mut blockers = Vec::new();
+        for step in &steps {
+            let is_end = |holder: &&Party| graph.waits_of(holder.session).next().is_none();
+            blockers.extend(holders(step).iter().filter(is_end).map(|holder| (&step.queue.resource, holder)));
+        }
+        Chain { name, steps, blockers }
+    }
+
+    /// Whether no client waits for the name.
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    pub(super) fn json(&self) -> ChainJson<'a> {
+        let step = |step: &ChainStep<'a>| StepJson {
+            depth: step.depth,
+            resource: (&step.queue.resource).into(),
+            waiters: step
+                .waiter
+                .map_or(&step.queue.waiters[..], std::slice::from_ref)
+                .iter()
+                .map(PartyJson::waiter)
+                .collect(),
+            holders: holders(step).iter().map(PartyJson::holder).collect(),
+            repeated: step.is_repeated,
+            cycle: step.is_cycle,
+        };
+        let blocker = |&(resource, holder): &(&'a Resource, _)| BlockerJson {
+            resource: resource.into(),
+            holder: PartyJson::holder(holder),
+        };
+        let (steps, blockers) = (self.steps.iter().map(step).collect(), self.blockers.iter().map(blocker).collect());
+        ChainJson { name: self.name, steps, blockers }
+    }
+
+    /// A paragraph for each step, and one for the result.
+    pub(super) fn text(&self, layout: Layout) -> String {
+        let mut paragraphs: Vec<_> = self.steps.iter().take(STEPS_MAX).map(|step| step_text(step, layout)).collect();
+        if self.steps.len() > STEPS_MAX {
+            paragraphs
+                .push(format!("and {}; --json shows all\n", count((self.steps.len() - STEPS_MAX) as u64, "more step")));
+        }
+        if !self.blockers.is_empty() {
+            let line = |(held, holder): &(&Resource, &Party)| format!("{} holds {}", who(holder), resource(held));
+            let title = "at the end of the chain, waiting for nothing:\n".to_owned();
+            paragraphs.push(title + &lines(&self.blockers, "holder", line, layout));
+        }
+        if self.steps.iter().any(|step| step.is_cycle) {
+            paragraphs.push(layout.wrap("the chain has a cycle; 'lockctl deadlocks' checks for a possible deadlock"));
+        }
+        paragraphs.join("\n")
+    }
+}
+
+/// The holders of a step, unless an earlier step has shown them.
+fn holders<'a>(step: &ChainStep<'a>) -> &'a [Party] {
+    if step.is_repeated { &[] } else { &step.queue.holders }
+}
+
+fn step_text(step: &ChainStep<'_>, layout: Layout) -> String {
+    let queue = step.queue;
+    let head = match step.waiter {
+        Some(waiter) if step.is_repeated => {
+            return layout.wrap(&format!("{}, see above", wait(waiter, &queue.resource)));
+        }
+        Some(waiter) => layout.wrap(&wait(waiter, &queue.resource)),
+        None => {
+            let title = format!("{} has {}", resource(&queue.resource), count(queue.waiters.len() as u64, "waiter"));
+            layout.wrap(&title) + &lines(&queue.waiters, "waiter", waiter_line, layout)
+        }
+    };
+    if queue.holders.is_empty() {
+        return head + &layout.wrap_indented(2, "no holder: its first waiter also needs other locks");
+    }
+    head + &lines(&queue.holders, "holder", holder_line, layout)
+}
+
+fn waiter_line(waiter: &Party) -> String {
+    format!("waits {:>7}  {}, {}", age(waiter.since_ms), who(waiter), share(waiter))
+}
+
+fn holder_line(holder: &Party) -> String {
+    let state = match (holder.blocked_ms, holder.lease_left_ms) {
+        (Some(ms), _) => format!("; lost by force-release, free in {} at the latest", age(ms)),
+        (None, None) => "; the session is dead and retains it, see 'lockctl sessions'".to_owned(),
+        (None, Some(_)) => String::new(),
+    };
+    format!("holds {:>7}  {}, {}, token {}{state}", age(holder.since_ms), who(holder), share(holder), holder.number)
+}
+
+/// An indented line for each of the first items, and the number of the others.
+fn lines<T>(items: &[T], noun: &str, line: impl Fn(&T) -> String, layout: Layout) -> String {
+    let more = items.len().checked_sub(PARTIES_MAX).filter(|more| *more > 0);
+    let more = more.map(|more| format!("and {}", count(more as u64, &format!("more {noun}"))));
+    items.iter().take(PARTIES_MAX).map(line).chain(more).map(|line| layout.wrap_indented(2, &line)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::WaitQueue;
+
+    use super::*;
+    use crate::commands::parties::examples::lock;
+
+    fn text(queues: Vec<WaitQueue>) -> String {
+        Chain::new(&WaitGraph::new(queues), &LockName::new("a").expect("a name")).text(Layout::default())
+    }
+
+    #[test]
+    fn the_chain_leads_from_the_waiter_to_the_holder_that_waits_for_nothing() {
+        let expected = "\
+lock a has 1 waiter
+  waits   1.0 s  job-1 (host db1, pid 101, session 1), exclusive
+  holds   2.0 s  job-2 (host db1, pid 102, session 2), exclusive, token 12
+
+job-2 (host db1, pid 102, session 2) has waited 2.0 s for lock b
+  holds   3.0 s  job-3 (host db1, pid 103, session 3), exclusive, token 13
+
+at the end of the chain, waiting for nothing:
+  job-3 (host db1, pid 103, session 3) holds lock b
+";
+        assert_eq!(text(vec![lock("a", &[2], &[1]), lock("b", &[3], &[2]), lock("c", &[7], &[8])]), expected);
+    }
+
+    #[test]
+    fn a_cycle_is_followed_once_and_has_no_end() {
+        let text = text(vec![lock("a", &[2], &[1]), lock("b", &[1], &[2])]);
+        assert!(text.contains("for lock a, see above\n") && text.contains("possible deadlock"), "{text}");
+        assert!(!text.contains("end of the chain"), "{text}");
+    }
+
+    #[test]
+    fn a_dead_or_forced_holder_is_explained() {
+        let mut queue = lock("a", &[2, 3], &[1]);
+        (queue.holders[0].lease_left_ms, queue.holders[1].blocked_ms) = (None, Some(1500));
+        let text = text(vec![queue]);
+        assert!(text.contains("token 12; the session is dead") && text.contains("token 13; lost by force"), "{text}");
+    }
+
+    #[test]
+    fn a_long_chain_is_shortened_and_still_names_its_end() {
+        let mut queues = vec![lock("a", &[100], &(1..=25).collect::<Vec<_>>())];
+        queues.extend((100..200).map(|session| lock(&format!("b{session}"), &[session + 1], &[session])));
+        let text = text(queues);
+        assert!(text.contains("  and 15 more waiters\n") && text.contains("and 71 more steps"), "{text}");
+        assert!(text.ends_with("  job-200 (host db1, pid 300, session 200) holds lock b199\n"), "{text}");
+    }
+}

@@ -1,0 +1,85 @@
+//! The list of all clients that wait.
+
+use std::cmp::Reverse;
+
+use lock_client::{Party, WaitGraph, WaitQueue};
+use serde::Serialize;
+
+use crate::commands::parties::{PartyJson, ResourceJson};
+use crate::output::table::{Align, Layout, Table};
+use crate::output::text::{age, client_on_host, lock_name};
+
+/// Waiters with their queues, the longest wait first.
+pub(super) struct Waiters<'a>(Vec<(&'a WaitQueue, &'a Party)>);
+
+/// A waiter in JSON output. The keys are promised to programs.
+#[derive(Serialize)]
+pub(super) struct WaiterJson<'a> {
+    #[serde(flatten)]
+    resource: ResourceJson<'a>,
+    #[serde(flatten)]
+    waiter: PartyJson<'a>,
+}
+
+impl<'a> Waiters<'a> {
+    pub(super) fn all(graph: &'a WaitGraph) -> Self {
+        let of_queue = |queue: &'a WaitQueue| queue.waiters.iter().map(move |waiter| (queue, waiter));
+        let mut all: Vec<_> = graph.queues().iter().flat_map(of_queue).collect();
+        all.sort_by_key(|(_, waiter)| Reverse(waiter.since_ms));
+        Waiters(all)
+    }
+
+    /// Those with `text` in the name, the client or the host in any case, or as the process id.
+    pub(super) fn matching(mut self, text: &str) -> Self {
+        let text = text.to_lowercase();
+        self.0.retain(|(queue, waiter)| {
+            let fields = [queue.resource.name().as_str(), &waiter.client, &waiter.host];
+            fields.iter().any(|field| field.to_lowercase().contains(&text)) || waiter.pid.to_string() == text
+        });
+        self
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn json(&self) -> Vec<WaiterJson<'a>> {
+        let json = |&(queue, waiter): &(&'a WaitQueue, _)| WaiterJson {
+            resource: (&queue.resource).into(),
+            waiter: PartyJson::waiter(waiter),
+        };
+        self.0.iter().map(json).collect()
+    }
+
+    pub(super) fn text(&self, layout: Layout) -> String {
+        use Align::{Left, Right};
+        let mut table =
+            Table::new(&[("WAITED", Right), ("PID", Right), ("KIND", Left), ("NAME", Left), ("WAITER", Left)]);
+        for (queue, waiter) in &self.0 {
+            table.row([
+                age(waiter.since_ms),
+                waiter.pid.to_string(),
+                queue.resource.kind().to_owned(),
+                lock_name(queue.resource.name().as_str()),
+                client_on_host(&waiter.client, &waiter.host),
+            ]);
+        }
+        // The names are not cut, because the reader needs them for the next command.
+        table.render(Layout { columns: None, ..layout }) + "'lockctl why NAME' shows which process blocks a waiter\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parties::examples::lock;
+
+    #[test]
+    fn the_longest_wait_is_first_and_a_search_finds_names_clients_and_process_ids() {
+        let graph = WaitGraph::new(vec![lock("Orders/1", &[1], &[2, 3]), lock("users/1", &[1], &[5])]);
+        let found = |text| Waiters::all(&graph).matching(text).0.iter().map(|it| it.1.session.0).collect::<Vec<_>>();
+        assert_eq!(found("db1"), [5, 3, 2]);
+        assert_eq!(found("orders"), [3, 2]);
+        assert_eq!((found("JOB-2"), found("105"), found("10")), (vec![2], vec![5], vec![]));
+    }
+}

@@ -1,0 +1,76 @@
+//! `lockctl` with a server whose release has no semaphores, marks and list of sessions.
+
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+
+use lock_client::Mode;
+use lock_protocol::PERMIT_REVISION;
+use serde_json::json;
+
+use crate::program::output;
+use crate::server::Server;
+use crate::watch::{event, watch};
+
+/// Length of a welcome, whose last four bytes are the revision.
+const WELCOME_BYTES: usize = 41;
+
+/// Forwards connections to the server, and reports the last revision without semaphores to clients.
+fn pose_as_earlier_release(server: &mut Server) {
+    let real = Path::new(server.endpoint.trim_start_matches("unix:")).to_owned();
+    let relay = real.with_file_name("relay");
+    let listener = UnixListener::bind(&relay).expect("a new socket");
+    server.endpoint = format!("unix:{}", relay.display());
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let real = real.clone();
+            std::thread::spawn(move || forward(&client, &UnixStream::connect(real)?));
+        }
+    });
+}
+
+fn forward(mut client: &UnixStream, mut server: &UnixStream) -> io::Result<()> {
+    std::thread::scope(|scope| {
+        scope.spawn(move || copy(client, server));
+        let mut welcome = [0; WELCOME_BYTES];
+        server.read_exact(&mut welcome)?;
+        welcome[WELCOME_BYTES - 4..].copy_from_slice(&(PERMIT_REVISION - 1).to_le_bytes());
+        client.write_all(&welcome)?;
+        copy(server, client)
+    })
+}
+
+/// Passes on each part as soon as it arrives.
+fn copy(mut from: &UnixStream, mut to: &UnixStream) -> io::Result<()> {
+    let mut part = [0; 4096];
+    while let Ok(length @ 1..) = from.read(&mut part) {
+        to.write_all(&part[..length])?;
+    }
+    to.shutdown(Shutdown::Both)
+}
+
+#[test]
+fn commands_for_locks_work_and_the_others_say_that_the_release_is_too_old() {
+    let (mut server, client) = Server::serving();
+    pose_as_earlier_release(&mut server);
+    let (_watch, events) = watch(&server, &["--json"]);
+    assert_eq!(event(&events)["event"], "state");
+    let _held = ["a", "b"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    assert!(event(&events)["name"] == "a" && event(&events)["name"] == "b");
+
+    let holder = &server.json(&["inspect", "a"])["holders"][0];
+    let expected = json!([{
+        "session": client.session(), "client": holder["client"], "host": holder["host"], "pid": std::process::id(),
+        "held": 2, "waiting": 0
+    }]);
+    assert_eq!(server.json(&["sessions"]), expected);
+    assert!(server.text(&["sessions"]).starts_with("SESSION  CLIENT"));
+    assert_eq!(output(&server.endpoint, &["locks"]).2, "");
+    assert_eq!(output(&server.endpoint, &["force-release", "a", "--token", "0"]).0, 1);
+
+    for line in ["run --limit 2 s -- echo ran", "run --once-per 1h job -- echo ran", "why a", "marks", "semaphores"] {
+        let (exit, stdout, stderr) = output(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
+        assert!(exit == 69 && stdout.is_empty() && stderr.contains("release"), "{line}: {exit} {stderr}");
+    }
+}

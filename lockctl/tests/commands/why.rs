@@ -1,0 +1,87 @@
+//! `lockctl why` and `lockctl deadlocks`.
+
+use lock_client::{Mode, blocking};
+use serde_json::{Value, json};
+
+use crate::job::Job;
+use crate::program::{PATIENCE, until};
+use crate::server::Server;
+
+fn until_waiting(server: &Server, count: usize) {
+    until("all wait", || server.json(&["why"]).as_array().map(Vec::len) == Some(count));
+}
+
+fn named(server: &Server, name: &str) -> blocking::LockClient {
+    let builder = blocking::LockClient::builder([&server.endpoint]).name(name).lease(PATIENCE * 3);
+    blocking::LockClient::connect(builder.connect_timeout(PATIENCE)).expect("a session")
+}
+
+#[test]
+fn the_chain_leads_from_a_job_through_a_lock_and_a_semaphore_to_the_process_that_blocks_it() {
+    let server = Server::start();
+    let middle = named(&server, "\u{1b}[31mmigration");
+    assert_eq!(server.text(&["why"]), "no client waits\n");
+    let culprit = Job::spawn(&server, "--name backup --limit 1 disks");
+    let token = culprit.started().token;
+    let guard = middle.acquire("deploy/web", Mode::Exclusive).expect("it is free");
+    let text = server.text(&["why", "deploy/web"]);
+    assert!(text.starts_with("no client waits for deploy/web\n") && text.contains("migration"), "{text}");
+    let waiting = std::thread::spawn(move || {
+        drop(middle.semaphore("disks", 1).expect("a valid limit").acquire().expect("a permit"));
+        drop(guard);
+        middle.close().expect("the session ends");
+    });
+    let job = Job::spawn(&server, "--name nightly-build deploy/web");
+    until_waiting(&server, 2);
+
+    let chain = server.json(&["why", "deploy/web"]);
+    let step = |step: &Value| {
+        json!([step["depth"], step["kind"], step["name"], step["waiters"][0]["pid"], step["holders"][0]["pid"]])
+    };
+    let steps: Vec<Value> = chain["steps"].as_array().expect("a list").iter().map(step).collect();
+    let own = std::process::id();
+    assert_eq!(
+        steps,
+        [json!([0, "lock", "deploy/web", job.pid(), own]), json!([1, "semaphore", "disks", own, culprit.pid()])]
+    );
+    let [blocker] = &chain["blockers"].as_array().expect("a list")[..] else { panic!("one blocker: {chain}") };
+    assert!(blocker["pid"] == culprit.pid() && blocker["token"] == token && blocker["slot"] == 0, "{blocker}");
+    let text = server.text(&["why", "deploy/web"]);
+    let last = text.lines().last().unwrap_or_default();
+    assert!(last.starts_with("  backup (host ") && last.contains(&format!("pid {},", culprit.pid())), "{text}");
+    assert!(!text.contains('\u{1b}') && !server.text(&["why"]).contains('\u{1b}'), "{text:?}");
+    for search in ["nightly", "deploy", &job.pid().to_string()] {
+        let text = server.text(&["why", search]);
+        assert!(text.contains("  deploy/web  nightly-build") && !text.contains("disks"), "{text}");
+    }
+    assert_eq!(server.json(&["deadlocks"]), json!([]));
+
+    culprit.end(0);
+    job.started();
+    job.end(0);
+    waiting.join().expect("it ends");
+}
+
+#[test]
+fn two_clients_that_wait_for_each_other_are_listed_and_keep_waiting() {
+    let server = Server::start();
+    let clients = ["left", "right"].map(|name| named(&server, name));
+    let guards =
+        [(0, "a"), (1, "b")].map(|(client, name)| clients[client].acquire(name, Mode::Exclusive).expect("it is free"));
+    let waits = [(0, "b"), (1, "a")].map(|(client, name)| {
+        let client = clients[client].clone();
+        std::thread::spawn(move || client.acquire(name, Mode::Exclusive).is_ok())
+    });
+    until_waiting(&server, 2);
+    let cycles = server.json(&["deadlocks"]);
+    let [cycle] = &cycles.as_array().expect("a list")[..] else { panic!("one cycle: {cycles}") };
+    let link = |link: &Value| format!("{} {} {}", link["waiter"]["client"], link["name"], link["blocker"]["client"]);
+    let mut links: Vec<String> = cycle["links"].as_array().expect("a list").iter().map(link).collect();
+    links.sort();
+    assert_eq!(links, [r#""left" "b" "right""#, r#""right" "a" "left""#]);
+    assert!(server.text(&["why", "a"]).contains("possible deadlock"));
+    assert_eq!(server.text(&["deadlocks", "a"]), "no clients wait for each other in a cycle\n");
+    assert!(guards.iter().all(|guard| guard.is_valid()) && !waits.iter().any(|wait| wait.is_finished()));
+    drop(guards);
+    assert!(waits.into_iter().all(|wait| wait.join().expect("it ends")));
+}
