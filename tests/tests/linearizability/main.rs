@@ -5,6 +5,7 @@ mod cluster;
 mod lock_cluster;
 mod lock_truth;
 mod locks;
+mod permits;
 mod promises;
 mod random;
 mod random_locks;

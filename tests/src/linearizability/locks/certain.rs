@@ -14,7 +14,9 @@ use lock_protocol::Mode;
 
 use super::View;
 use super::operation::{Action, Answer, History, Operation};
+use super::permits::HeldPermit;
 use super::promises::Promise;
+use super::starts::Start;
 
 /// An error, with the operations that show it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +68,28 @@ pub enum CertainViolation {
         ended: u64,
         /// The grant.
         grant: String,
+    },
+    /// A semaphore granted a wrong permit.
+    #[error("semaphore {semaphore:?} granted {fault}:\n  {permit:?}\n  after {others:?}")]
+    Permit {
+        /// Name of the semaphore.
+        semaphore: String,
+        /// What is wrong.
+        fault: &'static str,
+        /// The permit.
+        permit: HeldPermit,
+        /// Permits that it conflicts with.
+        others: Vec<HeldPermit>,
+    },
+    /// A job started twice in one period.
+    #[error("job {job:?} started twice in one period:\n  {first:?}\n  {second:?}")]
+    StartedTwice {
+        /// Name of the job.
+        job: String,
+        /// One start.
+        first: Start,
+        /// The other start.
+        second: Start,
     },
 }
 

@@ -22,24 +22,32 @@
 //! with the following grants. [`check_certain`] finds certain errors without a search. Both take
 //! O(n log n). The search is exact.
 //!
+//! A history can also contain permits of semaphores (`permits.rs`) and starts of jobs that run once
+//! per period (`starts.rs`). [`check`] checks them first. They need no search.
+//!
 //! # Limits of this implementation
 //!
 //! - The end of a session is placed separately for each lock. Contradictions between two locks are
 //!   not found.
 //! - The order of waiters is not checked.
+//! - A permit that an operator takes by force without waiting is reported as an error.
 //! - A user's "busy" is always accepted, because caches, queues and outages can cause it.
 
 mod certain;
 mod operation;
+mod permits;
 mod promises;
 mod recorder;
 mod specification;
+mod starts;
 
 pub use certain::{CertainViolation, check_certain};
 pub use operation::{Action, Answer, FormatError, History, Operation};
+pub use permits::HeldPermit;
 pub use promises::{Promise, check_promises};
 pub use recorder::{Call, Guard, Recorder};
 pub use specification::View;
+pub use starts::Start;
 
 use super::search::{self, seek};
 use specification::Placed;
@@ -65,9 +73,11 @@ impl Violation {
 /// Checks whether the history is linearizable.
 ///
 /// # Errors
-/// A promise was broken, the history is not linearizable, or the search gave up. The search runs
-/// only if the other passes find no error. All check the locks in the order of their names.
+/// A permit or a start is wrong, a promise was broken, the history is not linearizable, or the search
+/// gave up. The search runs only if the other passes find no error. All check the locks in the order of their names.
 pub fn check(history: &History, view: View) -> Result<(), Violation> {
+    history.permits.iter().try_for_each(|(name, permits)| permits::check_permits(name, permits))?;
+    history.starts.iter().try_for_each(|(job, starts)| starts::check_starts(job, starts))?;
     check_promises(history)?;
     check_certain(history, view)?;
     check_order(history, view)

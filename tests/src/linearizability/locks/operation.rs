@@ -7,7 +7,9 @@ use std::io::{self, BufRead, Write};
 use lock_protocol::Mode;
 use serde::{Deserialize, Serialize};
 
+use super::permits::HeldPermit;
 use super::promises::Promise;
+use super::starts::Start;
 
 /// An operation on a lock, or on a session with all its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +108,20 @@ struct PromiseLine {
     promise: Promise,
 }
 
+/// A line of a file with a permit.
+#[derive(Debug, Serialize, Deserialize)]
+struct PermitLine {
+    semaphore: String,
+    permit: HeldPermit,
+}
+
+/// A line of a file with the start of a job.
+#[derive(Debug, Serialize, Deserialize)]
+struct StartLine {
+    job: String,
+    start: Start,
+}
+
 /// Why a file is not a history.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
@@ -122,13 +138,15 @@ pub enum FormatError {
     },
 }
 
-/// Operations and promises by lock, in no order.
+/// Operations and promises by lock, permits by semaphore, and starts by job, in no order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     locks: BTreeMap<String, Vec<Operation>>,
     /// Ends of sessions.
     ends: Vec<Operation>,
     promises: BTreeMap<String, Vec<Promise>>,
+    pub(super) permits: BTreeMap<String, Vec<HeldPermit>>,
+    pub(super) starts: BTreeMap<String, Vec<Start>>,
 }
 
 impl History {
@@ -159,6 +177,16 @@ impl History {
         self.promises.entry(lock.into()).or_default().push(promise);
     }
 
+    /// Adds a permit of a semaphore.
+    pub fn add_permit(&mut self, semaphore: impl Into<String>, permit: HeldPermit) {
+        self.permits.entry(semaphore.into()).or_default().push(permit);
+    }
+
+    /// Adds a start of a job that runs once per period.
+    pub fn add_start(&mut self, job: impl Into<String>, start: Start) {
+        self.starts.entry(job.into()).or_default().push(start);
+    }
+
     /// Promises of a lock's guards.
     pub fn promises(&self, lock: &str) -> &[Promise] {
         self.promises.get(lock).map_or(&[], Vec::as_slice)
@@ -184,12 +212,19 @@ impl History {
         for (lock, promises) in other.promises {
             self.promises.entry(lock).or_default().extend(promises);
         }
+        for (semaphore, permits) in other.permits {
+            self.permits.entry(semaphore).or_default().extend(permits);
+        }
+        for (job, starts) in other.starts {
+            self.starts.entry(job).or_default().extend(starts);
+        }
         self.ends.extend(other.ends);
     }
 
-    /// Number of operations. The end of a session counts as one.
+    /// Number of operations. The end of a session, a permit and a start each count as one.
     pub fn len(&self) -> usize {
-        self.locks.values().map(Vec::len).sum::<usize>() + self.ends.len()
+        let others = self.permits.values().map(Vec::len).chain(self.starts.values().map(Vec::len));
+        self.locks.values().map(Vec::len).chain(others).sum::<usize>() + self.ends.len()
     }
 
     /// Whether the history is empty.
@@ -206,21 +241,18 @@ impl History {
         })
     }
 
-    /// Writes one operation or promise per line.
+    /// Writes one operation, promise, permit or start per line.
     ///
     /// # Errors
     /// Writing failed.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         let on_locks = self.locks.iter().flat_map(|(name, all)| all.iter().map(move |one| (Some(name), one)));
         for (lock, operation) in on_locks.chain(self.ends.iter().map(|end| (None, end))) {
-            let line = Line { lock: lock.cloned(), operation: operation.clone() };
-            serde_json::to_writer(&mut *to, &line)?;
-            to.write_all(b"\n")?;
+            write_line(to, &Line { lock: lock.cloned(), operation: operation.clone() })?;
         }
-        for (lock, promise) in self.promises.iter().flat_map(|(lock, all)| all.iter().map(move |one| (lock, one))) {
-            serde_json::to_writer(&mut *to, &PromiseLine { lock: lock.clone(), promise: *promise })?;
-            to.write_all(b"\n")?;
-        }
+        each(&self.promises).try_for_each(|(lock, promise)| write_line(to, &PromiseLine { lock, promise }))?;
+        each(&self.permits).try_for_each(|(semaphore, permit)| write_line(to, &PermitLine { semaphore, permit }))?;
+        each(&self.starts).try_for_each(|(job, start)| write_line(to, &StartLine { job, start }))?;
         to.flush()
     }
 
@@ -238,6 +270,12 @@ impl History {
             if value.get("promise").is_some() {
                 let line: PromiseLine = serde_json::from_value(value).map_err(malformed)?;
                 history.add_promise(line.lock, line.promise);
+            } else if value.get("permit").is_some() {
+                let line: PermitLine = serde_json::from_value(value).map_err(malformed)?;
+                history.add_permit(line.semaphore, line.permit);
+            } else if value.get("start").is_some() {
+                let line: StartLine = serde_json::from_value(value).map_err(malformed)?;
+                history.add_start(line.job, line.start);
             } else {
                 let line: Line = serde_json::from_value(value).map_err(malformed)?;
                 history.try_add(line.lock, line.operation).map_err(wrong)?;
@@ -245,4 +283,14 @@ impl History {
         }
         Ok(history)
     }
+}
+
+/// Each item with its name.
+fn each<T: Copy>(by_name: &BTreeMap<String, Vec<T>>) -> impl Iterator<Item = (String, T)> {
+    by_name.iter().flat_map(|(name, all)| all.iter().map(move |one| (name.clone(), *one)))
+}
+
+fn write_line(to: &mut impl Write, line: &impl Serialize) -> io::Result<()> {
+    serde_json::to_writer(&mut *to, line)?;
+    to.write_all(b"\n")
 }
