@@ -7,8 +7,9 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use lock_client::LockClient;
 
+use crate::applications::{Names, under_load};
 use crate::cluster::Cluster;
-use crate::systems::Plumeria;
+use crate::systems::{Caching, Permits, Plumeria};
 use crate::workload::{hand_overs, latency, runtime, throughput};
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -16,6 +17,10 @@ enum Workload {
     Latency,
     Throughput,
     HandOvers,
+    EachNameOnce,
+    NamesMove,
+    NamesStay,
+    Permits,
 }
 
 /// What to run, and where.
@@ -37,10 +42,15 @@ impl Alone {
         let (runtime, time) = (runtime()?, Duration::from_secs(self.seconds));
         let cluster = runtime.block_on(Cluster::start(plumeria, &self.data.canonicalize()?, 3))?;
         let endpoints = cluster.endpoints();
+        let application = |names| under_load::<LockClient>(&endpoints, names, time);
         match self.workload {
-            Workload::Latency => println!("{:.0?}", runtime.block_on(latency::<LockClient>(&endpoints, time))?),
-            Workload::Throughput => println!("{:.0} /s", throughput::<LockClient>(&endpoints, time)?),
-            Workload::HandOvers => println!("{:.0} /s", hand_overs::<LockClient>(&endpoints, time)?),
+            Workload::Latency => println!("{:.0?}", runtime.block_on(latency::<Caching>(&endpoints, time))?),
+            Workload::Throughput => println!("{:.0} /s", throughput::<Caching>(&endpoints, time)?),
+            Workload::HandOvers => println!("{:.0} /s", hand_overs::<Caching>(&endpoints, time)?),
+            Workload::EachNameOnce => println!("{:.3?}", application(Names::Once)?),
+            Workload::NamesMove => println!("{:.3?}", application(Names::Move)?),
+            Workload::NamesStay => println!("{:.3?}", application(Names::Stay)?),
+            Workload::Permits => println!("{:.3?}", under_load::<Permits>(&endpoints, Names::Once, time)?),
         }
         Ok(())
     }

@@ -13,8 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use test_cluster::address::own_address;
 use crate::systems::{Client, System};
+use test_cluster::address::own_address;
 
 const CLIENT_PORT: u16 = 7100;
 const PEER_PORT: u16 = 7200;
@@ -71,6 +71,7 @@ impl Site {
 pub(crate) struct Cluster {
     site: Site,
     members: Vec<Child>,
+    end: Signal,
 }
 
 impl Cluster {
@@ -79,7 +80,8 @@ impl Cluster {
         let ports = [CLIENT_PORT, PEER_PORT, ELECTION_PORT];
         let ports: Vec<u16> = (1..=size).flat_map(|member| ports.map(|port| port + member)).collect();
         let dir = TempDir::with_prefix_in("comparison-", above).with_context(|| above.display().to_string())?;
-        let mut cluster = Cluster { site: Site { host: own_address(&ports)?, size, dir }, members: Vec::new() };
+        let mut cluster =
+            Cluster { site: Site { host: own_address(&ports)?, size, dir }, members: Vec::new(), end: S::END };
         for member in cluster.site.members() {
             let log = File::create(cluster.site.log(member))?;
             let mut command = system.command(&cluster.site, member)?;
@@ -167,9 +169,10 @@ impl Site {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in &mut self.members {
-            // It may have ended already.
-            drop(child.kill());
-            drop(child.wait());
+            if let Ok(None) = child.try_wait() {
+                kill_process(Pid::from_child(child), self.end).ok();
+                drop(child.wait());
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::cluster::Cluster;
 use crate::results::Results;
-use crate::systems::Plumeria;
+use crate::systems::{Caching, Plumeria};
 use crate::workload::{latency, runtime, throughput};
 
 /// Held locks of the first measurement.
@@ -46,7 +46,7 @@ pub(crate) async fn held_locks(
         tokio::time::sleep(idle).await;
         let share = (cpu_time() - cpu).as_secs_f64() / idle.as_secs_f64();
         results.add("idle_cpu_percent", name, share * 100.0)?;
-        results.add("latency_ms", name, latency::<LockClient>(&endpoints, time).await?.as_secs_f64() * 1e3)?;
+        results.add("latency_ms", name, latency::<Caching>(&endpoints, time).await?.as_secs_f64() * 1e3)?;
     }
     holder.abandon();
     Ok(())
@@ -61,7 +61,7 @@ fn cpu_time() -> Duration {
 /// Throughput of five members.
 pub(crate) async fn five_members(plumeria: &Plumeria, dir: &Path, time: Duration) -> Result<f64> {
     let cluster = Cluster::start(plumeria, dir, 5).await?;
-    throughput::<LockClient>(&cluster.endpoints(), time)
+    throughput::<Caching>(&cluster.endpoints(), time)
 }
 
 /// Throughput if the members and all clients share one core.
@@ -74,7 +74,7 @@ pub(crate) fn one_core(plumeria: &Plumeria, dir: &Path, time: Duration) -> Resul
         // Threads and processes that this thread starts inherit the setting.
         sched_setaffinity(None, &one)?;
         let cluster = runtime()?.block_on(Cluster::start(plumeria, dir, 3))?;
-        throughput::<LockClient>(&cluster.endpoints(), time)
+        throughput::<Caching>(&cluster.endpoints(), time)
     };
     std::thread::scope(|scope| scope.spawn(measure).join().map_err(|_| anyhow!("the thread panicked"))?)
 }
@@ -83,9 +83,9 @@ pub(crate) fn one_core(plumeria: &Plumeria, dir: &Path, time: Duration) -> Resul
 /// acquire. It limits the throughput on a machine with enough cores.
 pub(crate) async fn busiest_thread(plumeria: &Plumeria, dir: &Path, time: Duration) -> Result<(String, f64)> {
     let mut cluster = Cluster::start(plumeria, dir, 3).await?;
-    let primary = cluster.leader::<LockClient>().await?;
+    let primary = cluster.leader::<Caching>().await?;
     let before = cluster.thread_times(primary)?;
-    let acquires = throughput::<LockClient>(&cluster.endpoints(), time)? * time.as_secs_f64();
+    let acquires = throughput::<Caching>(&cluster.endpoints(), time)? * time.as_secs_f64();
     let used = cluster.thread_times(primary)?.into_iter().map(|(name, time)| {
         let earlier = before.get(&name).copied().unwrap_or_default();
         (time.saturating_sub(earlier), name)

@@ -1,9 +1,13 @@
-//! Measures Plumeria beside etcd, ZooKeeper and lower bounds.
+//! Measures Plumeria beside other lock services and lower bounds.
 //!
-//! Each round starts all systems in turn, with three new members on loopback, and runs the same
-//! workload on each (`workload.rs`). The lower bounds are measured in the same round
-//! (`round_trip.rs`, `cached.rs`). Then follows how Plumeria's figures change with its size
-//! (`growth.rs`). `tests/plot-comparison` makes the tables and the plot from the output.
+//! Each round starts all systems in turn, with new members on loopback, and has two parts.
+//! `tests/plot-comparison` makes the tables and the plot from the output.
+//!
+//! - **Applications** acquire and release, beside etcd, Valkey and PostgreSQL (`applications.rs`).
+//!   `adaptation.rs` measures how fast Plumeria's client learns which locks to cache.
+//! - **Steps** are single acquires, hand-overs and fail-overs, beside etcd and ZooKeeper
+//!   (`workload.rs`) and lower bounds (`round_trip.rs`, `cached.rs`). Then follows how Plumeria's
+//!   figures change with its size (`growth.rs`).
 //!
 //! # Limits of this implementation
 //!
@@ -16,37 +20,42 @@
     reason = "a benchmark runs real processes in real time; the bans are for the simulator"
 )]
 
+mod adaptation;
 mod alone;
+mod applications;
 mod cached;
 mod cluster;
 mod growth;
+mod peers;
 mod results;
 mod round_trip;
 mod systems;
 mod workload;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use clap::{Parser, Subcommand};
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, Subcommand, ValueEnum};
+use lock_client::LockClient;
 use rustix::process::Signal;
-use test_cluster::machine::Machine;
 use serde::Serialize;
+use test_cluster::machine::Machine;
 
 use crate::alone::Alone;
+use crate::applications::{Names, measure_all, measure_load};
 use crate::cached::cached;
 use crate::cluster::Cluster;
+use crate::peers::Peers;
 use crate::results::Results;
 use crate::round_trip::{Storing, round_trip, store};
-use crate::systems::{Etcd, Plumeria, System, ZooKeeper};
+use crate::systems::{Caching, Permits, Plumeria, Releasing, System};
 use crate::workload::{gap, hand_overs, latency, runtime, throughput};
 
-/// Measures Plumeria beside etcd, ZooKeeper and lower bounds. tests/bench builds and starts this.
+/// Measures Plumeria beside other lock services and lower bounds. tests/bench builds and starts this.
 #[derive(Debug, Parser)]
-#[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     part: Option<Part>,
@@ -56,7 +65,13 @@ struct Arguments {
     /// Measure for a fraction of the time, to see whether everything works.
     #[arg(long)]
     quick: bool,
-    /// Directory with etcd and ZooKeeper, as tests/fetch-peers fills it.
+    /// Measure only this part.
+    #[arg(long, value_enum)]
+    only: Option<Only>,
+    /// Lock server to measure. By default, lock-server beside this program.
+    #[arg(long, global = true)]
+    server: Option<PathBuf>,
+    /// Directory with the other lock services, as tests/fetch-peers fills it.
     #[arg(long, default_value = "target/peers")]
     peers: PathBuf,
     /// Directory for the members' data. It must be on a disk.
@@ -68,6 +83,16 @@ struct Arguments {
     /// File for the results.
     #[arg(long, default_value = "target/comparison.jsonl")]
     out: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Only {
+    /// Workloads that acquire and release.
+    Applications,
+    /// The same on Plumeria alone.
+    Plumeria,
+    /// Single acquires, hand-overs, fail-overs and growth.
+    Steps,
 }
 
 #[derive(Debug, Subcommand)]
@@ -89,59 +114,114 @@ struct Run {
     seconds: f64,
     /// Number of locks in the measurement with many.
     many_locks: u64,
+    /// Version of each other lock service that was found.
+    versions: BTreeMap<&'static str, String>,
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match &arguments.part {
         Some(Part::Storing(storing)) => store(storing),
-        Some(Part::Alone(alone)) => alone.run(&plumeria()?),
+        Some(Part::Alone(alone)) => alone.run(&arguments.plumeria()?),
         None => measure(&arguments),
+    }
+}
+
+impl Arguments {
+    fn plumeria(&self) -> Result<Plumeria> {
+        let server = self.server.clone().unwrap_or(std::env::current_exe()?.with_file_name("lock-server"));
+        ensure!(server.exists(), "{} is missing: build the package lock-server, or pass --server", server.display());
+        Ok(Plumeria { server })
     }
 }
 
 struct Plan {
     plumeria: Plumeria,
-    etcd: Option<Etcd>,
-    zookeeper: Option<ZooKeeper>,
+    peers: Peers,
     /// Directory on a disk.
     disk: PathBuf,
     /// Directory in memory.
     memory: Option<PathBuf>,
     time: Duration,
     many_locks: u64,
-    /// Whether the leader also hangs. ZooKeeper needs more than 10 s to notice that.
-    with_hangs: bool,
+    quick: bool,
 }
 
 fn measure(arguments: &Arguments) -> Result<()> {
-    let (millis, many_locks) = if arguments.quick { (100, 5000) } else { (2000, 1_000_000) };
+    let (millis, many_locks) = if arguments.quick { (100, 5000) } else { (1000, 1_000_000) };
     let memory = arguments.memory.is_dir().then(|| arguments.memory.clone());
     if memory.is_none() {
         println!("SKIPPED: measurements in memory (no {})", arguments.memory.display());
     }
     let plan = Plan {
-        plumeria: plumeria()?,
-        etcd: etcd(&arguments.peers),
-        zookeeper: zookeeper(&arguments.peers),
+        plumeria: arguments.plumeria()?,
+        peers: if arguments.only == Some(Only::Plumeria) { Peers::default() } else { Peers::find(&arguments.peers) },
         disk: arguments.data.canonicalize().with_context(|| arguments.data.display().to_string())?,
         memory,
         time: Duration::from_millis(millis),
         many_locks,
-        with_hangs: !arguments.quick,
+        quick: arguments.quick,
     };
-    let run = Run { machine: Machine::look(), rounds: arguments.rounds, seconds: plan.time.as_secs_f64(), many_locks };
+    let versions = plan.peers.versions.clone();
+    let run = Run {
+        machine: Machine::look(),
+        rounds: arguments.rounds,
+        seconds: plan.time.as_secs_f64(),
+        many_locks,
+        versions,
+    };
     let file = File::create(&arguments.out).with_context(|| arguments.out.display().to_string())?;
     let mut results = Results::new(file, &run)?;
     for round in 1..=arguments.rounds {
         results.round = round;
-        plan.round(&mut results)?;
+        if arguments.only != Some(Only::Steps) {
+            plan.applications(&mut results)?;
+        }
+        if arguments.only.is_none_or(|only| only == Only::Steps) {
+            plan.steps(&mut results)?;
+        }
     }
     Ok(())
 }
 
 impl Plan {
-    fn round(&self, results: &mut Results) -> Result<()> {
+    fn applications(&self, results: &mut Results) -> Result<()> {
+        let (runtime, time) = (runtime()?, self.time);
+        let start = || runtime.block_on(Cluster::start(&self.plumeria, &self.disk, 3));
+        // Figures that a goal compares follow each other closely.
+        for names in Names::ALL {
+            let cluster = start()?;
+            let endpoints = cluster.endpoints();
+            measure_all::<Releasing>(&endpoints, names, time, "plumeria-releasing", results)?;
+            measure_all::<LockClient>(&endpoints, names, time, "plumeria", results)?;
+            if names == Names::Once {
+                measure_load::<Permits>(&endpoints, names, time, "plumeria-permits", results)?;
+            }
+            measure_all::<Caching>(&endpoints, names, time, "plumeria-caching", results)?;
+        }
+        adaptation::measure(&start()?.endpoints(), time, results)?;
+        self.applications_of(self.peers.etcd.as_ref(), "etcd", &self.disk, 3, results)?;
+        self.applications_of(self.peers.valkey_replicated.as_ref(), "valkey-replicated", &self.disk, 3, results)?;
+        self.applications_of(self.peers.valkey_alone.as_ref(), "valkey-alone", &self.disk, 1, results)?;
+        // Advisory locks write nothing, and every user can reach this directory.
+        self.applications_of(self.peers.postgres.as_ref(), "postgres", &std::env::temp_dir(), 1, results)
+    }
+
+    fn applications_of<S: System>(
+        &self,
+        system: Option<&S>,
+        name: &str,
+        dir: &Path,
+        size: u16,
+        results: &mut Results,
+    ) -> Result<()> {
+        let Some(system) = system else { return Ok(()) };
+        let cluster = runtime()?.block_on(Cluster::start(system, dir, size)).context(name.to_owned())?;
+        let measure = |names| measure_all::<S::Client>(&cluster.endpoints(), names, self.time, name, results);
+        Names::ALL.into_iter().try_for_each(measure).context(name.to_owned())
+    }
+
+    fn steps(&self, results: &mut Results) -> Result<()> {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         results.add("latency_ms", "bound", ms(round_trip(Some(&self.disk), self.time)?))?;
         self.measure(&self.plumeria, "plumeria", &self.disk, results)?;
@@ -149,10 +229,10 @@ impl Plan {
             results.add("latency_ms", "bound-in-memory", ms(round_trip(None, self.time)?))?;
             self.measure(&self.plumeria, "plumeria-in-memory", memory, results)?;
         }
-        if let Some(etcd) = &self.etcd {
+        if let Some(etcd) = &self.peers.etcd {
             self.measure(etcd, "etcd", &self.disk, results)?;
         }
-        if let Some(zookeeper) = &self.zookeeper {
+        if let Some(zookeeper) = &self.peers.zookeeper {
             self.measure(zookeeper, "zookeeper", &self.disk, results)?;
         }
         self.cached(results)?;
@@ -162,7 +242,11 @@ impl Plan {
         results.add("acquires_per_s", "one-core", growth::one_core(plumeria, disk, self.time)?)?;
         let (thread, time_us) = runtime.block_on(growth::busiest_thread(plumeria, disk, self.time))?;
         results.add("busiest_thread_us", &thread, time_us)?;
-        runtime.block_on(growth::held_locks(plumeria, disk, self.time, self.many_locks, results))
+        // It takes longer than all other measurements of Plumeria together.
+        if results.round == 1 {
+            runtime.block_on(growth::held_locks(plumeria, disk, self.time, self.many_locks, results))?;
+        }
+        Ok(())
     }
 
     /// Runs the same measurements on any system.
@@ -170,14 +254,15 @@ impl Plan {
         let runtime = runtime()?;
         let mut cluster = runtime.block_on(Cluster::start(system, dir, 3)).context(name.to_owned())?;
         let endpoints = cluster.endpoints();
-        // The first run is not counted. It lets a virtual machine compile its code.
-        throughput::<S::Client>(&endpoints, self.time)?;
+        throughput::<S::Client>(&endpoints, self.time * S::WARM_UP)?;
         let latency = runtime.block_on(latency::<S::Client>(&endpoints, self.time))?;
         results.add("latency_ms", name, latency.as_secs_f64() * 1e3)?;
         results.add("acquires_per_s", name, throughput::<S::Client>(&endpoints, self.time)?)?;
         results.add("hand_overs_per_s", name, hand_overs::<S::Client>(&endpoints, self.time)?)?;
         let signals = [("gap_hung_ms", Signal::STOP), ("gap_killed_ms", Signal::KILL)];
-        for (figure, signal) in signals.into_iter().skip(usize::from(!self.with_hangs)) {
+        // ZooKeeper needs more than 10 s to notice that its leader hangs.
+        let hangs = !self.quick && (results.round == 1 || name != "zookeeper");
+        for (figure, signal) in signals.into_iter().skip(usize::from(!hangs)) {
             let gap = runtime.block_on(gap::<S::Client>(&mut cluster, signal))?;
             results.add(figure, name, gap.as_secs_f64() * 1e3)?;
         }
@@ -195,30 +280,4 @@ impl Plan {
         }
         Ok(())
     }
-}
-
-fn plumeria() -> Result<Plumeria> {
-    Ok(Plumeria { server: std::env::current_exe()?.with_file_name("compared-lock-server") })
-}
-
-fn etcd(peers: &Path) -> Option<Etcd> {
-    let server = peers.join("etcd/etcd");
-    if !server.exists() {
-        println!("SKIPPED: etcd (no {}; run tests/fetch-peers)", server.display());
-        return None;
-    }
-    Some(Etcd { server })
-}
-
-fn zookeeper(peers: &Path) -> Option<ZooKeeper> {
-    let jars = peers.join("zookeeper");
-    let missing = match Command::new("java").arg("-version").stderr(Stdio::null()).status() {
-        Ok(status) if status.success() && jars.join("zookeeper.jar").exists() => {
-            return Some(ZooKeeper { jars });
-        }
-        Ok(status) if status.success() => format!("no {}; run tests/fetch-peers", jars.display()),
-        _ => "no java; install a Java runtime".to_owned(),
-    };
-    println!("SKIPPED: ZooKeeper ({missing})");
-    None
 }

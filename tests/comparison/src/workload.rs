@@ -1,10 +1,11 @@
-//! What the clients do in each measurement. It is the same for all lock services.
+//! Measurements of a single step: an acquire, a hand-over, a fail-over. They are the same for all
+//! lock services.
 //!
 //! Except for hand-overs, each acquire takes a name that was never used, and the client keeps the
-//! lock. Plumeria's clients cache their locks, so another use of the same name would ask no server.
+//! lock. Plumeria's clients always cache here, so another use of the same name would ask no server.
 
-use std::sync::Barrier;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Barrier, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
@@ -34,7 +35,7 @@ pub(crate) fn runtime() -> Result<Runtime> {
 }
 
 /// A name that no lock has had.
-fn new_name() -> String {
+pub(crate) fn new_name() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     format!("comparison/{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
@@ -91,23 +92,31 @@ fn together<C: Client>(
     time: Duration,
     work: impl AsyncFn(&C, usize, Instant) -> Result<u64> + Sync,
 ) -> Result<f64> {
-    let connected = Barrier::new(CLIENTS + 1);
+    let counted = on_threads(
+        async || C::connect(endpoints).await,
+        async |client, number, began| Ok((work(&client, number, began + time).await?, began.elapsed())),
+    )?;
+    let longest = counted.iter().map(|(_, took)| *took).max().unwrap_or(time);
+    Ok(counted.iter().map(|(events, _)| events).sum::<u64>() as f64 / longest.as_secs_f64())
+}
+
+/// Gives each client a thread. When all have connected, each works with its number and the common
+/// time of the start.
+pub(crate) fn on_threads<C, T: Send>(
+    connect: impl AsyncFn() -> Result<C> + Sync,
+    work: impl AsyncFn(C, usize, Instant) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
+    let (connected, began) = (Barrier::new(CLIENTS), OnceLock::new());
     let one = |number| {
         runtime()?.block_on(async {
-            let client = C::connect(endpoints).await;
+            let client = connect().await;
             connected.wait();
-            work(&client?, number, Instant::now() + time).await
+            work(client?, number, *began.get_or_init(Instant::now)).await
         })
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..CLIENTS).map(|number| scope.spawn(move || one(number))).collect();
-        connected.wait();
-        let began = Instant::now();
-        let mut events = 0;
-        for thread in threads {
-            events += thread.join().map_err(|_| anyhow!("a client panicked"))??;
-        }
-        Ok(events as f64 / began.elapsed().as_secs_f64())
+        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?).collect()
     })
 }
 

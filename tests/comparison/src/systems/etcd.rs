@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 use crate::cluster::{Site, guarded};
-use crate::systems::{Client, System};
+use crate::systems::{Client, Locker, System};
 
 /// Lease of a session, longer than the benchmark. The client does not renew it.
 const LEASE_S: i64 = 3600;
@@ -54,17 +54,18 @@ pub(crate) struct EtcdClient {
     lease: i64,
 }
 
-impl Client for EtcdClient {
+impl Locker for EtcdClient {
     /// The key that stands for the lock.
     type Guard = Vec<u8>;
-    const REPEAT_AFTER: Option<Duration> = Some(Duration::from_millis(100));
 
     /// Connects to the leader if it is among the members.
     async fn connect(endpoints: &[String]) -> Result<Self> {
-        let channel = channel(Self::leader_of(endpoints).await?).await?;
-        let granted: LeaseGrantResponse =
-            call(&channel, "/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl_s: LEASE_S }).await?;
-        Ok(EtcdClient { channel, lease: granted.id })
+        with_lease(channel(Self::leader_of(endpoints).await?).await?).await
+    }
+
+    /// Shares the connection. Two tasks with one lease would both get the same lock.
+    async fn for_task(&self, _: &[String]) -> Result<Self> {
+        with_lease(self.channel.clone()).await
     }
 
     async fn acquire(&self, name: &str) -> Result<Vec<u8>> {
@@ -73,18 +74,26 @@ impl Client for EtcdClient {
         Ok(locked.key)
     }
 
-    fn keep(&self, _key: Vec<u8>) {}
-
     async fn release(&self, key: Vec<u8>) -> Result<()> {
         let _: Empty = call(&self.channel, "/v3lockpb.Lock/Unlock", UnlockRequest { key }).await?;
         Ok(())
     }
+}
+
+impl Client for EtcdClient {
+    const REPEAT_AFTER: Option<Duration> = Some(Duration::from_millis(100));
 
     async fn leads(endpoint: &str) -> Option<bool> {
         let channel = channel(endpoint).await.ok()?;
         let status: StatusResponse = call(&channel, "/etcdserverpb.Maintenance/Status", Empty {}).await.ok()?;
         (status.leader != 0).then(|| status.header.is_some_and(|header| header.member == status.leader))
     }
+}
+
+async fn with_lease(channel: Channel) -> Result<EtcdClient> {
+    let granted: LeaseGrantResponse =
+        call(&channel, "/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl_s: LEASE_S }).await?;
+    Ok(EtcdClient { channel, lease: granted.id })
 }
 
 async fn channel(endpoint: &str) -> Result<Channel> {

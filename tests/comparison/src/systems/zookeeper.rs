@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use zookeeper_client::{Acls, Client as Session, CreateMode, LockOptions, LockPrefix, OwnedLockClient};
 
 use crate::cluster::{Site, guarded};
-use crate::systems::{Client, System};
+use crate::systems::{Client, Locker, System};
 
 /// Longest session that the default configuration allows is 40 s.
 const SESSION: Duration = Duration::from_secs(40);
@@ -26,6 +26,8 @@ pub(crate) struct ZooKeeper {
 
 impl System for ZooKeeper {
     type Client = Session;
+    /// Its virtual machine compiles the code meanwhile.
+    const WARM_UP: u32 = 3;
 
     fn command(&self, site: &Site, member: u16) -> Result<Command> {
         let data = site.data(member);
@@ -52,9 +54,8 @@ impl System for ZooKeeper {
     }
 }
 
-impl Client for Session {
+impl Locker for Session {
     type Guard = OwnedLockClient;
-    const REPEAT_AFTER: Option<Duration> = Some(Duration::from_millis(100));
 
     /// Connects to the leader if it is among the members. The client chooses a random member of a
     /// list, and a follower sends each request on to the leader.
@@ -69,17 +70,21 @@ impl Client for Session {
         Ok(self.lock(LockPrefix::new_curator(&folder, "lock-")?, b"", options).await?.into_owned())
     }
 
-    /// The lock would be released if the guard were dropped.
-    fn keep(&self, guard: OwnedLockClient) {
-        std::mem::forget(guard);
-    }
-
     /// Deletes the node of the lock and waits for the answer. Dropping the guard would only begin
     /// this.
     async fn release(&self, guard: OwnedLockClient) -> Result<()> {
         self.delete(guard.lock_path(), None).await?;
         self.keep(guard);
         Ok(())
+    }
+}
+
+impl Client for Session {
+    const REPEAT_AFTER: Option<Duration> = Some(Duration::from_millis(100));
+
+    /// The lock would be released if the guard were dropped.
+    fn keep(&self, guard: OwnedLockClient) {
+        std::mem::forget(guard);
     }
 
     async fn leads(endpoint: &str) -> Option<bool> {
