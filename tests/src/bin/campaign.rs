@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use plumeria_tests::campaign::{
-    ClientSettings, Entered, Fault, Ground, KillLoops, Report, RoundSettings, enter, run_client, run_round,
+    ClientSettings, Entered, Fault, Ground, KillLoops, Languages, Report, RoundSettings, enter, run_client, run_round,
 };
 use plumeria_tests::lab::has_shared_memory;
 use plumeria_tests::program;
@@ -68,6 +68,9 @@ struct Common {
     /// Lock server to test. By default, the one with break points beside this program.
     #[arg(long)]
     server: Option<PathBuf>,
+    /// Directory with the drivers for Python, Node and Go, as tests/build-drivers fills it. By default, all clients use Rust.
+    #[arg(long)]
+    drivers: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -105,12 +108,20 @@ struct ClientFlags {
     lease_ms: u64,
     #[arg(long)]
     locks: u64,
+    /// Also use semaphores and jobs.
+    #[arg(long)]
+    beyond_locks: bool,
+    #[arg(long)]
+    driver: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(Role::Client(ClientFlags { endpoints, name, seed, lease_ms, locks })) = arguments.role {
-        let settings = ClientSettings { endpoints, name, seed, lease: Duration::from_millis(lease_ms), locks };
+    if let Some(Role::Client(ClientFlags { endpoints, name, seed, lease_ms, locks, beyond_locks, driver })) =
+        arguments.role
+    {
+        let lease = Duration::from_millis(lease_ms);
+        let settings = ClientSettings { endpoints, name, seed, lease, locks, only_locks: !beyond_locks, driver };
         return match run_client(settings) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => complain(&error.to_string()),
@@ -158,6 +169,7 @@ impl Common {
         Ok(RoundSettings {
             server: program::server(self.server.as_deref())?,
             program: std::env::current_exe().map_err(|error| error.to_string())?,
+            languages: self.drivers.as_deref().map(Languages::find).unwrap_or_default(),
             seed: self.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000)),
             members: None,
             witness: None,
@@ -210,6 +222,10 @@ async fn kill_loops(flags: &LoopFlags) -> Result<(), String> {
 async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Space>) -> Result<(), String> {
     let common = arguments.common.settings()?;
     let first = common.seed;
+    let missing = common.languages.missing();
+    if !missing.is_empty() {
+        println!("SKIPPED: clients in {} (no driver; tests/campaign builds them)", missing.join(", "));
+    }
     let ground = match space {
         None => Ground::Loopback,
         Some(space) => Ground::in_namespaces(space, first).map_err(|failure| failure.to_string())?,

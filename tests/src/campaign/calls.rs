@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use lock_client::{FencingToken, Mode, SessionId};
 
-use super::diary::{Ask, Said};
-use crate::linearizability::locks::{Call, Guard, History, Recorder};
+use super::diary::{Ask, SEMAPHORE, Said};
+use crate::linearizability::locks::{Call, Guard, HeldPermit, History, Recorder};
 
 /// A call without an answer, or a guard that is not dropped.
 #[derive(Debug)]
@@ -48,6 +48,10 @@ pub(crate) struct Calls {
     recorder: Recorder,
     /// By client and number of the call.
     under_way: BTreeMap<(u64, u64), UnderWay>,
+    /// All permits, by client and number of the call.
+    permits: BTreeMap<(u64, u64), HeldPermit>,
+    /// Starts of jobs.
+    starts: History,
     /// Time of the last grant for each client.
     granted_at: BTreeMap<u64, u64>,
     /// Number of calls.
@@ -81,12 +85,16 @@ impl Calls {
                     call.withdrawn_at(at);
                 }
             }
+            Said::Permit { op, permit } => drop(self.permits.insert((client, op), permit)),
+            Said::Started { ref job, start } => self.starts.add_start(job, start),
             Said::Valid { op, until } | Said::Ask(Ask { op, until, .. }) => {
+                self.permits.entry((client, op)).and_modify(|permit| permit.until = permit.until.max(until));
                 if let Some(UnderWay::Held(held)) = self.under_way.get_mut(&(client, op)) {
                     held.until = held.until.max(until);
                 }
             }
             Said::Freed { op, at } => {
+                self.permits.entry((client, op)).and_modify(|permit| permit.until = permit.until.min(at));
                 if let Some(UnderWay::Held(held)) = self.under_way.get_mut(&(client, op)) {
                     held.freed = Some(at);
                 }
@@ -131,7 +139,10 @@ impl Calls {
         for (session, since) in asked {
             self.recorder.end(SessionId(session), since, false);
         }
-        self.recorder.history()
+        let mut history = self.recorder.history();
+        self.permits.values().for_each(|permit| history.add_permit(SEMAPHORE, *permit));
+        history.merge(self.starts.clone());
+        history
     }
 }
 
@@ -198,6 +209,30 @@ mod tests {
             calls.enter(2, &Said::Granted { op: 0, at: 21, token: second, until: 90 });
             assert_eq!(check(&calls.end(), View::Users), Ok(()));
         }
+    }
+
+    #[test]
+    fn a_permit_counts_until_its_drop_or_the_end_of_its_latest_validity() {
+        let permit = |token, returned, until| HeldPermit {
+            session: token,
+            limit: 1,
+            weight: 1,
+            token,
+            slot: 0,
+            called: 0,
+            returned,
+            until,
+        };
+        let judged = |freed: Option<u64>, next| {
+            let mut calls = Calls::default();
+            calls.enter(1, &Said::Permit { op: 0, permit: permit(5, 10, 30) });
+            calls.enter(1, &Said::Valid { op: 0, until: 90 });
+            freed.iter().for_each(|at| calls.enter(1, &Said::Freed { op: 0, at: *at }));
+            calls.enter(2, &Said::Permit { op: 0, permit: permit(6, next, 200) });
+            check(&calls.end(), View::Users).is_ok()
+        };
+        assert_eq!([judged(None, 89), judged(None, 90)], [false, true]);
+        assert_eq!([judged(Some(50), 49), judged(Some(50), 50)], [false, true]);
     }
 
     #[test]

@@ -1,23 +1,32 @@
 //! A client process: a session whose users compete for a few locks and change what these locks
-//! protect.
+//! protect. Other users take permits of a semaphore, or run jobs once per period.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use lock_client::{AcquireError, LockClient, LockGuard, Mode};
+use futures::future::join_all;
+use lock_client::{LockClient, Mode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
-use super::diary::{AcquireOptions, Ask, Said, Store, ToClient, Value};
+use super::diary::{AcquireOptions, Ask, SEMAPHORE, Said, Store, ToClient, Value};
+use super::driver::Driver;
+use super::library::{Granted, Library, Refused};
 use crate::lab::monotonic;
+use crate::linearizability::locks::{HeldPermit, Start};
 use crate::simulator::dice::{Dice, MILLION};
 
 /// Concurrent users of one session.
-const USERS: u64 = 3;
+const USERS: [User; 6] = [User::Locks, User::Locks, User::Locks, User::Permits, User::Permits, User::Jobs];
+/// Limits and weights of the requests for permits.
+const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
+/// Periods of the jobs. The longer one outlasts a fail-over and a restart of all members.
+const PERIODS_MS: [u64; 2] = [300, 5000];
 /// Timeout for finding a primary.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a held guard's validity is reported.
@@ -36,6 +45,18 @@ pub struct ClientSettings {
     pub lease: Duration,
     /// Number of locks.
     pub locks: u64,
+    /// Whether it uses neither semaphores nor jobs.
+    pub only_locks: bool,
+    /// Program through which it uses the library of another language. `None` for the Rust client.
+    pub driver: Option<PathBuf>,
+}
+
+/// What a user uses.
+#[derive(Clone, Copy)]
+enum User {
+    Locks,
+    Permits,
+    Jobs,
 }
 
 struct Client {
@@ -72,9 +93,18 @@ pub fn run_client(settings: ClientSettings) -> std::io::Result<()> {
                 listener.on_message(message);
             }
         });
-        client.live().await;
-    });
-    Ok(())
+        let mut dice = Dice::new(client.settings.seed);
+        match &client.settings.driver {
+            None => client.live(&mut dice).await,
+            Some(program) => {
+                let driver = Driver::start(program, &client.settings)?;
+                client.use_session(&*driver, &mut dice).await;
+                driver.finish()?;
+            }
+        }
+        say(&Said::Ended);
+        Ok(())
+    })
 }
 
 impl Client {
@@ -89,117 +119,77 @@ impl Client {
         }
     }
 
-    /// Opens one session after the other.
-    async fn live(self: Rc<Self>) {
-        let mut dice = Dice::new(self.settings.seed);
+    /// Opens one session after the other, with the Rust client.
+    async fn live(&self, dice: &mut Dice) {
         while !self.finishing.get() {
             let builder = LockClient::builder(&self.settings.endpoints).name(&self.settings.name);
             let builder = builder.lease(self.settings.lease).connect_timeout(CONNECT_TIMEOUT);
             // No primary answered. Try again.
             let Ok(locks) = builder.connect().await else { continue };
-            say(&Said::Opened { session: locks.session().0 });
-            let users = (0..USERS).map(|_| {
-                let (client, locks, dice) = (Rc::clone(&self), locks.clone(), Dice::new(dice.number()));
-                tokio::task::spawn_local(async move { client.user(&locks, dice).await })
-            });
-            for ended in futures::future::join_all(users).await {
-                if ended.is_err() {
-                    say(&Said::Trouble("a user panicked".into()));
-                }
-            }
+            self.use_session(&locks, dice).await;
             // If the server does not confirm this, the locks become free later, when the lease
             // ends.
             drop(locks.close().await);
         }
-        say(&Said::Ended);
     }
 
-    /// Acquires locks until the session is lost or the client is to finish.
-    async fn user(&self, locks: &LockClient, mut dice: Dice) {
+    /// Runs all users until the session is lost or the client is to finish.
+    async fn use_session(&self, library: &impl Library, dice: &mut Dice) {
+        say(&Said::Opened { session: library.session() });
+        let users = USERS.into_iter().filter(|user| matches!(user, User::Locks) || !self.settings.only_locks);
+        join_all(users.map(|user| self.user(user, library, Dice::new(dice.number())))).await;
+    }
+
+    async fn user(&self, user: User, library: &impl Library, mut dice: Dice) {
         while !self.finishing.get() {
-            let lock = dice.below(self.settings.locks);
-            let timeout_ms = match dice.below(10) {
-                0 => Some(lock_client::TRY_WAIT.as_millis() as u64),
-                1..=2 => Some(dice.spread((20, 3000))),
-                _ => None,
+            let op = self.ops.replace(self.ops.get() + 1);
+            let (used, pause_ms) = match user {
+                User::Locks => (self.use_lock(library, op, &mut dice).await, (1, 40)),
+                User::Permits => (use_permit(library, op, &mut dice).await, (1, 100)),
+                User::Jobs => (run_job(library, op, &mut dice).await, (20, 400)),
             };
-            let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
-            let op = self.ops.get();
-            self.ops.set(op + 1);
-            match self.take(locks, op, lock, options).await {
-                Ok(Some(guard)) => self.hold(guard, op, lock, options, &mut dice).await,
-                Ok(None) => {}
-                Err(()) => return,
-            }
-            sleep(Duration::from_millis(dice.spread((1, 40)))).await;
-        }
-    }
-
-    async fn take(
-        &self,
-        locks: &LockClient,
-        op: u64,
-        lock: u64,
-        options: AcquireOptions,
-    ) -> Result<Option<LockGuard>, ()> {
-        let name = format!("campaign/{lock}");
-        let mode = if options.exclusive { Mode::Exclusive } else { Mode::Shared };
-        say(&Said::Called { op, session: locks.session().0, at: now(), lock, options });
-        let taken = match options.timeout_ms {
-            None => locks.acquire(&name, mode).await,
-            Some(ms) => locks.acquire_timeout(&name, mode, Duration::from_millis(ms)).await,
-        };
-        match taken {
-            Ok(guard) => {
-                let at = now();
-                say(&Said::Granted { op, at, token: guard.token().0, until: valid_until(&guard) });
-                Ok(Some(guard))
-            }
-            Err(error) => {
-                say(&Said::NotGranted { op, at: now(), why: error.to_string() });
-                match error {
-                    AcquireError::Timeout { .. } => Ok(None),
-                    AcquireError::SessionLost | AcquireError::Closed => Err(()),
-                    other => {
-                        say(&Said::Trouble(format!("an acquire was answered '{other}'")));
-                        Err(())
-                    }
-                }
+            match used {
+                Ok(()) | Err(Refused::ForNow(_)) => sleep(Duration::from_millis(dice.spread(pause_ms))).await,
+                Err(Refused::SessionEnded) => return,
+                Err(Refused::Wrongly(why)) => return say(&Said::Trouble(why)),
             }
         }
     }
 
-    async fn hold(&self, guard: LockGuard, op: u64, lock: u64, options: AcquireOptions, dice: &mut Dice) {
-        let long = dice.chance(MILLION / 15);
-        let mut left = Duration::from_millis(if long { dice.between((100, 600)) } else { dice.spread((1, 8)) });
+    async fn use_lock<L: Library>(&self, library: &L, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+        let (lock, timeout_ms) = (dice.below(self.settings.locks), draw_timeout_ms(dice));
+        let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
+        let (name, mode) = (format!("campaign/{lock}"), if options.exclusive { Mode::Exclusive } else { Mode::Shared });
+        say(&Said::Called { op, session: library.session(), at: now(), lock, options });
+        let granted = library.acquire(op, &name, mode, timeout_ms.map(Duration::from_millis)).await;
+        let at = now();
+        let Granted { hold, token, .. } =
+            granted.inspect_err(|why| say(&Said::NotGranted { op, at, why: why.to_string() }))?;
+        let held = Held { library, hold, op };
+        say(&Said::Granted { op, at, token, until: held.valid_until().await? });
         if options.exclusive {
-            let store = *dice.pick(&[Store::Fenced, Store::Timed, Store::Set]);
-            self.add_one(&guard, op, lock, store, left).await;
+            self.add_one(&held, lock, token, dice).await?;
         } else {
-            while !left.is_zero() {
-                let slice = left.min(REPORT_EVERY);
-                sleep(slice).await;
-                left -= slice;
-                say(&Said::Valid { op, until: valid_until(&guard) });
-            }
+            held.pause(dice).await?;
         }
-        say(&Said::Freed { op, at: now() });
-        drop(guard);
-        say(&Said::Dropped { op, at: now() });
+        held.release().await
     }
 
     /// Reads, waits and writes. Only the lock prevents other writes in between. The client does not
     /// check its guard before the write. The stores check the token or the time instead.
-    async fn add_one(&self, guard: &LockGuard, op: u64, lock: u64, store: Store, mut pause: Duration) {
-        let ask = |replace| Ask { op, lock, token: guard.token().0, until: valid_until(guard), store, replace };
-        let Some(read) = self.ask(ask(None)).await else { return };
-        while !pause.is_zero() {
-            let slice = pause.min(REPORT_EVERY);
-            sleep(slice).await;
-            pause -= slice;
-            say(&Said::Valid { op, until: valid_until(guard) });
-        }
-        self.ask(ask(Some(read))).await;
+    async fn add_one(
+        &self,
+        held: &Held<'_, impl Library>,
+        lock: u64,
+        token: u64,
+        dice: &mut Dice,
+    ) -> Result<(), Refused> {
+        let store = *dice.pick(&[Store::Fenced, Store::Timed, Store::Set]);
+        let ask = |until, replace| Ask { op: held.op, lock, token, until, store, replace };
+        let Some(read) = self.ask(ask(held.valid_until().await?, None)).await else { return Ok(()) };
+        held.pause(dice).await?;
+        self.ask(ask(held.valid_until().await?, Some(read))).await;
+        Ok(())
     }
 
     async fn ask(&self, ask: Ask) -> Option<Value> {
@@ -210,12 +200,75 @@ impl Client {
     }
 }
 
-/// End of the guard's validity, or zero if it is invalid.
-fn valid_until(guard: &LockGuard) -> u64 {
-    let before = now();
-    match guard.valid_for() {
-        Duration::ZERO => 0,
-        left => before + left.as_nanos() as u64,
+async fn use_permit(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+    let ((limit, weight), timeout) = (*dice.pick(&SIZES), draw_timeout_ms(dice).map(Duration::from_millis));
+    let called = now();
+    let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), timeout).await?;
+    let (returned, held) = (now(), Held { library, hold, op });
+    let (session, until) = (library.session(), held.valid_until().await?);
+    say(&Said::Permit { op, permit: HeldPermit { session, limit, weight, token, slot, called, returned, until } });
+    // Long enough that the semaphore is often full.
+    for _ in 0..4 {
+        held.pause(dice).await?;
+    }
+    held.release().await
+}
+
+async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+    let period_ms = *dice.pick(&PERIODS_MS);
+    let job = format!("campaign/every-{period_ms}-ms");
+    let from_ms = match library.run_once(op, &job, Duration::from_millis(period_ms)).await {
+        // The time of day of this client or of the primary has stepped.
+        Err(Refused::Wrongly(why)) if why.contains("check both clocks") => return Ok(()),
+        ran => ran?,
+    };
+    say(&Said::Started { job, start: Start { session: library.session(), from_ms, until_ms: from_ms + period_ms } });
+    Ok(())
+}
+
+fn draw_timeout_ms(dice: &mut Dice) -> Option<u64> {
+    match dice.below(10) {
+        0 => Some(lock_client::TRY_WAIT.as_millis() as u64),
+        1..=2 => Some(dice.spread((20, 3000))),
+        _ => None,
+    }
+}
+
+/// A guard or a permit in use.
+struct Held<'a, L: Library> {
+    library: &'a L,
+    hold: L::Hold,
+    op: u64,
+}
+
+impl<L: Library> Held<'_, L> {
+    /// End of the validity, or zero if it is invalid.
+    async fn valid_until(&self) -> Result<u64, Refused> {
+        let before = now();
+        Ok(match self.library.valid_for(&self.hold).await? {
+            Duration::ZERO => 0,
+            left => before + left.as_nanos() as u64,
+        })
+    }
+
+    /// Waits for a random time, and reports the validity meanwhile.
+    async fn pause(&self, dice: &mut Dice) -> Result<(), Refused> {
+        let long = dice.chance(MILLION / 15);
+        let mut left = Duration::from_millis(if long { dice.between((100, 600)) } else { dice.spread((1, 8)) });
+        while !left.is_zero() {
+            let slice = left.min(REPORT_EVERY);
+            sleep(slice).await;
+            left -= slice;
+            say(&Said::Valid { op: self.op, until: self.valid_until().await? });
+        }
+        Ok(())
+    }
+
+    async fn release(self) -> Result<(), Refused> {
+        say(&Said::Freed { op: self.op, at: now() });
+        self.library.release(self.hold).await?;
+        say(&Said::Dropped { op: self.op, at: now() });
+        Ok(())
     }
 }
 

@@ -7,6 +7,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::linearizability::locks::{HeldPermit, Start};
+
+/// Name of the semaphore.
+pub(super) const SEMAPHORE: &str = "campaign/pool";
+
 /// How a user acquires a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcquireOptions {
@@ -56,6 +61,20 @@ pub enum Said {
         at: u64,
         /// The client's reason.
         why: String,
+    },
+    /// A user has a permit. The following reports about this call are the same as for a guard.
+    Permit {
+        /// Number of the call.
+        op: u64,
+        /// The permit, with the end of its first validity.
+        permit: HeldPermit,
+    },
+    /// A job that runs once per period has started.
+    Started {
+        /// Name of the job.
+        job: String,
+        /// Its period.
+        start: Start,
     },
     /// Periodic report of a held guard.
     Valid {

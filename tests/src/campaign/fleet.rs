@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::mpsc;
@@ -15,8 +15,11 @@ use tokio::time::{Instant, sleep};
 
 use super::calls::Calls;
 use super::diary::{Said, ToClient};
+use super::languages::Languages;
+use super::report::Usage;
 use super::stores::Stores;
 use crate::lab::{Checked, Failure, monotonic};
+use crate::linearizability::locks::{self, View};
 
 /// Time within which a healthy service must answer everything.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
@@ -29,6 +32,8 @@ pub(crate) struct Book {
     pub(crate) stores: Stores,
     /// Client of each session.
     pub(crate) sessions: BTreeMap<u64, u64>,
+    /// What the clients of each language were granted.
+    pub(crate) usage: BTreeMap<&'static str, Usage>,
     /// First violation.
     pub(crate) violation: Option<String>,
 }
@@ -43,8 +48,12 @@ impl Books {
     }
 
     /// Adds a client's report. Returns the answer if it was a request.
-    fn enter(&self, client: u64, said: &Said) -> Option<ToClient> {
+    fn enter(&self, client: u64, language: &'static str, said: &Said) -> Option<ToClient> {
         let mut book = self.open();
+        let usage = book.usage.entry(language).or_default();
+        usage.locks += u64::from(matches!(said, Said::Granted { .. }));
+        usage.permits += u64::from(matches!(said, Said::Permit { .. }));
+        usage.starts += u64::from(matches!(said, Said::Started { .. }));
         match said {
             Said::Ask(ask) => {
                 book.calls.enter(client, said);
@@ -57,11 +66,29 @@ impl Books {
             }
             Said::Opened { session } => drop(book.sessions.insert(*session, client)),
             Said::Trouble(why) => {
-                book.violation.get_or_insert(format!("client {client}: {why}"));
+                book.violation.get_or_insert(format!("client {client} ({language}): {why}"));
             }
             said => book.calls.enter(client, said),
         }
         None
+    }
+
+    /// Checks the stores and the history, after all clients have ended. Returns the number of
+    /// operations, and whether the search gave up.
+    pub(crate) async fn check(&self) -> Checked<(u64, bool)> {
+        let history = self.open().calls.end();
+        let operations = history.len() as u64;
+        // Other rounds may run on this thread, and the search can take long.
+        let checked = tokio::task::spawn_blocking(move || locks::check(&history, View::Users)).await;
+        let book = self.open();
+        if let Some(violation) = book.violation.clone().or(book.stores.lost_element()) {
+            return Err(Failure::Wrong(violation));
+        }
+        match checked.map_err(|error| Failure::Wrong(format!("the checker: {error}")))? {
+            Ok(()) => Ok((operations, false)),
+            Err(violation) if violation.is_undecided() => Ok((operations, true)),
+            Err(violation) => Err(Failure::Wrong(violation.to_string())),
+        }
     }
 }
 
@@ -72,10 +99,13 @@ pub(crate) struct Crew {
     pub(crate) endpoints: Vec<String>,
     pub(crate) lease: Duration,
     pub(crate) locks: u64,
+    /// The languages of clients that also use semaphores and jobs. `None` for clients that use only
+    /// locks, as the program of every release can.
+    pub(crate) languages: Option<Languages>,
     pub(crate) books: Books,
 }
 
-/// A client process.
+/// A client process. It has its own process group, which includes its driver.
 #[derive(Debug)]
 pub(crate) struct Client {
     number: u64,
@@ -85,22 +115,25 @@ pub(crate) struct Client {
 }
 
 impl Crew {
-    /// Starts a client. `through` is the command that enters the client's namespace, or empty.
-    pub(crate) fn start(&self, number: u64, seed: u64, through: &[String]) -> Checked<Client> {
+    /// Starts a client in a place. `through` is the command that enters the client's namespace, or empty.
+    pub(crate) fn start(&self, number: u64, slot: usize, seed: u64, through: &[String]) -> Checked<Client> {
         let mut words = through.iter().map(Into::into).chain([self.program.clone().into_os_string()]);
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).arg("client");
         command.arg(format!("--endpoints={}", self.endpoints.join(",")));
         command.args([format!("--name=client-{number}"), format!("--seed={seed}")]);
         command.args([format!("--lease-ms={}", self.lease.as_millis()), format!("--locks={}", self.locks)]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let (language, driver) = self.languages.as_ref().map_or(("rust", None), |languages| languages.of(slot));
+        command.args(self.languages.as_ref().map(|_| "--beyond-locks"));
+        command.args(driver.iter().flat_map(|driver| ["--driver".as_ref(), driver.as_os_str()]));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).kill_on_drop(true);
         let mut child = command.spawn()?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(Failure::Wrong("a client without pipes".into()));
         };
         let (sender, messages) = mpsc::unbounded_channel();
         tokio::spawn(forward(messages, stdin));
-        let listener = tokio::spawn(listen(number, self.books.clone(), stdout, sender.clone()));
+        let listener = tokio::spawn(listen(number, language, self.books.clone(), stdout, sender.clone()));
         Ok(Client { number, child, sender, listener })
     }
 }
@@ -116,7 +149,13 @@ async fn forward(mut messages: mpsc::UnboundedReceiver<ToClient>, mut stdin: Chi
 }
 
 /// Reads a client's reports until its end. Returns true if it ended as asked.
-async fn listen(number: u64, books: Books, stdout: ChildStdout, sender: mpsc::UnboundedSender<ToClient>) -> bool {
+async fn listen(
+    number: u64,
+    language: &'static str,
+    books: Books,
+    stdout: ChildStdout,
+    sender: mpsc::UnboundedSender<ToClient>,
+) -> bool {
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         // A killed client may leave half a line.
@@ -124,7 +163,7 @@ async fn listen(number: u64, books: Books, stdout: ChildStdout, sender: mpsc::Un
         if said == Said::Ended {
             return true;
         }
-        if let Some(message) = books.enter(number, &said) {
+        if let Some(message) = books.enter(number, language, &said) {
             // The client may have ended.
             sender.send(message).ok();
         }
@@ -140,7 +179,7 @@ impl Client {
     pub(crate) fn signal(&self, signal: Signal) -> Checked<()> {
         let pid = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let Some(pid) = pid else { return Err(Failure::Wrong(format!("client {} has ended", self.number))) };
-        kill_process(pid, signal).map_err(|error| Failure::Wrong(format!("client {}: {error}", self.number)))
+        kill_process_group(pid, signal).map_err(|error| Failure::Wrong(format!("client {}: {error}", self.number)))
     }
 
     /// Kills the client and reads its last reports.
@@ -181,6 +220,9 @@ pub(crate) async fn all_are_granted(books: &Books, clients: &[u64]) -> Checked<(
         let waiting: Vec<u64> = clients.iter().copied().filter(is_waiting).collect();
         if waiting.is_empty() {
             return Ok(());
+        }
+        if let Some(violation) = books.open().violation.clone() {
+            return Err(Failure::Wrong(violation));
         }
         if Instant::now() > deadline {
             let text = format!("the faults are over, but clients {waiting:?} get no lock within {DEADLINE:?}");

@@ -7,6 +7,7 @@
 //! - Client processes report their calls ([`Said`]) with times of a shared clock. `calls.rs` turns
 //!   the reports into a history, which must be linearizable. No grant may break the promise of an
 //!   earlier guard.
+//! - A semaphore never exceeds the limit of a request, and no job starts twice in one period.
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
 //! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
 //!   is granted a lock within a bounded number of flushes and round trips (`endurance.rs`).
@@ -17,6 +18,8 @@
 //! survives. `fault.rs` lists the faults, `nemesis.rs` injects them, and `operator.rs` changes the
 //! member list. `network.rs` connects the network namespaces made by `space.rs`. Without
 //! namespaces, a campaign on loopback can still kill and stop processes and change the member list.
+//!
+//! Clients in Python, Node and Go take part through small programs (`driver.rs`, `languages.rs`).
 //!
 //! `kill_loops.rs` is a preset with a fixed order of kills and further checks.
 //!
@@ -36,12 +39,15 @@
 mod calls;
 mod client;
 mod diary;
+mod driver;
 mod endurance;
 mod fault;
 mod fleet;
 mod ground;
 mod kill_loops;
+mod languages;
 mod ledger;
+mod library;
 mod nemesis;
 mod network;
 mod operator;
@@ -54,8 +60,10 @@ mod stores;
 pub use client::{ClientSettings, run_client};
 pub use diary::{AcquireOptions, Ask, Said, Store, ToClient, Value};
 pub use fault::Fault;
+pub(crate) use fleet::{Books, Client, Crew, all_are_granted};
 pub use ground::Ground;
 pub use kill_loops::KillLoops;
-pub use report::Report;
+pub use languages::Languages;
+pub use report::{Report, Usage};
 pub use round::{RoundSettings, Violation, run_round};
 pub use space::{Entered, Space, enter};

@@ -131,7 +131,7 @@ impl<'a> Scene<'a> {
         self.next_client += 1;
         let mut through = self.ground.client_entrance(slot, &mut self.dice);
         through.extend(self.hosts.entrance(client_node(slot))?);
-        self.crew.start(number, seed, &through)
+        self.crew.start(number, slot, seed, &through)
     }
 
     /// Injects one or two of these faults, waits, and ends them.

@@ -8,6 +8,17 @@ use super::fault::Fault;
 use super::kill_loops::summary;
 use crate::lab::Return;
 
+/// What the clients of one language were granted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Granted locks.
+    pub locks: u64,
+    /// Granted permits.
+    pub permits: u64,
+    /// Started jobs.
+    pub starts: u64,
+}
+
 /// Figures of one round or of all.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -23,6 +34,8 @@ pub struct Report {
     pub calls: u64,
     /// Granted acquires.
     pub grants: u64,
+    /// Grants by language.
+    pub usage: BTreeMap<&'static str, Usage>,
     /// Locks that the probe acquired.
     pub probed: u64,
     /// Passed checks that a new client is served during and after a lasting fault.
@@ -66,6 +79,12 @@ impl Report {
         }
         for (fault, count) in &other.faults {
             *self.faults.entry(*fault).or_default() += count;
+        }
+        for (language, usage) in &other.usage {
+            let sum = self.usage.entry(language).or_default();
+            sum.locks += usage.locks;
+            sum.permits += usage.permits;
+            sum.starts += usage.starts;
         }
         self.operations += other.operations;
         self.calls += other.calls;
@@ -121,6 +140,9 @@ impl fmt::Display for Report {
             self.longest_gap,
             self.longest_convergence
         )?;
+        for (language, Usage { locks, permits, starts }) in &self.usage {
+            write!(f, "; {language}: {locks} locks, {permits} permits, {starts} jobs")?;
+        }
         if self.returns.is_empty() { Ok(()) } else { write!(f, "; {}", summary(&self.returns)) }
     }
 }

@@ -12,12 +12,12 @@ use super::fault::Fault;
 use super::fleet::{Books, Crew, all_are_granted};
 use super::ground::{CLIENTS, Ground};
 use super::kill_loops::KillLoops;
+use super::languages::Languages;
 use super::nemesis::Scene;
 use super::network::Network;
 use super::probe::Probe;
 use super::report::Report;
 use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
-use crate::linearizability::locks::{self, View};
 use crate::simulator::dice::Dice;
 
 /// Smallest and largest number of locks.
@@ -33,6 +33,8 @@ pub struct RoundSettings {
     pub server: PathBuf,
     /// Program with the subcommand `client`.
     pub program: PathBuf,
+    /// Languages of the clients.
+    pub languages: Languages,
     /// Seed of all random choices.
     pub seed: u64,
     /// Number of members, or `None` for a random one.
@@ -110,6 +112,7 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, size: u64, dice
         endpoints: cluster.endpoints(),
         lease: Duration::from_millis(dice.between(LEASE_MS)),
         locks: dice.between(LOCKS),
+        languages: Some(settings.languages.clone()),
         books: Books::default(),
     };
     let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
@@ -173,19 +176,8 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
     let longest_gap = probe.end().await;
     scene.cluster.settle(&anywhere).await?;
     no_bad_words(scene)?;
-    // Other rounds may run on this thread, and the search can take long.
-    let history = books.open().calls.end();
-    let operations = history.len() as u64;
-    let checked = tokio::task::spawn_blocking(move || locks::check(&history, View::Users)).await;
+    let (operations, undecided) = books.check().await?;
     let book = books.open();
-    if let Some(violation) = book.violation.clone().or(book.stores.lost_element()) {
-        return Err(Failure::Wrong(violation));
-    }
-    let undecided = match checked.map_err(|error| Failure::Wrong(format!("the checker: {error}")))? {
-        Ok(()) => 0,
-        Err(violation) if violation.is_undecided() => 1,
-        Err(violation) => return Err(Failure::Wrong(violation.to_string())),
-    };
     Ok(Report {
         rounds: 1,
         modes: [(scene.cluster.durability().to_string(), 1)].into(),
@@ -196,7 +188,8 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
         probed,
         endured: scene.endured,
         sessions: book.sessions.len() as u64,
-        undecided,
+        undecided: undecided.into(),
+        usage: book.usage.clone(),
         written: book.stores.written,
         refused: book.stores.refused,
         views: agreed.view,

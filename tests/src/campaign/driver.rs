@@ -1,0 +1,166 @@
+//! A client library of another language, behind a small program that executes commands.
+//!
+//! The program gets the arguments `ENDPOINTS NAME LEASE_MS` and makes one client, which outlives its
+//! sessions. It reads one command per line and answers each with one line. Commands with different
+//! ids run concurrently. At the end of its input, it closes the client and exits.
+//!
+//! | command | answer |
+//! |---|---|
+//! | `acquire ID NAME exclusive\|shared TIMEOUT_MS` | `ID granted TOKEN` |
+//! | `permit ID NAME LIMIT WEIGHT TIMEOUT_MS` | `ID granted TOKEN SLOT` |
+//! | `valid ID` | `ID valid MS`: the remaining validity, rounded down |
+//! | `release ID` | `ID released` |
+//! | `once ID NAME PERIOD_MS` | `ID started PERIOD_START_MS` or `ID skipped` |
+//!
+//! A timeout of -1 means none. `acquire`, `permit` and `once` can also answer `ID timeout`,
+//! `ID lost TEXT` if the session was lost or no member answered, and `ID error TEXT`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::rc::Rc;
+use std::time::Duration;
+
+use lock_client::Mode;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::ChildStdout;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::client::ClientSettings;
+use super::library::{Granted, Library, Refused};
+
+/// Pause after a lost session. A library may report the loss at once until it has a new one.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The running program.
+#[derive(Debug)]
+pub(super) struct Driver {
+    child: RefCell<Child>,
+    /// `None` after the end of the input. Writes do not block, because few commands are open.
+    stdin: RefCell<Option<ChildStdin>>,
+    /// Open commands by their id.
+    open: RefCell<BTreeMap<u64, oneshot::Sender<String>>>,
+    session: u64,
+}
+
+impl Driver {
+    /// Starts the program. Call it within a `LocalSet`. This process exits if the program ends early.
+    pub(super) fn start(program: &Path, settings: &ClientSettings) -> io::Result<Rc<Driver>> {
+        let mut command = Command::new(program);
+        command.args([settings.endpoints.join(","), settings.name.clone(), settings.lease.as_millis().to_string()]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let stdout = ChildStdout::from_std(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?)?;
+        let driver = Rc::new(Driver {
+            stdin: RefCell::new(child.stdin.take()),
+            child: RefCell::new(child),
+            open: RefCell::default(),
+            // Above the numbers of real sessions.
+            session: 1 << 52 | settings.seed >> 12,
+        });
+        let (listener, program) = (Rc::clone(&driver), program.to_owned());
+        tokio::task::spawn_local(async move {
+            let last = listener.listen(stdout).await;
+            if listener.stdin.borrow().is_some() {
+                eprintln!("{}: {last}", program.display());
+                std::process::exit(1);
+            }
+        });
+        Ok(driver)
+    }
+
+    /// Passes answers on. Returns why that ended.
+    async fn listen(&self, stdout: ChildStdout) -> String {
+        let mut lines = BufReader::new(stdout).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            let (id, answer) = line.split_once(' ').unwrap_or_default();
+            match id.parse().ok().and_then(|id| self.open.borrow_mut().remove(&id)) {
+                Some(asked) => drop(asked.send(answer.to_owned())),
+                None => return format!("'{line}' answers no command"),
+            }
+        }
+        "the program ended".to_owned()
+    }
+
+    /// Ends the input, and waits for the program.
+    pub(super) fn finish(&self) -> io::Result<()> {
+        self.stdin.take();
+        let status = self.child.borrow_mut().wait()?;
+        if status.success() { Ok(()) } else { Err(io::Error::other(format!("the driver ended with {status}"))) }
+    }
+
+    /// Executes a command. Returns the numbers after the expected word of the answer.
+    async fn call<const N: usize>(&self, id: u64, command: String, expected: &str) -> Result<[u64; N], Refused> {
+        let (asked, answered) = oneshot::channel();
+        self.open.borrow_mut().insert(id, asked);
+        if let Some(stdin) = self.stdin.borrow_mut().as_mut() {
+            // If the program has ended, the listener notices it.
+            drop(stdin.write_all(format!("{command}\n").as_bytes()));
+        }
+        let answer = answered.await.unwrap_or_default();
+        let (word, rest) = answer.split_once(' ').unwrap_or((&answer, ""));
+        let numbers = rest.split_whitespace().map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>();
+        match (word, numbers.and_then(|numbers| numbers.try_into().ok())) {
+            (_, Some(numbers)) if word == expected => Ok(numbers),
+            ("timeout" | "skipped", _) => Err(Refused::ForNow(answer)),
+            ("lost", _) => {
+                sleep(PAUSE).await;
+                Err(Refused::ForNow(answer))
+            }
+            _ => Err(Refused::Wrongly(format!("'{command}' was answered '{answer}'"))),
+        }
+    }
+}
+
+fn timeout_word(timeout: Option<Duration>) -> String {
+    timeout.map_or_else(|| "-1".to_owned(), |timeout| timeout.as_millis().to_string())
+}
+
+impl Library for Driver {
+    /// Id of the command that acquired it.
+    type Hold = u64;
+
+    /// The library replaces its sessions without notice, so all of them count as one. That accepts
+    /// one more thing: the same token in two sessions of this client.
+    fn session(&self) -> u64 {
+        self.session
+    }
+
+    async fn acquire(
+        &self,
+        id: u64,
+        name: &str,
+        mode: Mode,
+        timeout: Option<Duration>,
+    ) -> Result<Granted<u64>, Refused> {
+        let mode = if mode == Mode::Exclusive { "exclusive" } else { "shared" };
+        let [token] = self.call(id, format!("acquire {id} {name} {mode} {}", timeout_word(timeout)), "granted").await?;
+        Ok(Granted { hold: id, token, slot: 0 })
+    }
+
+    async fn permit(
+        &self,
+        id: u64,
+        name: &str,
+        (limit, weight): (u32, u32),
+        timeout: Option<Duration>,
+    ) -> Result<Granted<u64>, Refused> {
+        let command = format!("permit {id} {name} {limit} {weight} {}", timeout_word(timeout));
+        let [token, slot] = self.call(id, command, "granted").await?;
+        Ok(Granted { hold: id, token, slot: u32::try_from(slot).unwrap_or(u32::MAX) })
+    }
+
+    async fn valid_for(&self, id: &u64) -> Result<Duration, Refused> {
+        self.call(*id, format!("valid {id}"), "valid").await.map(|[ms]| Duration::from_millis(ms))
+    }
+
+    async fn release(&self, id: u64) -> Result<(), Refused> {
+        self.call(id, format!("release {id}"), "released").await.map(|[]| ())
+    }
+
+    async fn run_once(&self, id: u64, name: &str, period: Duration) -> Result<u64, Refused> {
+        self.call(id, format!("once {id} {name} {}", period.as_millis()), "started").await.map(|[from_ms]| from_ms)
+    }
+}

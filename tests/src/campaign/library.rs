@@ -1,0 +1,157 @@
+//! What the users of a client process need from a client library, and how the Rust client offers it.
+
+use std::time::{Duration, SystemTime};
+
+use lock_client::{
+    AcquireError, LockClient, LockGuard, Mode, Once, OnceError, Period, Permit, PermitError, QueryError, Retry,
+};
+
+/// A client library. `id` is the number of the call within the process.
+pub(super) trait Library {
+    /// A guard or a permit.
+    type Hold;
+
+    fn session(&self) -> u64;
+
+    async fn acquire(
+        &self,
+        id: u64,
+        name: &str,
+        mode: Mode,
+        timeout: Option<Duration>,
+    ) -> Result<Granted<Self::Hold>, Refused>;
+
+    /// `size` is the limit and the weight.
+    async fn permit(
+        &self,
+        id: u64,
+        name: &str,
+        size: (u32, u32),
+        timeout: Option<Duration>,
+    ) -> Result<Granted<Self::Hold>, Refused>;
+
+    async fn valid_for(&self, hold: &Self::Hold) -> Result<Duration, Refused>;
+
+    async fn release(&self, hold: Self::Hold) -> Result<(), Refused>;
+
+    /// Runs an empty job. Returns the begin of its period in ms since 1970.
+    async fn run_once(&self, id: u64, name: &str, period: Duration) -> Result<u64, Refused>;
+}
+
+/// A granted lock or permit.
+pub(super) struct Granted<H> {
+    pub(super) hold: H,
+    pub(super) token: u64,
+    /// 0 for a lock.
+    pub(super) slot: u32,
+}
+
+/// Why a call had no result.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Refused {
+    /// A later call may succeed.
+    #[error("{0}")]
+    ForNow(String),
+    /// The client needs a new session.
+    #[error("the session has ended")]
+    SessionEnded,
+    /// The service or the library must not give this answer.
+    #[error("{0}")]
+    Wrongly(String),
+}
+
+impl From<AcquireError> for Refused {
+    fn from(error: AcquireError) -> Refused {
+        match error {
+            AcquireError::Timeout { .. } => Refused::ForNow(error.to_string()),
+            AcquireError::SessionLost | AcquireError::Closed => Refused::SessionEnded,
+            other => Refused::Wrongly(format!("an acquire was answered '{other}'")),
+        }
+    }
+}
+
+impl From<PermitError> for Refused {
+    fn from(error: PermitError) -> Refused {
+        match error {
+            PermitError::Acquire(error) => error.into(),
+            // The first use of a semaphore needs all members.
+            PermitError::Unsupported(why) => Refused::ForNow(why),
+            other => Refused::Wrongly(format!("a request for a permit was answered '{other}'")),
+        }
+    }
+}
+
+impl From<OnceError> for Refused {
+    fn from(error: OnceError) -> Refused {
+        match error {
+            OnceError::Acquire(error) => error.into(),
+            OnceError::Query(QueryError::Closed) => Refused::SessionEnded,
+            OnceError::NotHeld | OnceError::Query(QueryError::NoPrimary { .. }) => Refused::ForNow(error.to_string()),
+            other => Refused::Wrongly(format!("a job was answered '{other}'")),
+        }
+    }
+}
+
+/// What a user of the Rust client holds.
+pub(super) enum Hold {
+    Guard(LockGuard),
+    Permit(Permit),
+}
+
+impl Library for LockClient {
+    type Hold = Hold;
+
+    fn session(&self) -> u64 {
+        self.session().0
+    }
+
+    async fn acquire(
+        &self,
+        _: u64,
+        name: &str,
+        mode: Mode,
+        timeout: Option<Duration>,
+    ) -> Result<Granted<Hold>, Refused> {
+        let guard = match timeout {
+            None => self.acquire(name, mode).await?,
+            Some(timeout) => self.acquire_timeout(name, mode, timeout).await?,
+        };
+        Ok(Granted { token: guard.token().0, slot: 0, hold: Hold::Guard(guard) })
+    }
+
+    async fn permit(
+        &self,
+        _: u64,
+        name: &str,
+        (limit, weight): (u32, u32),
+        timeout: Option<Duration>,
+    ) -> Result<Granted<Hold>, Refused> {
+        let semaphore = self.semaphore(name, limit)?.with_weight(weight)?;
+        let permit = match timeout {
+            None => semaphore.acquire().await?,
+            Some(timeout) => semaphore.acquire_timeout(timeout).await?,
+        };
+        Ok(Granted { token: permit.token().0, slot: permit.slot(), hold: Hold::Permit(permit) })
+    }
+
+    async fn valid_for(&self, hold: &Hold) -> Result<Duration, Refused> {
+        Ok(match hold {
+            Hold::Guard(guard) => guard.valid_for(),
+            Hold::Permit(permit) => permit.valid_for(),
+        })
+    }
+
+    async fn release(&self, hold: Hold) -> Result<(), Refused> {
+        drop(hold);
+        Ok(())
+    }
+
+    async fn run_once(&self, _: u64, name: &str, period: Duration) -> Result<u64, Refused> {
+        let period = Period::containing(SystemTime::now(), period, Duration::ZERO);
+        let period = period.map_err(|error| Refused::Wrongly(error.to_string()))?;
+        match self.run_once(name, period, Retry::Never).await? {
+            Once::Run(run) => Ok(run.period().from_ms()),
+            Once::Done(_) | Once::Active(_) => Err(Refused::ForNow("skipped".to_owned())),
+        }
+    }
+}
