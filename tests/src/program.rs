@@ -27,7 +27,11 @@ pub fn server(chosen: Option<&Path>) -> Result<PathBuf, String> {
     chosen.map_or_else(|| beside(SERVER), |chosen| existing(chosen.to_path_buf()))
 }
 
-fn existing(path: PathBuf) -> Result<PathBuf, String> {
+/// The path of a program of this package.
+///
+/// # Errors
+/// The program does not exist. The message says how to build it.
+pub fn existing(path: PathBuf) -> Result<PathBuf, String> {
     if path.exists() {
         Ok(path)
     } else {

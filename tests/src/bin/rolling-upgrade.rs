@@ -12,7 +12,7 @@ use plumeria_tests::rolling_upgrade::{Releases, run_upgrade};
 /// forth.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Old lock server, with break points (lock-server-under-test).
+    /// Old lock server, with break points (lock-server-under-test). The program campaign beside it is the old client.
     #[arg(long)]
     former: PathBuf,
     /// New lock server. By default, lock-server-under-test beside this program.
@@ -26,7 +26,9 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<(), String> {
     let new = program::server(arguments.new.as_deref())?;
-    let releases = Releases { former: arguments.former.clone(), new };
+    let former_client = program::existing(arguments.former.with_file_name("campaign"))?;
+    let releases =
+        Releases { former: arguments.former.clone(), new, former_client, new_client: program::beside("campaign")? };
     let runtime = program::runtime()?;
     let upgraded = runtime.block_on(run_upgrade(&releases, &mut |step| println!("{step}")));
     upgraded.map_err(|failure| format!("{failure}\n{}", last_words()))?;

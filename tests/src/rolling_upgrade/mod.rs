@@ -11,24 +11,28 @@
 //! states after the same op. A member with an empty store must log that it installed a snapshot.
 //! The oracle of the load and a held lock are checked throughout.
 //!
-//! While the members have different releases, a client also tries to publish a value with a lock.
-//! The servers must refuse the value if a member does not know values, because that member would
-//! stop. At the end they must accept it.
+//! Two clients of each release compete for further locks throughout. They are client processes of
+//! the fault campaign. Each must be granted a lock after each step, none may lose its session, and
+//! their common history must be linearizable.
+//!
+//! While the members have different releases, a client also tries to publish a value, to take a
+//! permit and to run a job once. The servers must refuse each of these if a member does not know it,
+//! because that member would stop. At the end they must accept all.
 //!
 //! # Limits of this implementation
 //!
-//! - Clients have the new release.
 //! - `cargo test` runs the steps with this release in both roles. Without the old program, tests
 //!   with stored bytes check that its formats are read and written
 //!   (`lock-server/src/core/machine/tests/scripts/formats.rs`).
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use lock_client::{LockClient, LockName, Mode, PublishError, QueryError};
+use lock_client::{LockClient, LockName, Mode, OnceError, Period, PermitError, PublishError, QueryError, Retry};
 use tokio::time::{Instant, sleep};
 
+use crate::campaign::{Books, Client, Crew, all_are_granted};
 use crate::lab::{Blow, Checked, Cluster, Expected, Failure, Keeper, Storm, StormSettings, views, wrong};
 
 const REPLICAS: u64 = 3;
@@ -43,8 +47,10 @@ const CHURN_IN_FLIGHT: usize = 256;
 const CHURN_KEPT: usize = 256;
 /// Deadline for a member with an empty store to receive a snapshot.
 const RETURN_MAX: Duration = Duration::from_secs(60);
-/// Deadline for the first value when all members have the new release.
-const VALUE_MAX: Duration = Duration::from_secs(10);
+/// Locks for which the clients of both releases compete.
+const COMMON_LOCKS: u64 = 3;
+/// Deadline for the first use of all features when all members have the new release.
+const FEATURES_MAX: Duration = Duration::from_secs(10);
 
 /// The two releases.
 #[derive(Clone, Debug)]
@@ -53,12 +59,19 @@ pub struct Releases {
     pub former: PathBuf,
     /// New lock server.
     pub new: PathBuf,
+    /// The program `campaign` of the old release, for its clients.
+    pub former_client: PathBuf,
+    /// The same of the new release.
+    pub new_client: PathBuf,
 }
 
 struct Upgrade {
     cluster: Cluster,
     keeper: Keeper,
     storm: Storm,
+    /// Clients of both releases, and their reports.
+    clients: Vec<Client>,
+    books: Books,
 }
 
 /// Runs all steps. `report` receives the description of each step before it starts.
@@ -71,7 +84,7 @@ pub async fn run_upgrade(releases: &Releases, report: &mut impl FnMut(&str)) -> 
     let [one, other] = others(primary);
     report("three members of the old release serve; one is upgraded with its store");
     upgrade.restart(one, &releases.new).await?;
-    upgrade.try_a_value().await?;
+    upgrade.try_features().await?;
     report("it loses its disk: the old release sends it a snapshot");
     upgrade.restart_empty(one, &releases.new).await?;
     report("the others are upgraded, the primary last");
@@ -79,7 +92,7 @@ pub async fn run_upgrade(releases: &Releases, report: &mut impl FnMut(&str)) -> 
     upgrade.restart(primary, &releases.new).await?;
     report("one goes back to the old release with its store");
     upgrade.restart(primary, &releases.former).await?;
-    upgrade.try_a_value().await?;
+    upgrade.try_features().await?;
     report("it loses its disk: the new release sends it a snapshot");
     upgrade.restart_empty(primary, &releases.former).await?;
     report("all members have the new release");
@@ -95,13 +108,20 @@ impl Upgrade {
         let settings = StormSettings { lease: LEASE, ..StormSettings::default() };
         let storm = Storm::start(&cluster.endpoints(), &settings).await?;
         churn(&cluster.endpoints()).await?;
-        Ok(Upgrade { cluster, keeper, storm })
+        let (books, mut clients) = (Books::default(), Vec::new());
+        for (number, program) in (1..).zip([&releases.former_client, &releases.new_client].repeat(2)) {
+            let (program, endpoints, books) = (program.clone(), cluster.endpoints(), books.clone());
+            let crew = Crew { program, endpoints, lease: LEASE, locks: COMMON_LOCKS, languages: None, books };
+            clients.push(crew.start(number, 0, number, &[])?);
+        }
+        Ok(Upgrade { cluster, keeper, storm, clients, books })
     }
 
     /// Waits until the service commits and all members are in sync. Returns the primary.
     async fn settled(&mut self) -> Checked<u64> {
         self.storm.progress(SOME_GRANTS).await?;
         self.keeper.is_served().await?;
+        all_are_granted(&self.books, &self.clients.iter().map(Client::number).collect::<Vec<_>>()).await?;
         Ok(self.cluster.agree(&anywhere()).await?.primary)
     }
 
@@ -113,9 +133,9 @@ impl Upgrade {
         self.settled().await.map(drop)
     }
 
-    /// Tries to publish a value while the members have different releases. No member may stop.
-    async fn try_a_value(&mut self) -> Checked<()> {
-        publishes(&self.cluster.endpoints()).await?;
+    /// Tries the newer features while the members have different releases. No member may stop.
+    async fn try_features(&mut self) -> Checked<()> {
+        accepts_features(&self.cluster.endpoints()).await?;
         self.settled().await.map(drop)
     }
 
@@ -144,14 +164,26 @@ impl Upgrade {
     }
 
     async fn finish(self) -> Checked<()> {
-        let Upgrade { cluster, keeper, storm } = self;
+        let Upgrade { cluster, keeper, storm, clients, books } = self;
         storm.stop().await?;
-        let until = Instant::now() + VALUE_MAX;
-        while !publishes(&cluster.endpoints()).await? {
+        let until = Instant::now() + FEATURES_MAX;
+        while !accepts_features(&cluster.endpoints()).await? {
             if Instant::now() > until {
-                return wrong("all members have the new release, and refuse a value".to_owned());
+                return wrong("all members have the new release, and refuse a value, a permit or a job".to_owned());
             }
             sleep(Duration::from_millis(100)).await;
+        }
+        // The clients of the old release go on after the first use of the newer features.
+        let numbers: Vec<u64> = clients.iter().map(Client::number).collect();
+        all_are_granted(&books, &numbers).await?;
+        clients.iter().for_each(Client::finish);
+        for client in clients {
+            client.ended().await?;
+        }
+        books.check().await?;
+        let sessions = books.open().sessions.clone();
+        if sessions.len() != numbers.len() {
+            return wrong(format!("a client lost its session; the sessions and their clients are {sessions:?}"));
         }
         cluster.settle(&anywhere()).await?;
         keeper.hand_over(&cluster).await?;
@@ -168,18 +200,30 @@ fn others(primary: u64) -> [u64; 2] {
     [primary % REPLICAS + 1, (primary + 1) % REPLICAS + 1]
 }
 
-/// Whether the servers let a client publish a value.
-async fn publishes(endpoints: &[String]) -> Checked<bool> {
+/// Whether the servers let a client publish a value, take a permit and run a job once.
+async fn accepts_features(endpoints: &[String]) -> Checked<bool> {
     let client = LockClient::builder(endpoints).name("publisher").lease(LEASE).connect().await?;
     let guard = client.acquire("value", Mode::Exclusive).await?;
-    let published = guard.publish("v").await;
+    let value = match guard.publish("v").await {
+        Ok(()) => true,
+        Err(PublishError::Query(QueryError::Refused(_))) => false,
+        Err(error) => return wrong(format!("a value was not published: {error}")),
+    };
     drop(guard);
+    let permit = match async { client.semaphore("permit", 1)?.acquire_timeout(LEASE).await }.await {
+        Ok(_) => true,
+        Err(PermitError::Unsupported(_)) => false,
+        Err(error) => return wrong(format!("a permit was not granted: {error}")),
+    };
+    let period = Period::containing(SystemTime::now(), LEASE, Duration::ZERO);
+    let period = period.map_err(|error| Failure::Wrong(error.to_string()))?;
+    let job = match client.run_once("job", period, Retry::Never).await {
+        Ok(_) => true,
+        Err(OnceError::Query(QueryError::Refused(_))) => false,
+        Err(error) => return wrong(format!("a job did not run: {error}")),
+    };
     client.close().await?;
-    match published {
-        Ok(()) => Ok(true),
-        Err(PublishError::Query(QueryError::Refused(_))) => Ok(false),
-        Err(error) => wrong(format!("a value was not published: {error}")),
-    }
+    Ok(value && permit && job)
 }
 
 /// Acquires many locks once, which extends the log but not the state.
