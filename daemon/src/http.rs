@@ -1,5 +1,7 @@
 //! An HTTP/1 server whose callers cannot use up the memory or the file descriptors of the program.
 
+mod idle;
+
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
@@ -22,6 +24,8 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use wire::{Connection, Listener};
 
+use self::idle::{BusyBody, IdleConnections};
+
 /// Longest TLS handshake. It allows for round trips of a second and some lost packets.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after the system refused to accept a connection, for example because no file descriptor is
@@ -31,7 +35,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Number of connections at the same time. Further ones are closed unanswered.
+    /// Number of connections at the same time. A further one replaces the connection that has been
+    /// idle longest. If none is idle, it is closed unanswered.
     pub connections_max: usize,
     /// Timeout for the line and headers of a request. It also limits how long a connection is idle.
     pub head_timeout: Duration,
@@ -58,7 +63,8 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     let (answer, mut connections) = (Arc::new(answer), JoinSet::new());
-    loop {
+    let idle = IdleConnections::default();
+    for number in 0.. {
         let connection = match listener.accept().await {
             Ok(connection) => connection.with_stall_limit(limits.unread_max),
             Err(error) => {
@@ -69,19 +75,32 @@ where
         };
         while connections.try_join_next().is_some() {}
         if connections.len() >= limits.connections_max {
-            continue;
+            if !idle.close_oldest() {
+                continue;
+            }
+            // Frees a file descriptor before the next one is taken.
+            connections.join_next().await;
         }
         let socket = SharedSocket(Arc::new(Mutex::new(connection)));
         let caller = Caller { connection: Arc::downgrade(&socket.0), accepted_at: Instant::now() };
-        let (answer, tls) = (Arc::clone(&answer), tls.clone());
+        let (answer, tls, tracked) = (Arc::clone(&answer), tls.clone(), idle.add(number));
+        let in_answer = Arc::clone(&tracked);
         let answer = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(caller.clone());
-            answer(request)
+            let (busy, answer) = (in_answer.busy(), answer(request));
+            async move { answer.await.map(|body| BusyBody::new(body, busy)) }
         };
         connections.spawn(async move {
-            let Some(tls) = tls else { return answer_all(socket, limits, answer).await };
-            if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls()).accept(socket)).await {
-                answer_all(stream, limits, answer).await;
+            let serving = async move {
+                let Some(tls) = tls else { return answer_all(socket, limits, answer).await };
+                if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls()).accept(socket)).await {
+                    answer_all(stream, limits, answer).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = tracked.closed() => {}
+                () = serving => {}
             }
         });
     }
@@ -213,8 +232,14 @@ mod tests {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let address = listener.address().expect("a port");
         tokio::spawn(serve(listener, limits, None, |request| {
+            let is_endless = request.uri() == "/endless";
             let has_closed = request.extensions().get::<Caller>().expect("a caller").has_closed();
-            async move { Response::new(Full::new(Bytes::from(format!("closed: {has_closed}")))) }
+            async move {
+                if is_endless {
+                    std::future::pending::<()>().await;
+                }
+                Response::new(Full::new(Bytes::from(format!("closed: {has_closed}"))))
+            }
         }));
         address
     }
@@ -228,14 +253,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_above_the_limit_is_closed_and_the_others_are_served() {
-        let address = start(LIMITS).await;
-        let first = TcpStream::connect(address).await.expect("connected");
-        let second = TcpStream::connect(address).await.expect("connected");
-        assert_eq!(ask(second, "GET / HTTP/1.0\r\n\r\n").await, "");
-        assert!(ask(first, "GET / HTTP/1.0\r\n\r\n").await.ends_with("closed: false"));
-        let third = TcpStream::connect(address).await.expect("connected");
-        assert!(ask(third, "GET / HTTP/1.0\r\n\r\n").await.ends_with("closed: false"));
+    async fn at_the_limit_a_new_connection_replaces_an_idle_one_but_never_a_busy_one() {
+        let address = start(Limits { connections_max: 2, ..LIMITS }).await;
+        let connect = async || TcpStream::connect(address).await.expect("connected");
+        let mut busy = connect().await;
+        busy.write_all(b"GET /endless HTTP/1.0\r\n\r\n").await.expect("written");
+        let idle = connect().await;
+        let served = async {
+            while ask(connect().await, "GET / HTTP/1.0\r\n\r\n").await.is_empty() {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(LONG / 2, served).await.expect("a new connection is served");
+        assert_eq!(ask(idle, "").await, "");
+        let mut other = connect().await;
+        other.write_all(b"GET /endless HTTP/1.0\r\n\r\n").await.expect("written");
+        sleep(Duration::from_millis(1100)).await;
+        assert_eq!(ask(connect().await, "GET / HTTP/1.0\r\n\r\n").await, "");
+        assert_eq!(busy.try_read(&mut [0]).map_err(|error| error.kind()), Err(io::ErrorKind::WouldBlock));
     }
 
     #[tokio::test]

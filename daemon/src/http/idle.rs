@@ -1,0 +1,115 @@
+//! Connections without a request under way. A server at its limit closes the oldest one, so that idle
+//! callers cannot keep others out.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use hyper::body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Time for which a connection is safe after its start or its last answer. The caller's next request
+/// may be on its way.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+
+/// Start of the idle time, and the number of the connection.
+type Since = (Instant, u64);
+
+/// The idle connections of one server, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct IdleConnections(Arc<Mutex<BTreeMap<Since, Arc<Notify>>>>);
+
+impl IdleConnections {
+    /// Adds a new connection with a unique number.
+    pub(super) fn add(&self, number: u64) -> Arc<Tracked> {
+        let tracked = Tracked { all: self.clone(), number, since: Mutex::new(None), close: Arc::default() };
+        tracked.set_idle(true);
+        Arc::new(tracked)
+    }
+
+    /// Asks the oldest one to close. Returns false if none has been idle for long enough.
+    pub(super) fn close_oldest(&self) -> bool {
+        let mut all = self.0.lock();
+        let oldest = all.first_entry().filter(|oldest| oldest.key().0.elapsed() >= IDLE_MIN);
+        oldest.map(|oldest| oldest.remove().notify_one()).is_some()
+    }
+}
+
+/// One connection.
+#[derive(Debug)]
+pub(super) struct Tracked {
+    all: IdleConnections,
+    number: u64,
+    since: Mutex<Option<Since>>,
+    close: Arc<Notify>,
+}
+
+impl Tracked {
+    fn set_idle(&self, is_idle: bool) {
+        let (mut since, mut all) = (self.since.lock(), self.all.0.lock());
+        since.and_then(|since| all.remove(&since));
+        *since = is_idle.then(|| (Instant::now(), self.number));
+        all.extend(since.map(|since| (since, Arc::clone(&self.close))));
+    }
+
+    /// Marks the connection as busy until the result is dropped.
+    pub(super) fn busy(self: &Arc<Self>) -> Busy {
+        self.set_idle(false);
+        Busy(Arc::clone(self))
+    }
+
+    /// Resolves when the connection must close.
+    pub(super) async fn closed(&self) {
+        self.close.notified().await;
+    }
+}
+
+impl Drop for Tracked {
+    fn drop(&mut self) {
+        self.set_idle(false);
+    }
+}
+
+/// A request under way.
+pub(super) struct Busy(Arc<Tracked>);
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.set_idle(true);
+    }
+}
+
+/// The body of an answer. Its connection is busy until the body is sent.
+pub(super) struct BusyBody<B> {
+    body: Pin<Box<B>>,
+    _busy: Busy,
+}
+
+impl<B> BusyBody<B> {
+    pub(super) fn new(body: B, busy: Busy) -> Self {
+        BusyBody { body: Box::pin(body), _busy: busy }
+    }
+}
+
+impl<B: Body> Body for BusyBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
+        self.body.as_mut().poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
