@@ -4,16 +4,16 @@
 //! [`Opening`] and [`Route`] open a session. [`SimulatedClient`] then runs the client on one
 //! thread, with a clock that its owner sets.
 
+pub use crate::core::cache::reuse::Caching;
 pub use crate::core::cache::{CachedLock, GuardKey, YIELD_STARTS_MAX};
-pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure};
+pub use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
 pub use crate::core::clock::Clocks;
 pub use crate::core::opening::{OpenStep, Opening};
 pub use crate::core::outbox::BatchId;
 pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
-pub use crate::core::standby::StandbyEvent;
 pub use crate::core::watch::{WatchQuestion, Watching};
 pub use crate::shell::permits::HeldPermit;
-pub use crate::shell::simulated::{ClientEffect, HookCall, SimulatedClient};
+pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use wire::route::Route;

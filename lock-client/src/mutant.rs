@@ -32,7 +32,7 @@ bug_switch::known_bugs! {
         UpgradesBesideReaders = "upgrades-beside-readers",
         /// L14: a lock that others want serves local users without a limit.
         AdmitsForEver = "admits-for-ever",
-        /// L16: the client never dials a silent callback connection again.
+        /// L16: the client never attaches a session again whose notices do not arrive.
         TrustsCallback = "trusts-callback",
         /// L17: the client releases a lock before the program has flushed.
         ReleasesUnflushed = "releases-unflushed",
@@ -46,6 +46,12 @@ bug_switch::known_bugs! {
         ForgetsQueuedPermit = "forgets-queued-permit",
         /// L23: the client uses a permit after an operator has taken it.
         IgnoresForcedPermit = "ignores-forced-permit",
+        /// L30: on a new connection, the client attaches only one of its sessions.
+        AttachesOne = "attaches-one",
+        /// L31: the renewal of one session counts for all sessions of its connection.
+        SharesRenewal = "shares-renewal",
+        /// L32: the client ignores the time over which the primary asks it to spread its reconnects.
+        Stampedes = "stampedes",
     }
 }
 
@@ -79,10 +85,7 @@ mod tests {
             mode_change::an_upgrade_beside_a_local_user_or_waiter_or_under_a_revoke_is_refused_at_once,
         ),
         (Mutant::AdmitsForEver, turns::l14_after_a_revoke_at_most_sixteen_users_that_waited_before_are_served),
-        (
-            Mutant::TrustsCallback,
-            session::l16_a_silent_callback_connection_is_dialled_again_after_a_revoke_came_with_a_keep_alive,
-        ),
+        (Mutant::TrustsCallback, session::l16_a_session_is_attached_again_if_a_revoke_comes_only_with_a_keep_alive),
         (Mutant::ReleasesUnflushed, lock::a_revoked_free_lock_is_flushed_and_then_released),
         (
             Mutant::IgnoresForce,
@@ -98,6 +101,12 @@ mod tests {
             permits::l34_a_user_that_stops_waiting_releases_its_permit_unless_the_server_cannot_have_it,
         ),
         (Mutant::IgnoresForcedPermit, permits::l23_a_forced_permit_stays_forced_when_its_grant_arrives_later),
+        (Mutant::AttachesOne, session::sharing::l30_no_session_sends_on_a_new_connection_before_all_are_attached),
+        (Mutant::SharesRenewal, session::sharing::l31_an_answer_renews_or_ends_only_the_session_that_it_names),
+        (
+            Mutant::Stampedes,
+            session::sharing::l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient,
+        ),
     ];
 
     #[test]

@@ -123,6 +123,7 @@
 mod backup;
 mod command;
 mod compat;
+mod connection;
 mod force;
 mod ids;
 mod listing;
@@ -141,6 +142,9 @@ mod watch;
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
 pub use compat::*;
+pub use connection::{
+    ATTACH_REVISION, Load, NOTICE_WAIT_MAX_MS, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionNotices, SessionProof,
+};
 pub use force::{ForceRelease, ForcedGrant};
 pub use ids::{FencingToken, LockName, Mode, NameError, RequestNumber, SessionId};
 pub use listing::{Listed, Listing, Party, Resource, SessionEntry, Share, WaitQueue, WaitsPosition};

@@ -10,7 +10,7 @@ use crate::{
     About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
     KeepAlive, Listed, Listing, LockName, LocksPage, Mark, Marked, MemberChange, MemberStatus, Notice, Open, OpenWith,
     Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport,
-    Renewed, SessionEnd, SessionId, SetMark, Submission,
+    Renewed, RenewedSessions, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark, Submission,
 };
 
 /// Why a server refused a request. Some variants say that nothing was executed. After any other
@@ -107,6 +107,15 @@ pub trait LockService {
     async fn fetch_permit_changes(fetch: FetchChanges) -> Result<PermitChanges, Refusal>;
     /// Returns the name of the cluster and the version of this member, whatever its role.
     async fn about() -> About;
+    /// Proves that these sessions belong to this connection, which gets their notices from now on (L30).
+    /// Returns for each of them whether it exists with this nonce. This call and the calls below need
+    /// [`crate::ATTACH_REVISION`].
+    async fn attach(proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal>;
+    /// Renews the leases of several sessions. The server answers after the next tick.
+    async fn renew(keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal>;
+    /// Waits for notices to the sessions of this connection. The list is empty after
+    /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once.
+    async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
 }
 
 /// The service of a client on its callback connection.

@@ -23,9 +23,8 @@ use crate::status::MemberWatch;
 use crate::telemetry::metrics::{Connected, Peer};
 use crate::{ConnectionCounters, Member, TurnedAway};
 
-/// Client connections, for requests and for callbacks together. A client has two to the primary, and
-/// two to its likely successor.
-const CLIENT_CONNECTIONS_MAX: usize = 10_000;
+/// Most client connections, if the limit on open files is higher. Each takes about 20 KiB of memory.
+const CLIENT_CONNECTIONS_MAX: usize = 250_000;
 /// Connections beyond that limit: for members, and for telling clients that the member is full.
 const CONNECTIONS_ABOVE: usize = 256;
 /// File descriptors that are not accepted connections: store, listener, runtime, links to other
@@ -89,6 +88,11 @@ impl<C> Drop for Place<C> {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// The most client connections that a member accepts in this process. It follows the limit on open files.
+pub fn connections_max() -> usize {
+    clients_max(getrlimit(Resource::Nofile).current)
 }
 
 /// The limit on client connections for a process with this limit on file descriptors (`None`:
@@ -189,7 +193,7 @@ impl<C: Clients> Edge<C> {
             clients,
             open: AtomicUsize::new(0),
             last_refusal: Mutex::new(None),
-            clients_max: clients_max(getrlimit(Resource::Nofile).current),
+            clients_max: connections_max(),
             standby_turns: Turns::new(),
         }
     }

@@ -56,7 +56,7 @@ mod telemetry;
 
 pub use crate::calls::{Call, LargePlace, serve_calls};
 pub use crate::certificate_files::CertsFlags;
-pub use crate::connections::Clients;
+pub use crate::connections::{Clients, connections_max};
 pub use crate::data_dir::DataDir;
 pub use crate::member::{Member, MemberSettings, ServeError};
 pub use crate::options::flags::{ServeFlags, path};

@@ -135,10 +135,22 @@ fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
     let clients = short_or_long(50, 1_000);
     let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;
     assert_eq!(["hung primaries", "leases suspended", "sessions lost"].map(|name| counters.get(name)), [1, 0, 0]);
-    // A client without standby connections stays where it is if it uses only cached locks.
+    // A client that uses only cached locks notices nothing before its next keep-alive.
     let left = counters.get("silent primaries left for a later view");
     assert!(left >= clients as u64 * 9 / 10, "{left} of {clients} clients left the primary");
-    assert!(counters.get("standby members that became the primary") > 0);
+}
+
+#[test]
+fn l32_the_clients_of_a_failed_primary_do_not_overrun_the_next_one() {
+    let clients = short_or_long(50, 300);
+    let options = Options { hung_primary: Some(clients), storm: true, ..Options::default() };
+    let counters = expect_whole_with(1, options.clone()).counters;
+    assert_eq!(["leases suspended", "sessions lost"].map(|name| counters.get(name)), [0, 0]);
+    assert!(counters.get("connections in a storm") >= clients as u64);
+    if cfg!(feature = "mutants") {
+        let failure = run(1, &Options { mutant: Some("stampedes".to_owned()), ..options }).failure;
+        assert_eq!(failure.map(|violation| violation.rule), Some("clients do not overrun a new primary"));
+    }
 }
 
 /// A member that forgets its promise and votes again under its old incarnation is caught.

@@ -11,9 +11,9 @@ use rustix::process::{Resource, getrlimit};
 /// Number of high file descriptors. They lie just below the limit of the process or [`NUMBERS_MAX`].
 const HIGH_NUMBERS: u64 = 64;
 /// End of the file descriptors that are used, if the process has a higher limit. The kernel's
-/// memory for a process grows with its greatest file descriptor. A member has fewer clients than
-/// this.
-const NUMBERS_MAX: u64 = 16 << 10;
+/// memory for a process grows with its greatest file descriptor. Clients beyond this number are closed
+/// first.
+const NUMBERS_MAX: u64 = 64 << 10;
 
 /// Returns a copy of the descriptor with a high number.
 pub(crate) fn high_copy(socket: impl AsFd) -> io::Result<OwnedFd> {

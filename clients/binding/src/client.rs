@@ -50,7 +50,7 @@ impl Client {
     /// Acquires a single lock if it is cached and free. Never waits.
     pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
-        let guard = self.sessions.lock().get()?.with_open(|session| session.acquire_cached(name.as_str(), *mode))?;
+        let guard = self.sessions.lock().get()?.with_open(|session| session.acquire_if_cached(name.as_str(), *mode))?;
         Some(Held::new(Guard::Lock(guard), request.cache))
     }
 

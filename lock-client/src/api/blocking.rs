@@ -97,6 +97,11 @@ impl LockClient {
         self.client.acquire_cached(name, mode)
     }
 
+    /// See [`crate::LockClient::acquire_if_cached`].
+    pub fn acquire_if_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
+        self.client.acquire_if_cached(name, mode)
+    }
+
     /// Acquires a lock, and waits at most `timeout`.
     ///
     /// # Errors
@@ -339,7 +344,7 @@ impl Lock {
     /// See [`AcquireError`].
     #[inline]
     pub fn acquire(&self, mode: Mode) -> Result<LockGuard, AcquireError> {
-        match self.lock.acquire_cached(mode) {
+        match self.lock.acquire_if_cached(mode) {
             Some(guard) => Ok(guard),
             None => block_on(self.lock.acquire(mode)),
         }
@@ -369,11 +374,16 @@ impl Lock {
         block_on(self.lock.try_acquire_fast(mode))
     }
 
-    /// Acquires the lock if this client has it cached and free. Never asks the server and never
-    /// waits.
+    /// See [`crate::LockClient::acquire_cached`].
     #[inline]
     pub fn acquire_cached(&self, mode: Mode) -> Option<LockGuard> {
         self.lock.acquire_cached(mode)
+    }
+
+    /// See [`crate::LockClient::acquire_if_cached`].
+    #[inline]
+    pub fn acquire_if_cached(&self, mode: Mode) -> Option<LockGuard> {
+        self.lock.acquire_if_cached(mode)
     }
 
     /// Name of the lock.

@@ -1,18 +1,18 @@
 //! The client, and the handle of one lock.
 
 use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{LockName, Mode, SessionId};
-use tokio::runtime::Runtime;
 use wire::Tls;
 
 use crate::api::connect::Builder;
 use crate::core::session_events::Stage;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
+use crate::shell::background::Background;
+use crate::shell::clerk::Link;
 use crate::shell::guard::LockGuard;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;
@@ -23,8 +23,9 @@ pub const LOCKS_MAX: usize = 1_000_000;
 /// A session with the lock service, and the cache of its locks. Clones are cheap and share the
 /// session.
 ///
-/// The client has its own threads, which renew the session and call the hooks. Its futures run
-/// under any executor.
+/// The client has a thread that renews the session, and another one if it has hooks. Its futures run
+/// under any executor. Many clients can share one connection and its thread, see
+/// [`Builder::share_connection`].
 ///
 /// # Drop
 ///
@@ -48,7 +49,7 @@ pub struct LockClient {
 
 struct ClientHandle {
     shared: Arc<Shared>,
-    tls: Option<Tls>,
+    link: Arc<Link>,
     /// Keeps the timers of waiting users valid.
     runtime: Arc<Background>,
 }
@@ -56,36 +57,13 @@ struct ClientHandle {
 impl Drop for ClientHandle {
     fn drop(&mut self) {
         if self.shared.lease.origin.is_forked() {
-            std::mem::forget((Arc::clone(&self.shared), Arc::clone(&self.runtime)));
+            std::mem::forget((Arc::clone(&self.shared), Arc::clone(&self.link), Arc::clone(&self.runtime)));
         } else if !self.shared.is_over() {
             self.shared.lease.set_orphaned();
             self.shared.closing.drop_wait.begin();
             let shared = Arc::clone(&self.shared);
             drop(self.shared.handle.spawn(async move { shared.close_when_unused().await }));
             self.shared.closing.drop_wait.wait();
-        }
-    }
-}
-
-/// The clerk's runtime. Its last owner may drop it inside another runtime, and such a drop must not
-/// wait for the clerk's tasks.
-#[derive(Debug)]
-pub(crate) struct Background(Option<Runtime>);
-
-impl Background {
-    pub(crate) fn new() -> io::Result<Self> {
-        Ok(Background(Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?)))
-    }
-
-    pub(crate) fn runtime(&self) -> &Runtime {
-        self.0.as_ref().expect("taken by drop only")
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
         }
     }
 }
@@ -97,8 +75,8 @@ impl LockClient {
         Builder::new(endpoints.into_iter().map(Into::into).collect())
     }
 
-    pub(crate) fn new(shared: Arc<Shared>, runtime: Arc<Background>, tls: Option<Tls>) -> Self {
-        LockClient { handle: Arc::new(ClientHandle { shared, tls, runtime }) }
+    pub(crate) fn new(shared: Arc<Shared>, runtime: Arc<Background>, link: Arc<Link>) -> Self {
+        LockClient { handle: Arc::new(ClientHandle { shared, link, runtime }) }
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -106,7 +84,11 @@ impl LockClient {
     }
 
     pub(super) fn tls(&self) -> Option<&Tls> {
-        self.handle.tls.as_ref()
+        self.handle.link.tls.as_ref()
+    }
+
+    pub(super) fn link(&self) -> &Arc<Link> {
+        &self.handle.link
     }
 
     /// Returns a handle of one lock, which makes repeated acquires faster.
@@ -157,8 +139,17 @@ impl LockClient {
     }
 
     /// Acquires the lock if this client has it cached and free. Never asks the server and never
-    /// waits.
+    /// waits. From this call on, the client always keeps this lock after its use, within the limits of
+    /// [`Builder::cache`].
     pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
+        let local = self.local(name.as_ref()).ok()?;
+        local.pin();
+        local.start(mode)
+    }
+
+    /// Like [`LockClient::acquire_cached`], but leaves it to the client whether it keeps the lock. Use it as
+    /// the fast path before another acquire.
+    pub fn acquire_if_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
         if self.is_inherited() {
             return None;
         }
@@ -274,10 +265,16 @@ impl Lock {
         acquire_timeout(self.client.shared(), &self.local, mode, timeout).await
     }
 
-    /// Acquires the lock if this client has it cached and free. Never asks the server and never
-    /// waits.
+    /// Like [`LockClient::acquire_cached`].
     #[inline]
     pub fn acquire_cached(&self, mode: Mode) -> Option<LockGuard> {
+        self.local.pin();
+        self.local.start(mode)
+    }
+
+    /// Like [`LockClient::acquire_if_cached`].
+    #[inline]
+    pub fn acquire_if_cached(&self, mode: Mode) -> Option<LockGuard> {
         self.local.start(mode)
     }
 

@@ -1,7 +1,7 @@
 //! The settings of a client, and the start of its threads.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use lock_protocol::{
@@ -9,18 +9,16 @@ use lock_protocol::{
     SessionOptions,
 };
 use tokio::sync::oneshot;
-use wire::route::Route;
-use wire::{Endpoint, Tls};
+use wire::Tls;
 
-use crate::api::client::{Background, LockClient};
+use crate::api::client::LockClient;
+use crate::core::cache::reuse::Caching;
 use crate::core::opening::Opening;
-use crate::core::session::nanoseconds;
+use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
-use crate::fork::Origin;
-use crate::shell::clerk::Clerk;
+use crate::shell::clerk::{Join, Link, Start};
 use crate::shell::clock::Clock;
-use crate::shell::drop_wait::mark_clerk;
 use crate::shell::platform::host_name;
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::releaser::Releaser;
@@ -46,6 +44,7 @@ pub struct Builder {
     flush_limit: Duration,
     limits: CacheLimits,
     tls: Option<Tls>,
+    link: Option<Arc<Link>>,
 }
 
 impl Builder {
@@ -53,14 +52,19 @@ impl Builder {
         Builder {
             endpoints,
             name: std::env::args().next().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned(),
-            lease: Duration::from_secs(15),
+            lease: DEFAULT_LEASE,
             lock_delay: Duration::ZERO,
             recovery: None,
             recovery_limit: RECOVERY_LIMIT,
             connect_timeout: Duration::from_secs(10),
             flush_limit: Duration::from_secs(10),
-            limits: CacheLimits { locks: 100_000, idle_ns: nanoseconds(Duration::from_secs(3600)) },
+            limits: CacheLimits {
+                locks: 100_000,
+                idle_ns: nanoseconds(Duration::from_secs(3600)),
+                caching: Caching::Adaptive,
+            },
             tls: None,
+            link: None,
         }
     }
 
@@ -162,9 +166,19 @@ impl Builder {
 
     /// Most locks that are cached (default: 100,000), and longest time that an unused lock is
     /// cached (default: 1 h). The client can hold more locks than the limit while they are in use.
+    ///
+    /// After this call, the client keeps every lock after its use. By default, a client without a
+    /// revoke hook or a recovery group does that only where it has paid recently.
     #[must_use]
     pub fn cache(mut self, locks: usize, idle: Duration) -> Self {
-        self.limits = CacheLimits { locks: locks.max(1), idle_ns: nanoseconds(idle) };
+        self.limits = CacheLimits { locks: locks.max(1), idle_ns: nanoseconds(idle), caching: Caching::Always };
+        self
+    }
+
+    /// Releases each lock when its last local user has stopped, also if the client has hooks.
+    #[must_use]
+    pub fn no_cache(mut self) -> Self {
+        self.limits.caching = Caching::Never;
         self
     }
 
@@ -176,59 +190,70 @@ impl Builder {
         self
     }
 
-    /// Opens a session. Works under any executor, because the client has its own threads. Programs
+    /// Uses the connection and the thread of `client`, with its endpoints and its certificate. The
+    /// new client has a session of its own, with its own name, lease, cache and places in queues. It
+    /// does not keep `client` alive, and does not end with it.
+    ///
+    /// Use it if one process needs many sessions. Their renewals share messages. While the primary
+    /// has release 0.1.1 or an earlier one, and in a forked process, the new client gets a connection
+    /// of its own.
+    #[must_use]
+    pub fn share_connection(mut self, client: &LockClient) -> Self {
+        self.link = Some(Arc::clone(client.link()));
+        self
+    }
+
+    /// Opens a session. Works under any executor, because the client has its own thread. Programs
     /// without async call [`Builder::connect_blocking`].
     ///
     /// # Errors
     /// See [`ConnectError`], which contains the answer of each server that was tried.
     pub async fn connect(self) -> Result<LockClient, ConnectError> {
-        let mut endpoints = Vec::new();
-        for endpoint in &self.endpoints {
-            endpoints.push(endpoint.trim().parse::<Endpoint>()?);
-        }
+        let (link, started) = (self.link()?, Instant::now());
         if let Some(Err(error)) = &self.recovery {
             return Err(ConnectError::Group(error.clone()));
         }
-        let route = Route::new(endpoints).ok_or(ConnectError::NoEndpoint)?;
-        let origin = Origin::current()?;
-        let runtime = Arc::new(Background::new()?);
-        let (answer, connected) = oneshot::channel();
-        let thread = Arc::clone(&runtime);
-        std::thread::Builder::new()
-            .name("plumeria-clerk".to_owned())
-            .spawn(move || thread.runtime().block_on(self.run(route, Arc::clone(&thread), answer)))?;
+        let connect = async {
+            loop {
+                let (answer, connected) = oneshot::channel();
+                let (opening, options) = (Opening::new(self.open_message()), self.options());
+                let search = Search { opening, options, started, limit: self.connect_timeout };
+                let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
+                match connected.await {
+                    Ok(connected) => return connected,
+                    // The thread of the shared connection has ended with its last session.
+                    Err(_) if !is_first && started.elapsed() < self.connect_timeout => {}
+                    Err(_) => return Err(ConnectError::ThreadEnded),
+                }
+            }
+        };
         let forked = ConnectError::Thread(std::io::Error::other("it belongs to the parent of this forked process"));
-        origin.confine(forked, async { connected.await.unwrap_or(Err(ConnectError::ThreadEnded)) }).await
+        link.origin.confine(forked, connect).await
     }
 
-    /// The work of the clerk's thread: opens the session, returns the client, and serves the
-    /// session until its end.
-    async fn run(
-        self,
-        mut route: Route,
-        runtime: Arc<Background>,
-        answer: oneshot::Sender<Result<LockClient, ConnectError>>,
-    ) {
-        mark_clerk();
-        let opening = Opening::new(self.open_message());
-        let search = Search { opening, options: self.options(), limit: self.connect_timeout, tls: self.tls.clone() };
-        let opened = match search.run(&mut route).await {
-            Ok(opened) => opened,
-            // The receiver is gone if the caller has dropped the future.
-            Err(error) => return drop(answer.send(Err(error))),
-        };
-        tracing::debug!(endpoint = %opened.endpoint, session = %opened.session.id(), "opened a session");
-        let (releaser, work) = Releaser::new(self.flush_limit);
-        let recoverer = Recoverer::new(self.recovery_hook(), self.recovery_limit);
-        let handle = tokio::runtime::Handle::current();
-        let shared = Shared::new(opened.session, releaser, recoverer, self.limits, handle, Clock::default());
-        if let Err(error) = work.start(shared.weak().clone()) {
-            return drop(answer.send(Err(error.into())));
+    fn link(&self) -> Result<Arc<Link>, ConnectError> {
+        if let Some(link) = &self.link {
+            return Ok(link.in_this_process()?);
         }
-        // If the caller has dropped the future, this drops the client, which ends the session.
-        drop(answer.send(Ok(LockClient::new(Arc::clone(&shared), runtime, self.tls.clone()))));
-        let clerk = Clerk { shared, route, nonce: opened.nonce, tls: self.tls };
-        clerk.run((opened.endpoint, opened.service, opened.ends)).await;
+        let endpoints = self.endpoints.iter().map(|endpoint| endpoint.trim().parse()).collect::<Result<_, _>>()?;
+        Ok(Arc::new(Link::new(endpoints, self.tls.clone())?))
+    }
+
+    /// What the clerk's thread does when the session is open or has failed.
+    fn start(&self, link: Arc<Link>, answer: oneshot::Sender<Result<LockClient, ConnectError>>) -> Start {
+        let releaser = Releaser::on_demand(self.flush_limit);
+        let (recoverer, limits) = (Recoverer::new(self.recovery_hook(), self.recovery_limit), self.limits);
+        Box::new(move |opened| {
+            let client = opened.map(|(session, desk, runtime)| {
+                tracing::debug!(session = %session.id(), "opened a session");
+                let shared = Shared::new(session, releaser, recoverer, limits, desk, Clock::default());
+                LockClient::new(shared, runtime, link)
+            });
+            let shared = client.as_ref().ok().map(|client| Arc::clone(client.shared()));
+            // If the caller has dropped the future, this drops the client, which ends the session.
+            drop(answer.send(client));
+            shared
+        })
     }
 
     fn options(&self) -> SessionOptions {

@@ -32,6 +32,7 @@ impl LockClient {
         Fut: Future<Output = Result<(), FlushError>> + Send + 'static,
     {
         if !self.is_inherited() {
+            self.shared().releaser.start(self.shared());
             self.shared().releaser.on_revoke(Arc::new(move |revocation| hook(revocation).boxed()));
         }
     }
@@ -56,6 +57,7 @@ impl LockClient {
 
     fn on_event(&self, event: SessionEvent, hook: Arc<dyn Fn() + Send + Sync>) {
         if !self.is_inherited() {
+            self.shared().releaser.start(self.shared());
             self.shared().releaser.on_event(event, hook);
         }
     }

@@ -54,6 +54,7 @@ mod give_back;
 mod mode_change;
 mod notices;
 mod promise;
+pub(crate) mod reuse;
 mod sets;
 
 use std::collections::VecDeque;
@@ -64,6 +65,7 @@ use crate::mutant::{self, Mutant};
 pub use effect::GuardKey;
 pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
 use promise::StaleUsers;
+use reuse::Reuse;
 pub(crate) use sets::SetId;
 
 /// Most local users that a lock serves while other sessions wait for it. A greater number would
@@ -158,6 +160,7 @@ pub struct CachedLock<W> {
     uncounted: FencingToken,
     /// Boot time, ns.
     last_used_ns: u64,
+    reuse: Reuse,
     /// The session ends: a late answer may bring a grant, but no user gets it.
     closed: bool,
 }
@@ -183,6 +186,7 @@ impl<W> CachedLock<W> {
             published: FencingToken(0),
             uncounted: FencingToken(0),
             last_used_ns: 0,
+            reuse: Reuse::default(),
             closed: false,
         }
     }
@@ -348,6 +352,7 @@ impl<W> CachedLock<W> {
             let Some(LocalWaiter { mode, waiter, .. }) = self.waiters.pop_front() else { return };
             self.assembling = None;
             grant.used = true;
+            self.reuse.end_trial(true);
             self.users += 1;
             self.exclusive = mode == Mode::Exclusive;
             self.last_used_ns = step.now_ns;

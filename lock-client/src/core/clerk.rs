@@ -1,209 +1,239 @@
-//! The clerk: decides which server the client talks to, and what it sends there.
+//! The clerk: decides which server the sessions of one connection talk to, and what they send there.
 //!
 //! The shell dials, sends and sleeps. It reports what happens with [`Clerk::on_event`], and it
 //! carries out the effects of [`Clerk::act`].
 //!
-//! Two connections lead to one server: the client sends requests on the first, and the server sends
-//! notices on the second (the callback connection). The clerk sends requests when both are open.
+//! # Invariants
 //!
-//! If the server refuses or closes the callback connection, the clerk does two things at once. It
-//! sends a keep-alive, because the answer gives the reason: a server that is not the primary names
-//! the primary, and the primary reports that an expired session is gone. It also dials the callback
-//! connection again, because the server may have become the primary at this moment.
+//! - **A session sends nothing on a connection before the server has attached it (L30).** So the
+//!   server knows the owner of each request, and where to send the notices that follow from it.
+//! - **An answer changes only the session that it names (L31).** Sessions share the connection, the
+//!   search for the primary and the messages with keep-alives. They share no lease.
+//! - **The clients of a failed primary do not come at once (L32).** Each waits for a random part of
+//!   the time that the primary has announced, and gives its next server that much longer to answer.
+//!
+//! If the server does not answer, the clerk asks another member who the primary is, see
+//! [`view_check`](crate::core::view_check).
 
 mod messages;
+mod roster;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{
-    Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Request, SessionId, Submission, ViewSummary,
-};
+use lock_protocol::{Refusal, RenewedSessions, SessionId, SessionNotices, SessionProof, ViewSummary};
 use wire::Endpoint;
-use wire::route::{DIAL_TIMEOUT_MAX, Route};
+use wire::route::Route;
 
 use crate::core::clock::Clocks;
-use crate::core::exchange::{Departure, Exchange};
-use crate::core::outbox::BatchId;
-use crate::core::session::nanoseconds;
+use crate::core::exchange::{Departure, Exchange, SUBMIT_TIMEOUT};
+use crate::core::line::{CallKey, Line};
+use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Locks, Stage};
-use crate::core::view_check::ViewQuestion;
-pub use messages::{ClerkEffect, ClerkEvent, Failure};
+use crate::core::view_check::{QUICK_QUESTIONS, ViewQuestion};
+use crate::mutant::{self, Mutant};
+pub use messages::{ClerkEffect, ClerkEvent, Failure, Pause};
+use roster::{Entry, Roster};
 
-/// Pause before a refused callback connection is dialled again: longer than a server takes to
-/// refuse a request.
-const REDIAL_PAUSE: Duration = Duration::from_millis(10);
-/// Pause before a callback connection that broke is dialled again. If the server has died, the
-/// connection for requests ends meanwhile.
-const BROKEN_PAUSE: Duration = Duration::from_millis(100);
-/// Pause before a server that did not end the session is asked again.
-const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for asking another member for its view, as a multiple of the pause between two such
 /// requests. The time for a dial is added.
 const ANSWER_PAUSES: u32 = 4;
 /// Round trips of a dial with TLS and of one request.
 const DIAL_ROUND_TRIPS: u32 = 4;
-/// If a repaired callback connection breaks within this time, the client leaves the server.
-const REPAIR_HOLDS: Duration = Duration::from_secs(1);
+/// The spread is at most the shortest lease divided by this number.
+const SPREAD_PART: u32 = 5;
 
+/// The clerk of one connection.
 #[derive(Debug)]
-enum Callback {
-    Dialling,
-    Open,
-    /// The connection was refused or it broke, and the client dials it again.
-    Repairing {
-        reason: String,
-        /// Stamp of the keep-alive whose answer gives the reason.
-        stamp: u64,
-        /// Boot time at which the client leaves the server, ns.
-        until_ns: u64,
-    },
-}
-
-/// The clerk of one session.
-#[derive(Debug)]
-pub(crate) struct Clerk {
+pub(crate) struct Clerk<L> {
     route: Route,
     endpoint: Endpoint,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
     /// Last measured round trip to a server.
     round_trip: Duration,
-    callback: Callback,
-    /// Boot time of the last repair of the callback connection to this server, ns.
-    repaired_ns: Option<u64>,
-    /// Exists while requests may be sent.
-    exchange: Option<Exchange>,
-    in_flight: BTreeMap<BatchId, Vec<Request>>,
-    /// Boot time from which the server may be asked to end the session, ns. `None` while such a
-    /// request is unanswered.
-    close_ns: Option<u64>,
+    /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few
+    /// connections at first.
+    spread: Duration,
+    sessions: Roster<L>,
+    /// Exists while the connection is open.
+    line: Option<Line>,
+    /// Empty between calls. It keeps its memory.
+    due: Vec<SessionId>,
     effects: Vec<ClerkEffect>,
 }
 
-impl Clerk {
-    /// The clerk of a session that `endpoint` opened, on a connection for requests that is still
-    /// open.
-    pub(crate) fn new(locks: &impl Locks, endpoint: Endpoint, route: Route) -> Self {
-        let mut clerk = Clerk {
+impl<L: Locks> Clerk<L> {
+    /// A clerk without sessions, whose connection to `endpoint` is open.
+    pub(crate) fn new(now: Clocks, endpoint: Endpoint, route: Route) -> Self {
+        Clerk {
             route,
             endpoint,
             view: None,
             round_trip: Duration::ZERO,
-            callback: Callback::Dialling,
-            repaired_ns: None,
-            exchange: None,
-            in_flight: BTreeMap::new(),
-            close_ns: None,
+            spread: Duration::ZERO,
+            sessions: Roster::new(now),
+            line: Some(Line::new(now.boot_ns, [].into(), None, Duration::ZERO)),
+            due: Vec::new(),
             effects: Vec::new(),
-        };
-        let timeout = clerk.dial_timeout(locks);
-        clerk.dial_callback(Duration::ZERO, timeout);
-        clerk
+        }
+    }
+
+    /// Serves a session, which was opened with this nonce, until it is over.
+    pub(crate) fn add(&mut self, locks: Arc<L>, nonce: u128) {
+        let session = self.sessions.add(locks, nonce);
+        if let Some(line) = &mut self.line {
+            line.attach(session);
+            line.is_shared |= self.sessions.len() > 1;
+        }
+    }
+
+    /// Whether the clerk has sessions.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.sessions.len() > 0
+    }
+
+    /// The shortest lease of the sessions.
+    pub(crate) fn lease(&self) -> Duration {
+        self.sessions.shortest_lease().unwrap_or(DEFAULT_LEASE)
+    }
+
+    /// The session may have something in its outbox, or has ended. Call [`Clerk::act`] afterwards.
+    pub(crate) fn on_work(&mut self, session: SessionId) {
+        self.sessions.wake(session);
     }
 
     /// Takes in what happened. Call [`Clerk::act`] afterwards.
-    pub(crate) fn on_event(&mut self, locks: &impl Locks, now: Clocks, event: ClerkEvent) {
-        if locks.stage().is_over() {
-            return;
-        }
+    pub(crate) fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
+        let now_ns = now.boot_ns;
         let taken = match event {
             ClerkEvent::Connected => {
-                let timeout = self.dial_timeout(locks);
-                self.dial_callback(Duration::ZERO, timeout);
+                let sessions = self.sessions.ids().take(if mutant::is(Mutant::AttachesOne) { 1 } else { usize::MAX });
+                self.line = Some(Line::new(now_ns, sessions.collect(), self.known_server(), self.spread()));
                 Ok(())
             }
             ClerkEvent::Disconnected(failure) => {
-                self.note_silence(&failure);
+                if failure.is_timeout {
+                    self.route.on_silence();
+                }
                 Err(Departure::elsewhere(failure.answer))
             }
-            ClerkEvent::CallbackConnected => {
-                self.on_callback_connected(locks, now);
-                Ok(())
+            ClerkEvent::Attached(answer) => {
+                answer.map_err(Departure::from).and_then(|live| self.on_attached(now, live))
             }
-            ClerkEvent::CallbackDisconnected(failure) => self.on_callback_disconnected(locks, now, failure),
-            ClerkEvent::CallbackHeard => {
-                self.exchange.iter_mut().for_each(Exchange::on_callback_heard);
-                Ok(())
-            }
-            ClerkEvent::Submitted { batch, answer } => self.on_submitted(locks, now, batch, answer),
-            ClerkEvent::KeptAlive(answer) => self.on_kept_alive(locks, now, answer),
-            ClerkEvent::Reported { report, answer } => self.on_reported(locks, now, &report, answer),
-            ClerkEvent::Closed(answer) => self.on_closed(locks, now, answer),
-            ClerkEvent::Members(answer) => {
-                if let Some((_, view)) = &answer {
-                    self.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
-                    self.view = Some(view.clone());
+            ClerkEvent::Notices(answer) => answer.map(|notices| self.on_notices(notices)).map_err(Departure::from),
+            ClerkEvent::Renewed(answer) => self.on_renewed(now, answer),
+            ClerkEvent::Submitted { session, batch, answer } => {
+                if answer.is_ok() {
+                    self.route.on_success();
                 }
-                if let Some(exchange) = &mut self.exchange {
-                    if let Some(round_trip) = exchange.members_time(now.boot_ns).filter(|_| answer.is_some()) {
-                        self.round_trip = round_trip;
-                        // A dial takes at least two round trips.
-                        self.route.on_dialled(2 * round_trip);
-                    }
-                    exchange.on_members(&self.endpoint, answer);
-                }
-                Ok(())
+                let take = |exchange: &mut Exchange, locks: &L| exchange.on_submitted(locks, now_ns, batch, answer);
+                self.on_answer(now, session, CallKey::Submission(batch), take)
             }
-            ClerkEvent::OtherView(view) => self.on_other_member(|exchange| exchange.on_other_view(view)),
-            ClerkEvent::Standby(event) => self.on_other_member(|exchange| exchange.on_standby(event)),
+            ClerkEvent::Reported { report, answer } => {
+                self.on_answer(now, report.session, CallKey::Report(report.dead), |exchange, locks| {
+                    locks.recoveries().on_answer(&report, answer.as_ref().ok().copied());
+                    answer.map(drop).or_else(|refusal| exchange.on_refusal(locks, now_ns, refusal))
+                })
+            }
+            ClerkEvent::Closed(session, answer) => self
+                .on_answer(now, session, CallKey::Close, |exchange, locks| exchange.on_closed(locks, now_ns, answer)),
+            ClerkEvent::Members(answer) => return self.on_members(now, answer),
+            ClerkEvent::OtherView(view) => return self.on_other_view(view),
         };
         if let Err(departure) = taken {
-            self.depart(locks, departure);
+            self.depart(departure, self.spread());
         }
     }
 
-    /// Decides what is due. Call it after each event, when there may be something in the outbox,
-    /// and at [`Clerk::next_ns`].
-    pub(crate) fn act(&mut self, locks: &impl Locks, now: Clocks) -> Vec<ClerkEffect> {
-        if !locks.stage().is_over() {
-            session_events::on_time(locks, now);
-            locks.settle_more();
-            if let Err(departure) = self.send(locks, now) {
-                self.depart(locks, departure);
-            }
+    /// Decides what is due, and passes each session that it has visited to `visited`. Call it after
+    /// each event, and at [`Clerk::next_ns`].
+    pub(crate) fn act(&mut self, now: Clocks, mut visited: impl FnMut(&L)) -> Vec<ClerkEffect> {
+        let mut due = std::mem::take(&mut self.due);
+        self.sessions.take_due(now, &mut due);
+        while let Some(session) = self.line.as_mut().and_then(Line::unblock) {
+            self.visit(now, session, true, &mut visited);
         }
+        for session in due.drain(..) {
+            self.visit(now, session, false, &mut visited);
+        }
+        self.due = due;
+        self.act_on_line(now.boot_ns);
         std::mem::take(&mut self.effects)
     }
 
     /// Boot time at which [`Clerk::act`] has something to do if nothing happens before, ns. It may
     /// have passed.
-    pub(crate) fn next_ns(&self, locks: &impl Locks, now_ns: u64) -> Option<u64> {
+    pub(crate) fn next_ns(&self) -> Option<u64> {
+        self.sessions.next_ns().into_iter().chain(self.line.as_ref().and_then(Line::next_ns)).min()
+    }
+
+    fn visit(&mut self, now: Clocks, session: SessionId, is_turn: bool, visited: &mut impl FnMut(&L)) {
+        let spread = self.spread();
+        let Some(Entry { locks, exchange, .. }) = self.sessions.get(session) else { return };
+        let locks = &**locks;
         if locks.stage().is_over() {
-            return None;
+            visited(locks);
+            return self.sessions.remove(session);
         }
-        let repair = match self.callback {
-            Callback::Repairing { until_ns, .. } => Some(until_ns),
-            Callback::Dialling | Callback::Open => None,
-        };
-        let report = self.exchange.as_ref().and_then(|_| locks.recoveries().next_ns());
-        let close = self.close_ns.filter(|_| self.exchange.is_some() && locks.stage() == Stage::Leaving);
-        let session = locks.session();
-        let deadline = session.is_live().then(|| session.deadline_ns());
-        let exchange = self.exchange.as_ref().map(|exchange| exchange.next_ns(now_ns, &session));
-        [repair, report, close, deadline, exchange, locks.promise_end_ns()].into_iter().flatten().min()
+        session_events::on_time(locks, now);
+        locks.settle_more();
+        let (mut result, mut exchange_ns) = (Ok(()), None);
+        if let (Some(exchange), Some(line)) = (exchange, &mut self.line) {
+            result = exchange.on_time(locks, now, line, spread);
+            if result.is_ok() {
+                exchange.send(locks, now.boot_ns, (line, is_turn), &mut self.effects);
+                exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, line, spread));
+            }
+        }
+        visited(locks);
+        let deadline_ns = Some(locks.session()).filter(|lease| lease.is_live()).map(|lease| lease.deadline_ns());
+        let next_ns = [exchange_ns, deadline_ns, locks.promise_end_ns()].into_iter().flatten().min();
+        self.sessions.plan(session, next_ns);
+        if let Err(departure) = result {
+            self.depart(departure, spread);
+        }
     }
 
-    fn dial_timeout(&self, locks: &impl Locks) -> Duration {
-        let lease = locks.session().lease();
-        self.route.dial_timeout(lease)
-    }
-
-    fn dial_callback(&mut self, pause: Duration, timeout: Duration) {
-        self.effects.push(ClerkEffect::DialCallback { endpoint: self.endpoint.clone(), pause, timeout });
-    }
-
-    fn note_silence(&mut self, failure: &Failure) {
-        if failure.is_timeout {
+    fn act_on_line(&mut self, now_ns: u64) {
+        let (spread, lease) = (self.spread(), self.lease());
+        let Some(line) = &mut self.line else { return };
+        if line.is_attach_overdue(now_ns) {
             self.route.on_silence();
+            return self.depart(Departure::elsewhere("it does not answer"), spread);
+        }
+        let until_ns = |line: &Line| {
+            let timeout = self.route.dial_timeout(lease) + self.round_trip * DIAL_ROUND_TRIPS + spread;
+            now_ns.saturating_add(nanoseconds(if line.is_primary() { timeout.max(SUBMIT_TIMEOUT) } else { timeout }))
+        };
+        if let Some(sessions) = line.next_attach(until_ns) {
+            let proof = |&session| self.sessions.get(session).map(|entry| SessionProof { session, nonce: entry.nonce });
+            let proofs: Vec<_> = sessions.iter().filter_map(proof).collect();
+            *sessions = proofs.iter().map(|proof| proof.session).collect();
+            self.effects.push(ClerkEffect::Attach(proofs));
+        }
+        self.effects.extend(std::iter::from_fn(|| line.next_renewal()).map(ClerkEffect::Renew));
+        if line.asks_members(now_ns) {
+            self.effects.push(ClerkEffect::AskMembers);
+        }
+        match line.view_question(now_ns) {
+            Some(ViewQuestion::Ask { asked, pause }) => {
+                let check = &line.view_check;
+                let successor = check.successor_of(&self.endpoint).and_then(|address| address.parse().ok());
+                // The successor comes first, because the client can keep that connection.
+                let other = successor.filter(|_| asked < QUICK_QUESTIONS && !check.has_failed());
+                let other = other.or_else(|| self.route.other_server(&self.endpoint, check.own_address(), asked));
+                let timeout = pause * ANSWER_PAUSES + self.round_trip * DIAL_ROUND_TRIPS + spread;
+                let pause = Pause::new(pause, spread);
+                self.effects.extend(other.map(|endpoint| ClerkEffect::AskOther { endpoint, pause, timeout }));
+            }
+            Some(ViewQuestion::Stop) => self.effects.push(ClerkEffect::LeaveOther),
+            None => {}
         }
     }
 
-    /// Takes in news from another member. If the server was replaced, it may hang, so the search for the
-    /// primary skips it.
-    fn on_other_member(&mut self, news: impl FnOnce(&mut Exchange) -> Result<(), Departure>) -> Result<(), Departure> {
-        let Some(exchange) = &mut self.exchange else { return Ok(()) };
-        news(exchange).inspect_err(|_| exchange.own_address().into_iter().for_each(|own| self.route.avoid(own)))
+    fn spread(&self) -> Duration {
+        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.spread.min(self.lease() / SPREAD_PART) }
     }
 
     /// The server's member id and the last view, if that view lists the server's address.
@@ -213,196 +243,119 @@ impl Clerk {
         Some((listed.id, view.clone()))
     }
 
-    fn on_callback_connected(&mut self, locks: &impl Locks, now: Clocks) {
-        if matches!(self.callback, Callback::Repairing { .. }) {
-            self.repaired_ns = Some(now.boot_ns);
+    fn on_attached(&mut self, now: Clocks, live: Vec<bool>) -> Result<(), Departure> {
+        let Some(line) = &mut self.line else { return Ok(()) };
+        let (sessions, begins_to_serve) = line.on_attached();
+        if sessions.len() != live.len() {
+            return Err(Departure::elsewhere("it answered for another number of sessions than it was asked"));
         }
-        self.callback = Callback::Open;
-        if self.exchange.is_none() {
-            self.exchange =
-                Some(Exchange::new(now.boot_ns, self.known_server(), &mut locks.session(), &mut locks.outbox()));
-            self.close_ns = Some(now.boot_ns);
-            locks.recoveries().on_connected();
-            locks.ask_queued_again();
+        for (session, is_live) in sessions.into_iter().zip(live) {
+            let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
+            if is_live {
+                exchange.get_or_insert_with(|| Exchange::new(&**locks, now.boot_ns, line));
+            } else {
+                locks.end(Stage::Lost);
+            }
         }
-    }
-
-    fn on_callback_disconnected(&mut self, locks: &impl Locks, now: Clocks, failure: Failure) -> Result<(), Departure> {
-        if matches!(self.callback, Callback::Repairing { .. }) {
-            // The answer to the keep-alive, or its timeout, decides whether the client leaves the
-            // server.
-            return Ok(());
-        }
-        self.note_silence(&failure);
-        let holds_ns = nanoseconds(REPAIR_HOLDS);
-        if self.repaired_ns.is_some_and(|repaired_ns| now.boot_ns < repaired_ns.saturating_add(holds_ns)) {
-            return Err(Departure::elsewhere(failure.answer));
-        }
-        let floor = locks.outbox().floor();
-        let keep_alive = locks.session().keep_alive(now, floor);
-        let timeout = self.dial_timeout(locks);
-        let pause = if matches!(self.callback, Callback::Open) { BROKEN_PAUSE } else { REDIAL_PAUSE };
-        self.callback = Callback::Repairing {
-            reason: failure.answer,
-            stamp: keep_alive.stamp,
-            until_ns: now.boot_ns.saturating_add(nanoseconds(timeout + self.round_trip * DIAL_ROUND_TRIPS)),
-        };
-        self.effects.push(ClerkEffect::KeepAlive(keep_alive));
-        self.exchange.iter_mut().for_each(Exchange::on_extra_keep_alive);
-        self.dial_callback(pause, timeout);
+        self.effects.extend(begins_to_serve.then_some(ClerkEffect::Serve));
         Ok(())
     }
 
-    fn on_submitted(
-        &mut self,
-        locks: &impl Locks,
-        now: Clocks,
-        batch: BatchId,
-        answer: Result<Vec<Outcome>, Refusal>,
-    ) -> Result<(), Departure> {
-        let (Some(exchange), Some(requests)) = (&mut self.exchange, self.in_flight.remove(&batch)) else {
-            return Ok(());
+    fn on_notices(&mut self, all: Vec<SessionNotices>) {
+        for SessionNotices { session, notices } in all {
+            let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
+            exchange.iter_mut().for_each(Exchange::on_notified);
+            session_events::on_notices(&**locks, notices);
+        }
+    }
+
+    /// Takes in all answers, also if one of them makes the client leave the server.
+    fn on_renewed(&mut self, now: Clocks, answer: Result<RenewedSessions, Refusal>) -> Result<(), Departure> {
+        self.line.iter_mut().for_each(Line::on_renewed);
+        let RenewedSessions { mut answers, load } = match answer {
+            Ok(renewed) => renewed,
+            Err(Refusal::Busy(_)) => return Ok(()),
+            Err(refusal) => return Err(refusal.into()),
         };
-        let asked = (batch, requests.len());
-        let outcomes = exchange.on_submitted(asked, answer, now.boot_ns, &mut locks.outbox(), &mut self.route)?;
-        session_events::on_outcomes(locks, requests, outcomes);
-        Ok(())
-    }
-
-    fn on_kept_alive(
-        &mut self,
-        locks: &impl Locks,
-        now: Clocks,
-        answer: Result<Renewed, Refusal>,
-    ) -> Result<(), Departure> {
-        let renewed = match (answer, &self.callback, &mut self.exchange) {
-            (Ok(renewed), ..) => renewed,
-            (Err(refusal), Callback::Repairing { reason, .. }, _) => {
-                return Err(Departure::callback_refused(refusal, reason.clone()));
-            }
-            (Err(refusal), _, Some(exchange)) => return exchange.on_keep_alive_refused(refusal, now.boot_ns),
-            (Err(_), _, None) => return Ok(()),
-        };
-        let answered = renewed.stamp;
-        let is_news = session_events::on_renewed(locks, now, renewed);
-        if let Some(exchange) = &mut self.exchange {
-            exchange.on_kept_alive(&mut self.route);
-            if is_news {
-                exchange.on_revoke_news(now.boot_ns);
-            }
-        }
-        match &self.callback {
-            Callback::Repairing { reason, stamp, .. } if answered >= *stamp => Err(Departure::elsewhere(reason)),
-            _ => Ok(()),
-        }
-    }
-
-    fn on_reported(
-        &mut self,
-        locks: &impl Locks,
-        now: Clocks,
-        report: &RecoveryReport,
-        answer: Result<RecoveryAnswer, Refusal>,
-    ) -> Result<(), Departure> {
-        locks.recoveries().on_answer(report, answer.as_ref().ok().copied());
-        match (answer, &mut self.exchange) {
-            (Err(refusal), Some(exchange)) => exchange.on_refusal(refusal, now.boot_ns),
-            _ => Ok(()),
-        }
-    }
-
-    fn on_closed(&mut self, locks: &impl Locks, now: Clocks, answer: Result<(), Refusal>) -> Result<(), Departure> {
-        let refusal = match answer {
-            Ok(()) | Err(Refusal::SessionGone) => {
-                locks.end(Stage::Closed);
-                return Ok(());
-            }
-            Err(refusal) => refusal,
-        };
-        locks.on_close_refused(refusal.clone());
-        if let Refusal::Invalid(_) | Refusal::Denied(_) = refusal {
-            // Every server would refuse this request.
-            locks.end(Stage::Closed);
-            return Ok(());
-        }
-        self.close_ns = Some(now.boot_ns.saturating_add(nanoseconds(CLOSE_PAUSE)));
-        self.exchange.as_mut().map_or(Ok(()), |exchange| exchange.on_close_refused(refusal, now.boot_ns))
-    }
-
-    fn send(&mut self, locks: &impl Locks, now: Clocks) -> Result<(), Departure> {
-        if let Callback::Repairing { reason, until_ns, .. } = &self.callback
-            && now.boot_ns >= *until_ns
+        self.spread = Duration::from_millis(load.spread_ms.into()).max(self.spread / 4 * 3);
+        if mutant::is(Mutant::SharesRenewal)
+            && let Some((_, first)) = answers.iter().find(|(_, answer)| answer.is_ok()).cloned()
         {
-            return Err(Departure::elsewhere(reason));
+            answers = self.sessions.ids().map(|session| (session, first.clone())).collect();
         }
-        let Some(exchange) = &mut self.exchange else { return Ok(()) };
-        let is_full = locks.is_full();
-        let due = exchange.due(now, &mut locks.session(), is_full)?;
-        if due.ask_again {
-            locks.ask_queued_again();
-        }
-        if due.sweep || locks.is_sweeping() {
-            locks.sweep();
-        }
-        let session = locks.session().id();
-        while let Some(batch) = exchange.submission(now.boot_ns, &mut locks.outbox()) {
-            let submission = Submission { session, floor: batch.floor, requests: batch.requests.clone() };
-            self.effects.push(ClerkEffect::Submit { batch: batch.id, submission });
-            self.in_flight.insert(batch.id, batch.requests);
-        }
-        let floor = locks.outbox().floor();
-        let keep_alive = exchange.keep_alive(now, &mut locks.session(), floor);
-        self.effects.extend(keep_alive.map(ClerkEffect::KeepAlive));
-        match due.view {
-            Some(ViewQuestion::Ask { asked, pause }) => {
-                let other = self.route.other_server(&self.endpoint, exchange.own_address(), asked);
-                let timeout = pause * ANSWER_PAUSES + self.round_trip * DIAL_ROUND_TRIPS;
-                let ask = |endpoint| ClerkEffect::AskOther { endpoint, pause, timeout };
-                self.effects.extend(other.map(ask));
+        let mut result = Ok(());
+        for (session, answer) in answers {
+            let Some(Entry { locks, exchange: Some(exchange), .. }) = self.sessions.wake(session) else { continue };
+            match answer {
+                Ok(renewed) => {
+                    self.route.on_success();
+                    exchange.on_renewed(&**locks, now, renewed);
+                    if load.is_crowded {
+                        locks.on_crowded();
+                    }
+                }
+                Err(refusal) => result = result.and(exchange.on_refusal(&**locks, now.boot_ns, refusal)),
             }
-            Some(ViewQuestion::Stop) => self.effects.push(ClerkEffect::LeaveOther),
-            None => {}
         }
-        if locks.stage() == Stage::Leaving && self.close_ns.take_if(|close_ns| now.boot_ns >= *close_ns).is_some() {
-            exchange.on_close_sent(now.boot_ns);
-            self.effects.push(ClerkEffect::Close(locks.close_message()));
-        }
-        self.effects
-            .extend(exchange.standby_dial().map(|(endpoint, pause)| ClerkEffect::DialStandby { endpoint, pause }));
-        if due.members {
-            self.effects.push(ClerkEffect::AskMembers);
-        }
-        if due.callback {
-            self.callback = Callback::Dialling;
-            let timeout = self.dial_timeout(locks).max(DIAL_TIMEOUT_MAX);
-            self.dial_callback(Duration::ZERO, timeout);
-        }
-        self.report(locks, now, session);
-        Ok(())
+        result
     }
 
-    fn report(&mut self, locks: &impl Locks, now: Clocks, session: SessionId) {
-        let mut recoveries = locks.recoveries();
-        while let Some(report) = recoveries.report(now.boot_ns, session) {
-            self.effects.push(ClerkEffect::Report(report));
+    fn on_answer(
+        &mut self,
+        now: Clocks,
+        session: SessionId,
+        call: CallKey,
+        take: impl FnOnce(&mut Exchange, &L) -> Result<(), Departure>,
+    ) -> Result<(), Departure> {
+        self.line.iter_mut().for_each(|line| line.on_answered(session, call, now.boot_ns));
+        match self.sessions.wake(session) {
+            Some(Entry { locks, exchange: Some(exchange), .. }) => take(exchange, locks),
+            _ => Ok(()),
         }
     }
 
-    fn depart(&mut self, locks: &impl Locks, departure: Departure) {
-        let Departure::Elsewhere { answer, hint } = departure else { return locks.end(Stage::Lost) };
-        let successor = self.exchange.as_ref().and_then(|exchange| exchange.successor_of(&self.endpoint));
+    fn on_members(&mut self, now: Clocks, answer: Option<(u64, ViewSummary)>) {
+        let Some(line) = &mut self.line else { return };
+        let (round_trip, Some((member, view))) = (line.on_members(now.boot_ns), answer) else { return };
+        if let Some(round_trip) = round_trip {
+            self.round_trip = round_trip;
+            // A dial takes at least two round trips.
+            self.route.on_dialled(2 * round_trip);
+        }
+        self.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
+        line.view_check.on_own_view(member, view.clone());
+        self.view = Some(view);
+    }
+
+    /// If the server was replaced, it may hang, so the search for the primary skips it. The dial needs
+    /// no pause, because the question had one.
+    fn on_other_view(&mut self, view: Option<ViewSummary>) {
+        let Some(Line { view_check, .. }) = &mut self.line else { return };
+        let Some(primary) = view_check.on_other_view(view) else { return };
+        view_check.own_address().into_iter().for_each(|own| self.route.avoid(own));
+        let answer = "it does not answer, and another member has become the primary".to_owned();
+        self.depart(Departure { answer, hint: Some(primary) }, Duration::ZERO);
+    }
+
+    /// Leaves the server. If it was the primary, the next dial waits for up to `spread`.
+    fn depart(&mut self, Departure { answer, hint }: Departure, spread: Duration) {
+        let line = self.line.take().filter(Line::is_primary);
+        let successor = line.as_ref().and_then(|line| line.view_check.successor_of(&self.endpoint));
         self.route.on_failure(&self.endpoint, answer.clone(), hint.as_deref().or(successor));
         let (endpoint, pause) = self.route.next_server();
         let left = std::mem::replace(&mut self.endpoint, endpoint.clone());
-        (self.exchange, self.repaired_ns, self.callback) = (None, None, Callback::Dialling);
-        self.in_flight.clear();
-        locks.outbox().on_disconnected();
-        // While the client has no server, each new lock name that a user wants adds an entry to the
-        // cache.
-        if locks.is_full() {
-            locks.sweep();
+        for Entry { locks, exchange, .. } in self.sessions.all() {
+            if exchange.take().is_some() {
+                locks.outbox().on_disconnected();
+            }
+            // While the client has no server, each new lock name that a user wants adds an entry to
+            // the cache.
+            if locks.is_full() {
+                locks.sweep();
+            }
         }
-        let timeout = self.dial_timeout(locks);
+        let pause = Pause::new(pause, if line.is_some() { spread } else { Duration::ZERO });
+        let timeout = self.route.dial_timeout(self.lease()) + self.spread();
         self.effects.push(ClerkEffect::Disconnect { endpoint: left, answer });
         self.effects.push(ClerkEffect::Dial { endpoint, pause, timeout });
     }

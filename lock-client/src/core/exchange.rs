@@ -1,394 +1,298 @@
-//! What the client sends on one connection, and when.
+//! What one session sends on one connection, and when.
 //!
 //! A change of the primary is harmless: unanswered requests go back to the outbox, and the next
 //! connection sends them again under the same numbers. The servers execute each number once,
 //! because they replicate the session table. The client repeats queued acquires on each new
 //! connection and every [`ASK_AGAIN`], so a lost notice is harmless, too (L11).
 //!
-//! A dead callback connection is harmless: revokes also come with the answers to keep-alives. If
-//! such a revoke is new to the client and the callback connection stays silent, the client dials
-//! the callback connection again (L16).
-//!
-//! If the server does not answer, the client asks another member who the primary is, see
-//! [`view_check`](crate::core::view_check).
+//! It is also harmless if the server sends the session's notices to a connection that is dead:
+//! revokes also come with the answers to keep-alives. If such a revoke is new to the client and no
+//! notice follows, the client attaches the session again (L16).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{KeepAlive, Outcome, Refusal, RequestNumber, ViewSummary};
+use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, Submission};
 
+use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
-use crate::core::outbox::{Batch, BatchId, Outbox};
+use crate::core::line::{CallKey, Line};
+use crate::core::outbox::BatchId;
 use crate::core::session::{Session, nanoseconds};
-use crate::core::standby::{Standby, StandbyEvent};
-use crate::core::view_check::{LONG_PATIENCE, ViewCheck, ViewQuestion};
+use crate::core::session_events::{self, Locks, Stage};
 use crate::mutant::{self, Mutant};
-use wire::Endpoint;
-use wire::route::Route;
 
 /// Interval at which queued acquires are repeated: the longest delay that a lost notice can cause.
 pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(3);
-/// Most submissions in flight. More than one hides the round trip, and a small number lets batches
-/// grow under load.
+/// Most submissions of a session in flight. More than one hides the round trip, and a small number
+/// lets batches grow under load.
 pub(crate) const SUBMISSIONS_IN_FLIGHT: usize = 4;
-/// Most keep-alives in flight. The client leaves a silent server long before it reaches this
-/// number.
-pub(crate) const KEEP_ALIVES_IN_FLIGHT: usize = 8;
 /// Least timeout of a submission, see [`Session::growing_timeout`]. After it the client leaves the server.
 pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a server said that it is busy.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-/// If the answer to a keep-alive contains a new revoke, the callback connection must deliver a
-/// notice within this time.
-const CALLBACK_GRACE: Duration = Duration::from_millis(200);
-/// Interval at which the server is asked for the members. The first question on a connection comes
-/// at once, or after [`LONG_PATIENCE`] if the client knows the server from an earlier view.
-const ASK_MEMBERS: Duration = Duration::from_secs(60);
-/// Interval at which the cache is searched for locks that were idle for too long.
-const SWEEP: Duration = Duration::from_secs(60);
+/// Pause before a server that did not end the session is asked again.
+const CLOSE_PAUSE: Duration = Duration::from_millis(50);
+/// If the answer to a keep-alive contains a new revoke, a notice must follow within this time.
+const NOTICE_GRACE: Duration = Duration::from_millis(200);
 /// Shortest interval between two searches of a cache that is too large.
 const SWEEP_FULL: Duration = Duration::from_millis(500);
-/// Why the client leaves a server that another member has replaced.
-const REPLACED: &str = "another member has become the primary";
 
 /// Why the client leaves a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Departure {
-    /// The session has ended at the server.
-    Over,
-    /// Another server should be tried.
-    Elsewhere {
-        /// The answer of this server, for logs and error messages.
-        answer: String,
-        /// The address of the primary, as this server knows it.
-        hint: Option<String>,
-    },
+pub(crate) struct Departure {
+    /// The answer of this server, for logs and error messages.
+    pub(crate) answer: String,
+    /// The address of the primary, as this server knows it.
+    pub(crate) hint: Option<String>,
 }
 
 impl Departure {
     /// The client leaves a server that has not named another primary.
     pub(crate) fn elsewhere(answer: impl Into<String>) -> Self {
-        Departure::Elsewhere { answer: answer.into(), hint: None }
-    }
-
-    /// The server refused the callback connection with `answer`, and then a keep-alive with
-    /// `refusal`.
-    pub(crate) fn callback_refused(refusal: Refusal, answer: String) -> Self {
-        match refusal {
-            Refusal::SessionGone => Departure::Over,
-            Refusal::NotPrimary { hint } => Departure::Elsewhere { answer, hint },
-            _ => Departure::elsewhere(answer),
-        }
+        Departure { answer: answer.into(), hint: None }
     }
 }
 
-/// What is due, apart from requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Due {
-    /// Repeat all queued acquires.
-    pub ask_again: bool,
-    /// Search the cache for locks to give back.
-    pub sweep: bool,
-    /// Dial the callback connection again.
-    pub callback: bool,
-    /// Ask the server who the members are, for [`Route::on_members`].
-    pub members: bool,
-    /// Ask another member for its view, or stop that.
-    pub view: Option<ViewQuestion>,
+impl From<Refusal> for Departure {
+    fn from(refusal: Refusal) -> Self {
+        let answer = refusal.to_string();
+        Departure { answer, hint: if let Refusal::NotPrimary { hint } = refusal { hint } else { None } }
+    }
 }
 
-/// One connection to one server.
+/// One session on one connection.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    /// Boot time at which each unanswered submission was sent, ns.
-    submissions: BTreeMap<BatchId, u64>,
-    keep_alives: usize,
+    session: SessionId,
+    /// Each unanswered submission, with the boot time at which it was sent, ns.
+    submissions: BTreeMap<BatchId, (u64, Vec<Request>)>,
+    /// Boot times, ns.
     ask_again_ns: u64,
     sweep_ns: u64,
+    swept_ns: u64,
     /// Boot time before which no submission is sent, ns.
     hold_until_ns: u64,
-    /// Boot time at which the callback connection counts as dead if it stays silent, ns.
-    callback_dead_ns: Option<u64>,
-    ask_members_ns: u64,
-    /// Boot time of the question for the members that the server has not answered, ns.
-    members_ns: Option<u64>,
-    /// Boot time of the request to end the session that the server has not answered, ns.
+    /// Boot time at which the session is attached again unless a notice comes, ns.
+    attach_ns: Option<u64>,
+    /// Boot time from which the server may be asked to end the session, ns. `None` while such a
+    /// request is unanswered.
     close_ns: Option<u64>,
-    /// Boot time before which the client asks no member for its view, ns. After a fail-over, the
-    /// members are busy with all clients that reconnect.
-    quiet_until_ns: u64,
-    view_check: ViewCheck,
-    standby: Standby,
+    /// The session waits for room on the connection.
+    is_blocked: bool,
 }
 
 impl Exchange {
-    /// A connection that was opened at this boot time, ns. Requests that the last connection left
-    /// unanswered go back to the outbox. The caller repeats all queued acquires. `known` is the
-    /// server's member id and an earlier view, if the client has reconnected to a member of that view.
-    pub(crate) fn new(
-        now_ns: u64,
-        known: Option<(u64, ViewSummary)>,
-        session: &mut Session,
-        outbox: &mut Outbox,
-    ) -> Self {
-        session.on_connected();
-        outbox.on_disconnected();
-        let mut view_check = ViewCheck::default();
-        let mut quiet_until_ns = now_ns;
-        if let Some((member, view)) = known {
-            view_check.on_own_view(member, view);
-            quiet_until_ns = now_ns.saturating_add(nanoseconds(LONG_PATIENCE));
-        }
+    /// The server has attached the session at this boot time, ns.
+    pub(crate) fn new(locks: &impl Locks, now_ns: u64, line: &Line) -> Self {
+        let session = locks.session().id();
+        locks.session().on_connected();
+        locks.recoveries().on_connected();
+        locks.ask_queued_again();
         Exchange {
+            session,
             submissions: BTreeMap::new(),
-            keep_alives: 0,
-            ask_again_ns: now_ns.saturating_add(nanoseconds(ASK_AGAIN)),
-            sweep_ns: now_ns.saturating_add(nanoseconds(SWEEP)),
+            ask_again_ns: next_turn_ns(line, now_ns, ASK_AGAIN),
+            sweep_ns: next_turn_ns(line, now_ns, locks.sweep_interval()),
+            swept_ns: now_ns,
             hold_until_ns: 0,
-            callback_dead_ns: None,
-            ask_members_ns: quiet_until_ns,
-            members_ns: None,
-            close_ns: None,
-            quiet_until_ns,
-            view_check,
-            standby: Standby::default(),
+            attach_ns: None,
+            close_ns: Some(now_ns),
+            is_blocked: false,
         }
     }
 
-    /// Returns what is due. `full` says that the cache is over its limit.
+    /// Does the periodic work that is due. `spread` is added to all timeouts.
     ///
     /// # Errors
     /// The server does not answer in time, so the client must leave it.
-    pub(crate) fn due(&mut self, now: Clocks, session: &mut Session, full: bool) -> Result<Due, Departure> {
+    pub(crate) fn on_time(
+        &mut self,
+        locks: &impl Locks,
+        now: Clocks,
+        line: &mut Line,
+        spread: Duration,
+    ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
-        if session.is_overdue(now) {
-            session.on_silence();
-            return Err(Departure::elsewhere("it does not answer keep-alives"));
+        self.check_timeouts(&mut locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
+        if now_ns >= self.ask_again_ns {
+            self.ask_again_ns = next_turn_ns(line, now_ns, ASK_AGAIN);
+            locks.ask_queued_again();
         }
-        if self.submit_timeout_ns(session).is_some_and(|timeout_ns| now_ns >= timeout_ns) {
-            session.on_silence();
-            return Err(Departure::elsewhere("it left a submission without an answer"));
+        let is_sweep_due = now_ns >= self.next_sweep_ns(locks);
+        if is_sweep_due {
+            (self.swept_ns, self.sweep_ns) = (now_ns, next_turn_ns(line, now_ns, locks.sweep_interval()));
         }
-        let ask_again = now_ns >= self.ask_again_ns;
-        if ask_again {
-            self.ask_again_ns = now_ns.saturating_add(nanoseconds(ASK_AGAIN));
+        if is_sweep_due || locks.is_sweeping() {
+            locks.sweep();
         }
-        let full = full && now_ns + nanoseconds(SWEEP) >= self.sweep_ns + nanoseconds(SWEEP_FULL);
-        let sweep = now_ns >= self.sweep_ns || full;
-        if sweep {
-            self.sweep_ns = now_ns.saturating_add(nanoseconds(SWEEP));
+        if self.attach_ns.take_if(|attach_ns| now_ns >= *attach_ns).is_some() {
+            line.attach(self.session);
         }
-        let callback = self.callback_dead_ns.is_some_and(|dead_ns| now_ns >= dead_ns);
-        if callback {
-            self.callback_dead_ns = None;
+        if now_ns >= keep_alive_ns(&locks.session(), line) {
+            let floor = locks.outbox().floor();
+            let mut session = locks.session();
+            line.renew(session.keep_alive(now, floor), session.lease(), now_ns);
         }
-        let members = now_ns >= self.ask_members_ns;
-        if members {
-            self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS));
-            self.members_ns = Some(now_ns);
-        }
-        self.view_check.set_patient(self.standby.open().is_some() || now_ns < self.quiet_until_ns);
-        let view = self.view_check.due(now_ns, self.waiting_since_ns());
-        Ok(Due { ask_again, sweep, callback, members, view })
+        Ok(())
     }
 
-    /// The next submission to send now. Its answer goes to [`Exchange::on_submitted`].
-    pub(crate) fn submission(&mut self, now_ns: u64, outbox: &mut Outbox) -> Option<Batch> {
-        if self.submissions.len() >= SUBMISSIONS_IN_FLIGHT || now_ns < self.hold_until_ns {
-            return None;
-        }
-        let batch = outbox.take()?;
-        self.submissions.insert(batch.id, now_ns);
-        Some(batch)
+    fn check_timeouts(&self, session: &mut Session, now_ns: u64) -> Result<(), Departure> {
+        let answer = if session.overdue_ns().is_some_and(|overdue_ns| now_ns > overdue_ns) {
+            "it does not answer keep-alives"
+        } else if self.submit_timeout_ns(session).is_some_and(|timeout_ns| now_ns >= timeout_ns) {
+            "it left a submission without an answer"
+        } else {
+            return Ok(());
+        };
+        session.on_silence();
+        Err(Departure::elsewhere(answer))
     }
 
-    /// The keep-alive to send now. Its answer goes to [`Exchange::on_kept_alive`].
-    pub(crate) fn keep_alive(&mut self, now: Clocks, session: &mut Session, floor: RequestNumber) -> Option<KeepAlive> {
-        if self.keep_alives >= KEEP_ALIVES_IN_FLIGHT || now.boot_ns < session.next_keep_alive_ns() {
-            return None;
+    /// Sends the calls that are due, as far as the connection has room. `is_turn` says that the
+    /// session has waited for that.
+    pub(crate) fn send(
+        &mut self,
+        locks: &impl Locks,
+        now_ns: u64,
+        (line, is_turn): (&mut Line, bool),
+        effects: &mut Vec<ClerkEffect>,
+    ) {
+        let mut has_room = is_turn || line.has_spare_room();
+        self.is_blocked &= !is_turn;
+        while has_room {
+            let Some((key, effect)) = self.next_call(locks, now_ns) else { return };
+            line.on_sent(self.session, key, now_ns);
+            effects.push(effect);
+            has_room = line.has_spare_room();
         }
-        self.keep_alives += 1;
-        Some(session.keep_alive(now, floor))
+        if !std::mem::replace(&mut self.is_blocked, true) {
+            line.block(self.session);
+        }
     }
 
-    /// The answer to a submission of `asked` requests. Returns the outcomes for the locks, in the
-    /// order of the requests, or an empty list if the server was busy and the batch goes back to
-    /// the outbox.
+    fn next_call(&mut self, locks: &impl Locks, now_ns: u64) -> Option<(CallKey, ClerkEffect)> {
+        let session = self.session;
+        if let Some(report) = locks.recoveries().report(now_ns, session) {
+            return Some((CallKey::Report(report.dead), ClerkEffect::Report(report)));
+        }
+        if self.submissions.len() < SUBMISSIONS_IN_FLIGHT
+            && now_ns >= self.hold_until_ns
+            && let Some(batch) = locks.outbox().take()
+        {
+            let submission = Submission { session, floor: batch.floor, requests: batch.requests.clone() };
+            self.submissions.insert(batch.id, (now_ns, batch.requests));
+            return Some((CallKey::Submission(batch.id), ClerkEffect::Submit { batch: batch.id, submission }));
+        }
+        self.close_ns.take_if(|close_ns| now_ns >= *close_ns && locks.stage() == Stage::Leaving)?;
+        Some((CallKey::Close, ClerkEffect::Close(session, locks.close_message())))
+    }
+
+    /// The answer to a submission. After a refusal, its requests go back to the outbox.
     ///
     /// # Errors
     /// The client must leave the server.
     pub(crate) fn on_submitted(
         &mut self,
-        (batch, asked): (BatchId, usize),
-        answer: Result<Vec<Outcome>, Refusal>,
+        locks: &impl Locks,
         now_ns: u64,
-        outbox: &mut Outbox,
-        route: &mut Route,
-    ) -> Result<Vec<Outcome>, Departure> {
-        if let Some(sent_ns) = self.submissions.remove(&batch) {
-            self.view_check.on_answered(now_ns.saturating_sub(sent_ns));
-        }
+        batch: BatchId,
+        answer: Result<Vec<Outcome>, Refusal>,
+    ) -> Result<(), Departure> {
+        let Some((_, requests)) = self.submissions.remove(&batch) else { return Ok(()) };
         match answer {
-            Ok(outcomes) if outcomes.len() == asked => {
-                route.on_success();
-                outbox.on_answered(batch);
-                Ok(outcomes)
+            Ok(outcomes) if outcomes.len() == requests.len() => {
+                locks.outbox().on_answered(batch);
+                session_events::on_outcomes(locks, requests, outcomes);
+                Ok(())
             }
             Ok(_) => Err(Departure::elsewhere("it answered another number of requests than it was asked")),
             Err(refusal) => {
-                outbox.on_unanswered(batch);
-                self.on_refusal(refusal, now_ns).map(|()| Vec::new())
+                locks.outbox().on_unanswered(batch);
+                self.on_refusal(locks, now_ns, refusal)
             }
         }
-    }
-
-    /// The clerk has sent a keep-alive that was not due.
-    pub(crate) fn on_extra_keep_alive(&mut self) {
-        self.keep_alives += 1;
     }
 
     /// A keep-alive was answered.
-    pub(crate) fn on_kept_alive(&mut self, route: &mut Route) {
-        self.keep_alives = self.keep_alives.saturating_sub(1);
-        route.on_success();
+    pub(crate) fn on_renewed(&mut self, locks: &impl Locks, now: Clocks, renewed: Renewed) {
+        if session_events::on_renewed(locks, now, renewed) && !mutant::is(Mutant::TrustsCallback) {
+            self.attach_ns.get_or_insert(now.boot_ns.saturating_add(nanoseconds(NOTICE_GRACE)));
+        }
     }
 
-    /// A keep-alive was refused.
+    /// Notices for the session have come on the connection.
+    pub(crate) fn on_notified(&mut self) {
+        self.attach_ns = None;
+    }
+
+    /// The answer to the request to end the session.
     ///
     /// # Errors
     /// The client must leave the server.
-    pub(crate) fn on_keep_alive_refused(&mut self, refusal: Refusal, now_ns: u64) -> Result<(), Departure> {
-        self.keep_alives = self.keep_alives.saturating_sub(1);
-        self.on_refusal(refusal, now_ns)
+    pub(crate) fn on_closed(
+        &mut self,
+        locks: &impl Locks,
+        now_ns: u64,
+        answer: Result<(), Refusal>,
+    ) -> Result<(), Departure> {
+        if let Some(refusal) = answer.err().filter(|refusal| *refusal != Refusal::SessionGone) {
+            locks.on_close_refused(refusal.clone());
+            // Every server would give the same answer to an invalid or forbidden request.
+            if !matches!(refusal, Refusal::Invalid(_) | Refusal::Denied(_)) {
+                self.close_ns = Some(now_ns.saturating_add(nanoseconds(CLOSE_PAUSE)));
+                return self.on_refusal(locks, now_ns, refusal);
+            }
+        }
+        locks.end(Stage::Closed);
+        Ok(())
     }
 
-    /// A request was refused.
+    /// A request of the session was refused.
     ///
     /// # Errors
     /// The client must leave the server.
-    pub(crate) fn on_refusal(&mut self, refusal: Refusal, now_ns: u64) -> Result<(), Departure> {
-        let answer = refusal.to_string();
+    pub(crate) fn on_refusal(&mut self, locks: &impl Locks, now_ns: u64, refusal: Refusal) -> Result<(), Departure> {
         match refusal {
-            Refusal::NotPrimary { hint } => Err(Departure::Elsewhere { answer, hint }),
-            Refusal::ViewChanging | Refusal::Unknown | Refusal::Invalid(_) | Refusal::Denied(_) => {
-                Err(Departure::elsewhere(answer))
-            }
-            Refusal::Busy(_) => {
-                self.hold_until_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE));
-                Ok(())
-            }
-            Refusal::SessionGone => Err(Departure::Over),
-        }
-    }
-
-    /// The server is asked to end the session.
-    pub(crate) fn on_close_sent(&mut self, now_ns: u64) {
-        self.close_ns = Some(now_ns);
-    }
-
-    /// The server did not end the session.
-    ///
-    /// # Errors
-    /// The client must leave the server.
-    pub(crate) fn on_close_refused(&mut self, refusal: Refusal, now_ns: u64) -> Result<(), Departure> {
-        self.close_ns = None;
-        self.on_refusal(refusal, now_ns)
-    }
-
-    /// Time since the client asked the server for the members, if the server has not answered. This
-    /// request needs no commit, so its answer measures the round trip.
-    pub(crate) fn members_time(&self, now_ns: u64) -> Option<Duration> {
-        self.members_ns.map(|asked_ns| Duration::from_nanos(now_ns.saturating_sub(asked_ns)))
-    }
-
-    /// The server at `endpoint` reported its member id and its view, or could not be asked.
-    pub(crate) fn on_members(&mut self, endpoint: &Endpoint, answer: Option<(u64, ViewSummary)>) {
-        self.members_ns = None;
-        if let Some((member, view)) = answer {
-            self.view_check.on_own_view(member, view);
-            self.standby.on_successor(self.successor_of(endpoint).and_then(|address| address.parse().ok()));
-        }
-    }
-
-    /// Address of the server in the view that it reported.
-    pub(crate) fn own_address(&self) -> Option<&str> {
-        self.view_check.own_address()
-    }
-
-    /// Address of the member to try first if the server at `endpoint` fails. Returns `None` if
-    /// `endpoint` differs from the address that the members use for the server. The client may then
-    /// be unable to reach the other members' addresses, too.
-    pub(crate) fn successor_of(&self, endpoint: &Endpoint) -> Option<&str> {
-        let is_own = self.own_address().and_then(|address| address.parse().ok()).as_ref() == Some(endpoint);
-        self.view_check.successor_address().filter(|_| is_own)
-    }
-
-    /// Another member reported its view, or could not be asked.
-    ///
-    /// # Errors
-    /// Another member has become the primary, so the client must leave the server.
-    pub(crate) fn on_other_view(&mut self, view: Option<ViewSummary>) -> Result<(), Departure> {
-        match self.view_check.on_other_view(view) {
-            None => Ok(()),
-            hint => Err(Departure::Elsewhere { answer: format!("it does not answer, and {REPLACED}"), hint }),
-        }
-    }
-
-    /// The member to which to dial standby connections now, and the pause before that.
-    pub(crate) fn standby_dial(&mut self) -> Option<(Endpoint, Duration)> {
-        self.standby.due()
-    }
-
-    /// Something happened on the standby connections.
-    ///
-    /// # Errors
-    /// Their member has become the primary, so the client must leave the server.
-    pub(crate) fn on_standby(&mut self, event: StandbyEvent) -> Result<(), Departure> {
-        match event {
-            StandbyEvent::Opened => self.standby.on_opened(),
-            StandbyEvent::Closed => self.standby.on_closed(),
-            StandbyEvent::IsPrimary => {
-                let hint = self.standby.open().map(Endpoint::to_string);
-                return Err(Departure::Elsewhere { answer: REPLACED.to_owned(), hint });
-            }
+            Refusal::Busy(_) => self.hold_until_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE)),
+            Refusal::SessionGone => locks.end(Stage::Lost),
+            refusal => return Err(refusal.into()),
         }
         Ok(())
     }
 
-    /// The answer to a keep-alive contained a revoke that the client did not know. If the callback
-    /// connection stays silent for [`CALLBACK_GRACE`], the client dials it again.
-    pub(crate) fn on_revoke_news(&mut self, now_ns: u64) {
-        if !mutant::is(Mutant::TrustsCallback) {
-            self.callback_dead_ns.get_or_insert(now_ns.saturating_add(nanoseconds(CALLBACK_GRACE)));
+    /// Next boot time at which [`Exchange::on_time`] or [`Exchange::send`] may have something to do,
+    /// ns. It may be in the past.
+    pub(crate) fn next_ns(&self, locks: &impl Locks, now_ns: u64, line: &Line, spread: Duration) -> u64 {
+        let hold = (self.hold_until_ns > now_ns).then_some(self.hold_until_ns);
+        let close = self.close_ns.filter(|_| locks.stage() == Stage::Leaving);
+        let calls = [hold, close, locks.recoveries().next_ns()].into_iter().flatten().filter(|_| !self.is_blocked);
+        let session = locks.session();
+        // A keep-alive is overdue only after its time, not at it.
+        let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
+        let timeouts = [overdue, self.submit_timeout_ns(&session)].into_iter().flatten();
+        let timeouts = timeouts.map(|timeout_ns| timeout_ns.saturating_add(nanoseconds(spread)));
+        let always = self.ask_again_ns.min(self.next_sweep_ns(locks)).min(keep_alive_ns(&session, line));
+        calls.chain(timeouts).chain(self.attach_ns).fold(always, u64::min)
+    }
+
+    fn next_sweep_ns(&self, locks: &impl Locks) -> u64 {
+        match locks.is_full() {
+            true => self.sweep_ns.min(self.swept_ns.saturating_add(nanoseconds(SWEEP_FULL))),
+            false => self.sweep_ns,
         }
     }
 
-    /// Notices came on the callback connection.
-    pub(crate) fn on_callback_heard(&mut self) {
-        self.callback_dead_ns = None;
-    }
-
-    /// Next boot time at which [`Exchange::due`], [`Exchange::submission`] or
-    /// [`Exchange::keep_alive`] may have something to do, ns. It may be in the past.
-    pub(crate) fn next_ns(&self, now_ns: u64, session: &Session) -> u64 {
-        let keep_alive = (self.keep_alives < KEEP_ALIVES_IN_FLIGHT).then(|| session.next_keep_alive_ns());
-        let hold = (self.hold_until_ns > now_ns).then_some(self.hold_until_ns);
-        // `Session::is_overdue` is true only after this time, not at it.
-        let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
-        let view = self.view_check.next_ns(self.waiting_since_ns());
-        let others = [keep_alive, hold, overdue, self.callback_dead_ns, self.submit_timeout_ns(session), view];
-        let always = self.ask_again_ns.min(self.sweep_ns).min(self.ask_members_ns);
-        others.into_iter().flatten().fold(always, u64::min)
-    }
-
-    /// Boot time at which the oldest request without an answer was sent, ns. Keep-alives do not
-    /// count, because the server answers them with its next tick.
-    fn waiting_since_ns(&self) -> Option<u64> {
-        self.submissions.values().copied().chain(self.close_ns).chain(self.members_ns).min()
-    }
-
     fn submit_timeout_ns(&self, session: &Session) -> Option<u64> {
-        let first_ns = self.submissions.values().min()?;
+        let (first_ns, _) = self.submissions.values().next()?;
         Some(first_ns.saturating_add(nanoseconds(session.growing_timeout(SUBMIT_TIMEOUT))))
     }
+}
+
+fn next_turn_ns(line: &Line, now_ns: u64, interval: Duration) -> u64 {
+    line.align(now_ns.saturating_add(nanoseconds(interval)), nanoseconds(interval))
+}
+
+fn keep_alive_ns(session: &Session, line: &Line) -> u64 {
+    line.align(session.next_keep_alive_ns(), nanoseconds(session.lease()) / 5)
 }

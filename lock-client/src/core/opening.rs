@@ -35,7 +35,7 @@ pub struct Opening {
 /// What the client does after an answer to an open request.
 #[derive(Debug)]
 pub enum OpenStep {
-    /// The session and its nonce, which the callback connection needs.
+    /// The session and its nonce, which proves its owner on later connections.
     Opened(Session, u128),
     /// Try the next server.
     Again {

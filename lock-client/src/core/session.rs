@@ -24,6 +24,8 @@ use lock_protocol::{KeepAlive, LEASE_MAX, LEASE_MIN, Opened, RequestNumber, Sess
 use crate::core::clock::Clocks;
 use crate::mutant::{self, Mutant};
 
+/// The lease of a client that asks for no other.
+pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(15);
 /// Maximum number of stamps to remember. The client sends fewer within one lease.
 const STAMPS_MAX: usize = 64;
 
@@ -209,11 +211,6 @@ impl Session {
         self.sent.first_key_value().map(|(_, sent)| sent.boot_ns.saturating_add(nanoseconds(self.timeout(timeout))))
     }
 
-    /// Whether the time of [`Session::overdue_ns`] has passed.
-    pub fn is_overdue(&self, now: Clocks) -> bool {
-        self.overdue_ns().is_some_and(|overdue_ns| now.boot_ns > overdue_ns)
-    }
-
     fn holds(&self, now: Clocks) -> bool {
         now.boot_ns < self.deadline_ns && now.lead_ns() <= self.lead_max_ns()
     }
@@ -303,10 +300,10 @@ pub(crate) mod tests {
         assert_eq!(session.next_keep_alive_ns(), 0, "one at once on a new connection");
         let sent = session.keep_alive(at(102), RequestNumber(1));
         assert_eq!(session.next_keep_alive_ns(), 103 * SECOND);
-        assert!(!session.is_overdue(at(103)) && session.is_overdue(at(105)));
+        assert_eq!(session.overdue_ns(), Some(104 * SECOND));
         session.on_renewed(sent.stamp, at(102));
         assert_eq!(session.next_keep_alive_ns(), 104 * SECOND);
-        assert!(!session.is_overdue(at(109)));
+        assert_eq!(session.overdue_ns(), None);
     }
 
     #[test]

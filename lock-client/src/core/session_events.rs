@@ -6,12 +6,14 @@
 //! serve their users.
 
 use std::ops::DerefMut;
+use std::time::Duration;
 
 use lock_protocol::{
     DeadSession, FencingToken, LockName, NOTICES_MAX, Notice, Outcome, Refusal, Renewed, Request, RequestNumber,
     SessionEnd,
 };
 
+use crate::core::cache::reuse::Caching;
 use crate::core::cache::{CachedLock, Step};
 use crate::core::clock::Clocks;
 use crate::core::outbox::Outbox;
@@ -100,6 +102,13 @@ pub(crate) trait Locks {
 
     /// Releases some of the cached locks that were idle for too long or exceed the cache's limit.
     fn sweep(&self);
+
+    /// Time between two sweeps.
+    fn sweep_interval(&self) -> Duration;
+
+    /// The cluster is near its limit of lock entries. Begins a sweep for all locks that are not in
+    /// frequent use.
+    fn on_crowded(&self);
 
     /// Whether the last sweep ended at its limit and should continue.
     fn is_sweeping(&self) -> bool;
@@ -264,4 +273,6 @@ pub struct CacheLimits {
     pub locks: usize,
     /// Longest time for which an unused lock is cached, ns.
     pub idle_ns: u64,
+    /// Which locks the client caches.
+    pub caching: Caching,
 }

@@ -6,9 +6,8 @@
 //! server only if another member has become the primary in a later view. It keeps asking until the
 //! server answers or the client leaves it.
 //!
-//! In two cases the client is *patient* and asks later. With [standby connections](crate::core::standby),
-//! the other member reports a new primary by itself, unless it hangs too. And right after a
-//! fail-over, the new primary is slow because all clients come at once.
+//! Right after a fail-over the client is *patient* and asks later, because all clients come to the
+//! new primary and make it slow.
 //!
 //! A server that hangs right after the client has connected has not reported its view. Then the
 //! client uses the view of its previous server. Without one, it is not patient, and assumes that the
@@ -18,6 +17,7 @@
 use std::time::Duration;
 
 use lock_protocol::{Role, ViewSummary};
+use wire::Endpoint;
 
 use crate::core::session::nanoseconds;
 
@@ -33,7 +33,7 @@ const AVERAGED_ANSWERS: u64 = 8;
 /// Pause before a question.
 const PAUSE: Duration = Duration::from_millis(100);
 /// After this many questions, the pause doubles with each further one, up to the maximum.
-const QUICK_QUESTIONS: u32 = 5;
+pub(crate) const QUICK_QUESTIONS: u32 = 5;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// What to do on the separate connection.
@@ -60,6 +60,8 @@ pub(crate) struct ViewCheck {
     answer_time_ns: u64,
     asked: u32,
     is_asking: bool,
+    /// Whether a question has failed since the server last answered.
+    has_failed: bool,
     is_patient: bool,
 }
 
@@ -82,10 +84,19 @@ impl ViewCheck {
 
     /// Address of the member that usually becomes the primary if the server fails: the backup with the
     /// next greater id, or else the first one.
-    pub(crate) fn successor_address(&self) -> Option<&str> {
-        let (member, view) = self.own.as_ref()?;
+    ///
+    /// Returns `None` if `endpoint` differs from the address that the members use for the server. The
+    /// client may then be unable to reach the other members' addresses, too.
+    pub(crate) fn successor_of(&self, endpoint: &Endpoint) -> Option<&str> {
+        let is_own = self.own_address()?.parse().ok().as_ref() == Some(endpoint);
+        let (member, view) = self.own.as_ref().filter(|_| is_own)?;
         let backups = view.members.iter().filter(|other| other.id != *member && other.role == Role::Backup);
         backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
+    }
+
+    /// Whether another member could not be asked since the server last answered.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Whether the client waits for at least [`LONG_PATIENCE`] before it asks.
@@ -103,7 +114,7 @@ impl ViewCheck {
     pub(crate) fn due(&mut self, now_ns: u64, waiting_since_ns: Option<u64>) -> Option<ViewQuestion> {
         let patience_ns = self.patience_ns();
         if waiting_since_ns.is_none_or(|since_ns| now_ns < since_ns.saturating_add(patience_ns)) {
-            self.is_asking = false;
+            (self.is_asking, self.has_failed) = (false, false);
             return (std::mem::take(&mut self.asked) > 0).then_some(ViewQuestion::Stop);
         }
         if self.is_asking {
@@ -119,6 +130,7 @@ impl ViewCheck {
     /// primary if the server was replaced.
     pub(crate) fn on_other_view(&mut self, other: Option<ViewSummary>) -> Option<String> {
         self.is_asking = false;
+        self.has_failed |= other.is_none();
         let other = other?;
         let (member, own) = self.own.get_or_insert_with(|| (other.primary, other.clone()));
         let is_replaced = other.id > own.id && other.primary != *member;

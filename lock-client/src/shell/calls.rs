@@ -26,7 +26,10 @@ const QUESTIONS_MAX: usize = 64;
 /// server for changes.
 const FETCHES_MAX: usize = 128;
 
-/// What the calls of one client share.
+/// Most keep-alives that are under way to a member of an earlier release, which takes one in each call.
+const KEEP_ALIVES_MAX: usize = 24;
+
+/// What the calls on one connection share.
 #[derive(Debug)]
 pub(crate) struct Calls {
     /// The primary, while the client is connected to it.
@@ -35,6 +38,8 @@ pub(crate) struct Calls {
     pub(crate) questions: Semaphore,
     /// Permits for watches that wait for changes, at most [`FETCHES_MAX`].
     pub(crate) fetches: Semaphore,
+    /// Permits for single keep-alives, at most [`KEEP_ALIVES_MAX`].
+    pub(crate) keep_alives: Semaphore,
     /// Number of the next value that the program publishes.
     pub(crate) next_value: AtomicU64,
 }
@@ -45,6 +50,7 @@ impl Calls {
             server: watch::Sender::new(None),
             questions: Semaphore::new(QUESTIONS_MAX),
             fetches: Semaphore::new(FETCHES_MAX),
+            keep_alives: Semaphore::new(KEEP_ALIVES_MAX),
             next_value: AtomicU64::new(1),
         }
     }
@@ -128,9 +134,10 @@ impl Shared {
             let limit = self.timeout(limit);
             let asking = std::pin::pin!(asking);
             let ended = std::pin::pin!(self.ended());
-            match self.within(limit, select(asking, ended)).await {
-                Some(Either::Left((answer, _))) => answer,
-                Some(Either::Right(_)) => Err(QueryError::Closed.into()),
+            // The end comes first, because the connection may still serve other sessions.
+            match self.within(limit, select(ended, asking)).await {
+                Some(Either::Right((answer, _))) => answer,
+                Some(Either::Left(_)) => Err(QueryError::Closed.into()),
                 None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }.into()),
             }
         };

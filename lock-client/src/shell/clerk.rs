@@ -1,101 +1,147 @@
-//! The clerk's thread: it dials, sends and sleeps, as
+//! The clerk's thread: it opens the sessions of one connection, and serves them as
 //! [`core::clerk::Clerk`](crate::core::clerk::Clerk) decides.
 //!
 //! It is one task on a runtime of its own. So the client works under any executor or none, and no
-//! task of the program can keep the lease from being renewed.
+//! task of the program can keep a lease from being renewed. The thread ends with its last session.
 
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, Either, FutureExt, ready, select};
-use futures::stream::{BoxStream, FuturesUnordered, StreamExt, empty, once};
-use lock_protocol::{KeepAlive, LockServiceClient, RecoveryReport, Refusal, SessionEnd, SessionId, Submission};
-use tarpc::client::RpcError;
-use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout};
-use wire::{DialError, Endpoint, Hello, Tls};
-
-use crate::core::clerk::{Clerk as Core, ClerkEffect, ClerkEvent, Failure};
-use crate::core::exchange::SUBMIT_TIMEOUT;
-use crate::core::outbox::BatchId;
-use crate::shell::dial::{CallbackDial, Ends, Server, context, dial_callback, dial_service, pause_for, serve_callback};
-use crate::shell::other_member::OtherMember;
-use crate::shell::shared::Shared;
-use crate::shell::standby::{OpenStandby, Standby};
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 use wire::route::Route;
+use wire::{Endpoint, Tls};
 
-/// Result of a call or a dial.
-enum Done {
-    Event(ClerkEvent),
-    Connected(LockServiceClient, Ends, CallbackDial),
+use crate::core::clerk::Clerk;
+use crate::core::clock::Clocks;
+use crate::core::session::Session;
+use crate::error::ConnectError;
+use crate::fork::Origin;
+use crate::shell::background::Background;
+use crate::shell::connection::Connection;
+use crate::shell::drop_wait::mark_clerk;
+use crate::shell::search::Search;
+use crate::shell::shared::{Desk, Shared};
+use crate::shell::sync::Mutex;
+
+/// Makes the state of a session that was opened, and passes the result to the program.
+pub(crate) type Start = Box<dyn FnOnce(Result<(Session, &Desk, Arc<Background>), ConnectError>) -> Started + Send>;
+/// The session to serve.
+type Started = Option<Arc<Shared>>;
+
+/// The request for a session. The clerk drops it without an answer if its thread ends first.
+pub(crate) struct Join {
+    pub(crate) search: Search,
+    pub(crate) start: Start,
 }
 
-type Calls = FuturesUnordered<BoxFuture<'static, Done>>;
-
-/// The clerk of one session.
-pub(crate) struct Clerk {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) route: Route,
-    pub(crate) nonce: u128,
+/// The way to a cluster that several clients can share. It has a thread and a connection while it
+/// has sessions.
+#[derive(Debug)]
+pub(crate) struct Link {
+    endpoints: Vec<Endpoint>,
     pub(crate) tls: Option<Tls>,
+    pub(crate) origin: Origin,
+    /// The queue needs no limit, because a caller waits for each request.
+    joins: Mutex<Option<mpsc::UnboundedSender<Join>>>,
 }
 
-impl Clerk {
-    /// Runs until the session is over. `opened` is the connection on which the session was opened.
-    pub(crate) async fn run(self, opened: (Endpoint, LockServiceClient, Ends)) {
-        let Clerk { shared, route, nonce, tls } = self;
-        let (endpoint, service, ends) = opened;
-        let mut over = shared.closing.over.subscribe();
-        let mut core = Core::new(&*shared, endpoint, route);
-        let calls = Calls::new();
-        let (revision, cluster) = (ends.revision, ends.cluster);
-        calls.push(broken(ends));
-        let callback = empty().boxed();
-        let other = OtherMember::default();
-        let server = Some(Server { service, revision });
-        let mut line = Line {
-            shared: &shared,
-            cluster,
-            nonce,
-            tls,
-            server,
-            calls,
-            begun: None,
-            callback,
-            other,
-            standby: Standby::None,
+impl Link {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>) -> io::Result<Self> {
+        Ok(Link { endpoints, tls, origin: Origin::current()?, joins: Mutex::new(None) })
+    }
+
+    /// This link, or a new one to the same cluster if a fork has copied this one.
+    pub(crate) fn in_this_process(self: &Arc<Self>) -> io::Result<Arc<Self>> {
+        match self.origin.is_forked() {
+            true => Link::new(self.endpoints.clone(), self.tls.clone()).map(Arc::new),
+            false => Ok(Arc::clone(self)),
+        }
+    }
+
+    /// Passes the request to the clerk's thread. Returns whether it has started that thread.
+    pub(crate) fn join(self: &Arc<Self>, join: Join) -> Result<bool, ConnectError> {
+        let mut joins = self.joins.lock();
+        let join = match &*joins {
+            Some(sender) => match sender.send(join) {
+                Ok(()) => return Ok(false),
+                Err(returned) => returned.0,
+            },
+            None => join,
         };
-        // `shared` owns the sender, so this resolves only when the session is over.
-        let mut over = pin!(over.wait_for(|over| *over).map(drop));
-        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        loop {
-            for effect in core.act(&*shared, shared.lease.clock.now()) {
-                line.carry_out(effect);
+        let (sender, later) = mpsc::unbounded_channel();
+        self.start(join, later)?;
+        *joins = Some(sender);
+        Ok(true)
+    }
+
+    /// Starts a thread for this session. It also serves the requests of `later`.
+    fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
+        let route = Route::new(self.endpoints.clone()).ok_or(ConnectError::NoEndpoint)?;
+        let (runtime, link) = (Arc::new(Background::new()?), Arc::clone(self));
+        let work = move || runtime.runtime().block_on(run(route, link, Arc::clone(&runtime), first, later));
+        std::thread::Builder::new().name("plumeria-clerk".to_owned()).spawn(work)?;
+        Ok(())
+    }
+}
+
+async fn run(
+    mut route: Route,
+    link: Arc<Link>,
+    runtime: Arc<Background>,
+    Join { search, start }: Join,
+    mut joins: mpsc::UnboundedReceiver<Join>,
+) {
+    mark_clerk();
+    // Boxed, so that a connection does not keep the memory of the search.
+    let (opened, found) = match Box::pin(search.run(&mut route, link.tls.clone())).await {
+        Ok(found) => found,
+        Err(error) => return drop(start(Err(error))),
+    };
+    let desk = Desk::new(tokio::runtime::Handle::current());
+    let mut core = Clerk::new(Clocks::now(), found.0.clone(), route);
+    let mut connection = Connection::new(found, link.tls.clone(), Arc::clone(&desk.calls));
+    let begin = |core: &mut Clerk<Shared>, start: Start, opened: Result<(Session, u128), ConnectError>| {
+        let nonce = opened.as_ref().map_or(0, |(_, nonce)| *nonce);
+        let shared = start(opened.map(|(session, _)| (session, &desk, Arc::clone(&runtime))));
+        shared.into_iter().for_each(|shared| core.add(shared, nonce));
+    };
+    begin(&mut core, start, Ok(opened));
+    let mut opens = FuturesUnordered::new();
+    let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+    loop {
+        desk.inbox.take(|session| core.on_work(session));
+        let now = Clocks::now();
+        let visited = |shared: &Shared| match shared.is_over() {
+            true => connection.forget(shared.session_id()),
+            false => shared.recoverer.carry_out(shared.weak()),
+        };
+        core.act(now, visited).into_iter().for_each(|effect| connection.carry_out(effect));
+        if !core.is_needed() && opens.is_empty() {
+            return;
+        }
+        // A timer that ends too early costs one turn. Moving it for each request costs more.
+        let next = Instant::now() + until_next(&core, now);
+        if timer.is_elapsed() || next < timer.deadline() {
+            timer.as_mut().reset(next);
+        }
+        tokio::select! {
+            biased;
+            event = connection.event() => core.on_event(Clocks::now(), event),
+            Some((opened, join)) = opens.next() => match (opened, join) {
+                (Some(opened), Join { start, .. }) => begin(&mut core, start, opened),
+                // The session needs a connection of its own. After an error, the caller asks again.
+                (None, join) => drop(link.start(join, mpsc::unbounded_channel().1)),
+            },
+            Some(mut join) = joins.recv() => {
+                let calls = Arc::clone(&desk.calls);
+                opens.push(async move { (join.search.run_on(&calls).await, join) });
             }
-            shared.recoverer.carry_out(shared.weak());
-            // A timer that ends too early costs one turn. Moving it for each request costs more.
-            let next = Instant::now() + until_next(&core, &shared);
-            if timer.is_elapsed() || next < timer.deadline() {
-                timer.as_mut().reset(next);
-            }
-            let event = tokio::select! {
-                biased;
-                () = &mut over => return,
-                Some(event) = line.callback.next() => Some(event),
-                Some(done) = line.calls.next() => Some(line.event_of(done)),
-                view = line.other.view() => Some(ClerkEvent::OtherView(view)),
-                event = line.standby.event() => Some(ClerkEvent::Standby(event)),
-                () = shared.signals.callback_heard.notified() => Some(ClerkEvent::CallbackHeard),
-                () = shared.signals.work.notified() => None,
-                () = &mut timer => None,
-            };
-            if let Some(event) = event {
-                if matches!(event, ClerkEvent::CallbackConnected) {
-                    shared.calls.server.send_replace(line.server.clone());
-                }
-                core.on_event(&*shared, shared.lease.clock.now(), event);
-            }
+            () = desk.inbox.changed.notified() => {}
+            () = &mut timer => {}
         }
     }
 }
@@ -103,213 +149,7 @@ impl Clerk {
 /// How long the clerk sleeps. At least 1 ms, so that the loop does not spin if the next time is
 /// very close. At most a tenth of the lease, because tokio's clock stops while the machine is
 /// suspended.
-fn until_next(core: &Core, shared: &Shared) -> Duration {
-    let now_ns = shared.lease.clock.boot_ns();
-    let most = shared.lease_length() / 10;
-    let next_ns = core.next_ns(shared, now_ns).unwrap_or(u64::MAX);
-    Duration::from_nanos(next_ns.saturating_sub(now_ns)).min(most).max(Duration::from_millis(1))
-}
-
-/// The connections to one server, and the calls under way on them.
-struct Line<'a> {
-    shared: &'a Shared,
-    /// The cluster that opened the session.
-    cluster: u128,
-    nonce: u128,
-    tls: Option<Tls>,
-    server: Option<Server>,
-    calls: Calls,
-    /// Dial of the callback connection that began with [`ClerkEffect::Dial`]. If it began later, it
-    /// would wait behind all other clients that reconnect after a fail-over.
-    begun: Option<CallbackDial>,
-    /// Dials the callback connection, and reports its end.
-    callback: BoxStream<'static, ClerkEvent>,
-    other: OtherMember,
-    standby: Standby,
-}
-
-impl Line<'_> {
-    fn carry_out(&mut self, effect: ClerkEffect) {
-        match effect {
-            ClerkEffect::Disconnect { endpoint, answer } => {
-                tracing::debug!(%endpoint, %answer, "looking for the primary");
-                self.shared.calls.server.send_replace(None);
-                (self.server, self.calls, self.callback) = (None, Calls::new(), empty().boxed());
-                (self.begun, self.other) = (None, OtherMember::default());
-            }
-            ClerkEffect::Dial { endpoint, pause, timeout } => {
-                let dial = match std::mem::take(&mut self.standby).to(&endpoint) {
-                    Some(standby) => activate(standby, timeout).boxed(),
-                    None => {
-                        let callback = self.dial_callback(endpoint.clone(), Duration::ZERO, timeout);
-                        dial(endpoint, self.tls.clone(), pause, timeout, callback)
-                    }
-                };
-                self.calls.push(dial);
-            }
-            ClerkEffect::DialCallback { endpoint, pause, timeout } => {
-                if self.shared.calls.server.borrow().is_some() {
-                    tracing::warn!(%endpoint, "the callback connection is silent or broken: dialling it again");
-                }
-                let dial = self.begun.take().unwrap_or_else(|| self.dial_callback(endpoint, pause, timeout));
-                self.callback = self.callback_events(dial);
-            }
-            ClerkEffect::Submit { batch, submission } => self.call(|service| submit(service, batch, submission)),
-            ClerkEffect::KeepAlive(keep_alive) => self.call(|service| renew(service, keep_alive)),
-            ClerkEffect::Report(report) => {
-                let limit = self.shared.timeout(SUBMIT_TIMEOUT);
-                self.call(|service| tell(service, report, limit));
-            }
-            ClerkEffect::Close(end) => {
-                let session = self.shared.session_id();
-                self.call(|service| close(service, session, end));
-            }
-            ClerkEffect::AskMembers => self.call(ask_members),
-            ClerkEffect::AskOther { endpoint, pause, timeout } => {
-                self.other.ask(endpoint, self.tls.clone(), pause, timeout);
-            }
-            ClerkEffect::LeaveOther => self.other = OtherMember::default(),
-            ClerkEffect::DialStandby { endpoint, pause } => {
-                let hello = Hello::standby(self.cluster, self.shared.session_id().0, self.nonce);
-                self.standby = Standby::dial(endpoint, self.tls.clone(), hello, pause);
-            }
-        }
-    }
-
-    fn call<Fut>(&self, call: impl FnOnce(LockServiceClient) -> Fut)
-    where
-        Fut: Future<Output = Result<ClerkEvent, String>> + Send + 'static,
-    {
-        if let Some(Server { service, .. }) = self.server.clone() {
-            let disconnected = |answer| ClerkEvent::Disconnected(Failure::broken(answer));
-            self.calls.push(call(service).map(move |event| Done::Event(event.unwrap_or_else(disconnected))).boxed());
-        }
-    }
-
-    fn event_of(&mut self, done: Done) -> ClerkEvent {
-        match done {
-            Done::Event(event) => event,
-            Done::Connected(service, ends, callback) => {
-                self.begun = Some(callback);
-                self.server = Some(Server { service, revision: ends.revision });
-                self.calls.push(broken(ends));
-                ClerkEvent::Connected
-            }
-        }
-    }
-
-    fn dial_callback(&self, endpoint: Endpoint, pause: Duration, timeout: Duration) -> CallbackDial {
-        let (session, nonce, tls) = (self.shared.session_id(), self.nonce, self.tls.clone());
-        let dial = async move {
-            pause_for(pause).await;
-            dial_callback(&endpoint, tls.as_ref(), timeout, session, nonce).await
-        };
-        dial.boxed()
-    }
-
-    fn callback_events(&self, dial: CallbackDial) -> BoxStream<'static, ClerkEvent> {
-        let shared = self.shared.weak().clone();
-        let events = async move {
-            match dial.await {
-                Ok(connection) => {
-                    let mut ends = serve_callback(connection, shared);
-                    let ended = async move {
-                        ends.ended().await;
-                        ClerkEvent::CallbackDisconnected(Failure::broken("the callback connection broke"))
-                    };
-                    once(ready(ClerkEvent::CallbackConnected)).chain(once(ended)).boxed()
-                }
-                Err(error) => once(ready(ClerkEvent::CallbackDisconnected(failure(&error)))).boxed(),
-            }
-        };
-        events.flatten_stream().boxed()
-    }
-}
-
-fn failure(error: &DialError) -> Failure {
-    Failure { answer: error.to_string(), is_timeout: matches!(error, DialError::Timeout(_)) }
-}
-
-/// Dials the connection for requests, and lets `callback` run meanwhile.
-fn dial(
-    endpoint: Endpoint,
-    tls: Option<Tls>,
-    pause: Duration,
-    timeout: Duration,
-    callback: CallbackDial,
-) -> BoxFuture<'static, Done> {
-    let dial = async move {
-        pause_for(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-        let (service, callback) = match select(pin!(dial_service(&endpoint, tls.as_ref(), timeout)), callback).await {
-            Either::Left(both) => both,
-            Either::Right((callback, service)) => (service.await, ready(callback).boxed()),
-        };
-        match service {
-            Ok((service, ends)) => Done::Connected(service, ends, callback),
-            Err(error) => Done::Event(ClerkEvent::Disconnected(failure(&error))),
-        }
-    };
-    dial.boxed()
-}
-
-/// Uses standby connections. They count as connected only when their member has answered, because it
-/// may have failed together with the primary.
-async fn activate(standby: OpenStandby, limit: Duration) -> Done {
-    let (service, ends, callback) = standby.activate();
-    match timeout(limit, callback).await.unwrap_or(Err(DialError::Timeout(limit))) {
-        answer @ (Ok(_) | Err(DialError::Refused(_))) => Done::Connected(service, ends, ready(answer).boxed()),
-        Err(error) => Done::Event(ClerkEvent::Disconnected(failure(&error))),
-    }
-}
-
-fn broken(mut ends: Ends) -> BoxFuture<'static, Done> {
-    let ended = async move {
-        ends.ended().await;
-        Done::Event(ClerkEvent::Disconnected(Failure::broken("the connection broke")))
-    };
-    ended.boxed()
-}
-
-async fn submit(service: LockServiceClient, batch: BatchId, submission: Submission) -> Result<ClerkEvent, String> {
-    let answer = service.submit(context(), submission).await.map_err(broke)?;
-    Ok(ClerkEvent::Submitted { batch, answer })
-}
-
-async fn renew(service: LockServiceClient, keep_alive: KeepAlive) -> Result<ClerkEvent, String> {
-    service.keep_alive(context(), keep_alive).await.map(ClerkEvent::KeptAlive).map_err(broke)
-}
-
-async fn tell(service: LockServiceClient, report: RecoveryReport, limit: Duration) -> Result<ClerkEvent, String> {
-    let answer = timeout(limit, service.report_recovery(context(), report)).await;
-    Ok(ClerkEvent::Reported { report, answer: called(answer, "a report on a recovery")? })
-}
-
-async fn close(service: LockServiceClient, session: SessionId, end: Option<SessionEnd>) -> Result<ClerkEvent, String> {
-    let answer = match end {
-        Some(end) => service.end(context(), session, end).await,
-        None => service.close(context(), session).await,
-    };
-    answer.map(ClerkEvent::Closed).map_err(broke)
-}
-
-async fn ask_members(service: LockServiceClient) -> Result<ClerkEvent, String> {
-    let status = timeout(SUBMIT_TIMEOUT, service.status(context())).await;
-    // The clerk ignores a failed call, because it asks again later.
-    let status = status.ok().and_then(Result::ok);
-    Ok(ClerkEvent::Members(status.and_then(|status| Some((status.id, status.view?)))))
-}
-
-fn broke(error: RpcError) -> String {
-    format!("the connection broke: {error}")
-}
-
-/// Returns the answer to a call, or the reason why the call failed.
-pub(crate) fn called<T>(
-    result: Result<Result<Result<T, Refusal>, RpcError>, Elapsed>,
-    what: &str,
-) -> Result<Result<T, Refusal>, String> {
-    match result {
-        Ok(answer) => answer.map_err(broke),
-        Err(_) => Err(format!("it left {what} without an answer")),
-    }
+fn until_next(core: &Clerk<Shared>, now: Clocks) -> Duration {
+    let next_ns = core.next_ns().unwrap_or(u64::MAX);
+    Duration::from_nanos(next_ns.saturating_sub(now.boot_ns)).min(core.lease() / 10).max(Duration::from_millis(1))
 }

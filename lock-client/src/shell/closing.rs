@@ -65,7 +65,7 @@ impl Shared {
         self.stage().is_over()
     }
 
-    /// Ends the session on this side, with its guards and waiters. The clerk stops.
+    /// Ends the session on this side, with its guards and waiters. The clerk stops renewing it.
     pub(crate) fn end(&self, stage: Stage) {
         // A session ends once. A later loss does not change how it ended.
         let end = |before: u8| (before < Stage::Closed as u8).then(|| Stage::of(before).ended_as(stage) as u8);
@@ -77,6 +77,7 @@ impl Shared {
         self.recoverer.end();
         self.releaser.end();
         self.closing.over.send_replace(true);
+        self.signals.work.notify_one();
     }
 
     /// Ends the locks with `end`, and then stops the running hooks. The notification must come

@@ -9,6 +9,7 @@
 //! Mutexes are taken in this order: locks by name, then the outbox.
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -39,6 +40,7 @@ pub(crate) struct Decided {
     wanted: bool,
     queued: bool,
     stale_until_ns: Option<u64>,
+    trial: Option<bool>,
 }
 
 /// A lock that the client knows.
@@ -49,6 +51,8 @@ pub(crate) struct LocalLock {
     shared: Weak<Shared>,
     /// A copy of [`CachedLock::forced`] for the guards.
     forced: AtomicU64,
+    /// Only a hint, so it needs no scheduling point in the thread tests.
+    is_pinned: AtomicBool,
     loan: Loan,
     cache: Mutex<CachedLock<Reply>>,
 }
@@ -56,7 +60,8 @@ pub(crate) struct LocalLock {
 impl LocalLock {
     pub(crate) fn new(name: LockName, lease: Arc<Lease>, shared: Weak<Shared>) -> Self {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
-        LocalLock { name, lease, shared, forced: AtomicU64::new(0), loan: Loan::default(), cache }
+        let (forced, is_pinned) = (AtomicU64::new(0), AtomicBool::new(false));
+        LocalLock { name, lease, shared, forced, is_pinned, loan: Loan::default(), cache }
     }
 
     pub(crate) fn name(&self) -> &LockName {
@@ -102,8 +107,33 @@ impl LocalLock {
     #[inline]
     pub(crate) fn start(self: &Arc<Self>, mode: Mode) -> Option<LockGuard> {
         let (term, now_ns) = self.lease.live_term()?;
-        let token = self.loan.take(mode, term, now_ns).or_else(|| self.lock().start_cached(mode, term, now_ns))?;
+        let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
         Some(LockGuard::new(Arc::clone(self), GuardKey { token, mode, term }))
+    }
+
+    fn start_in_core(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
+        let mut cache = self.lock();
+        let (token, trial) = (cache.start_cached(mode, term, now_ns), cache.take_trial_result());
+        drop(cache);
+        if let Some(is_won) = trial
+            && let Some(shared) = self.shared()
+        {
+            shared.habit.on_trial_ended(is_won);
+        }
+        token
+    }
+
+    /// The program asks for this lock in the cache, so the client always keeps it there.
+    #[inline]
+    pub(crate) fn pin(&self) {
+        if !self.is_pinned() {
+            self.is_pinned.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.is_pinned.load(Ordering::Relaxed)
     }
 
     /// A guard was dropped.
@@ -122,6 +152,18 @@ impl LocalLock {
     fn end_in_core(self: &Arc<Self>, guard: GuardKey) {
         let mut cache = self.lock();
         let done = cache.end_cached(guard.term, guard.token);
+        if done
+            && cache.is_undecided(guard)
+            && let Some(shared) = self.shared()
+        {
+            if shared.keeps(guard.token, cache.has_won_trial() || self.is_pinned()) {
+                cache.begin_trial(guard.token);
+                return drop(cache);
+            }
+            let (_, decided) = self.decide(&mut cache, &mut shared.outbox.lock(), CachedLock::give_up);
+            drop(cache);
+            return self.after(&shared, decided);
+        }
         if let Some(grant) = cache.lendable() {
             self.loan.lend(grant);
         }
@@ -239,7 +281,8 @@ impl LocalLock {
             self.forced.store(cache.forced().0, Ordering::Release);
         }
         let (unsent, wanted, queued) = (outbox.has_unsent(), cache.is_wanted(), cache.queued().is_some());
-        (result, Decided { effects, forced, unsent, wanted, queued, stale_until_ns: cache.stale_until_ns() })
+        let (stale_until_ns, trial) = (cache.stale_until_ns(), cache.take_trial_result());
+        (result, Decided { effects, forced, unsent, wanted, queued, stale_until_ns, trial })
     }
 
     /// Carries out a decision. The caller holds no mutex.
@@ -255,6 +298,9 @@ impl LocalLock {
         }
         if let Some(until_ns) = done.stale_until_ns {
             shared.on_stale(until_ns);
+        }
+        if let Some(is_won) = done.trial {
+            shared.habit.on_trial_ended(is_won);
         }
         shared.signals.stepped.notify_waiters();
         if !done.wanted && self.lease.is_orphaned() {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::DerefMut;
+use std::time::Duration;
 
 use lock_protocol::{DeadSession, FencingToken, LockName, Outcome, Refusal, Request, RequestNumber, SessionEnd};
 
@@ -18,6 +19,12 @@ use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// After this many locks, the clerk looks at the lease before it settles others.
 const SETTLED_AT_ONCE: usize = 4096;
+/// The time between two sweeps is the limit on idle time divided by this number, within the two bounds.
+const SWEEPS_IN_IDLE_TIME: u32 = 8;
+const SWEEP_MIN: Duration = Duration::from_millis(5);
+const SWEEP_MAX: Duration = Duration::from_secs(60);
+/// Limit on idle time while the cluster is near its limit of lock entries, ns.
+const CROWDED_IDLE_NS: u64 = 1_000_000_000;
 
 /// The periodic work on the locks that is due or under way.
 #[derive(Debug)]
@@ -28,6 +35,8 @@ pub(super) struct Upkeep {
     queued: Mutex<BTreeSet<LockName>>,
     /// Whether the last sweep ended at its limit and should continue.
     is_sweeping: AtomicBool,
+    /// Whether the current sweep uses [`CROWDED_IDLE_NS`].
+    is_crowded: AtomicBool,
     /// Next shard of the table whose locks have to settle after a renewal of the lease.
     next_shard: AtomicUsize,
     /// Earliest boot time at which a lock's promise to its stale users ends, ns. `u64::MAX` if there is
@@ -41,6 +50,7 @@ impl Upkeep {
             limits,
             queued: Mutex::new(BTreeSet::new()),
             is_sweeping: AtomicBool::new(false),
+            is_crowded: AtomicBool::new(false),
             next_shard: AtomicUsize::new(usize::MAX),
             promise_end_ns: AtomicU64::new(u64::MAX),
         }
@@ -110,7 +120,11 @@ impl Locks for Shared {
     }
 
     fn sweep(&self) {
-        let overdue = self.table.overdue(self.lease.clock.boot_ns(), self.upkeep.limits);
+        let mut limits = self.upkeep.limits;
+        if self.upkeep.is_crowded.load(Ordering::Relaxed) {
+            limits.idle_ns = limits.idle_ns.min(CROWDED_IDLE_NS);
+        }
+        let overdue = self.table.overdue(self.lease.clock.boot_ns(), limits);
         let mut evicted = false;
         for local in &overdue.locals {
             evicted |= local.step(self, |cache, step| cache.evict(step));
@@ -118,9 +132,19 @@ impl Locks for Shared {
         // Without a valid lease the client evicts no lock, and sweeps again at the next interval.
         let is_sweeping = overdue.is_cut() && evicted;
         self.upkeep.is_sweeping.store(is_sweeping, Ordering::Relaxed);
+        self.upkeep.is_crowded.fetch_and(is_sweeping, Ordering::Relaxed);
         if is_sweeping {
             self.signals.work.notify_one();
         }
+    }
+
+    fn sweep_interval(&self) -> Duration {
+        (Duration::from_nanos(self.upkeep.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
+    }
+
+    fn on_crowded(&self) {
+        self.upkeep.is_crowded.store(true, Ordering::Relaxed);
+        self.upkeep.is_sweeping.store(true, Ordering::Relaxed);
     }
 
     fn is_sweeping(&self) -> bool {

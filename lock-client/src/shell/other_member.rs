@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, pending};
 use lock_protocol::{LockServiceClient, ViewSummary};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
-use crate::shell::dial::{Ends, context, dial_service};
+use crate::core::clerk::Pause;
+use crate::shell::dial::{Ends, context, dial_service, pause_for};
 
 /// An open connection to a member.
 struct Connection {
     endpoint: Endpoint,
     service: LockServiceClient,
-    _ends: Ends,
+    ends: Ends,
 }
 
 /// The view of a member, and the connection for the next question. `None` if the member could not
@@ -29,14 +30,19 @@ pub(crate) struct OtherMember {
 }
 
 impl OtherMember {
-    /// Asks the member after the pause, which is shortened at random.
-    pub(crate) fn ask(&mut self, endpoint: Endpoint, tls: Option<Tls>, pause: Duration, limit: Duration) {
+    /// Asks the member after the pause.
+    pub(crate) fn ask(&mut self, endpoint: Endpoint, tls: Option<Tls>, pause: Pause, limit: Duration) {
         let open = self.connection.take().filter(|connection| connection.endpoint == endpoint);
         let question = async move {
-            sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            pause_for(pause).await;
             timeout(limit, ask(open, endpoint, tls, limit)).await.ok().flatten()
         };
         self.question = Some(question.boxed());
+    }
+
+    /// The connection on which this member has answered the last question.
+    pub(crate) fn connection_to(self, member: &Endpoint) -> Option<(LockServiceClient, Ends)> {
+        self.connection.filter(|open| open.endpoint == *member).map(|open| (open.service, open.ends))
     }
 
     /// Waits for the view. `None` if the member could not be asked in time or knows no view. The
@@ -56,7 +62,7 @@ async fn ask(open: Option<Connection>, endpoint: Endpoint, tls: Option<Tls>, lim
         Some(connection) => connection,
         None => {
             let (service, ends) = dial_service(&endpoint, tls.as_ref(), limit).await.ok()?;
-            Connection { endpoint, service, _ends: ends }
+            Connection { endpoint, service, ends }
         }
     };
     let status = connection.service.status(context()).await.ok()?;

@@ -54,6 +54,11 @@ impl Recoverer {
         Recoverer { core, hook, running: Mutex::new(BTreeMap::new()) }
     }
 
+    /// Whether the session belongs to a recovery group.
+    pub(crate) fn has_group(&self) -> bool {
+        self.hook.is_some()
+    }
+
     /// Whether the session's end must report that its locks were flushed.
     pub(crate) fn is_required(&self) -> bool {
         self.hook.as_ref().is_some_and(|hook| hook.group.required)

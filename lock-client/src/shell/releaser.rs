@@ -1,4 +1,4 @@
-//! The releaser: the thread that runs the program's hooks.
+//! The releaser: the thread that runs the program's hooks. A client without hooks does not start it.
 //!
 //! A revoke arrives on the clerk's thread. That thread must always be free to renew the lease, so
 //! hooks run on the releaser's thread. A hook that blocks there delays only other hooks. If a hook
@@ -15,16 +15,17 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{BoxFuture, Either, OptionFuture, select};
 use lock_protocol::{FencingToken, LockName, Mode};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::core::session_events::SessionEvent;
 use crate::error::FlushError;
+use crate::shell::background::Background;
 use crate::shell::lease::LOOK;
 use crate::shell::local_lock::LocalLock;
 use crate::shell::shared::Shared;
@@ -114,15 +115,38 @@ pub(crate) enum Job {
 pub(crate) struct Releaser {
     hooks: Arc<RwLock<Hooks>>,
     jobs: mpsc::UnboundedSender<Job>,
+    /// The work, until the first hook starts its thread.
+    unstarted: Mutex<Option<Work>>,
 }
 
 impl Releaser {
-    /// Returns the sender, and the work of the releaser's thread. [`Work::start`] starts that
-    /// thread.
+    /// A releaser that has no thread before [`Releaser::start`].
+    pub(crate) fn on_demand(flush_limit: Duration) -> Self {
+        let (releaser, work) = Releaser::new(flush_limit);
+        Releaser { unstarted: Mutex::new(Some(work)), ..releaser }
+    }
+
+    /// Starts the thread unless it runs. Call this before you set a hook.
+    pub(crate) fn start(&self, shared: &Shared) {
+        let Some(work) = unpoisoned(self.unstarted.lock()).take() else { return };
+        // A failed start drops its closure, so the work must outlive that.
+        let work = Arc::new(Mutex::new(Some(work)));
+        let run = |work: Arc<Mutex<Option<Work>>>, shared: Weak<Shared>| async move {
+            let work = unpoisoned(work.lock()).take();
+            OptionFuture::from(work.map(|work| work.run(shared))).await;
+        };
+        let on_thread = run(Arc::clone(&work), shared.weak().clone());
+        if let Err(error) = spawn(on_thread) {
+            tracing::error!(%error, "the thread for hooks cannot be started: a hook that blocks delays the lease's renewal");
+            drop(shared.handle.spawn(run(work, shared.weak().clone())));
+        }
+    }
+
+    /// Returns the sender, and the work of the releaser's thread.
     pub(crate) fn new(flush_limit: Duration) -> (Self, Work) {
         let (jobs, queue) = mpsc::unbounded_channel();
         let hooks = Arc::new(RwLock::new(Hooks::default()));
-        (Releaser { hooks: Arc::clone(&hooks), jobs }, Work { hooks, queue, flush_limit })
+        (Releaser { hooks: Arc::clone(&hooks), jobs, unstarted: Mutex::new(None) }, Work { hooks, queue, flush_limit })
     }
 
     pub(crate) fn on_revoke(&self, hook: RevokeHook) {
@@ -160,13 +184,19 @@ impl Releaser {
     }
 
     pub(crate) fn tell(&self, event: SessionEvent) {
-        // The send fails only after the releaser's thread has ended. Then there is no hook to call.
-        drop(self.jobs.send(Job::Tell(event)));
+        if unpoisoned(self.unstarted.lock()).is_none() {
+            // The send fails only after the releaser's thread has ended. Then there is no hook to call.
+            drop(self.jobs.send(Job::Tell(event)));
+        }
     }
 
     /// Removes the hooks after the end of the session.
     pub(crate) fn end(&self) {
-        drop(self.jobs.send(Job::End));
+        let unstarted = unpoisoned(self.unstarted.lock()).take();
+        match unstarted {
+            Some(work) => work.remove_hooks(),
+            None => drop(self.jobs.send(Job::End)),
+        }
     }
 }
 
@@ -184,13 +214,6 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Starts the thread, which ends with the client.
-    pub(crate) fn start(self, shared: Weak<Shared>) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let name = "plumeria-releaser".to_owned();
-        std::thread::Builder::new().name(name).spawn(move || runtime.block_on(self.run(shared))).map(drop)
-    }
-
     /// Returns the queue of jobs, for an owner that runs the hooks itself.
     pub(crate) fn into_queue(self) -> mpsc::UnboundedReceiver<Job> {
         self.queue
@@ -234,6 +257,13 @@ impl Work {
             tracing::error!(?event, "a session hook panicked");
         }
     }
+}
+
+/// Starts the releaser's thread, which ends with the client.
+fn spawn(work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    let runtime = Background::new()?;
+    let name = "plumeria-releaser".to_owned();
+    std::thread::Builder::new().name(name).spawn(move || runtime.runtime().block_on(work)).map(drop)
 }
 
 /// Calls the hook until it has succeeded or must not run.

@@ -8,53 +8,55 @@
 
 use std::time::{Duration, Instant};
 
-use lock_protocol::{LockServiceClient, Open, OpenWith, Opened, Refusal, SessionOptions};
-use tarpc::client::RpcError;
+use lock_protocol::{ATTACH_REVISION, LockServiceClient, OpenWith, SessionOptions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Tls};
 
+use crate::core::clerk::Pause;
 use crate::core::clock::Clocks;
 use crate::core::opening::{OpenStep, Opening};
 use crate::core::session::Session;
 use crate::error::ConnectError;
-use crate::shell::clerk::called;
-use crate::shell::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service, pause_for};
+use crate::shell::calls::Calls;
+use crate::shell::dial::{DIAL_TIMEOUT_MAX, Ends, SLOW_DIAL_TIMEOUT, Server, broke, context, dial_service, pause_for};
 
-/// Time after which the client also dials the next server.
+/// Time after which the client also dials the next server. The timeout of a dial doubles each time
+/// that it expires, up to [`DIAL_TIMEOUT_MAX`]. Together they limit the dials that run at the same time.
 const NEXT_DIAL: Duration = Duration::from_secs(1);
-/// The timeout of a dial doubles each time that it expires, up to this value. Together with
-/// [`NEXT_DIAL`], it limits the dials that run at the same time.
-const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// First timeout of an open, which a primary answers after one commit. The time of the dial is added.
 /// The timeout doubles each time that it expires.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a server is left that does not answer.
+const UNANSWERED: &str = "it left an open without an answer";
+/// Pause before an open is repeated on a shared connection.
+const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The search for a primary.
 pub(crate) struct Search {
     pub(crate) opening: Opening,
     pub(crate) options: SessionOptions,
+    pub(crate) started: Instant,
     /// Longest time of the search.
     pub(crate) limit: Duration,
-    pub(crate) tls: Option<Tls>,
 }
 
-/// A new session, and the connection on which it was opened.
-pub(crate) struct OpenedSession {
-    pub(crate) session: Session,
-    pub(crate) nonce: u128,
-    pub(crate) endpoint: Endpoint,
-    pub(crate) service: LockServiceClient,
-    pub(crate) ends: Ends,
-}
+/// A new session and its nonce.
+pub(crate) type OpenedSession = (Session, u128);
 
 /// A server, the result of its dial, and the time that the dial took.
 type Dialled = (Endpoint, Result<(LockServiceClient, Ends), DialError>, Duration);
 
 impl Search {
-    pub(crate) async fn run(mut self, route: &mut Route) -> Result<OpenedSession, ConnectError> {
-        let started = Instant::now();
+    /// Returns the session, and the connection on which it was opened.
+    pub(crate) async fn run(
+        mut self,
+        route: &mut Route,
+        tls: Option<Tls>,
+    ) -> Result<(OpenedSession, (Endpoint, LockServiceClient, Ends)), ConnectError> {
+        let started = self.started;
         let mut dials = JoinSet::new();
         let (mut dial_timeout, mut open_timeout) = (SLOW_DIAL_TIMEOUT, OPEN_TIMEOUT);
         loop {
@@ -63,7 +65,7 @@ impl Search {
             if left <= pause {
                 return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
             }
-            dials.spawn(dial(next.clone(), self.tls.clone(), pause, dial_timeout));
+            dials.spawn(dial(next.clone(), tls.clone(), pause, dial_timeout));
             let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
             else {
                 route.on_failure(&next, DialError::Timeout(NEXT_DIAL).to_string(), None);
@@ -79,20 +81,15 @@ impl Search {
                     continue;
                 }
             };
-            let call = open(&service, self.opening.transmit(Clocks::now(), rand::random()), &self.options);
-            let answer = timeout(open_timeout.saturating_add(dial_time).min(left), call).await;
-            if answer.is_err() {
+            let step = timeout(open_timeout.saturating_add(dial_time).min(left), self.open(&service)).await;
+            if step.is_err() {
                 open_timeout = open_timeout.saturating_mul(2);
             }
-            let step = match called(answer, "an open") {
-                Ok(answer) => self.opening.on_answer(answer, Clocks::now()),
-                Err(answer) => OpenStep::Again { answer, hint: None },
-            };
-            match step {
+            match step.unwrap_or_else(|_| OpenStep::Again { answer: UNANSWERED.to_owned(), hint: None }) {
                 OpenStep::Opened(session, nonce) => {
                     route.on_success();
                     route.on_dialled(dial_time);
-                    return Ok(OpenedSession { session, nonce, endpoint, service, ends });
+                    return Ok(((session, nonce), (endpoint, service, ends)));
                 }
                 OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
                 OpenStep::Again { answer, hint } => route.on_failure(&endpoint, answer, hint.as_deref()),
@@ -100,24 +97,52 @@ impl Search {
             }
         }
     }
+
+    /// Opens the session on the connection of a clerk, which searches for the primary. Returns `None` if
+    /// the primary has a release that cannot serve many sessions on one connection.
+    pub(crate) async fn run_on(&mut self, calls: &Calls) -> Option<Result<OpenedSession, ConnectError>> {
+        let (mut primary, mut last) = (calls.server.subscribe(), None);
+        let left = self.limit.saturating_sub(self.started.elapsed());
+        let attempts = async {
+            loop {
+                let server = primary.wait_for(Option::is_some).await.ok().and_then(|server| server.clone());
+                let Server { endpoint, service, .. } = server.filter(|server| server.revision >= ATTACH_REVISION)?;
+                last.get_or_insert_with(|| Tried { endpoint: endpoint.clone(), answer: UNANSWERED.to_owned() });
+                let permit = calls.questions.acquire().await;
+                match self.open(&service).await {
+                    OpenStep::Opened(session, nonce) => return Some(Ok((session, nonce))),
+                    OpenStep::Refused(answer) => return Some(Err(ConnectError::Refused(Tried { endpoint, answer }))),
+                    OpenStep::Again { answer, .. } | OpenStep::Anew { answer } => {
+                        last = Some(Tried { endpoint, answer })
+                    }
+                }
+                drop(permit);
+                tokio::time::sleep(OPEN_PAUSE).await;
+            }
+        };
+        let opened = timeout(left, attempts).await;
+        let tried = last.into_iter().collect();
+        opened.unwrap_or_else(|_| Some(Err(ConnectError::NoPrimary { waited: self.started.elapsed(), tried })))
+    }
+
+    /// If there are no options, uses the message that servers of every release know.
+    async fn open(&mut self, service: &LockServiceClient) -> OpenStep {
+        let open = self.opening.transmit(Clocks::now(), rand::random());
+        let answer = match self.options == SessionOptions::default() {
+            true => service.open(context(), open).await,
+            false => service.open_with(context(), OpenWith { open, options: self.options.clone() }).await,
+        };
+        match answer {
+            Ok(answer) => self.opening.on_answer(answer, Clocks::now()),
+            Err(error) => OpenStep::Again { answer: broke(error), hint: None },
+        }
+    }
 }
 
 /// Dials after the pause, which is shortened at random.
 async fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Duration, timeout: Duration) -> Dialled {
-    pause_for(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+    pause_for(Pause::new(pause, Duration::ZERO)).await;
     let started = Instant::now();
     let dialled = dial_service(&endpoint, tls.as_ref(), timeout).await;
     (endpoint, dialled, started.elapsed())
-}
-
-/// If there are no options, uses the message that servers of every release know.
-async fn open(
-    service: &LockServiceClient,
-    open: Open,
-    options: &SessionOptions,
-) -> Result<Result<Opened, Refusal>, RpcError> {
-    if *options == SessionOptions::default() {
-        return service.open(context(), open).await;
-    }
-    service.open_with(context(), OpenWith { open, options: options.clone() }).await
 }

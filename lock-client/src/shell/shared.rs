@@ -14,9 +14,11 @@ use crate::core::outbox::Outbox;
 use crate::core::session::Session;
 use crate::core::session_events::CacheLimits;
 use crate::error::AcquireError;
+use crate::shell::caching::Habit;
 use crate::shell::calls::Calls;
 use crate::shell::clock::Clock;
 use crate::shell::closing::Closing;
+use crate::shell::inbox::{Bell, Inbox};
 use crate::shell::lease::Lease;
 use crate::shell::locks::Upkeep;
 use crate::shell::permits::PermitTable;
@@ -45,9 +47,10 @@ pub(crate) struct Shared {
     pub(crate) releaser: Releaser,
     pub(crate) recoverer: Recoverer,
     pub(crate) signals: Signals,
-    pub(crate) calls: Calls,
+    pub(crate) calls: Arc<Calls>,
     pub(crate) closing: Closing,
     pub(super) upkeep: Upkeep,
+    pub(super) habit: Habit,
     /// Number of local users that wait for a lock.
     waiters: AtomicUsize,
     /// The clerk's runtime. Its timers also work for callers without a runtime.
@@ -56,15 +59,27 @@ pub(crate) struct Shared {
 }
 
 /// Wake-ups between the threads of a client.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Signals {
     /// Wakes the clerk: the outbox may have requests.
-    pub(crate) work: Notify,
+    pub(crate) work: Bell,
     /// Notified after each step of a lock. The step may have ended a flush, or shown that the lock
     /// is in use.
     pub(crate) stepped: Arc<Notify>,
-    /// Notified when notices came on the callback connection.
-    pub(crate) callback_heard: Notify,
+}
+
+/// What all sessions of one clerk share.
+#[derive(Debug)]
+pub(crate) struct Desk {
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) calls: Arc<Calls>,
+    handle: Handle,
+}
+
+impl Desk {
+    pub(crate) fn new(handle: Handle) -> Self {
+        Desk { inbox: Inbox::new(), calls: Arc::new(Calls::new()), handle }
+    }
 }
 
 impl Shared {
@@ -73,12 +88,13 @@ impl Shared {
         releaser: Releaser,
         recoverer: Recoverer,
         limits: CacheLimits,
-        handle: Handle,
+        desk: &Desk,
         clock: Clock,
     ) -> Arc<Self> {
         let hasher = NameHasher::new(clock.is_simulated());
         let lease = Arc::new(Lease::new(clock));
         lease.extend(session.deadline_ns(), session.lead_max_ns());
+        let signals = Signals { work: Bell::new(session.id(), Arc::clone(&desk.inbox)), stepped: Arc::default() };
         Arc::new_cyclic(|me| Shared {
             opened: session.as_opened(),
             table: Table::new(Arc::clone(&lease), hasher),
@@ -89,12 +105,13 @@ impl Shared {
             session: Mutex::new(session),
             releaser,
             recoverer,
-            signals: Signals::default(),
-            calls: Calls::new(),
+            signals,
+            calls: Arc::clone(&desk.calls),
             closing: Closing::new(),
             upkeep: Upkeep::new(limits),
+            habit: Habit::new(limits.caching),
             waiters: AtomicUsize::new(0),
-            handle,
+            handle: desk.handle.clone(),
             me: Weak::clone(me),
         })
     }

@@ -9,9 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
-use lock_protocol::{
-    FencingToken, LockName, LockSet, Mode, Notice, PermitSize, RecoveryGroup, RecoveryToken, SessionId,
-};
+use lock_protocol::{FencingToken, LockName, LockSet, Mode, PermitSize, RecoveryGroup, RecoveryToken, SessionId};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use wire::Endpoint;
@@ -21,7 +19,7 @@ use crate::core::clerk::{Clerk, ClerkEffect, ClerkEvent};
 use crate::core::clock::Clocks;
 use crate::core::recovery::RecoveryEffect;
 use crate::core::session::Session;
-use crate::core::session_events::{self, CacheLimits, Locks, SessionEvent, Stage};
+use crate::core::session_events::{CacheLimits, Locks, SessionEvent, Stage};
 use crate::error::{AcquireError, CloseError};
 use crate::shell::acquire::acquire;
 use crate::shell::clock::Clock;
@@ -31,7 +29,7 @@ use crate::shell::permits::{HeldPermit, acquire_permit};
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::releaser::{Flush, Job, Releaser};
 use crate::shell::sets;
-use crate::shell::shared::Shared;
+use crate::shell::shared::{Desk, Shared};
 use wire::route::Route;
 
 thread_local! {
@@ -45,8 +43,45 @@ thread_local! {
 /// A client on one thread.
 pub struct SimulatedClient {
     shared: Arc<Shared>,
-    clerk: Clerk,
+    desk: Desk,
+    clerk: Clerk<Shared>,
     jobs: UnboundedReceiver<Job>,
+}
+
+/// A further session on the connection of a [`SimulatedClient`]. It has no hooks.
+#[derive(Debug)]
+pub struct Companion(Arc<Shared>);
+
+impl Companion {
+    /// The session's id.
+    pub fn id(&self) -> SessionId {
+        self.0.session_id()
+    }
+
+    /// How far the end of the session has come.
+    pub fn stage(&self) -> Stage {
+        self.0.stage()
+    }
+
+    /// How long the lease is in force from the time that the client was last given.
+    pub fn lease_left(&self) -> Duration {
+        self.0.lease.left()
+    }
+
+    /// As [`crate::LockClient::acquire`].
+    pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
+        acquire_owned(Arc::clone(&self.0), name.clone(), mode).boxed()
+    }
+
+    /// As [`crate::LockClient::abandon`].
+    pub fn abandon(&self) {
+        self.0.end(Stage::Closed);
+    }
+}
+
+async fn acquire_owned(shared: Arc<Shared>, name: LockName, mode: Mode) -> Result<LockGuard, AcquireError> {
+    let lock = shared.table.local(name.as_str(), shared.weak())?;
+    acquire(&shared, &lock, mode).await
 }
 
 /// What the owner of a simulated client has to do.
@@ -101,7 +136,7 @@ impl SimulatedClient {
     /// `flushes` says whether it has a revoke hook.
     pub fn new(
         now: Clocks,
-        session: Session,
+        (session, nonce): (Session, u128),
         endpoint: Endpoint,
         route: Route,
         limits: CacheLimits,
@@ -116,10 +151,19 @@ impl SimulatedClient {
         // The owner also runs this hook, see `ClientEffect::Recover`.
         let hook = group.map(|group| RecoveryHook { group, hook: Arc::new(|_| async { Ok(()) }.boxed()) });
         let recoverer = Recoverer::new(hook, RECOVERY_LIMIT);
-        let handle = RUNTIME.with(|runtime| runtime.handle().clone());
-        let shared = Shared::new(session, releaser, recoverer, limits, handle, Clock::simulated(now));
-        let clerk = Clerk::new(&*shared, endpoint, route);
-        SimulatedClient { shared, clerk, jobs: work.into_queue() }
+        let desk = Desk::new(RUNTIME.with(|runtime| runtime.handle().clone()));
+        let shared = Shared::new(session, releaser, recoverer, limits, &desk, Clock::simulated(now));
+        let mut clerk = Clerk::new(now, endpoint, route);
+        clerk.add(Arc::clone(&shared), nonce);
+        SimulatedClient { shared, desk, clerk, jobs: work.into_queue() }
+    }
+
+    /// Serves another session on the same connection, with the same clocks.
+    pub fn add_companion(&mut self, (session, nonce): (Session, u128), limits: CacheLimits) -> Companion {
+        let (releaser, recoverer) = (Releaser::on_demand(Duration::MAX), Recoverer::new(None, RECOVERY_LIMIT));
+        let shared = Shared::new(session, releaser, recoverer, limits, &self.desk, self.shared.lease.clock.clone());
+        self.clerk.add(Arc::clone(&shared), nonce);
+        Companion(shared)
     }
 
     /// Sets the clocks. Do this before you poll a future or use a guard.
@@ -130,25 +174,21 @@ impl SimulatedClient {
     /// Something happened to the connections.
     pub fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
         self.set_clocks(now);
-        self.clerk.on_event(&*self.shared, now, event);
-    }
-
-    /// Notices came on the callback connection.
-    pub fn on_notices(&mut self, now: Clocks, notices: Vec<Notice>) {
-        self.on_event(now, ClerkEvent::CallbackHeard);
-        session_events::on_notices(&*self.shared, notices);
+        self.clerk.on_event(now, event);
     }
 
     /// The hook for a dead session has ended.
     pub fn on_recovery_hook_ended(&self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
         self.shared.recoverer.core.lock().on_hook_ended(dead, token, is_recovered);
+        self.shared.signals.work.notify_one();
     }
 
     /// What has to be done. Call it after every other call and after polling a future, until there
     /// is nothing left, and at [`SimulatedClient::next_ns`].
     pub fn act(&mut self, now: Clocks) -> Vec<ClientEffect> {
         self.set_clocks(now);
-        let mut effects: Vec<_> = self.clerk.act(&*self.shared, now).into_iter().map(ClientEffect::Clerk).collect();
+        self.desk.inbox.take(|session| self.clerk.on_work(session));
+        let mut effects: Vec<_> = self.clerk.act(now, |_| {}).into_iter().map(ClientEffect::Clerk).collect();
         let recoveries = self.shared.recoverer.core.lock().take_effects();
         effects.extend(recoveries.into_iter().map(ClientEffect::Recover));
         while let Ok(job) = self.jobs.try_recv() {
@@ -163,18 +203,13 @@ impl SimulatedClient {
 
     /// Boot time at which [`SimulatedClient::act`] has something to do if nothing happens before,
     /// ns. It may have passed.
-    pub fn next_ns(&self, now: Clocks) -> Option<u64> {
-        self.clerk.next_ns(&*self.shared, now.boot_ns)
+    pub fn next_ns(&self) -> Option<u64> {
+        self.clerk.next_ns().filter(|_| self.clerk.is_needed())
     }
 
     /// As [`crate::LockClient::acquire`].
     pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
-        let (shared, name) = (Arc::clone(&self.shared), name.clone());
-        let acquire = async move {
-            let lock = shared.table.local(name.as_str(), shared.weak())?;
-            acquire(&shared, &lock, mode).await
-        };
-        acquire.boxed()
+        acquire_owned(Arc::clone(&self.shared), name.clone(), mode).boxed()
     }
 
     /// As [`crate::LockClient::acquire_all`].

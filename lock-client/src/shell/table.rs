@@ -172,8 +172,10 @@ impl Table {
     /// Removes a lock that the session neither holds nor asks for, if this is the last handle to it.
     pub(crate) fn remove_unknown(&self, local: Arc<LocalLock>) {
         // The release that confirms a grant's end by force may be unanswered. A search removes such
-        // a lock later.
-        if !local.look(|cache| cache.is_unknown() && cache.forced().0 == 0) {
+        // a lock later. It also removes the locks that stay because they are worth caching.
+        if local.is_pinned()
+            || !local.look(|cache| cache.is_unknown() && cache.forced().0 == 0 && !cache.has_won_trial())
+        {
             return;
         }
         let name = local.name().clone();
@@ -316,7 +318,7 @@ mod tests {
     }
 
     fn limits(locks: usize) -> CacheLimits {
-        CacheLimits { locks, idle_ns: HOUR_NS }
+        CacheLimits { locks, idle_ns: HOUR_NS, caching: crate::core::cache::reuse::Caching::Always }
     }
 
     #[test]

@@ -5,4 +5,5 @@ use test_cluster::fake;
 mod connecting;
 mod hooks;
 mod over_sockets;
+mod sharing;
 mod watches;

@@ -101,20 +101,6 @@ async fn a_request_whose_answer_was_lost_is_executed_once() {
 }
 
 #[tokio::test]
-async fn l16_a_silent_callback_connection_is_replaced_after_a_keep_alive_brought_a_revoke() {
-    let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 1000).await, connect(&cluster, 1000).await);
-    drop(one.acquire("l", Exclusive).await.expect("the lock"));
-    cluster.control.mute_callbacks.store(true, Ordering::SeqCst);
-    let opened = cluster.control.callbacks_opened.load(Ordering::SeqCst);
-    let waiting = tokio::spawn(async move { two.acquire("l", Exclusive).await.map(drop) });
-    until("the revoke is obeyed", || cluster.control.waiters("l") == 0).await;
-    until("it is opened again", || cluster.control.callbacks_opened.load(Ordering::SeqCst) > opened).await;
-    // The notice of the grant was lost too. The client asks again for queued locks.
-    soon("the grant", waiting).await.expect("the task ends").expect("what it waited for");
-}
-
-#[tokio::test]
 async fn guards_survive_a_restart_of_the_server_within_the_lease() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 10_000).await;
@@ -519,48 +505,4 @@ fn the_blocking_client_works_within_a_task() {
         done.send(()).expect("it is waited for");
     });
     result.recv_timeout(Duration::from_secs(20)).expect("it ends");
-}
-
-#[tokio::test]
-async fn a_client_uses_a_callback_connection_that_opens_before_the_connection_for_requests() {
-    let cluster = Cluster::start(2);
-    // With this lease, no keep-alive brings the revoke in time.
-    let holder = connect(&cluster, 600_000).await;
-    drop(holder.acquire("cached", Exclusive).await.expect("the lock"));
-    let opened = cluster.control.callbacks_opened.load(Ordering::SeqCst);
-    cluster.control.callbacks_before_welcome.store(opened + 1, Ordering::SeqCst);
-    cluster.control.set_primary(1);
-    cluster.control.kill(0);
-    drop(soon("a lock from the next primary", holder.acquire("new", Exclusive)).await.expect("the lock"));
-    assert_eq!(cluster.control.callbacks_opened.load(Ordering::SeqCst), opened + 1, "it is not dialled again");
-    let other = connect(&cluster, 10_000).await;
-    drop(soon("the revoked lock", other.acquire("cached", Exclusive)).await.expect("the lock"));
-}
-
-#[tokio::test]
-async fn a_client_goes_to_the_successor_of_its_primary_without_a_new_connection() {
-    let cluster = Cluster::start(3);
-    let (client, control) = (connect(&cluster, 60_000).await, &cluster.control);
-    until("standby connections", || control.standbys.load(Ordering::SeqCst) == 1).await;
-    let hellos = control.hellos.load(Ordering::SeqCst);
-    control.set_primary(1);
-    until("the second callback connection", || control.callbacks_opened.load(Ordering::SeqCst) == 2).await;
-    drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
-    assert_eq!(control.hellos.load(Ordering::SeqCst), hellos);
-}
-
-#[tokio::test]
-async fn a_client_sends_nothing_to_a_standby_member_that_does_not_answer() {
-    let cluster = Cluster::start(3);
-    let (addresses, control) = (cluster.addresses(), &cluster.control);
-    let builder = LockClient::builder([0, 2, 1].map(|member| &addresses[member])).lease(Duration::from_secs(3));
-    let client = soon("a session", builder.connect()).await.expect("the cluster runs");
-    control.mute_standbys.store(true, Ordering::SeqCst);
-    until("standby connections", || control.standbys.load(Ordering::SeqCst) == 1).await;
-    // After this answer, the client has also read the earlier welcome.
-    drop(soon("the lock", client.acquire("first", Exclusive)).await.expect("the lock"));
-    control.set_primary(2);
-    control.kill(0);
-    drop(soon("the lock", client.acquire("a", Exclusive)).await.expect("the lock"));
-    assert!(!control.asked_to_renew.lock().contains(&1));
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rsm::Status;
 
 use crate::shell::application::Pulse;
+use crate::shell::edge::seats::Seats;
 
 /// A reason for which the primary refuses new sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,26 +15,29 @@ pub(crate) enum Obstacle {
     Restore(Duration),
     LogFull,
     SessionLimit,
+    ConnectionLimit,
 }
 
 impl Obstacle {
     /// Values of the label `reason`.
-    pub(crate) const LABELS: [&str; 3] = ["restore", "log_full", "session_limit"];
+    pub(crate) const LABELS: [&str; 4] = ["restore", "log_full", "session_limit", "connection_limit"];
 
     /// Returns `None` if this member opens sessions, or does not serve as primary.
-    pub(crate) fn find(pulse: &Pulse, status: &Status) -> Option<Obstacle> {
+    pub(crate) fn find(pulse: &Pulse, status: &Status, seats: &Seats) -> Option<Obstacle> {
         pulse.serving?;
         let log_full = (!status.has_room()).then_some(Obstacle::LogFull);
         let session_limit = pulse.is_at_session_limit.then_some(Obstacle::SessionLimit);
-        pulse.restore_wait.map(Obstacle::Restore).or(log_full).or(session_limit)
+        let connection_limit = seats.is_full().then_some(Obstacle::ConnectionLimit);
+        pulse.restore_wait.map(Obstacle::Restore).or(log_full).or(session_limit).or(connection_limit)
     }
 
     pub(crate) fn label(self) -> &'static str {
-        let [restore, log_full, session_limit] = Obstacle::LABELS;
+        let [restore, log_full, session_limit, connection_limit] = Obstacle::LABELS;
         match self {
             Obstacle::Restore(_) => restore,
             Obstacle::LogFull => log_full,
             Obstacle::SessionLimit => session_limit,
+            Obstacle::ConnectionLimit => connection_limit,
         }
     }
 }
@@ -51,6 +55,7 @@ impl fmt::Display for Obstacle {
                  space on the members' disks",
             ),
             Obstacle::SessionLimit => f.write_str("opens no sessions: the limit on sessions is reached"),
+            Obstacle::ConnectionLimit => f.write_str("accepts no new clients: max-connections is reached"),
         }
     }
 }

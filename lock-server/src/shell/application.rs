@@ -40,6 +40,8 @@ pub(crate) struct Pulse {
     pub(crate) restore_wait: Option<Duration>,
     /// Whether the limit on sessions is reached.
     pub(crate) is_at_session_limit: bool,
+    /// See [`lock_protocol::Load::is_crowded`].
+    pub(crate) is_crowded: bool,
 }
 
 /// A period in which this member serves.
@@ -49,6 +51,8 @@ pub(crate) struct Serving {
     pub(crate) since: RawTime,
     /// Number of the period.
     pub(crate) term: u64,
+    /// Number of sessions at its beginning.
+    pub(crate) sessions: usize,
 }
 
 /// The receivers of effects.
@@ -98,6 +102,7 @@ impl LockApplication {
                 needs_sweep,
                 restore_wait,
                 is_at_session_limit,
+                is_crowded: self.machine.is_crowded(),
             };
             let differs = *pulse != next;
             *pulse = next;
@@ -140,7 +145,7 @@ impl Application for LockApplication {
     fn serving(&mut self) {
         self.machine.set_serving(true);
         self.terms += 1;
-        let serving = Serving { since: RawTime::now(), term: self.terms };
+        let serving = Serving { since: RawTime::now(), term: self.terms, sessions: self.machine.session_count() };
         tracing::info!(op = self.machine.applied(), sessions = self.machine.session_count(), "serving");
         if let Some(wait) = self.machine.waits_after_restore() {
             tracing::warn!(

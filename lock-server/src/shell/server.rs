@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use lock_protocol::About;
-use parking_lot::Mutex;
 use rsm::{Handle, Status};
 use rsm_service::{Member, MemberSettings, ServeError};
 use tokio::runtime;
@@ -14,11 +13,14 @@ use wire::Endpoint;
 use crate::core::primary::{Retryer, Revoker};
 use crate::shell::application::{LockApplication, Outlets, Pulse};
 use crate::shell::backup::Backups;
+use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::duty;
 use crate::shell::edge::access::Access;
-use crate::shell::edge::{Edge, QUERIES_MAX};
+use crate::shell::edge::seats::Seats;
+use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::metrics::{Counters, LockFamilies};
+use crate::shell::options::settings::Admission;
 use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
 use crate::shell::retryer::RetryerDuty;
@@ -37,7 +39,7 @@ impl Server {
     /// # Errors
     /// See [`ServeError`].
     pub async fn start(settings: MemberSettings) -> Result<Server, ServeError> {
-        start(settings, None).await.map(Server)
+        start(settings, Admission::default()).await.map(Server)
     }
 
     /// Returns the bound address, or `None` for a local socket.
@@ -64,8 +66,10 @@ impl Server {
     }
 }
 
-/// Starts a lock server. Without `access`, every client may do everything.
-pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> Result<Member, ServeError> {
+/// Starts a lock server.
+pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
+    let Admission { access, max_connections } = admission;
+    let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
     let own = own.map(|(_, endpoint, _)| endpoint.clone());
     let (cluster, has_tls) = (settings.node.cluster.clone(), settings.node.tls.is_some());
@@ -81,7 +85,7 @@ pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> R
         counters: Arc::clone(&counters),
         watches: Arc::clone(&watches),
     });
-    let families = LockFamilies { counters: Arc::clone(&counters), pulse: pulse.clone() };
+    let families = LockFamilies { counters: Arc::clone(&counters), pulse: pulse.clone(), seats: Arc::clone(&seats) };
     let edge = |member: &mut Member| {
         access.iter().for_each(Access::log_warnings);
         let (handle, runtime) = (member.handle().clone(), runtime::Handle::current());
@@ -121,7 +125,9 @@ pub(crate) async fn start(settings: MemberSettings, access: Option<Access>) -> R
             retryer,
             has_tls,
             access,
-            owners: Mutex::default(),
+            owners: Bindings::default(),
+            seats,
+            attaches: Semaphore::new(ATTACHES_MAX),
             handle,
         })
     };

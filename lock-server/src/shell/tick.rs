@@ -23,6 +23,10 @@ use crate::shell::application::{LockApplication, Pulse, Serving};
 /// connections are read and handlers run. The turns go on while they bring new requests.
 const TURNS: std::ops::RangeInclusive<u32> = 3..=16;
 
+/// Most keep-alives that are answered before other tasks run. Each answer may be a write to another
+/// connection, and thousands of them would delay the messages of members.
+const ANSWERS_AT_ONCE: usize = 64;
+
 /// Sends the answer to a keep-alive.
 type Sender = oneshot::Sender<Result<Renewal, Refusal>>;
 
@@ -144,7 +148,12 @@ impl TickerTask {
             let Some(found) = self.handle.visit(look).await else { break };
             notices.extend(found);
         }
-        answer(renewals.shared_answers(notices));
+        let mut answers = renewals.shared_answers(notices).into_iter();
+        answer(answers.by_ref().take(ANSWERS_AT_ONCE));
+        while answers.len() > 0 {
+            tokio::task::yield_now().await;
+            answer(answers.by_ref().take(ANSWERS_AT_ONCE));
+        }
     }
 }
 

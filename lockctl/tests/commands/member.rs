@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use lock_protocol::{
     About, Activity, BackupAnswer, BackupHeader, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease,
-    ForcedGrant, KeepAlive, Listed, Listing, LockEntry, LockName, LockService, LocksPage, Mark, Marked, MemberChange,
-    MemberStatus, Open, OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
-    RecoveryAnswer, RecoveryReport, Refusal, Renewed, Role, SessionEnd, SessionId, SetMark, Submission, ViewMember,
-    ViewSummary, WatchedLock,
+    ForcedGrant, KeepAlive, Listed, Listing, Load, LockEntry, LockName, LockService, LocksPage, Mark, Marked,
+    MemberChange, MemberStatus, Open, OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer,
+    ReadLocks, RecoveryAnswer, RecoveryReport, Refusal, Renewed, RenewedSessions, Role, SessionEnd, SessionId,
+    SessionNotices, SessionProof, SetMark, Submission, ViewMember, ViewSummary, WatchedLock,
 };
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -92,7 +92,7 @@ async fn serve(listener: Listener, member: Member) {
                 .await
                 .expect("the caller is there");
             let channel = BaseChannel::with_defaults(wire::transport(connection));
-            channel.execute(member.serve()).for_each(|handler| handler).await;
+            channel.execute(member.serve()).for_each_concurrent(None, |handler| handler).await;
         });
     }
 }
@@ -143,6 +143,20 @@ impl LockService for Member {
 
     async fn submit(self, _: Context, _: Submission) -> Result<Vec<Outcome>, Refusal> {
         Err(Refusal::ViewChanging)
+    }
+
+    async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
+        Ok(vec![true; proofs.len()])
+    }
+
+    async fn renew(self, _: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
+        let renewed =
+            |KeepAlive { session, stamp, .. }| (session, Ok(Renewed { stamp, notices: Vec::new(), more: false }));
+        Ok(RenewedSessions { answers: keep_alives.into_iter().map(renewed).collect(), load: Load::default() })
+    }
+
+    async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
+        std::future::pending().await
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {

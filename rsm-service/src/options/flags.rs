@@ -6,6 +6,7 @@
 
 use std::ffi::OsStr;
 use std::fmt::Display;
+use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -135,6 +136,11 @@ settings! {
     /// authentication [env: {variables}_INSECURE_LISTEN_ANYWHERE].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     insecure_listen_anywhere: bool = input::text,
+    /// Most connections of clients with sessions. The primary refuses further clients, and keeps those
+    /// that it has [default: about 7/8 of the limit on open files] [env: {variables}_MAX_CONNECTIONS].
+    // Only a program whose clients have sessions shows it.
+    #[arg(long, value_name = "N", hide = true)]
+    max_connections: NonZeroUsize = input::text,
     /// Address for GET /metrics (Prometheus), /healthz and /readyz. It needs no authentication and
     /// shows no names of {contents} [default: none] [env: {variables}_METRICS_LISTEN].
     #[arg(long, value_name = "ADDR")]

@@ -40,6 +40,9 @@ struct Arguments {
     #[arg(long, value_name = "CLIENTS", conflicts_with_all = ["members", "workload", "durability", "damage_many"])]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
     hung_primary: Option<u16>,
+    /// Also break the connections of the hung primary, and let the next one take connections slowly.
+    #[arg(long, requires = "hung_primary")]
+    storm: bool,
     /// Run only this seed and print its trace.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         workload: arguments.workload.or(known.and_then(|known| known.workload)),
         durability: arguments.durability.or(known.and_then(|known| known.durability)),
         damage_many: arguments.damage_many,
+        storm: arguments.storm,
         hung_primary: arguments.hung_primary.map(usize::from),
         mutant: arguments.mutant.clone(),
         trace_lines: 0,

@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 use rsm::{Message, Record};
 
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 117] = [
+pub const MUST_BE_REACHED: [&str; 118] = [
     "acquires given up",
     "acquires that came after their cancel",
     "answers ok",
     "answers unknown",
     "append mismatches",
-    "callback connections dialled anew",
     "calls to clients that failed",
     "cancels that met their grant",
     "changes asked for that would leave too few",
@@ -94,7 +93,9 @@ pub const MUST_BE_REACHED: [&str; 117] = [
     "revokes derived by a new primary",
     "revokes repeated",
     "rolling restarts",
+    "sessions attached again",
     "sessions closed or abandoned",
+    "sessions on a shared connection",
     "sessions lost",
     "sets given up",
     "sets granted at once",

@@ -19,7 +19,7 @@ const NAMES: u64 = 100;
 
 impl Plan {
     /// The plan of such a run. Leases and the timers of members have their default values.
-    pub(crate) fn with_hung_primary(dice: &mut Dice, seed: u64, clients: usize) -> Plan {
+    pub(crate) fn with_hung_primary(dice: &mut Dice, seed: u64, clients: usize, has_storm: bool) -> Plan {
         let (workload, durability) = (Some(Workload::Locks), Some(Durability::Durable));
         let mut plan =
             Plan::draw(dice, seed, &Options { members: Some(3), workload, durability, ..Options::default() });
@@ -40,15 +40,19 @@ impl Plan {
         (locks.features.options, locks.features.meddles) = (vec![Default::default(); clients], 0);
         (locks.probed_max, locks.flush_fails, locks.gives_up) = (1, 0, 0);
         (locks.shared, locks.features.sets, locks.watches.watchers) = (0, 0, 0);
+        (locks.others.companions, locks.others.spread_us, locks.has_storm) = (0, 0, has_storm);
         plan
     }
 }
 
 impl World {
     pub(crate) fn hang_primary(&mut self) {
-        if let Some(process) = self.serving().and_then(|primary| self.members[primary].process.as_mut()) {
-            process.paused_until = self.safe_at;
-            self.invariants.counters.hit("hung primaries");
+        let Some(primary) = self.serving() else { return };
+        self.members[primary].process.iter_mut().for_each(|process| process.paused_until = self.safe_at);
+        self.invariants.counters.hit("hung primaries");
+        if self.plan.locks.has_storm {
+            self.locks.is_storm = true;
+            self.lines_of_dead_member(primary);
         }
     }
 }

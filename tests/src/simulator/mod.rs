@@ -79,6 +79,9 @@ pub struct Options {
     pub damage_many: bool,
     /// Number of lock clients for a run whose only fault is a primary that hangs.
     pub hung_primary: Option<usize>,
+    /// The connections of that primary break, so that all clients search at once. The next primary takes
+    /// connections slowly.
+    pub storm: bool,
     /// Name of a known bug to put back. See [`mutants`].
     pub mutant: Option<String>,
     /// Number of trace lines to keep.
@@ -150,9 +153,10 @@ pub fn report(outcome: &Outcome, options: &Options) -> String {
     let durability = options.durability.map(|mode| format!(" --durability {mode}")).unwrap_or_default();
     let damage_many = if options.damage_many { " --damage-many" } else { "" };
     let hung = options.hung_primary.map(|clients| format!(" --hung-primary {clients}")).unwrap_or_default();
+    let storm = if options.storm { " --storm" } else { "" };
     let mutant = options.mutant.as_ref().map(|mutant| format!(" --mutant {mutant}")).unwrap_or_default();
     format!(
-        "VIOLATED: {rule}: {detail}\nrepeat: cargo run --profile soak -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{mutant}\n{}",
+        "VIOLATED: {rule}: {detail}\nrepeat: cargo run --profile soak -p plumeria-tests --bin simulate -- --trace {}{members}{workload}{durability}{damage_many}{hung}{storm}{mutant}\n{}",
         outcome.seed,
         repeated.trace.join("\n")
     )

@@ -37,7 +37,7 @@ mod present {
     use super::{Durability, Known, Workload};
 
     /// Bugs that this simulator does not show, with the file and the test that catches each.
-    const ELSEWHERE: [(&str, &str, &str); 4] = [
+    const ELSEWHERE: [(&str, &str, &str); 5] = [
         // Needs a primary that is asked for changes twice just before its view starts.
         (
             "changes-before-barrier",
@@ -53,6 +53,12 @@ mod present {
         // Needs a coincidence. The tests of `nvm-log` produce it directly, but the simulator needs hundreds
         // of seeds.
         ("log-believe-unflushed", "nvm-log/src/tests/mod.rs", "known_bugs_are_caught"),
+        // Needs many clients. The simulator shows it in a run with `--storm`.
+        (
+            "stampedes",
+            "lock-client/src/shell/tests/session/sharing.rs",
+            "l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient",
+        ),
         // In the simulator, watchers publish values instead of the holders.
         (
             "caches-value",

@@ -137,7 +137,7 @@ impl World {
     pub(crate) fn new(seed: u64, options: &Options) -> World {
         let mut dice = Dice::new(seed);
         let plan = match options.hung_primary {
-            Some(clients) => Plan::with_hung_primary(&mut dice, seed, clients),
+            Some(clients) => Plan::with_hung_primary(&mut dice, seed, clients, options.storm),
             None => Plan::draw(&mut dice, seed, options),
         };
         let mutation = Mutation::named(options.mutant.as_deref());

@@ -173,19 +173,20 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
 }
 
 #[test]
-fn a_client_with_tls_opens_standby_connections_and_keeps_its_lock_when_the_primary_hangs() {
+fn sessions_with_tls_share_a_connection_and_keep_their_locks_when_the_primary_hangs() {
     run(async {
         let secured = Secured::start(&[]);
         let (cluster, holder) = (&secured.cluster, secured.connect("indexer-7").await);
         let guard = holder.acquire("a", Mode::Exclusive).await.expect("it is free");
         let shows = |id, metric| cluster.metrics(id).is_ok_and(|page| page.lines().any(|line| line == metric));
-        let has_standby = |id| shows(id, r#"plumeria_connections{peer="standby"} 1"#);
-        until("a standby connection", || async { (1..=3).any(has_standby) }).await;
-        let primary = (1..=3).find(|id| shows(*id, r#"plumeria_connections{peer="callback"} 1"#)).expect("a primary");
+        let second = LockClient::builder([""; 0]).share_connection(&holder).connect().await.expect("a session");
+        let second_guard = second.acquire("c", Mode::Exclusive).await.expect("it is free");
+        let primary = (1..=3).find(|id| shows(*id, r#"plumeria_requests_total{kind="attach"} 2"#)).expect("a primary");
         cluster.signal(primary, Signal::STOP).expect("it runs");
 
         takes(&holder, "b").await;
-        assert!(guard.is_valid());
+        takes(&second, "d").await;
+        assert!(guard.is_valid() && second_guard.is_valid());
         drop(guard);
         let others = (1..=3).filter(|id| *id != primary);
         let endpoints: Vec<_> = others.clone().map(|id| cluster.endpoint(id)).collect();

@@ -15,6 +15,7 @@ impl<W> CachedLock<W> {
             return None;
         }
         grant.used = true;
+        self.reuse.end_trial(true);
         self.users += 1;
         self.exclusive = mode == Mode::Exclusive;
         self.last_used_ns = now_ns;
@@ -41,7 +42,9 @@ impl<W> CachedLock<W> {
     /// shell must call [`CachedLock::on_recalled`] before any other method.
     pub(crate) fn lendable(&self) -> Option<GuardKey> {
         let State::Held { grant, .. } = self.state else { return None };
-        let is_lendable = grant.used && self.is_idle() && !self.closed && !self.has_value();
+        // The core must see the use that wins a trial.
+        let is_lendable =
+            grant.used && self.is_idle() && !self.closed && !self.has_value() && !self.reuse.is_on_trial();
         is_lendable.then_some(GuardKey { token: grant.token, mode: grant.mode, term: self.term })
     }
 

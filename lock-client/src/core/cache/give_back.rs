@@ -45,6 +45,7 @@ impl<W> CachedLock<W> {
     pub(super) fn release(&mut self, token: FencingToken, requeue: Option<Mode>, step: &mut Step<'_, W>) {
         let number = step.outbox.send(Command::Release { name: self.name.clone(), token, requeue });
         self.state = State::Releasing { number, token, requeue };
+        self.reuse.end_trial(false);
         self.forget_unused_promise();
     }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, SessionEnd, Submission, ViewSummary,
+    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, SessionEnd, SessionId,
+    SessionNotices, SessionProof, Submission, ViewSummary,
 };
 use wire::Endpoint;
 
 use crate::core::outbox::BatchId;
-use crate::core::standby::StandbyEvent;
 
 /// Why a connection was not made, or ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,29 +26,45 @@ impl Failure {
     }
 }
 
+/// A time that the shell chooses at random, so that clients do not act together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pause {
+    /// Shortest time.
+    pub least: Duration,
+    /// Longest time.
+    pub most: Duration,
+}
+
+impl Pause {
+    /// Between a half and the whole of `pause`, and up to `spread` in addition.
+    pub fn new(pause: Duration, spread: Duration) -> Self {
+        Pause { least: pause / 2, most: pause + spread }
+    }
+}
+
 /// What the shell reports. After [`ClerkEffect::Disconnect`] it reports nothing about the
-/// connections before it.
+/// connection before it.
 #[derive(Debug)]
 pub enum ClerkEvent {
-    /// The connection for requests is open.
+    /// The connection is open.
     Connected,
-    /// The connection for requests was not made, or has ended.
+    /// The connection was not made, or has ended.
     Disconnected(Failure),
-    /// The callback connection is open.
-    CallbackConnected,
-    /// The callback connection was not made, or has ended.
-    CallbackDisconnected(Failure),
-    /// Notices came on the callback connection. The locks have taken them in.
-    CallbackHeard,
+    /// The answer to [`ClerkEffect::Attach`]: whether each of its sessions may still exist.
+    Attached(Result<Vec<bool>, Refusal>),
+    /// Notices have come, or the server has stopped sending them.
+    Notices(Result<Vec<SessionNotices>, Refusal>),
     /// The answer to a submission.
     Submitted {
+        /// The session of the submission.
+        session: SessionId,
         /// The batch of the [`ClerkEffect::Submit`].
         batch: BatchId,
         /// One outcome for each request.
         answer: Result<Vec<Outcome>, Refusal>,
     },
-    /// The answer to a keep-alive.
-    KeptAlive(Result<Renewed, Refusal>),
+    /// The answer to [`ClerkEffect::Renew`].
+    Renewed(Result<RenewedSessions, Refusal>),
     /// The answer to a report about a recovery.
     Reported {
         /// The report of the [`ClerkEffect::Report`].
@@ -57,21 +73,19 @@ pub enum ClerkEvent {
         answer: Result<RecoveryAnswer, Refusal>,
     },
     /// The answer to [`ClerkEffect::Close`].
-    Closed(Result<(), Refusal>),
+    Closed(SessionId, Result<(), Refusal>),
     /// The answer to [`ClerkEffect::AskMembers`]: the server's member id and its view, if it knows
     /// one.
     Members(Option<(u64, ViewSummary)>),
     /// The answer to [`ClerkEffect::AskOther`]. `None` if the member could not be asked in time or
     /// knows no view.
     OtherView(Option<ViewSummary>),
-    /// News of the connections of [`ClerkEffect::DialStandby`].
-    Standby(StandbyEvent),
 }
 
 /// What the shell has to do, in this order.
 #[derive(Debug)]
 pub enum ClerkEffect {
-    /// Drop all connections but the standby ones, and every request under way on them.
+    /// Drop the connection, the question to another member, and every request under way.
     /// [`ClerkEffect::Dial`] follows.
     Disconnect {
         /// The server that the client leaves.
@@ -79,58 +93,47 @@ pub enum ClerkEffect {
         /// Why, for the log.
         answer: String,
     },
-    /// Dial the connection for requests. The shell may begin to dial the callback connection, too.
-    /// It reports that result only after [`ClerkEffect::DialCallback`].
+    /// Dial a server. The shell may use the connection of [`ClerkEffect::AskOther`] instead, if it
+    /// leads to this server.
     Dial {
         /// The server.
         endpoint: Endpoint,
-        /// Pause before the dial. The shell shortens it at random, by up to a half.
-        pause: Duration,
-        /// Timeout for each round trip of the dial.
-        timeout: Duration,
-    },
-    /// Drop the callback connection if there is one, and dial it unless that dial has begun.
-    DialCallback {
-        /// The server.
-        endpoint: Endpoint,
         /// Pause before the dial.
-        pause: Duration,
+        pause: Pause,
         /// Timeout for each round trip of the dial.
         timeout: Duration,
     },
+    /// Ask the server to send the notices of these sessions on this connection. One such request is
+    /// under way at a time.
+    Attach(Vec<SessionProof>),
+    /// The server is the primary and knows all sessions. Receive notices from now on, and let the
+    /// program use the connection.
+    Serve,
     /// Send these requests.
     Submit {
-        /// Identifies the answer.
+        /// Identifies the answer among those of its session.
         batch: BatchId,
         /// The message.
         submission: Submission,
     },
-    /// Send this keep-alive.
-    KeepAlive(KeepAlive),
+    /// Send these keep-alives in one message.
+    Renew(Vec<KeepAlive>),
     /// Send this report.
     Report(RecoveryReport),
     /// Ask the server to end the session. With a message, send the request `end`, which also says
     /// whether everything is flushed. Without one, send the request `close`.
-    Close(Option<SessionEnd>),
+    Close(SessionId, Option<SessionEnd>),
     /// Ask the server who the members are.
     AskMembers,
     /// Ask another member for its view, on a connection that is kept for further questions.
     AskOther {
         /// The member.
         endpoint: Endpoint,
-        /// Pause before the question. The shell shortens it at random, by up to a half.
-        pause: Duration,
+        /// Pause before the question.
+        pause: Pause,
         /// Longest time until the answer. It includes the time to connect.
         timeout: Duration,
     },
     /// Drop the connection of [`ClerkEffect::AskOther`], and the question under way.
     LeaveOther,
-    /// Drop the standby connections if there are any, and dial new ones. The next
-    /// [`ClerkEffect::Dial`] uses them if they lead to its server, and drops them otherwise.
-    DialStandby {
-        /// The member.
-        endpoint: Endpoint,
-        /// Pause before the dial. The shell shortens it at random, by up to a half.
-        pause: Duration,
-    },
 }

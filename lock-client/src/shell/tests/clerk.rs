@@ -46,7 +46,9 @@ impl Clerk {
                 if self.bench.users_left() == 0 && self.at_rest() {
                     return;
                 }
-                self.bench.shared.signals.work.notified().await;
+                let inbox = &self.bench.shared.signals.work.inbox;
+                inbox.changed.notified().await;
+                inbox.take(drop);
             }
         });
     }

@@ -27,11 +27,13 @@ use shuttle::thread;
 use shuttle::{Config, Runner};
 use test_size::short_or_long;
 
+use crate::core::cache::reuse::Caching;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, Stage, on_notices};
 use crate::error::AcquireError;
 use crate::shell::clock::{Clock, Clocks};
 use crate::shell::releaser::Releaser;
+use crate::shell::shared::Desk;
 use crate::shell::shared::Shared;
 use crate::shell::simulated::RUNTIME;
 use clerk::Clerk;
@@ -59,8 +61,8 @@ fn bench() -> (Arc<Bench>, crate::shell::releaser::Work) {
         session,
         releaser,
         crate::shell::recoverer::Recoverer::new(None, Duration::ZERO),
-        CacheLimits { locks: 1, idle_ns: 0 },
-        RUNTIME.with(|handle| handle.handle().clone()),
+        CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always },
+        &Desk::new(RUNTIME.with(|handle| handle.handle().clone())),
         Clock::simulated(now),
     );
     (Arc::new(Bench::new(shared, Arc::new(Oracle::default()))), work)

@@ -1,24 +1,26 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
+mod caching;
 pub(crate) mod promises;
+pub(crate) mod sharing;
 mod slow;
 
 use std::collections::BTreeMap;
 
 use futures::future::{BoxFuture, FutureExt};
 use lock_protocol::{
-    Command, FencingToken, LockName, LockSet, Mode, Notice, Opened, Outcome, Refusal, Renewed, RequestNumber, Role,
-    SessionId, ViewMember, ViewSummary,
+    Command, FencingToken, Load, LockName, LockSet, Mode, Notice, Opened, Outcome, Refusal, Renewed, RenewedSessions,
+    RequestNumber, Role, SessionId, SessionNotices, ViewMember, ViewSummary,
 };
 use wire::Endpoint;
 
 use super::name;
+use crate::core::cache::reuse::Caching;
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure};
 use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
-use crate::core::standby::StandbyEvent;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::guard::LockGuard;
 use crate::shell::simulated::{ClientEffect, SimulatedClient};
@@ -27,6 +29,8 @@ use Mode::{Exclusive, Shared};
 use wire::route::Route;
 
 const MS: u64 = 1_000_000;
+const SESSION: SessionId = SessionId(7);
+const LIMITS: CacheLimits = CacheLimits { locks: 100, idle_ns: u64::MAX, caching: Caching::Adaptive };
 
 struct Script {
     client: SimulatedClient,
@@ -40,7 +44,7 @@ struct Script {
 /// Runs a script under the checker of the thread tests, because the mutexes of this crate's unit
 /// tests work only there.
 fn script(run: impl Fn(Script) + Send + Sync + 'static) {
-    shuttle::check_random(move || run(Script::new()), 1);
+    shuttle::check_random(move || run(Script::new(LIMITS, true)), 1);
 }
 
 fn endpoint(port: u16) -> Endpoint {
@@ -51,19 +55,22 @@ fn granted(token: u64) -> Outcome {
     Outcome::Granted { token: FencingToken(token), others_waiting: false }
 }
 
+fn renewed(answer: Result<Renewed, Refusal>, load: Load) -> ClerkEvent {
+    ClerkEvent::Renewed(Ok(RenewedSessions { answers: vec![(SESSION, answer)], load }))
+}
+
 fn revoke(token: u64) -> Vec<Notice> {
     vec![Notice::Revoke { name: name(), token: FencingToken(token), target: None }]
 }
 
 impl Script {
     /// A session with a lease of 10 s (9 s without the margin), opened and connected at 100 s.
-    fn new() -> Self {
+    fn new(limits: CacheLimits, flushes: bool) -> Self {
         let now = Clocks { boot_ns: 100_000 * MS, real_ns: 0 };
-        let opened = Opened { session: SessionId(7), lease_ms: 10_000 };
+        let opened = Opened { session: SESSION, lease_ms: 10_000 };
         let session = Session::opened(opened, now).expect("a lease that the protocol allows");
         let route = Route::new(vec![endpoint(1), endpoint(2), endpoint(3)]).expect("there are some");
-        let limits = CacheLimits { locks: 100, idle_ns: u64::MAX };
-        let client = SimulatedClient::new(now, session, endpoint(1), route, limits, true, None);
+        let client = SimulatedClient::new(now, (session, 1), endpoint(1), route, limits, flushes, None);
         let mut script = Script {
             client,
             now,
@@ -72,7 +79,8 @@ impl Script {
             guards: BTreeMap::new(),
             errors: BTreeMap::new(),
         };
-        script.event(ClerkEvent::CallbackConnected);
+        script.settle();
+        script.attach();
         script
     }
 
@@ -106,8 +114,7 @@ impl Script {
     }
 
     fn notices(&mut self, notices: Vec<Notice>) {
-        self.client.on_notices(self.now, notices);
-        self.settle();
+        self.event(ClerkEvent::Notices(Ok(vec![SessionNotices { session: SESSION, notices }])));
     }
 
     fn advance(&mut self, ms: u64) {
@@ -119,7 +126,7 @@ impl Script {
     /// Lets time pass. The client acts whenever something is due.
     fn run(&mut self, ms: u64) {
         let end_ns = self.now.boot_ns + ms * MS;
-        while let Some(next_ns) = self.client.next_ns(self.now).filter(|next_ns| *next_ns < end_ns) {
+        while let Some(next_ns) = self.client.next_ns().filter(|next_ns| *next_ns < end_ns) {
             let step_ns = next_ns.saturating_sub(self.now.boot_ns).max(MS);
             self.now.boot_ns += step_ns;
             self.now.real_ns += step_ns;
@@ -135,7 +142,16 @@ impl Script {
 
     fn connect(&mut self) {
         self.event(ClerkEvent::Connected);
-        self.event(ClerkEvent::CallbackConnected);
+        self.attach();
+    }
+
+    /// Accepts the last request to attach sessions, and returns them.
+    fn attach(&mut self) -> Vec<SessionId> {
+        let is_attach = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Attach(_)));
+        let last = self.effects.extract_if(.., is_attach).last();
+        let Some(ClientEffect::Clerk(ClerkEffect::Attach(proofs))) = last else { panic!("no session is attached") };
+        self.event(ClerkEvent::Attached(Ok(vec![true; proofs.len()])));
+        proofs.iter().map(|proof| proof.session).collect()
     }
 
     fn acquire(&mut self, mode: Mode, user: char) {
@@ -194,22 +210,22 @@ impl Script {
     }
 
     fn answer(&mut self, batch: BatchId, outcome: Outcome) {
-        self.event(ClerkEvent::Submitted { batch, answer: Ok(vec![outcome]) });
+        self.event(ClerkEvent::Submitted { session: SESSION, batch, answer: Ok(vec![outcome]) });
     }
 
     /// The stamps of the keep-alives since the last look.
     fn stamps(&mut self) -> Vec<u64> {
         let mut all = Vec::new();
         self.effects.retain(|effect| {
-            let ClientEffect::Clerk(ClerkEffect::KeepAlive(keep_alive)) = effect else { return true };
-            all.push(keep_alive.stamp);
+            let ClientEffect::Clerk(ClerkEffect::Renew(keep_alives)) = effect else { return true };
+            all.extend(keep_alives.iter().map(|keep_alive| keep_alive.stamp));
             false
         });
         all
     }
 
     fn renew(&mut self, stamp: u64, notices: Vec<Notice>) {
-        self.event(ClerkEvent::KeptAlive(Ok(Renewed { stamp, notices, more: false })));
+        self.event(renewed(Ok(Renewed { stamp, notices, more: false }), Load::default()));
     }
 
     /// Answers the newest keep-alive.
@@ -436,21 +452,21 @@ fn a_grant_notice_that_overtakes_the_answer_queued_is_not_lost() {
 }
 
 #[test]
-pub(crate) fn l16_a_silent_callback_connection_is_dialled_again_after_a_revoke_came_with_a_keep_alive() {
+pub(crate) fn l16_a_session_is_attached_again_if_a_revoke_comes_only_with_a_keep_alive() {
     script(|mut script| {
         script.use_lock(5);
-        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::KeepAlive(_))));
+        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));
         script.renew_newest(revoke(5));
         script.run(250);
-        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::DialCallback { .. })));
+        assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Attach(_))));
     });
     script(|mut script| {
         script.use_lock(5);
-        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::KeepAlive(_))));
+        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));
         script.renew_newest(revoke(5));
         script.notices(revoke(5));
         script.run(250);
-        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::DialCallback { .. })), "it is not silent");
+        assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::Attach(_))), "it is not silent");
     });
 }
 
@@ -539,51 +555,6 @@ fn a_client_whose_primary_fails_first_tries_the_member_that_usually_succeeds_it(
 }
 
 #[test]
-fn a_client_stands_by_at_the_backup_after_its_primary() {
-    for (view, expected) in
-        [(view(1, 1, [1, 2, 3]), "h:2"), (view(1, 1, [0, 1, 3]), "h:3"), (view(1, 1, [0, 1]), "h:0")]
-    {
-        script(move |mut script| {
-            script.event(ClerkEvent::Members(Some((1, view.clone()))));
-            assert!(script.any_clerk(
-                |effect| matches!(effect, ClerkEffect::DialStandby { endpoint, .. } if endpoint.to_string() == expected)
-            ));
-        });
-    }
-}
-
-#[test]
-fn an_idle_client_goes_to_its_standby_member_when_that_becomes_the_primary() {
-    script(|mut script| {
-        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 3])))));
-        script.event(ClerkEvent::Standby(StandbyEvent::Opened));
-        assert!(!script.has_left_server());
-        script.event(ClerkEvent::Standby(StandbyEvent::IsPrimary));
-        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint, .. } if endpoint.to_string() == "h:3");
-        assert!(script.has_left_server() && script.any_clerk(dials));
-    });
-}
-
-#[test]
-fn a_client_with_standby_connections_asks_for_the_view_late_or_when_they_end() {
-    for (ends, wait_ms) in [(false, 101), (true, 0)] {
-        script(move |mut script| {
-            script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
-            script.event(ClerkEvent::Standby(StandbyEvent::Opened));
-            script.acquire(Exclusive, 'a');
-            let is_question = |effect: &ClerkEffect| matches!(effect, ClerkEffect::AskOther { .. });
-            script.run(400);
-            assert!(!script.any_clerk(is_question));
-            if ends {
-                script.event(ClerkEvent::Standby(StandbyEvent::Closed));
-            }
-            script.run(wait_ms);
-            assert!(script.any_clerk(is_question));
-        });
-    }
-}
-
-#[test]
 fn a_client_that_has_reconnected_asks_for_the_view_after_half_a_second() {
     script(|mut script| {
         script.renew_newest(Vec::new());
@@ -632,20 +603,20 @@ fn a_close_flushes_first_and_follows_the_hint_of_a_server_that_is_not_the_primar
         script.settle();
         assert!(!script.is_valid('a'));
         assert_eq!(script.errors[&'b'], AcquireError::Closed);
-        let closes = |effect: &_| matches!(effect, ClerkEffect::Close(None));
+        let closes = |effect: &_| matches!(effect, ClerkEffect::Close(_, None));
         script.flush();
         assert!((&mut close).now_or_never().is_none());
         script.settle();
         assert!(script.any_clerk(closes));
         script.effects.clear();
-        script.event(ClerkEvent::Closed(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
+        script.event(ClerkEvent::Closed(SESSION, Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
         let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint: to, .. } if *to == endpoint(3));
         assert!(script.any_clerk(dials));
         script.connect();
         assert!(script.any_clerk(closes));
-        script.event(ClerkEvent::Closed(Ok(())));
+        script.event(ClerkEvent::Closed(SESSION, Ok(())));
         assert_eq!((close.now_or_never(), script.client.stage()), (Some(Ok(())), Stage::Closed));
-        assert_eq!(script.client.next_ns(script.now), None);
+        assert_eq!(script.client.next_ns(), None);
     });
 }
 
@@ -656,12 +627,12 @@ fn a_busy_server_is_asked_again_to_end_the_session_and_a_refusal_ends_it_on_this
         assert!((&mut close).now_or_never().is_none());
         script.settle();
         script.effects.clear();
-        script.event(ClerkEvent::Closed(Err(Refusal::Busy("full".into()))));
-        let closes = |effect: &_| matches!(effect, ClerkEffect::Close(None));
+        script.event(ClerkEvent::Closed(SESSION, Err(Refusal::Busy("full".into()))));
+        let closes = |effect: &_| matches!(effect, ClerkEffect::Close(_, None));
         assert!(!script.any_clerk(closes));
         script.run(60);
         assert!(script.any_clerk(closes));
-        script.event(ClerkEvent::Closed(Err(Refusal::Denied("not yours".into()))));
+        script.event(ClerkEvent::Closed(SESSION, Err(Refusal::Denied("not yours".into()))));
         assert_eq!(script.client.stage(), Stage::Closed);
         let error = close.now_or_never().expect("the session is over").expect_err("the server refused");
         assert!(matches!(error, CloseError::Unconfirmed(_)) && error.to_string().contains("not yours"), "{error}");
@@ -673,7 +644,7 @@ fn a_session_that_the_server_ended_is_lost_with_its_guards_and_waiters() {
     script(|mut script| {
         script.use_lock(5);
         script.acquire(Shared, 'b');
-        script.event(ClerkEvent::KeptAlive(Err(Refusal::SessionGone)));
+        script.event(renewed(Err(Refusal::SessionGone), Load::default()));
         assert!(!script.is_valid('a') && script.is_told(SessionEvent::Lost));
         script.acquire(Shared, 'c');
         assert_eq!(
@@ -684,58 +655,6 @@ fn a_session_that_the_server_ended_is_lost_with_its_guards_and_waiters() {
     });
 }
 
-/// The callback connection is refused or breaks. Returns the stamp of the keep-alive that asks for
-/// the reason.
-fn lose_callback(script: &mut Script) -> u64 {
-    script.effects.clear();
-    script.event(ClerkEvent::CallbackDisconnected(Failure::broken("refused")));
-    assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::DialCallback { .. })), "it is dialled again");
-    script.stamps().pop().expect("the server is asked for the reason")
-}
-
-#[test]
-fn a_refused_callback_connection_leads_to_the_primary_or_to_the_end_of_an_expired_session() {
-    script(|mut script| {
-        lose_callback(&mut script);
-        script.event(ClerkEvent::KeptAlive(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
-        let dials = |effect: &_| matches!(effect, ClerkEffect::Dial { endpoint: to, .. } if *to == endpoint(3));
-        assert!(script.any_clerk(dials));
-        script.event(ClerkEvent::Connected);
-        lose_callback(&mut script);
-        script.event(ClerkEvent::KeptAlive(Err(Refusal::SessionGone)));
-        assert_eq!(script.client.stage(), Stage::Lost);
-    });
-}
-
-#[test]
-fn a_callback_connection_that_breaks_is_repaired_once_a_second_without_leaving_the_server() {
-    script(|mut script| {
-        let stamp = lose_callback(&mut script);
-        script.event(ClerkEvent::CallbackConnected);
-        script.renew(stamp, Vec::new());
-        assert!(!script.has_left_server());
-        script.run(1_100);
-        for stamp in script.stamps() {
-            script.renew(stamp, Vec::new());
-        }
-        lose_callback(&mut script);
-        script.event(ClerkEvent::CallbackConnected);
-        script.event(ClerkEvent::CallbackDisconnected(Failure::broken("again")));
-        assert!(script.has_left_server());
-    });
-}
-
-#[test]
-fn a_server_that_answers_keep_alives_and_takes_no_callback_connection_is_left() {
-    script(|mut script| {
-        let stamp = lose_callback(&mut script);
-        script.event(ClerkEvent::CallbackDisconnected(Failure::broken("refused")));
-        assert!(!script.has_left_server(), "the answer to the keep-alive decides");
-        script.renew(stamp, Vec::new());
-        assert!(script.has_left_server());
-    });
-}
-
 #[test]
 fn a_server_that_answers_no_keep_alive_or_no_submission_is_left() {
     script(|mut script| {
@@ -743,7 +662,7 @@ fn a_server_that_answers_no_keep_alive_or_no_submission_is_left() {
         assert!(script.has_left_server(), "no keep-alive was answered for a fifth of the lease");
         script.connect();
         script.acquire(Exclusive, 'a');
-        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::KeepAlive(_))));
+        script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));
         for _ in 0..8 {
             assert!(!script.has_left_server() || script.now.boot_ns > 107_000 * MS);
             script.run(700);
@@ -760,7 +679,7 @@ fn a_busy_server_is_asked_again_after_a_pause() {
     script(|mut script| {
         script.acquire(Exclusive, 'a');
         let (batch, requests) = script.submitted().remove(0);
-        script.event(ClerkEvent::Submitted { batch, answer: Err(Refusal::Busy("full".into())) });
+        script.event(ClerkEvent::Submitted { session: SESSION, batch, answer: Err(Refusal::Busy("full".into())) });
         assert!(script.submitted().is_empty());
         script.run(25);
         assert_eq!(script.submitted()[0].1, requests);

@@ -79,6 +79,11 @@ impl Machine {
         self.sessions.len()
     }
 
+    /// Whether more than three quarters of the lock entries are in use.
+    pub fn is_crowded(&self) -> bool {
+        !self.sessions.entries.has_room_for(self.limits.entries / 4, &self.limits)
+    }
+
     /// Whether the limit on sessions is reached.
     pub(crate) fn is_at_session_limit(&self) -> bool {
         !self.has_place(&SessionOptions::default())

@@ -39,7 +39,8 @@ pub use change_log::{ChangeLog, Fetched, Logged, PREFIXES_MAX};
 pub use raw_time::RawTime;
 pub use retryer::{Retryer, RetryerEvent};
 pub use revoker::{Action, Revoker, RevokerEvent, Wanted, pages};
-pub use ticker::{Renewal, Renewals, Ticker, notices_of};
+pub(crate) use ticker::FEW_NOTICES;
+pub use ticker::{Renewal, Renewals, Ticker, notices_of, within_one_answer};
 
 /// Pause before a rejected sweep is submitted again.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(20);
@@ -49,7 +50,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the end of a call is not reported within this time, the call counts as failed.
 const CALL_LOST: Duration = CALL_TIMEOUT.saturating_add(Duration::from_millis(250));
 
-/// A call on a client's callback connection. The driver reports its end with its number.
+/// A call to a client. The driver reports its end with its number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The session to call.

@@ -41,7 +41,10 @@ const _: () = assert!(KEEP_ALIVES_PER_OP * 20 + 100 < rsm::limits::COMMAND_MAX_B
 /// session. Such a visit takes some ms, in which the thread does nothing else.
 const VISIT_NOTICES: usize = 16 * NOTICES_MAX;
 /// An answer with more notices is large: some KiB.
-const FEW_NOTICES: usize = 32;
+pub(crate) const FEW_NOTICES: usize = 32;
+/// Most notices in the answers to one message with keep-alives that may be revokes. The answers have
+/// at most twice this number, which is less than half a frame.
+const ANSWER_NOTICES: usize = 2 * NOTICES_MAX;
 
 /// The ticker. Its driver uses `A` to find the sender of a keep-alive. The number of keep-alives
 /// that wait is limited by the calls under way on all connections.
@@ -244,8 +247,35 @@ pub struct Renewal {
 impl Renewal {
     /// Whether the answer takes much memory after its conversion to [`Renewed`].
     pub fn is_large(&self) -> bool {
-        self.notices.0.len() > FEW_NOTICES
+        Renewal::are_large([self])
     }
+
+    /// Like [`Renewal::is_large`], for the answers to one message.
+    pub fn are_large<'a>(renewals: impl IntoIterator<Item = &'a Renewal>) -> bool {
+        renewals.into_iter().map(|renewal| renewal.notices.0.len()).sum::<usize>() > FEW_NOTICES
+    }
+}
+
+/// Converts the answers to the keep-alives of one message, and limits their notices.
+///
+/// Revokes can be left out, because the revoker repeats them. A session must not get a renewal without
+/// its other notices (L23), so it gets no renewal if those do not fit.
+pub fn within_one_answer(
+    renewals: Vec<(SessionId, Result<Renewal, Refusal>)>,
+) -> Vec<(SessionId, Result<Renewed, Refusal>)> {
+    let mut count = 0;
+    let mut convert = |Renewal { stamp, notices }| {
+        let (all, more) = &*notices;
+        let has_room = count + all.len() <= ANSWER_NOTICES;
+        let needed = all.iter().filter(|notice| has_room || !matches!(notice, Notice::Revoke { .. }));
+        let notices: Vec<Notice> = needed.cloned().collect();
+        if count + notices.len() > 2 * ANSWER_NOTICES {
+            return Err(Refusal::Busy("the sessions of this connection have too many notices".into()));
+        }
+        count += notices.len();
+        Ok(Renewed { stamp, more: *more || notices.len() < all.len(), notices })
+    };
+    renewals.into_iter().map(|(session, renewal)| (session, renewal.and_then(&mut convert))).collect()
 }
 
 impl From<Renewal> for Renewed {

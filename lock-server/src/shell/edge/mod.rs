@@ -4,7 +4,9 @@ pub(crate) mod access;
 mod next_primary;
 mod owners;
 mod permits;
+pub(crate) mod seats;
 mod service;
+mod sessions;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,7 +14,6 @@ use std::sync::atomic::AtomicBool;
 use lock_protocol::{
     About, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
 };
-use parking_lot::Mutex;
 use rsm::{Handle, MemberId};
 use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_calls};
 use tarpc::server::InFlightRequest;
@@ -20,17 +21,21 @@ use tokio::sync::{Semaphore, watch};
 use tracing::Instrument;
 use wire::{Connection, Hello, Role};
 
-use crate::core::primary::{RetryerEvent, RevokerEvent};
+use crate::core::primary::{RawTime, RetryerEvent, RevokerEvent};
 use crate::shell::application::{LockApplication, Pulse};
 use crate::shell::backup::Backups;
+use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::edge::access::{Access, Caller};
-use crate::shell::edge::owners::{CertificateNames, Owners};
+use crate::shell::edge::owners::CertificateNames;
+use crate::shell::edge::seats::{RETURN_TIME, Seat, Seats};
 use crate::shell::edge::service::Service;
+use crate::shell::mailbox::Mailbox;
 use crate::shell::metrics::Counters;
 use crate::shell::outlet::Outlet;
 use crate::shell::tick::{KeepAlives, not_serving};
 use crate::shell::watches::Watches;
+pub(crate) use sessions::ATTACHES_MAX;
 
 /// Most queries that are under way in the log, over all connections.
 pub(crate) const QUERIES_MAX: usize = 16;
@@ -57,7 +62,17 @@ pub(crate) struct Edge {
     /// Whether clients have certificates.
     pub(crate) has_tls: bool,
     pub(crate) access: Option<Access>,
-    pub(crate) owners: Mutex<Owners>,
+    /// See `owners.rs`.
+    pub(crate) owners: Bindings<CertificateNames>,
+    pub(crate) seats: Arc<Seats>,
+    /// Limits requests to attach sessions to [`ATTACHES_MAX`].
+    pub(crate) attaches: Semaphore,
+}
+
+/// What the calls of one connection share.
+struct Visitor {
+    seat: Seat,
+    mailbox: Arc<Mailbox>,
 }
 
 impl Drop for Edge {
@@ -85,8 +100,10 @@ impl Clients for Edge {
         }
         let names = self.names(&connection);
         let caller = Caller::new(connection.names(), self.access.clone());
+        let visitor = Arc::new(Visitor { seat: self.seats.seat(), mailbox: Arc::default() });
         let execute = |request: InFlightRequest<LockServiceRequest, LockServiceResponse>, call| {
-            let service = Service { edge: Arc::clone(self), caller: caller.clone(), names: names.clone(), call };
+            let (edge, visitor) = (Arc::clone(self), Arc::clone(&visitor));
+            let service = Service { edge, visitor, caller: caller.clone(), names: names.clone(), call };
             request.execute(service.serve())
         };
         serve_calls(connection, &self.connections, execute).await;
@@ -140,11 +157,12 @@ impl Edge {
         }
     }
 
-    /// Serves a callback connection, on which this member calls the client. At the beginning, all
+    /// Serves a callback connection, on which this member calls a client of an earlier release. At the beginning, all
     /// pending notices of the session are sent.
     async fn serve_callback(&self, connection: Connection, session: SessionId) {
         let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
-        let number = self.callbacks.enter(session, new.client);
+        let (number, seat) = (self.callbacks.enter(session, new.client), self.seats.seat());
+        seat.take_for(1);
         self.revoker.give(RevokerEvent::Connected(session));
         self.retryer.give(RetryerEvent::Connected(session));
         if let Err(error) = new.dispatch.await {
@@ -160,36 +178,23 @@ impl Edge {
 
     /// Binds the names of a client to a session, after the client has proved that the session is
     /// its own.
-    fn bind(self: &Arc<Self>, session: SessionId, names: CertificateNames) {
-        if self.owners.lock().bind(session, names) {
-            let edge = Arc::clone(self);
-            drop(tokio::spawn(async move { edge.forget_ended().await }));
-        }
+    fn bind(&self, session: SessionId, names: CertificateNames) {
+        self.owners.lock().insert(session, names);
+        self.owners.tidy(&self.handle);
     }
 
-    /// Removes the bindings of ended sessions, in several visits so that the replica thread is not
-    /// held up.
-    async fn forget_ended(&self) {
-        let mut last = None;
-        loop {
-            let sessions = self.owners.lock().sessions_after(last);
-            last = sessions.last().copied();
-            if last.is_none() {
-                return;
-            }
-            let look = move |application: &mut LockApplication| {
-                let machine = application.machine();
-                sessions.into_iter().filter(|&session| machine.has_ended(session)).collect::<Vec<_>>()
-            };
-            let Some(ended) = self.handle.visit(look).await else { return };
-            self.owners.lock().forget(&ended);
-        }
+    /// Number of sessions that existed when this member began to serve, while they may come back.
+    fn earlier_sessions(&self) -> usize {
+        let serving = self.pulse.borrow().serving;
+        serving
+            .filter(|serving| RawTime::now().since(serving.since) < RETURN_TIME)
+            .map_or(0, |serving| serving.sessions)
     }
 
     /// Refuses a request for another client's session; see `owners.rs`.
     async fn check_owner(&self, session: SessionId, names: Option<&CertificateNames>) -> Result<(), Refusal> {
         let Some(names) = names else { return Ok(()) };
-        if self.owners.lock().is_owner(session, names) {
+        if self.owners.lock().get(&session) == Some(names) {
             return Ok(());
         }
         if let Some(refusal) = self.refusal_now() {
@@ -199,7 +204,7 @@ impl Edge {
         match self.handle.visit(look).await {
             Some(true) => Ok(()),
             Some(false) => Err(Refusal::Denied(format!(
-                "session {session} belongs to a client with another certificate, or its callback connection is missing"
+                "session {session} belongs to a client with another certificate, or its client has not proved its nonce here"
             ))),
             None => Err(Refusal::Busy("this member is overloaded".into())),
         }

@@ -12,15 +12,16 @@ use lock_protocol::{
     About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
     KeepAlive, Listed, Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Open,
     OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer,
-    RecoveryReport, Refusal, Renewed, SessionEnd, SessionId, SetMark, Submission,
+    RecoveryReport, Refusal, Renewed, RenewedSessions, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark,
+    Submission,
 };
 use rsm::{Change, ChangeError, Kind, MemberId};
-use rsm_service::Call;
+use rsm_service::{Call, TurnedAway};
 use tarpc::context::Context;
 use tracing::Instrument;
 
-use super::Edge;
 use super::owners::CertificateNames;
+use super::{Edge, Visitor};
 use crate::core::machine::Op;
 use crate::core::primary::{answers, commands};
 use crate::shell::activity::activity;
@@ -34,6 +35,7 @@ use crate::shell::watches::{Collected, Watchers};
 #[derive(Clone)]
 pub(super) struct Service {
     pub(super) edge: Arc<Edge>,
+    pub(super) visitor: Arc<Visitor>,
     pub(super) caller: Caller,
     /// The names in the client's certificate. `None` without TLS.
     pub(super) names: Option<CertificateNames>,
@@ -59,20 +61,23 @@ impl LockService for Service {
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
-        self.edge.keep_alives.hear();
         let work = async {
-            self.edge.wait_for_primary().await;
-            if let Some(refusal) = self.edge.refusal_now() {
-                return Err(refusal);
-            }
-            self.check_owner(keep_alive.session).await?;
-            let renewal = self.edge.keep_alives.take(keep_alive).await.unwrap_or(Err(Refusal::ViewChanging))?;
-            if renewal.is_large() {
-                self.call.large.take().await;
-            }
-            Ok(renewal.into())
+            let (_, renewal) = self.renewals(vec![keep_alive]).await?.pop().ok_or(Refusal::Unknown)?;
+            renewal.map(Renewed::from)
         };
         self.count(Request::KeepAlive, work).await
+    }
+
+    async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
+        self.count(Request::Attach, self.attach_sessions(proofs)).await
+    }
+
+    async fn renew(self, _: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
+        self.count(Request::KeepAlive, self.renew_sessions(keep_alives)).await
+    }
+
+    async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
+        self.next_notices().await
     }
 
     async fn close(self, _: Context, session: SessionId) -> Result<(), Refusal> {
@@ -140,7 +145,7 @@ impl LockService for Service {
     async fn status(self, _: Context) -> MemberStatus {
         self.edge.counters.request(Request::Status);
         let mut status = self.edge.members.status(&self.edge.handle);
-        let obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status());
+        let obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
         status.waits_for = status.waits_for.or(obstacle.map(|obstacle| obstacle.to_string()));
         status
     }
@@ -283,6 +288,10 @@ impl Service {
 
     /// Opens a session. Its nonce proves that the session belongs to this client.
     async fn open_session(&self, open: Op) -> Result<Opened, Refusal> {
+        self.edge.wait_for_primary().await;
+        self.edge.refusal_now().map_or(Ok(()), Err)?;
+        let seated = self.visitor.seat.take_for_open(self.edge.earlier_sessions());
+        seated.inspect_err(|_| self.edge.connections.turned_away(TurnedAway::Full))?;
         let opened = answers::opened(&self.submit_one(open).await?)?;
         if let Some(names) = &self.names {
             self.edge.bind(opened.session, names.clone());

@@ -34,6 +34,7 @@ label! {
         EnablePermits = "enable_permits",
         SetMark = "set_mark",
         DeleteMark = "delete_mark",
+        Attach = "attach",
     }
 }
 

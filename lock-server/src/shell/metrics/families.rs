@@ -6,7 +6,7 @@ rsm_service::families! {
     LOCKS: Gauge "locks" "Locks that are held or waited for.";
     WAITERS: Gauge "waiters" "Acquires that wait, over all locks.";
     DEAD_SESSIONS: Gauge "dead_sessions" "Dead sessions with retained locks, by what these wait for: the end of a lock delay, the end of a recovery, or a session that can recover them.";
-    REFUSES_SESSIONS: Gauge "refuses_sessions" "1 for the reason for which the primary opens no sessions: the wait after a restore, a full log, or the limit on sessions.";
+    REFUSES_SESSIONS: Gauge "refuses_sessions" "1 for the reason for which the primary opens no sessions: the wait after a restore, a full log, or the limit on sessions or connections.";
     OPENED: Counter "sessions_opened_total" "Sessions opened.";
     CLOSED: Counter "sessions_closed_total" "Sessions that their clients ended.";
     EXPIRED: Counter "sessions_expired_total" "Sessions whose lease expired.";

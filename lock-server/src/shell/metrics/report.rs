@@ -13,6 +13,7 @@ use super::families::*;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
+use crate::shell::edge::seats::Seats;
 
 /// The page leaves out the machine's metrics if the replica thread does not answer within this
 /// time.
@@ -24,6 +25,7 @@ const VISIT_MAX_REVOKES: usize = 1024;
 pub(crate) struct LockFamilies {
     pub(crate) counters: Arc<Counters>,
     pub(crate) pulse: watch::Receiver<Pulse>,
+    pub(crate) seats: Arc<Seats>,
 }
 
 /// What the machine reports.
@@ -60,7 +62,7 @@ impl Families for LockFamilies {
             if let Ok(Some(oldest)) = oldest {
                 page.value(&OLDEST_REVOKE, oldest.as_secs_f64());
             }
-            let obstacle = Obstacle::find(&self.pulse.borrow(), &handle.status()).map(Obstacle::label);
+            let obstacle = Obstacle::find(&self.pulse.borrow(), &handle.status(), &self.seats).map(Obstacle::label);
             page.labelled(
                 &REFUSES_SESSIONS,
                 "reason",

@@ -10,6 +10,7 @@ use crate::shell::program::restore::{RestoreFlags, ShowFlags};
 /// Run a member of a Plumeria cluster, a replicated lock service.
 #[derive(Debug, Parser)]
 #[command(name = "lock-server", version, args_conflicts_with_subcommands = true, max_term_width = 100)]
+#[command(mut_arg("max_connections", |argument| argument.hide(false)))]
 pub(crate) struct Flags {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

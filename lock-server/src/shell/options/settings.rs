@@ -1,5 +1,6 @@
-//! The settings of a lock server: those of a member, and its access rules.
+//! The settings of a lock server: those of a member, its access rules and its limit on connections.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use rsm_service::{MemberSettings, ServeFlags};
@@ -7,9 +8,21 @@ use rsm_service::{MemberSettings, ServeFlags};
 use crate::shell::edge::access::Access;
 use crate::shell::program::PROGRAM;
 
+/// Which clients a lock server admits.
+#[derive(Clone, Default)]
+pub(crate) struct Admission {
+    /// Without rules, every client may do everything.
+    pub(crate) access: Option<Access>,
+    /// Most connections with sessions. Without it, the limit on open files decides.
+    pub(crate) max_connections: Option<usize>,
+}
+
 /// Combines flags, variables and the configuration file, in this order of precedence.
-pub(crate) fn resolve(flags: ServeFlags, file: Option<PathBuf>) -> Result<(MemberSettings, Option<Access>), String> {
-    PROGRAM.resolve(flags, file, access)
+pub(crate) fn resolve(flags: ServeFlags, file: Option<PathBuf>) -> Result<(MemberSettings, Admission), String> {
+    let admission = |flags: &ServeFlags| {
+        Ok(Admission { access: access(flags)?, max_connections: flags.max_connections.map(NonZeroUsize::get) })
+    };
+    PROGRAM.resolve(flags, file, admission)
 }
 
 fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {

@@ -11,6 +11,7 @@ use rsm_service::{EXIT_FAULT, ServeFlags};
 use crate::shell::edge::access::Access;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
+use crate::shell::options::settings::Admission;
 use crate::shell::program::{PROGRAM, dev, help_files, restore};
 use crate::shell::server;
 
@@ -44,8 +45,8 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
 
 async fn serve(flags: ServeFlags, file: Option<PathBuf>) -> ExitCode {
     match settings::resolve(flags, file) {
-        Ok((settings, access)) => {
-            PROGRAM.serve(&settings, async || server::start(settings.clone(), access.clone()).await).await
+        Ok((settings, admission)) => {
+            PROGRAM.serve(&settings, async || server::start(settings.clone(), admission.clone()).await).await
         }
         Err(line) => PROGRAM.complain(&line),
     }
@@ -53,7 +54,7 @@ async fn serve(flags: ServeFlags, file: Option<PathBuf>) -> ExitCode {
 
 /// Checks a configuration file. Variables take precedence over it, as they do when a member starts.
 fn check_config(flags: ServeFlags, file: PathBuf) -> ExitCode {
-    let description = settings::resolve(flags, Some(file)).and_then(|(settings, access)| {
+    let description = settings::resolve(flags, Some(file)).and_then(|(settings, Admission { access, .. })| {
         access.iter().try_for_each(Access::check_prefixes)?;
         Ok(settings::describe(&settings, access.as_ref()))
     });

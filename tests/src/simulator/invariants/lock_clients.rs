@@ -10,8 +10,8 @@ use super::{Check, Invariants, Violation};
 use crate::simulator::workload::locks::users::User;
 use crate::simulator::world::World;
 
-/// Time in ns after a revoke arrived first with the answer to a keep-alive. Within this time, the
-/// callback connection must deliver a notice or be replaced.
+/// Time in ns after a revoke arrived first with the answer to a keep-alive. Within this time, a
+/// notice must arrive or the client must attach the session again.
 const CALLBACK_GRACE_NS: u64 = 200_000_000;
 
 /// Observations of one session.
@@ -25,7 +25,7 @@ pub(crate) struct Conduct {
     /// Grants that a revoke asked to release completely, with the number of local users that were
     /// served since then.
     wanted: BTreeMap<(LockName, FencingToken), u32>,
-    /// Boot time in ns from which the callback connection counts as dead.
+    /// Boot time in ns at which the client must attach the session again.
     dead_callback_ns: Option<u64>,
 }
 
@@ -104,16 +104,21 @@ impl Conduct {
         Ok(())
     }
 
-    /// The connections were replaced, or a notice arrived on the callback connection.
+    /// The client has left the connection, or a notice has arrived.
     pub(crate) fn callback_is_alive(&mut self) {
         self.dead_callback_ns = None;
+    }
+
+    /// The client attaches the session. Returns whether it had to, because a notice was missing.
+    pub(crate) fn attaches(&mut self) -> bool {
+        self.dead_callback_ns.take().is_some()
     }
 
     /// Time has passed. Everything that was due must be done.
     pub(crate) fn at_time(&self, clocks: Clocks) -> Check {
         if self.dead_callback_ns.is_some_and(|dead_ns| clocks.boot_ns >= dead_ns) {
             let detail = format!("a revoke came with a keep-alive {CALLBACK_GRACE_NS} ns ago");
-            return Err(Violation::new("a silent callback connection is replaced", detail));
+            return Err(Violation::new("a session without notices is attached again", detail));
         }
         Ok(())
     }
@@ -194,7 +199,7 @@ impl Invariants {
 }
 
 /// Checks the duties after the client received the notices. `kept_alive_ns` is the boot time if
-/// they came with the answer to a keep-alive, and `None` if they came on the callback connection.
+/// they came with the answer to a keep-alive, and `None` if they came as notices.
 pub(crate) fn is_paid(
     session: &SimulatedClient,
     conduct: &mut Conduct,

@@ -7,6 +7,7 @@
 //! known.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use lock_protocol::{LEASE_MAX, RequestNumber, SessionId};
 
@@ -91,10 +92,15 @@ impl World {
     pub(crate) fn check_lease_of(&self, client: usize) -> Check {
         let it = &self.locks.clients[client];
         let Some(opened) = it.opened() else { return Ok(()) };
-        let clocks = it.clock.read(self.now);
-        let left_ns = opened.session.lease_left(clocks).as_nanos() as u64;
+        self.check_lease(client, opened.session.id(), opened.session.lease_left(it.clock.read(self.now)))
+    }
+
+    /// The same for any session of the client, whose lease is in force for the time `left`.
+    pub(crate) fn check_lease(&self, client: usize, session: SessionId, left: Duration) -> Check {
+        let it = &self.locks.clients[client];
+        let (clocks, left_ns) = (it.clock.read(self.now), left.as_nanos() as u64);
         let leases = &self.invariants.locks.leases;
-        let (Some(lease), Some((closed_at, time_us))) = (leases.of.get(&opened.session.id()), leases.last_tick) else {
+        let (Some(lease), Some((closed_at, time_us))) = (leases.of.get(&session), leases.last_tick) else {
             return Ok(());
         };
         if left_ns == 0 {

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use lock_protocol::{
     About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
-    Holder, KeepAlive, Listed, Listing, LockCallbackClient, LockEntry, LockName, LockService, LocksPage, Mark, Marked,
-    MemberChange, MemberStatus, Notice, Open, OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query,
-    QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal, Renewed, Role, SessionEnd, SessionId, SetMark,
-    Submission, ViewMember, ViewSummary, Waiter, WatchPosition, WatchedLock,
+    Holder, KeepAlive, Listed, Listing, Load, LockCallbackClient, LockEntry, LockName, LockService, LocksPage, Mark,
+    Marked, MemberChange, MemberStatus, NOTICES_MAX, Notice, Open, OpenWith, Opened, Outcome, PermitChanges, Publish,
+    Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal, Renewed, RenewedSessions, Role,
+    SessionEnd, SessionId, SessionNotices, SessionProof, SetMark, Submission, ViewMember, ViewSummary, Waiter,
+    WatchPosition, WatchedLock,
 };
 use parking_lot::Mutex;
 use table::{Entry, Table};
@@ -22,6 +23,7 @@ use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::AbortHandle;
 use wire::{Connection, Endpoint, Listener, Welcome};
 
@@ -35,7 +37,7 @@ const CALLS_MAX: usize = 256;
 #[derive(Default)]
 pub struct Control {
     table: Mutex<Table>,
-    callbacks: Mutex<BTreeMap<SessionId, LockCallbackClient>>,
+    callbacks: Mutex<BTreeMap<SessionId, UnboundedSender<SessionNotices>>>,
     tasks: Mutex<BTreeMap<usize, Vec<AbortHandle>>>,
     /// Address of each member.
     pub addresses: Mutex<Vec<String>>,
@@ -43,14 +45,12 @@ pub struct Control {
     /// Number of coming submissions that the server executes but does not answer. It closes their
     /// connection instead.
     pub lose_answers: AtomicUsize,
-    /// Callback connections are accepted, but no notices are sent.
+    /// No notices are sent, except in the answers to keep-alives.
     pub mute_callbacks: AtomicBool,
     /// Keep-alives and closes are received, and never answered.
     pub freeze: AtomicBool,
     /// The members have the first release, which has no values and no watches.
     pub is_first_release: AtomicBool,
-    /// A connection for requests gets its welcome only after this number of callback connections.
-    pub callbacks_before_welcome: AtomicUsize,
     /// Delay of every submission, ms.
     pub way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
@@ -61,15 +61,9 @@ pub struct Control {
     pub submissions: AtomicUsize,
     /// Number of received requests for a status.
     pub statuses: AtomicUsize,
-    /// Standby connections never get their second welcome.
-    pub mute_standbys: AtomicBool,
-    /// Members that have received a keep-alive.
-    pub asked_to_renew: Mutex<BTreeSet<usize>>,
     /// Number of received hellos.
     pub hellos: AtomicUsize,
-    /// Number of accepted standby connections.
-    pub standbys: AtomicUsize,
-    /// Number of accepted callback connections.
+    /// Number of attached sessions and accepted callback connections.
     pub callbacks_opened: AtomicUsize,
     /// Number of received requests to close a session.
     pub closes: AtomicUsize,
@@ -123,14 +117,20 @@ impl Control {
         self.callbacks.lock().clear();
     }
 
+    fn attach(&self, session: SessionId, mailbox: UnboundedSender<SessionNotices>) {
+        self.callbacks_opened.fetch_add(1, Ordering::SeqCst);
+        self.callbacks.lock().insert(session, mailbox);
+        self.notify_all();
+    }
+
     fn notify_all(&self) {
         if self.mute_callbacks.load(Ordering::SeqCst) {
             return;
         }
         let notices = self.table.lock().notices();
         for (session, notice) in notices.into_iter().filter(|(_, notice)| !matches!(notice, Notice::Forced { .. })) {
-            if let Some(client) = self.callbacks.lock().get(&session).cloned() {
-                tokio::spawn(async move { drop(client.notify(tarpc::context::current(), vec![notice]).await) });
+            if let Some(mailbox) = self.callbacks.lock().get(&session) {
+                drop(mailbox.send(SessionNotices { session, notices: vec![notice] }));
             }
         }
     }
@@ -202,17 +202,13 @@ async fn listen(control: Arc<Control>, member: usize, address: &str) -> String {
 }
 
 async fn serve(control: Arc<Control>, member: usize, mut connection: Connection) {
-    let Ok(mut hello) = connection.read_hello().await else { return };
+    let Ok(hello) = connection.read_hello().await else { return };
     control.hellos.fetch_add(1, Ordering::SeqCst);
     let cluster = 7;
     let session = SessionId(hello.sender);
     if hello.role == wire::Role::Callback && control.table.lock().gone.contains(&session) {
         drop(connection.welcome(&Welcome::Refused(format!("session {session} has ended"))).await);
         return;
-    }
-    if hello.role == wire::Role::Client {
-        let wanted = control.callbacks_before_welcome.load(Ordering::SeqCst);
-        until("the callback connection", || control.callbacks_opened.load(Ordering::SeqCst) >= wanted).await;
     }
     let welcomed = match control.is_first_release.load(Ordering::SeqCst) {
         true => connection.write_all(&first_welcome(cluster, member as u64)).await,
@@ -221,47 +217,29 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     if welcomed.is_err() {
         return;
     }
-    if let Some(callback) = hello.callback_of_standby() {
-        assert_eq!(hello.cluster, cluster, "another cluster must be able to refuse a standby connection");
-        if stand_by(&control, member, &mut connection).await.is_err() {
-            return;
-        }
-        hello = callback;
-    }
+    let (mailbox, mut notices) = unbounded_channel();
     match hello.role {
         wire::Role::Client => {
             let cut = Arc::new(Notify::new());
-            let server = Server { control, member, cut: Arc::clone(&cut) };
+            let server = Server { control, member, cut: Arc::clone(&cut), mailbox, notices: Arc::new(notices.into()) };
             let channel = BaseChannel::with_defaults(wire::transport(connection)).max_concurrent_requests(CALLS_MAX);
             let work = channel.execute(server.serve()).for_each(|handler| async move { drop(tokio::spawn(handler)) });
             tokio::select! { () = work => {}, () = cut.notified() => {} }
         }
         wire::Role::Callback => {
-            control.callbacks_opened.fetch_add(1, Ordering::SeqCst);
             let known = control.table.lock().sessions.get(&hello.secret).is_some_and(|known| known.0 == session);
             assert!(known, "the callback's secret is the nonce of the session");
             let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
-            control.callbacks.lock().insert(session, new.client);
-            control.notify_all();
-            drop(new.dispatch.await);
+            control.attach(session, mailbox);
+            let calls = async {
+                while let Some(SessionNotices { notices, .. }) = notices.recv().await {
+                    drop(new.client.notify(tarpc::context::current(), notices).await);
+                }
+            };
+            tokio::select! { () = calls => {}, _ = new.dispatch => {} }
         }
         wire::Role::Peer => {}
     }
-}
-
-/// Waits until a standby connection becomes a callback connection.
-async fn stand_by(control: &Control, member: usize, connection: &mut Connection) -> std::io::Result<()> {
-    control.standbys.fetch_add(1, Ordering::SeqCst);
-    let mut is_activated = false;
-    while !is_activated && control.primary.load(Ordering::SeqCst) != member {
-        let activation = tokio::time::timeout(Duration::from_millis(2), connection.activation()).await;
-        is_activated = activation.ok().transpose()?.is_some();
-    }
-    if control.mute_standbys.load(Ordering::SeqCst) {
-        std::future::pending::<()>().await;
-    }
-    connection.welcome(&Welcome::Accepted { cluster: 7, member: member as u64 }).await?;
-    if is_activated { Ok(()) } else { connection.activation().await }
 }
 
 /// The welcome of the first release. It has no revision.
@@ -275,6 +253,8 @@ struct Server {
     control: Arc<Control>,
     member: usize,
     cut: Arc<Notify>,
+    mailbox: UnboundedSender<SessionNotices>,
+    notices: Arc<tokio::sync::Mutex<UnboundedReceiver<SessionNotices>>>,
 }
 
 impl Server {
@@ -397,7 +377,6 @@ impl LockService for Server {
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
-        self.control.asked_to_renew.lock().insert(self.member);
         self.check_primary()?;
         if self.control.freeze.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
@@ -414,6 +393,27 @@ impl LockService for Server {
             .into_iter()
             .filter(|(session, notice)| *session == keep_alive.session && !matches!(notice, Notice::Granted { .. }));
         Ok(Renewed { stamp: keep_alive.stamp, notices: notices.map(|(_, notice)| notice).collect(), more: false })
+    }
+
+    async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
+        assert!(!self.control.is_first_release.load(Ordering::SeqCst), "the first release does not know this call");
+        self.check_primary()?;
+        proofs.iter().for_each(|proof| self.control.attach(proof.session, self.mailbox.clone()));
+        Ok(proofs.iter().map(|proof| !self.control.table.lock().gone.contains(&proof.session)).collect())
+    }
+
+    async fn renew(self, context: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
+        let mut answers = Vec::new();
+        for keep_alive in keep_alives {
+            answers.push((keep_alive.session, self.clone().keep_alive(context, keep_alive).await));
+        }
+        Ok(RenewedSessions { answers, load: Load::default() })
+    }
+
+    async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
+        let mut notices = Vec::new();
+        self.notices.lock().await.recv_many(&mut notices, NOTICES_MAX).await;
+        Ok(notices)
     }
 
     async fn close(self, _: Context, session: SessionId) -> Result<(), Refusal> {

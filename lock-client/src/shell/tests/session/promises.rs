@@ -31,7 +31,7 @@ impl Script {
     }
 
     fn is_leaving(&self) -> bool {
-        self.any_clerk(|effect| matches!(effect, ClerkEffect::Close(_)))
+        self.any_clerk(|effect| matches!(effect, ClerkEffect::Close(..)))
     }
 
     fn poll(&mut self, ending: &mut BoxFuture<'static, Result<(), CloseError>>) {

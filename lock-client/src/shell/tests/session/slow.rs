@@ -14,12 +14,14 @@ impl Script {
             if self.has_left_server() {
                 departures += 1;
                 self.effects.clear();
-                due =
-                    vec![(now_ms + dial_ms, ClerkEvent::Connected), (now_ms + dial_ms, ClerkEvent::CallbackConnected)];
+                due = vec![
+                    (now_ms + dial_ms, ClerkEvent::Connected),
+                    (now_ms + dial_ms, ClerkEvent::Attached(Ok(vec![true]))),
+                ];
             }
-            let renewed = |stamp| ClerkEvent::KeptAlive(Ok(Renewed { stamp, notices: Vec::new(), more: false }));
+            let renewed = |stamp| renewed(Ok(Renewed { stamp, notices: Vec::new(), more: false }), Load::default());
             due.extend(self.stamps().into_iter().map(|stamp| (now_ms + delay_ms, renewed(stamp))));
-            let grant = |(batch, _)| ClerkEvent::Submitted { batch, answer: Ok(vec![granted(5)]) };
+            let grant = |(batch, _)| ClerkEvent::Submitted { session: SESSION, batch, answer: Ok(vec![granted(5)]) };
             due.extend(self.submitted().into_iter().map(|submitted| (now_ms + delay_ms, grant(submitted))));
             for (_, event) in due.extract_if(.., |(due_ms, _)| *due_ms <= now_ms) {
                 self.event(event);

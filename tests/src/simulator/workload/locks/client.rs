@@ -1,17 +1,18 @@
 //! A client process: it opens a session and dials the members.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use lock_client::cores::{CacheLimits, ClerkEvent, Failure, OpenStep, Opening, Route, SimulatedClient};
+use lock_client::cores::{CacheLimits, ClerkEvent, Failure, OpenStep, Opening, Pause, Route, SimulatedClient};
 use lock_client::{CloseError, Endpoint};
 use lock_protocol::{ClientIdentity, Open, OpenWith, RecoveryToken, SessionId};
 
 use super::clock::ClientClock;
+use super::companions::Companions;
 use super::line::{LineId, Packet};
 use super::other_member::OtherMember;
 use super::pending::Pending;
 use super::plan::LockPlan;
-use super::standby::Standby;
 use super::users::User;
 use super::{ClientRun, LockEvent};
 use crate::simulator::dice::Dice;
@@ -60,13 +61,9 @@ pub(crate) struct Opener {
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) session: SimulatedClient,
-    pub(super) nonce: u128,
-    /// The connection for requests.
-    pub(super) service: Option<Connection>,
-    /// The connection on which the member calls the client.
-    pub(super) callback: Option<Connection>,
+    pub(super) connection: Option<Connection>,
     pub(super) other: OtherMember,
-    pub(super) standby: Standby,
+    pub(super) companions: Companions,
     /// Number of the last connection that was dialled.
     pub(super) attempts: u64,
     pub(super) suspended: bool,
@@ -91,16 +88,14 @@ pub(super) struct Connection {
 }
 
 impl Opened {
-    /// The connection of that attempt, and whether the member calls on it.
-    pub(super) fn connection(&mut self, attempt: u64) -> Option<(&mut Connection, bool)> {
-        let service = self.service.iter_mut().map(|connection| (connection, false));
-        let callback = self.callback.iter_mut().map(|connection| (connection, true));
-        service.chain(callback).find(|(connection, _)| connection.attempt == attempt)
+    /// The connection of that attempt.
+    fn connection(&mut self, attempt: u64) -> Option<&mut Connection> {
+        self.connection.as_mut().filter(|connection| connection.attempt == attempt)
     }
 
-    /// The line on which the member calls.
-    pub(crate) fn callback_line(&self) -> Option<LineId> {
-        self.callback.as_ref().and_then(|connection| connection.line)
+    /// The line of the connection.
+    pub(super) fn line(&self) -> Option<LineId> {
+        self.connection.as_ref().and_then(|connection| connection.line)
     }
 }
 
@@ -178,7 +173,7 @@ impl World {
         self.schedule(0, Event::Lock(dial));
     }
 
-    fn draw_nonce(&mut self) -> u128 {
+    pub(super) fn draw_nonce(&mut self) -> u128 {
         u128::from(self.dice.number()) << 64 | u128::from(self.dice.number())
     }
 
@@ -197,15 +192,13 @@ impl World {
         if let Some(line) = line {
             self.close_at_client(line);
         }
-        let pause = self.shorten(pause);
+        let pause = self.draw_pause(Pause::new(pause, Duration::ZERO));
         self.schedule(pause, Event::Lock(LockEvent::Dial { client, run, attempt }));
     }
 
-    /// Shortens a pause at random, by up to a half, and adds a little time for the dial that failed.
-    /// Returns µs.
-    pub(super) fn shorten(&mut self, pause: std::time::Duration) -> u64 {
-        let most = pause.as_micros() as u64;
-        self.dice.between((most / 2, most)) + 100
+    /// Chooses the length of a pause, and adds a little time for the dial that failed. Returns µs.
+    pub(super) fn draw_pause(&mut self, Pause { least, most }: Pause) -> u64 {
+        self.dice.between((least.as_micros() as u64, most.as_micros() as u64)) + 100
     }
 
     // ----- dialling
@@ -215,31 +208,27 @@ impl World {
         if it.run != run {
             return;
         }
-        let (endpoint, hello, timeout_us) = match &mut it.state {
-            State::Opening(opener) if opener.attempt == attempt => (opener.endpoint.clone(), None, DIAL_TIMEOUT_US),
+        let (endpoint, timeout_us) = match &mut it.state {
+            State::Opening(opener) if opener.attempt == attempt => (opener.endpoint.clone(), DIAL_TIMEOUT_US),
             State::Open(opened) => {
-                let hello = (opened.session.id(), opened.nonce);
-                let Some((connection, is_callback)) = opened.connection(attempt) else { return };
-                (connection.endpoint.clone(), is_callback.then_some(hello), connection.timeout_us)
+                let Some(connection) = opened.connection(attempt) else { return };
+                (connection.endpoint.clone(), connection.timeout_us)
             }
             _ => return,
         };
         let member = index_of(&endpoint.to_string()).filter(|index| *index < self.members.len()).unwrap_or(0);
-        self.trace.note(self.now, [25, client as u64, attempt], || {
-            let what = if hello.is_some() { " to be called back" } else { "" };
-            format!("  client {client} dials {endpoint}{what}")
-        });
+        self.trace.note(self.now, [25, client as u64, attempt], || format!("  client {client} dials {endpoint}"));
         let line = self.locks.lines.make(client, run, member);
         match &mut self.locks.clients[client].state {
             State::Opening(opener) => opener.line = Some(line),
             State::Open(opened) => {
-                if let Some((connection, _)) = opened.connection(attempt) {
+                if let Some(connection) = opened.connection(attempt) {
                     connection.line = Some(line);
                 }
             }
             State::Down => return,
         }
-        self.send_on(line, true, Packet::Hello(hello));
+        self.send_on(line, true, Packet::Hello);
         self.schedule(timeout_us, Event::Lock(LockEvent::DialTimeout { client, run, attempt }));
     }
 
@@ -251,10 +240,8 @@ impl World {
         match &mut it.state {
             State::Opening(opener) if opener.attempt == attempt => self.opening_failed(client, "no answer", None),
             State::Open(opened) => {
-                let waits = opened.connection(attempt).filter(|(connection, _)| !connection.is_open);
-                if let Some(is_callback) = waits.map(|(_, is_callback)| is_callback) {
-                    let failure = Failure { answer: "no answer".to_owned(), is_timeout: true };
-                    return self.connection_ended(client, is_callback, failure);
+                if opened.connection(attempt).is_some_and(|connection| !connection.is_open) {
+                    return self.connection_ended(client, Failure { answer: "no answer".to_owned(), is_timeout: true });
                 }
             }
             _ => {}
@@ -263,16 +250,13 @@ impl World {
     }
 
     /// A connection of a session was not made, or has ended.
-    pub(super) fn connection_ended(&mut self, client: usize, is_callback: bool, failure: Failure) -> Check {
+    pub(super) fn connection_ended(&mut self, client: usize, failure: Failure) -> Check {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
-        let (ended, event) = match is_callback {
-            true => (opened.callback.take(), ClerkEvent::CallbackDisconnected(failure)),
-            false => (opened.service.take(), ClerkEvent::Disconnected(failure)),
-        };
-        opened.session.on_event(clocks, event);
+        let ended = opened.connection.take();
+        opened.session.on_event(clocks, ClerkEvent::Disconnected(failure));
         if let Some(line) = ended.and_then(|connection| connection.line) {
             self.close_at_client(line);
         }
@@ -329,7 +313,7 @@ impl World {
     fn session_opened(&mut self, client: usize, session: lock_client::cores::Session, nonce: u128) {
         let (now, run) = (self.now, self.locks.clients[client].run);
         let plan = &self.plan.locks;
-        let limits = CacheLimits { locks: plan.cache_locks, idle_ns: 60_000_000_000 };
+        let limits = CacheLimits { locks: plan.cache_locks, idle_ns: 60_000_000_000, caching: plan.others.caching };
         let (flushes, group) = (plan.flushes, plan.features.options[client].recovery.clone());
         let it = &mut self.locks.clients[client];
         let State::Opening(opener) = std::mem::replace(&mut it.state, State::Down) else { return };
@@ -337,15 +321,13 @@ impl World {
         route.on_success();
         let id = session.id();
         let clocks = it.clock.read(now);
-        let session = SimulatedClient::new(clocks, session, endpoint.clone(), route, limits, flushes, group);
-        let service = Connection { attempt, endpoint, timeout_us: 0, line, is_open: true };
+        let session = SimulatedClient::new(clocks, (session, nonce), endpoint.clone(), route, limits, flushes, group);
+        let connection = Connection { attempt, endpoint, timeout_us: 0, line, is_open: true };
         it.state = State::Open(Box::new(Opened {
             session,
-            nonce,
-            service: Some(service),
-            callback: None,
+            connection: Some(connection),
             other: OtherMember::default(),
-            standby: Standby::default(),
+            companions: Companions::default(),
             attempts: attempt,
             suspended: false,
             closing: None,

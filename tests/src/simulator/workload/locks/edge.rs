@@ -3,17 +3,19 @@
 //! The edge ends with its process. As in the server, a tick closes after all packets that arrived
 //! before it were read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lock_protocol::SessionId;
+use lock_protocol::{SessionId, SessionNotices};
 use lock_server::machine::Op;
 use lock_server::primary::{
     Action, Call, ChangeLog, RawTime, Retryer, RetryerEvent, Revoker, RevokerEvent, Ticker, news, notices_of, pages,
 };
 use rsm::{Rejection, Tag};
 
+use super::attaching::{Renewer, Renewing};
 use super::handlers::{Asked, Parts};
+use super::line::Line;
 use super::{LineId, LockEvent, Packet};
 use crate::simulator::invariants::{Check, Run};
 use crate::simulator::member::Process;
@@ -22,14 +24,17 @@ use crate::simulator::world::{Event, World};
 /// The edge of one process.
 #[derive(Debug, Default)]
 pub(crate) struct Edge {
-    pub(super) ticker: Ticker<LineId>,
+    pub(super) ticker: Ticker<Renewer>,
+    pub(super) renewing: Renewing,
+    /// True time until which the member is busy with new connections.
+    pub(super) accepts_at: u64,
     pub(super) revoker: Revoker,
     pub(super) retryer: Retryer,
     pub(super) changes: ChangeLog<()>,
     pub(super) serving: bool,
-    /// The newest callback connection of each session.
+    /// The connection that has last attached each session.
     pub(super) callbacks: BTreeMap<SessionId, LineId>,
-    /// Unanswered calls to clients: the session, the connection, and the time of the timeout.
+    /// Calls that their clients have not fetched: the session, the connection, and the time of the timeout.
     pub(super) calls: BTreeMap<(bool, u64), (SessionId, LineId, Duration)>,
     /// Commands that the replica has not answered.
     pub(super) asked: BTreeMap<Tag, Asked>,
@@ -103,13 +108,10 @@ impl World {
             // The index makes the number unique, even if two members begin at the same moment.
             edge.changes.begin(now << 8 | index as u64);
         }
-        if serving == Some(true) {
-            self.standbys_after_takeover(index);
-        }
         if !refused.is_empty() {
             let refusal = self.not_serving(index);
-            for line in refused {
-                self.send_on(line, false, Packet::Renewed(Err(refusal.clone())));
+            for renewer in refused {
+                self.on_renewal(index, renewer, Err(refusal.clone()));
             }
         }
         self.edge_goes_on(index);
@@ -131,16 +133,16 @@ impl World {
                 }
                 let sent: Vec<_> = notices.iter().map(|(notices, _)| notices.clone()).collect();
                 self.invariants.answers_report_forces(&reply, &sessions, &sent)?;
-                answered = renewals.answers(Some(notices));
+                answered = renewals.shared_answers(notices);
                 next = op;
             }
             Err(rejection) => {
                 let refused = process.edge.ticker.rejected(rejection);
-                answered.extend(refused.into_iter().map(|(line, refusal)| (line, Err(refusal))));
+                answered.extend(refused.into_iter().map(|(renewer, refusal)| (renewer, Err(refusal))));
             }
         }
-        for (line, answer) in answered {
-            self.send_on(line, false, Packet::Renewed(answer));
+        for (renewer, answer) in answered {
+            self.on_renewal(index, renewer, answer);
         }
         if let Some(op) = next {
             self.submit_tick(index, run, &op);
@@ -190,6 +192,11 @@ impl World {
     }
 
     pub(super) fn call_ended(&mut self, index: usize, call: (bool, u64), acknowledged: bool) {
+        self.end_call(index, call, acknowledged);
+        self.edge_goes_on(index);
+    }
+
+    fn end_call(&mut self, index: usize, call: (bool, u64), acknowledged: bool) {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
         let local = process.local(now);
@@ -203,7 +210,6 @@ impl World {
         if !acknowledged {
             self.invariants.counters.hit("calls to clients that failed");
         }
-        self.edge_goes_on(index);
     }
 
     /// Does everything that is due, and plans the next look at the clock.
@@ -247,8 +253,8 @@ impl World {
         let Some(action) = edge.revoker.next_action(local) else { return false };
         match action {
             Action::CloseConnections => {
-                for line in std::mem::take(&mut edge.callbacks).into_values() {
-                    self.line_ended_at_member(line, index);
+                for line in edge.callbacks.values().copied().collect::<BTreeSet<_>>() {
+                    self.send_on(line, false, Packet::Notices(Err(self.not_serving(index))));
                 }
             }
             Action::Call(call) => self.call_client(index, false, call),
@@ -291,6 +297,11 @@ impl World {
         };
         let until = local + lock_server::primary::CALL_TIMEOUT;
         process.edge.calls.insert((is_grant, number), (session, line, until));
-        self.send_on(line, false, Packet::Notify { is_grant, number, notices });
+        // The call ends when the client fetches it. The answer to that request can still get lost.
+        let can_fetch = |line: &Line| self.locks.lines.is_blocked(line.client, index) == (false, false);
+        if self.locks.lines.get(line).is_some_and(can_fetch) {
+            self.send_on(line, false, Packet::Notices(Ok(vec![SessionNotices { session, notices }])));
+            self.end_call(index, (is_grant, number), true);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Faults of clients, of their machines and of their connections.
 
 use super::client::Opened;
+use super::line::Line;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
@@ -31,10 +32,10 @@ pub(crate) enum ClientFault {
     Heal,
     /// All connections of the client break.
     Break,
-    /// One connection breaks.
-    BreakOne,
-    /// The callback connection carries no more packets, and neither end notices.
-    SilenceCallback,
+    /// The connection carries no more packets, and neither end notices.
+    Silence,
+    /// The session's notices miss its connection, as after a late request on an earlier one.
+    Misroute,
     /// The program closes the session.
     Close,
     /// The program abandons the session.
@@ -53,8 +54,8 @@ impl ClientFault {
         ClientFault::Cut,
         ClientFault::Heal,
         ClientFault::Break,
-        ClientFault::BreakOne,
-        ClientFault::SilenceCallback,
+        ClientFault::Silence,
+        ClientFault::Misroute,
         ClientFault::Close,
         ClientFault::Abandon,
     ];
@@ -107,18 +108,18 @@ impl World {
             ClientFault::CutDown => self.cut_client(client, (false, true)),
             ClientFault::Cut => self.cut_client(client, (true, true)),
             ClientFault::Heal => self.heal_lines(client),
-            ClientFault::Break | ClientFault::BreakOne => {
-                let mut lines = self.locks.lines.open_of(|line| line.client == client && line.client_open);
-                if fault == ClientFault::BreakOne && lines.len() > 1 {
-                    let one = self.dice.index(lines.len());
-                    lines = vec![lines[one]];
-                }
+            ClientFault::Break => {
+                let lines = self.locks.lines.open_of(|line| line.client == client && line.client_open);
                 lines.into_iter().for_each(|line| self.break_line(line));
             }
-            ClientFault::SilenceCallback => {
-                let callback = self.locks.clients[client].opened().and_then(Opened::callback_line);
-                if let Some(line) = callback.and_then(|line| self.locks.lines.get_mut(line)) {
-                    line.silence();
+            ClientFault::Silence => {
+                let line = self.locks.clients[client].opened().and_then(Opened::line);
+                line.and_then(|line| self.locks.lines.get_mut(line)).into_iter().for_each(Line::silence);
+            }
+            ClientFault::Misroute => {
+                let session = self.locks.clients[client].session();
+                for process in self.members.iter_mut().filter_map(|member| member.process.as_mut()) {
+                    process.edge.callbacks.retain(|attached, _| Some(*attached) != session);
                 }
             }
             ClientFault::Close => {

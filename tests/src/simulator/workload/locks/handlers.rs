@@ -7,7 +7,7 @@
 use lock_client::cores::BatchId;
 use lock_protocol::{ReadLocks, RecoveryReport, Refusal, SessionId, SessionOptions, Submission};
 use lock_server::machine::Op;
-use lock_server::primary::{RetryerEvent, RevokerEvent, SWEEP_PAUSE, answers};
+use lock_server::primary::{SWEEP_PAUSE, answers};
 use rsm::{Input, MemberId, Rejection, Tag};
 
 use super::calls::{CallId, Kind};
@@ -19,7 +19,7 @@ use crate::simulator::world::{Event, World};
 #[derive(Debug)]
 pub(super) enum Asked {
     Open(LineId),
-    Close(LineId),
+    Close(LineId, SessionId),
     Report(LineId, RecoveryReport),
     /// The number of a submission, and the place of the command in it.
     Part(u64, usize),
@@ -33,7 +33,7 @@ pub(super) enum Asked {
 /// The sender of a submission.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Submitter {
-    Line(LineId, BatchId),
+    Line(LineId, SessionId, BatchId),
     Call(CallId),
 }
 
@@ -45,33 +45,27 @@ pub(super) struct Parts {
 }
 
 impl World {
-    pub(crate) fn on_packet_at_member(&mut self, id: LineId, packet: Packet) {
-        let Some(line) = self.locks.lines.get(id) else { return };
+    pub(crate) fn on_packet_at_member(&mut self, id: LineId, packet: Packet) -> Check {
+        let Some(line) = self.locks.lines.get(id) else { return Ok(()) };
         let (index, member_run, open) = (line.member, line.member_run, line.member_open);
         let Some(process) = self.members[index].process.as_ref() else {
             // The host refuses the connection.
-            return if self.dice.chance(self.plan.network.unreachable) {
-                self.close_at_member(id)
-            };
+            if self.dice.chance(self.plan.network.unreachable) {
+                self.close_at_member(id);
+            }
+            return Ok(());
         };
         let run = process.run;
-        if !open || member_run.is_some_and(|taken| taken != run) {
-            return self.close_at_member(id);
-        }
         match packet {
-            Packet::Hello(session) => self.on_hello(id, index, session),
-            Packet::Open(_) | Packet::Close(..) | Packet::Submit(..) | Packet::KeepAlive(_) | Packet::Report(_) => {
-                match self.lock_dice.below(self.plan.locks.others.handler_us + 1) {
-                    0 => self.handle(id, index, run, packet),
-                    wait => {
-                        self.schedule(wait, Event::Lock(LockEvent::Handle { line: id, member: index, run, packet }))
-                    }
-                }
-            }
-            Packet::Taken { is_grant, number } => self.call_ended(index, (is_grant, number), true),
+            _ if !open || member_run.is_some_and(|taken| taken != run) => self.close_at_member(id),
+            Packet::Hello => return self.on_hello(id, index),
             Packet::End => self.line_ended_at_member(id, index),
-            _ => {}
+            _ => match self.lock_dice.below(self.plan.locks.others.handler_us + 1) {
+                0 => self.handle(id, index, run, packet),
+                wait => self.schedule(wait, Event::Lock(LockEvent::Handle { line: id, member: index, run, packet })),
+            },
         }
+        Ok(())
     }
 
     /// A handler runs.
@@ -85,53 +79,21 @@ impl World {
                 let op = if is_plain { Op::Open(with.open) } else { Op::OpenWith(with) };
                 self.submit_op(id, index, &op, Asked::Open(id));
             }
-            Packet::Close(session, None) => self.submit_op(id, index, &Op::Close { session }, Asked::Close(id)),
+            Packet::Close(session, None) => {
+                self.submit_op(id, index, &Op::Close { session }, Asked::Close(id, session))
+            }
             Packet::Close(session, Some(end)) => {
-                self.submit_op(id, index, &Op::End { session, end }, Asked::Close(id));
+                self.submit_op(id, index, &Op::End { session, end }, Asked::Close(id, session));
             }
             Packet::Report(report) => self.submit_op(id, index, &Op::Recovery(report), Asked::Report(id, report)),
-            Packet::Submit(batch, submission) => self.on_submission(Submitter::Line(id, batch), index, submission),
-            Packet::KeepAlive(keep_alive) => {
-                let refusal = self.not_serving(index);
-                let Some(process) = self.process(index, run) else { return };
-                if process.edge.serving {
-                    process.edge.ticker.take_in(keep_alive, id);
-                    self.edge_goes_on(index);
-                } else {
-                    self.send_on(id, false, Packet::Renewed(Err(refusal)));
-                }
+            Packet::Submit(batch, submission) => {
+                self.on_submission(Submitter::Line(id, submission.session, batch), index, submission)
             }
+            Packet::Hello => self.send_on(id, false, Packet::Welcome),
+            Packet::Attach(proofs) => self.on_attach(id, (index, run), &proofs),
+            Packet::Renew(keep_alives) => self.on_renew(id, (index, run), keep_alives),
             _ => {}
         }
-    }
-
-    fn on_hello(&mut self, id: LineId, index: usize, session: Option<(SessionId, u128)>) {
-        let Some(process) = self.members[index].process.as_mut() else { return };
-        let run = process.run;
-        let welcome = session.is_none_or(|(session, nonce)| {
-            let known =
-                process.replica.machine().locks().is_some_and(|machine| machine.admits_callback(session, nonce));
-            process.edge.serving && known
-        });
-        if let Some(line) = self.locks.lines.get_mut(id) {
-            line.member_run = Some(run);
-            line.session = session;
-        }
-        if !welcome {
-            return self.close_at_member(id);
-        }
-        self.send_on(id, false, Packet::Welcome);
-        let Some((session, _)) = session else { return };
-        let true_now = self.now;
-        let Some(process) = self.process(index, run) else { return };
-        let now = process.local(true_now);
-        let before = process.edge.callbacks.insert(session, id);
-        process.edge.revoker.on_event(now, RevokerEvent::Connected(session));
-        process.edge.retryer.on_event(now, RetryerEvent::Connected(session));
-        if let Some(before) = before {
-            self.line_ended_at_member(before, index);
-        }
-        self.edge_goes_on(index);
     }
 
     pub(super) fn line_ended_at_member(&mut self, id: LineId, index: usize) {
@@ -158,7 +120,8 @@ impl World {
                 let answer = match asked {
                     Asked::Open(_) => Packet::Opened(Err(refusal)),
                     Asked::Report(_, report) => Packet::Reported(report, Err(refusal)),
-                    _ => Packet::Closed(Err(refusal)),
+                    Asked::Close(_, session) => Packet::Closed(session, Err(refusal)),
+                    _ => return,
                 };
                 self.send_on(id, false, answer);
             }
@@ -198,9 +161,9 @@ impl World {
                 let answer = answer.map_err(answers::refusal_of).and_then(|bytes| answers::opened(&bytes));
                 self.send_on(line, false, Packet::Opened(answer));
             }
-            Asked::Close(line) => {
+            Asked::Close(line, session) => {
                 let answer = answer.map_err(answers::refusal_of).and_then(|bytes| answers::closed(&bytes));
-                self.send_on(line, false, Packet::Closed(answer));
+                self.send_on(line, false, Packet::Closed(session, answer));
             }
             Asked::Report(line, report) => {
                 let answer = answer.map_err(answers::refusal_of).and_then(|bytes| answers::recovery(&bytes));
@@ -238,7 +201,9 @@ impl World {
 
     fn answer_submitter(&mut self, of: Submitter, outcomes: Result<Vec<lock_protocol::Outcome>, Refusal>) {
         match of {
-            Submitter::Line(line, batch) => self.send_on(line, false, Packet::Submitted(batch, outcomes)),
+            Submitter::Line(line, session, batch) => {
+                self.send_on(line, false, Packet::Submitted(session, batch, outcomes))
+            }
             Submitter::Call(call) => self.answer_call(call, outcomes.map(super::calls::CallAnswer::Outcomes)),
         }
     }

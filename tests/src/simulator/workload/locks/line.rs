@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use lock_client::cores::BatchId;
 use lock_protocol::{
-    KeepAlive, Notice, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, Renewed, SessionEnd,
-    SessionId, Submission,
+    KeepAlive, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, SessionEnd,
+    SessionId, SessionNotices, SessionProof, Submission,
 };
 
 use super::LockEvent;
@@ -23,31 +23,22 @@ pub(crate) type LineId = usize;
 /// A packet.
 #[derive(Clone, Debug)]
 pub(crate) enum Packet {
-    /// The first packet from the client. For a callback connection it has the session and its
-    /// nonce.
-    Hello(Option<(SessionId, u128)>),
+    Hello,
     Welcome,
     Open(OpenWith),
     Opened(Result<Opened, Refusal>),
     Submit(BatchId, Submission),
-    Submitted(BatchId, Result<Vec<Outcome>, Refusal>),
-    KeepAlive(KeepAlive),
-    Renewed(Result<Renewed, Refusal>),
+    Submitted(SessionId, BatchId, Result<Vec<Outcome>, Refusal>),
+    Attach(Vec<SessionProof>),
+    Attached(Result<Vec<bool>, Refusal>),
+    Renew(Vec<KeepAlive>),
+    Renewed(Result<RenewedSessions, Refusal>),
     /// The client asks to end its session, see `ClerkEffect::Close`.
     Close(SessionId, Option<SessionEnd>),
-    Closed(Result<(), Refusal>),
+    Closed(SessionId, Result<(), Refusal>),
     Report(RecoveryReport),
     Reported(RecoveryReport, Result<RecoveryAnswer, Refusal>),
-    /// The member calls the client, for its retryer or its revoker.
-    Notify {
-        is_grant: bool,
-        number: u64,
-        notices: Vec<Notice>,
-    },
-    Taken {
-        is_grant: bool,
-        number: u64,
-    },
+    Notices(Result<Vec<SessionNotices>, Refusal>),
     /// The other end closed the connection.
     End,
 }
@@ -68,8 +59,6 @@ pub(crate) struct Line {
     pub(crate) member: usize,
     /// The process of the member that accepted the connection.
     pub(crate) member_run: Option<Run>,
-    /// The session of a callback connection, and its nonce.
-    pub(crate) session: Option<(SessionId, u128)>,
     pub(crate) client_open: bool,
     pub(crate) member_open: bool,
     up: Pipe,
@@ -108,7 +97,6 @@ impl Lines {
             run,
             member,
             member_run: None,
-            session: None,
             client_open: true,
             member_open: true,
             up: Pipe::default(),
@@ -213,7 +201,6 @@ impl World {
         for id in self.locks.lines.open_of(|line| line.member == index && line.member_open) {
             self.close_at_member(id);
         }
-        self.standbys_of_dead_member(index);
     }
 
     /// Heals all links of a client. The packets that were held back arrive.

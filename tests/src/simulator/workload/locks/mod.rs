@@ -9,9 +9,11 @@
 //!
 //! The simulator replaces only threads, connections, timers and hooks.
 
+mod attaching;
 mod calls;
 pub(crate) mod client;
 mod clock;
+mod companions;
 mod edge;
 mod faults;
 mod handlers;
@@ -26,7 +28,6 @@ mod rest;
 mod session;
 
 mod feature_plan;
-mod standby;
 mod strangers;
 pub(crate) mod users;
 mod vault;
@@ -34,7 +35,7 @@ mod watchers;
 
 use std::collections::BTreeMap;
 
-use lock_client::cores::{HookCall, StandbyEvent};
+use lock_client::cores::HookCall;
 use lock_protocol::{LockName, RecoveryToken, Refusal, SessionId, ViewSummary};
 
 use super::super::invariants::{Check, Run};
@@ -67,6 +68,8 @@ pub(crate) struct LockWorld {
     runs: ClientRun,
     /// The end of the run: the first user of each client acquires each lock once more.
     probing: bool,
+    /// All clients have lost their primary at once.
+    pub(crate) is_storm: bool,
 }
 
 /// An event of the lock service.
@@ -86,8 +89,6 @@ pub(crate) enum LockEvent {
     AskOther { client: usize, run: ClientRun, question: u64, member: usize, timeout_us: u64 },
     /// The answer to that question, or the end of the time for it.
     OtherView { client: usize, run: ClientRun, question: u64, view: Option<ViewSummary> },
-    /// Something happens on the standby connections with this number.
-    Standby { client: usize, run: ClientRun, number: u64, event: StandbyEvent },
     /// A local user takes its next step.
     User { client: usize, run: ClientRun, user: usize, attempt: u64 },
     /// A local user gives up waiting.
@@ -171,7 +172,7 @@ impl World {
             LockEvent::Start(client) => self.on_client_start(client),
             LockEvent::Dial { client, run, attempt } => self.on_dial(client, run, attempt),
             LockEvent::DialTimeout { client, run, attempt } => return self.on_dial_timeout(client, run, attempt),
-            LockEvent::Packet { line, at_member: true, packet } => self.on_packet_at_member(line, packet),
+            LockEvent::Packet { line, at_member: true, packet } => return self.on_packet_at_member(line, packet),
             LockEvent::Packet { line, at_member: false, packet } => return self.on_packet_at_client(line, packet),
             LockEvent::Time { client, run } => return self.on_client_time(client, run),
             LockEvent::AskOther { client, run, question, member, timeout_us } => {
@@ -180,7 +181,6 @@ impl World {
             LockEvent::OtherView { client, run, question, view } => {
                 return self.on_other_view((client, run, question), view);
             }
-            LockEvent::Standby { client, run, number, event } => return self.on_standby((client, run, number), event),
             LockEvent::User { client, run, user, attempt } => return self.on_user(client, run, user, attempt),
             LockEvent::GiveUp { client, run, user, attempt } => return self.on_give_up(client, run, user, attempt),
             LockEvent::Flushed { client, run, call } => return self.on_hook_returned(client, run, call),
@@ -222,7 +222,6 @@ impl World {
             | LockEvent::Time { client, .. }
             | LockEvent::AskOther { client, .. }
             | LockEvent::OtherView { client, .. }
-            | LockEvent::Standby { client, .. }
             | LockEvent::User { client, .. }
             | LockEvent::GiveUp { client, .. }
             | LockEvent::Flushed { client, .. }

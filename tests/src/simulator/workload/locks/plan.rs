@@ -1,5 +1,6 @@
 //! The parameters of a run of the lock service.
 
+use lock_client::cores::Caching;
 use lock_server::machine::Limits;
 
 use super::faults::ClientFault;
@@ -45,6 +46,8 @@ pub(crate) struct LockPlan {
     pub(crate) away_us: (u64, u64),
     /// Time for which a client's process or machine stands still.
     pub(crate) pause_us: (u64, u64),
+    /// See [`Options::storm`](crate::simulator::Options::storm).
+    pub(crate) has_storm: bool,
     pub(crate) others: OthersPlan,
     pub(crate) features: FeaturePlan,
     pub(crate) watches: WatchPlan,
@@ -66,6 +69,11 @@ pub(crate) struct OthersPlan {
     /// Longest time until a member's handler runs.
     pub(crate) handler_us: u64,
     pub(crate) limits: Limits,
+    /// Further sessions on the connection of each client.
+    pub(crate) companions: usize,
+    /// Time over which the primary asks its clients to spread their reconnects.
+    pub(crate) spread_us: u64,
+    pub(crate) caching: Caching,
 }
 
 impl OthersPlan {
@@ -86,6 +94,15 @@ impl OthersPlan {
             handler_us: *dice.pick(&[0, 0, 50, 2_000]),
             limits,
             changes_mode: *dice.pick(&[0, 200_000, 500_000]),
+            companions: if limits == Limits::default() { *dice.pick(&[0, 0, 1, 3]) } else { 0 },
+            spread_us: *dice.pick(&[0, 0, 20_000, 1_000_000]),
+            caching: *dice.pick(&[
+                Caching::Adaptive,
+                Caching::Adaptive,
+                Caching::Always,
+                Caching::Always,
+                Caching::Never,
+            ]),
         }
     }
 }
@@ -129,6 +146,7 @@ impl LockPlan {
             faults,
             away_us: (1_000, dice.spread((20_000, 4_000_000))),
             pause_us: (1_000, dice.spread((20_000, lease_ms * 3_000))),
+            has_storm: false,
             others,
             features,
             watches: WatchPlan::draw(seed),

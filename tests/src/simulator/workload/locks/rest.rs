@@ -49,10 +49,13 @@ impl World {
             world.locks.clients.iter().all(|client| client.probed >= names)
         })?;
         self.expect_rest("all recoveries end", |world| !world.invariants.locks.retained.awaits_recovery())?;
+        self.expect_rest("each session of a connection is renewed", World::companions_are_served)?;
         self.expect_rest("the sessions of the dead end", |world| {
+            let sessions = 1 + world.plan.locks.others.companions;
             let open = world.locks.clients.iter().filter_map(|client| client.session()).count();
             let machine = world.invariants.ledger.reference().locks();
-            machine.is_none_or(|machine| machine.session_count() == open && open == world.locks.clients.len())
+            machine
+                .is_none_or(|machine| machine.session_count() == open * sessions && open == world.locks.clients.len())
         })?;
         self.clients_rest = true;
         for client in 0..self.locks.clients.len() {

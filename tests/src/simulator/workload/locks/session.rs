@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use lock_client::cores::{ClerkEffect, ClerkEvent, ClientEffect, Failure, HookCall, SessionEvent, Stage};
-use lock_protocol::{Notice, Refusal, Renewed};
+use lock_protocol::{Refusal, RenewedSessions, SessionNotices};
 use wire::Endpoint;
 
 use super::client::{Connection, Opened, State};
@@ -24,7 +24,7 @@ const REPEATED_AFTER_US: (u64, u64) = (100, 3_000_000);
 impl World {
     /// The member repeats a call that was not answered in time, and both may arrive.
     fn repeat_notice(&mut self, line: LineId, packet: &Packet) {
-        if matches!(packet, Packet::Notify { .. }) && self.unsafe_now && self.lock_dice.chance(NOTICE_REPEATED) {
+        if self.unsafe_now && self.lock_dice.chance(NOTICE_REPEATED) {
             let wait = self.lock_dice.spread(REPEATED_AFTER_US);
             self.schedule(wait, Event::Lock(LockEvent::Packet { line, at_member: false, packet: packet.clone() }));
         }
@@ -44,63 +44,70 @@ impl World {
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let State::Open(opened) = &mut it.state else { return Ok(()) };
-        let is_callback = opened.callback_line() == Some(id);
-        let connection = if is_callback { &mut opened.callback } else { &mut opened.service };
-        let Some(connection) = connection.as_mut().filter(|connection| connection.line == Some(id)) else {
+        let Some(connection) = opened.connection.as_mut().filter(|connection| connection.line == Some(id)) else {
             return Ok(());
         };
         let event = match packet {
             Packet::Welcome => {
                 connection.is_open = true;
-                if is_callback { ClerkEvent::CallbackConnected } else { ClerkEvent::Connected }
+                ClerkEvent::Connected
             }
-            Packet::Submitted(batch, answer) => {
+            Packet::Attached(answer) => ClerkEvent::Attached(answer),
+            Packet::Opened(answer) => return self.on_companion_opened(client, answer),
+            Packet::Submitted(session, batch, answer) => {
                 self.answers_ok += u64::from(answer.is_ok());
-                ClerkEvent::Submitted { batch, answer }
+                ClerkEvent::Submitted { session, batch, answer }
             }
             Packet::Reported(report, answer) => ClerkEvent::Reported { report, answer },
-            Packet::Closed(answer) => ClerkEvent::Closed(answer),
-            Packet::Renewed(answer) => return self.on_renewed(client, answer),
-            Packet::Notify { is_grant, number, ref notices } => {
+            Packet::Closed(session, answer) => ClerkEvent::Closed(session, answer),
+            Packet::Renewed(answer) => return self.on_renewed(client, id, answer),
+            Packet::Notices(Ok(ref notices)) => {
                 self.repeat_notice(id, &packet);
                 self.on_notices(client, notices.clone())?;
-                self.send_on(id, true, Packet::Taken { is_grant, number });
                 return self.client_goes_on(client);
             }
-            Packet::End => {
-                return self.connection_ended(client, is_callback, Failure::broken("the connection broke"));
-            }
+            Packet::Notices(refused) => ClerkEvent::Notices(refused),
+            Packet::End => return self.connection_ended(client, Failure::broken("the connection broke")),
             _ => return Ok(()),
         };
         opened.session.on_event(clocks, event);
         self.client_goes_on(client)
     }
 
-    fn on_renewed(&mut self, client: usize, answer: Result<Renewed, Refusal>) -> Check {
-        let is_renewed = answer.is_ok();
-        self.answers_ok += u64::from(is_renewed);
+    fn on_renewed(&mut self, client: usize, line: LineId, answer: Result<RenewedSessions, Refusal>) -> Check {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(Opened { session, conduct, .. }) = it.opened_mut() else { return Ok(()) };
-        let notices = answer.as_ref().map(|renewed| renewed.notices.as_slice()).unwrap_or_default();
-        let owed = self.invariants.owed(session, conduct, notices, clocks.boot_ns);
-        session.on_event(clocks, ClerkEvent::KeptAlive(answer));
+        let answers = answer.iter().flat_map(|renewed| &renewed.answers);
+        let renewed: Vec<_> = answers.filter_map(|(of, answer)| Some((*of, answer.as_ref().ok()?))).collect();
+        let own = renewed.iter().filter(|(of, _)| *of == session.id());
+        let notices: Vec<_> = own.flat_map(|(_, renewed)| renewed.notices.clone()).collect();
+        let renewed: Vec<_> = renewed.into_iter().map(|(of, _)| of).collect();
+        let is_renewed = renewed.contains(&session.id());
+        self.answers_ok += u64::from(is_renewed);
+        let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
+        session.on_event(clocks, ClerkEvent::Renewed(answer));
         is_paid(session, conduct, owed, Some(clocks.boot_ns))?;
         if is_renewed {
             self.check_lease_of(client)?;
         }
+        self.companions_go_on(client, line, &renewed)?;
         self.client_goes_on(client)
     }
 
-    fn on_notices(&mut self, client: usize, notices: Vec<Notice>) -> Check {
+    fn on_notices(&mut self, client: usize, all: Vec<SessionNotices>) -> Check {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(Opened { session, conduct, .. }) = it.opened_mut() else { return Ok(()) };
-        conduct.callback_is_alive();
+        let own = all.iter().filter(|notices| notices.session == session.id());
+        let notices: Vec<_> = own.flat_map(|own| own.notices.clone()).collect();
+        if !notices.is_empty() {
+            conduct.callback_is_alive();
+        }
         let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
-        session.on_notices(clocks, notices);
+        session.on_event(clocks, ClerkEvent::Notices(Ok(all)));
         is_paid(session, conduct, owed, None)
     }
 
@@ -188,16 +195,15 @@ impl World {
         self.look_at_guards(client);
         let now = self.now;
         let it = &mut self.locks.clients[client];
-        let (run, clocks) = (it.run, it.clock.read(now));
+        let run = it.run;
         let Some(opened) = it.opened() else { return Ok(()) };
         if opened.session.stage().is_over() {
             let stage = opened.session.stage();
             self.on_session_over(client, stage);
             return Ok(());
         }
-        let Some(next) = opened.session.next_ns(clocks) else { return Ok(()) };
-        // A keep-alive can be due but not sent, because too many are in flight. The minimum prevents a busy
-        // loop.
+        let Some(next) = opened.session.next_ns() else { return Ok(()) };
+        // The clerk's thread has the same minimum.
         let wait = it.clock.until(now, next).max(1_000);
         if it.looks_at.is_none_or(|planned| planned > now + wait) {
             it.looks_at = Some(now + wait);
@@ -240,7 +246,7 @@ impl World {
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
-        let service = opened.service.as_ref().and_then(|connection| connection.line);
+        let service = opened.line();
         match effect {
             ClerkEffect::Submit { batch, submission } => {
                 let Opened { session, conduct, .. } = opened;
@@ -248,38 +254,32 @@ impl World {
                 self.invariants.sets_are_of_what_was_given_back(session, conduct, &submission)?;
                 self.send_up(service, Packet::Submit(batch, submission));
             }
-            ClerkEffect::KeepAlive(keep_alive) => self.send_up(service, Packet::KeepAlive(keep_alive)),
-            ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),
-            ClerkEffect::Close(end) => {
-                let session = opened.session.id();
-                self.send_up(service, Packet::Close(session, end));
-            }
-            ClerkEffect::Dial { endpoint, pause, timeout } => {
-                let pause = self.shorten(pause);
-                self.dial(client, false, endpoint, pause, timeout);
-            }
-            ClerkEffect::DialCallback { endpoint, pause, timeout } => {
-                opened.conduct.callback_is_alive();
-                if let Some(before) = opened.callback.take() {
-                    self.invariants.counters.hit("callback connections dialled anew");
-                    before.line.into_iter().for_each(|line| self.close_at_client(line));
+            ClerkEffect::Attach(proofs) => {
+                if proofs.iter().any(|proof| proof.session == opened.session.id()) && opened.conduct.attaches() {
+                    self.invariants.counters.hit("sessions attached again");
                 }
-                self.dial(client, true, endpoint, pause.as_micros() as u64, timeout);
+                self.send_up(service, Packet::Attach(proofs));
+            }
+            ClerkEffect::Serve => {}
+            ClerkEffect::Renew(keep_alives) => self.send_up(service, Packet::Renew(keep_alives)),
+            ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),
+            ClerkEffect::Close(session, end) => self.send_up(service, Packet::Close(session, end)),
+            ClerkEffect::Dial { endpoint, pause, timeout } => {
+                let pause = self.draw_pause(pause);
+                self.dial(client, endpoint, pause, timeout);
             }
             ClerkEffect::Disconnect { answer, .. } => {
                 if answer.contains("another member has become the primary") {
                     self.invariants.counters.hit("silent primaries left for a later view");
                 }
                 opened.other.leave();
-                opened.standby.leave();
                 opened.conduct.callback_is_alive();
-                let connections = [opened.service.take(), opened.callback.take()];
-                let lines = connections.into_iter().flatten().filter_map(|connection| connection.line);
-                lines.for_each(|line| self.close_at_client(line));
+                opened.connection = None;
+                service.into_iter().for_each(|line| self.close_at_client(line));
             }
             // Answered at once: nothing depends on the time.
             ClerkEffect::AskMembers => {
-                let endpoint = opened.service.as_ref().map(|connection| connection.endpoint.to_string());
+                let endpoint = opened.connection.as_ref().map(|connection| connection.endpoint.to_string());
                 let member =
                     endpoint.and_then(|endpoint| index_of(&endpoint)).and_then(|index| self.members.get(index));
                 let view = member.and_then(|member| Some((member.store.identity.member.0, view_of(member)?)));
@@ -287,27 +287,22 @@ impl World {
             }
             ClerkEffect::AskOther { endpoint, pause, timeout } => {
                 self.invariants.counters.hit("other members asked for the view");
-                let pause = self.shorten(pause);
+                let pause = self.draw_pause(pause);
                 self.ask_other(client, &endpoint, pause, timeout);
             }
             ClerkEffect::LeaveOther => opened.other.leave(),
-            ClerkEffect::DialStandby { endpoint, pause } => {
-                let pause = self.shorten(pause);
-                self.dial_standby(client, &endpoint, pause);
-            }
         }
         Ok(())
     }
 
-    fn dial(&mut self, client: usize, is_callback: bool, endpoint: Endpoint, pause_us: u64, timeout: Duration) {
+    fn dial(&mut self, client: usize, endpoint: Endpoint, pause_us: u64, timeout: Duration) {
         let it = &mut self.locks.clients[client];
         let run = it.run;
         let Some(opened) = it.opened_mut() else { return };
         opened.attempts += 1;
         let attempt = opened.attempts;
         let timeout_us = timeout.as_micros() as u64;
-        let connection = Some(Connection { attempt, endpoint, timeout_us, line: None, is_open: false });
-        *(if is_callback { &mut opened.callback } else { &mut opened.service }) = connection;
+        opened.connection = Some(Connection { attempt, endpoint, timeout_us, line: None, is_open: false });
         self.schedule(pause_us, Event::Lock(LockEvent::Dial { client, run, attempt }));
     }
 
@@ -336,11 +331,11 @@ impl World {
 
 fn effect_code(effect: &ClientEffect) -> u64 {
     match effect {
-        ClientEffect::Clerk(ClerkEffect::Dial { pause, .. }) => 1 << 32 | pause.as_micros() as u64,
+        ClientEffect::Clerk(ClerkEffect::Dial { pause, .. }) => 1 << 32 | pause.most.as_micros() as u64,
         ClientEffect::Clerk(ClerkEffect::Submit { submission, .. }) => {
             2 << 32 | submission.floor.0 << 8 | submission.requests.len() as u64
         }
-        ClientEffect::Clerk(ClerkEffect::KeepAlive(keep_alive)) => 3 << 32 | keep_alive.stamp,
+        ClientEffect::Clerk(ClerkEffect::Renew(keep_alives)) => 3 << 32 | keep_alives[0].stamp,
         ClientEffect::Clerk(ClerkEffect::Report(report)) => 4 << 32 | report.token.0,
         ClientEffect::Flush(call) => 5 << 32 | call.token().0,
         _ => 6 << 32,

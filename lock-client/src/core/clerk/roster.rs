@@ -1,0 +1,143 @@
+//! The sessions of a clerk, and when each of them needs attention.
+//!
+//! The cost of an event does not grow with the number of sessions: the clerk visits only those that
+//! have work or whose time has come.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_protocol::{SessionId, lease_margin};
+
+use crate::core::clock::Clocks;
+use crate::core::exchange::Exchange;
+use crate::core::session::nanoseconds;
+use crate::core::session_events::Locks;
+
+/// One session of a clerk.
+pub(super) struct Entry<L> {
+    pub(super) locks: Arc<L>,
+    pub(super) nonce: u128,
+    /// Exists while the session may send requests.
+    pub(super) exchange: Option<Exchange>,
+    /// Boot time of the session in the schedule, ns.
+    wake_ns: Option<u64>,
+    is_ready: bool,
+}
+
+impl<L> fmt::Debug for Entry<L> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry")
+            .field("exchange", &self.exchange)
+            .field("wake_ns", &self.wake_ns)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The sessions of a clerk.
+#[derive(Debug)]
+pub(super) struct Roster<L> {
+    entries: BTreeMap<SessionId, Entry<L>>,
+    schedule: BTreeSet<(u64, SessionId)>,
+    /// Sessions that need attention at once.
+    ready: Vec<SessionId>,
+    /// Number of sessions with each lease.
+    leases: BTreeMap<Duration, usize>,
+    /// [`Clocks::lead_ns`] at the last visit to all sessions.
+    lead_ns: i64,
+}
+
+impl<L: Locks> Roster<L> {
+    pub(super) fn new(now: Clocks) -> Self {
+        let (entries, schedule, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        Roster { entries, schedule, ready: Vec::new(), leases, lead_ns: now.lead_ns() }
+    }
+
+    pub(super) fn add(&mut self, locks: Arc<L>, nonce: u128) -> SessionId {
+        let (id, lease) = {
+            let session = locks.session();
+            (session.id(), session.lease())
+        };
+        self.remove(id);
+        *self.leases.entry(lease).or_default() += 1;
+        self.entries.insert(id, Entry { locks, nonce, exchange: None, wake_ns: None, is_ready: false });
+        self.wake(id);
+        id
+    }
+
+    pub(super) fn remove(&mut self, id: SessionId) {
+        self.plan(id, None);
+        let Some(entry) = self.entries.remove(&id) else { return };
+        let lease = entry.locks.session().lease();
+        if let Some(count) = self.leases.get_mut(&lease) {
+            *count -= 1;
+            if *count == 0 {
+                self.leases.remove(&lease);
+            }
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn shortest_lease(&self) -> Option<Duration> {
+        self.leases.first_key_value().map(|(lease, _)| *lease)
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = SessionId> {
+        self.entries.keys().copied()
+    }
+
+    pub(super) fn get(&mut self, id: SessionId) -> Option<&mut Entry<L>> {
+        self.entries.get_mut(&id)
+    }
+
+    pub(super) fn all(&mut self) -> impl Iterator<Item = &mut Entry<L>> {
+        self.entries.values_mut()
+    }
+
+    /// Makes the session due. Returns it unless it has ended.
+    pub(super) fn wake(&mut self, id: SessionId) -> Option<&mut Entry<L>> {
+        let entry = self.entries.get_mut(&id)?;
+        if !std::mem::replace(&mut entry.is_ready, true) {
+            self.ready.push(id);
+        }
+        Some(entry).filter(|entry| !entry.locks.stage().is_over())
+    }
+
+    /// Sets the boot time at which the session is due, ns.
+    pub(super) fn plan(&mut self, id: SessionId, wake_ns: Option<u64>) {
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.wake_ns != wake_ns) else { return };
+        if let Some(planned_ns) = std::mem::replace(&mut entry.wake_ns, wake_ns) {
+            self.schedule.remove(&(planned_ns, id));
+        }
+        self.schedule.extend(wake_ns.map(|wake_ns| (wake_ns, id)));
+    }
+
+    /// Moves the sessions that are due into `due`, which must be empty.
+    pub(super) fn take_due(&mut self, now: Clocks, due: &mut Vec<SessionId>) {
+        // A step of real time can end a lease before its deadline (L9).
+        let step_max_ns = self.shortest_lease().map_or(u64::MAX, |lease| nanoseconds(lease_margin(lease)) / 2);
+        if now.lead_ns().abs_diff(self.lead_ns) > step_max_ns {
+            self.lead_ns = now.lead_ns();
+            for id in self.ids().collect::<Vec<_>>() {
+                self.wake(id);
+            }
+        }
+        while let Some(&(_, id)) = self.schedule.first().filter(|(wake_ns, _)| *wake_ns <= now.boot_ns) {
+            self.plan(id, None);
+            self.wake(id);
+        }
+        std::mem::swap(&mut self.ready, due);
+        for id in due {
+            self.entries.get_mut(id).into_iter().for_each(|entry| entry.is_ready = false);
+        }
+    }
+
+    /// Boot time at which the next session is due, ns.
+    pub(super) fn next_ns(&self) -> Option<u64> {
+        if self.ready.is_empty() { self.schedule.first().map(|(wake_ns, _)| *wake_ns) } else { Some(0) }
+    }
+}

@@ -1,0 +1,234 @@
+//! One connection to one server: what its sessions share.
+//!
+//! The number of calls under way is limited for the whole connection, because a server accepts only
+//! 256 of them. Sessions that find no room wait in the order of their arrival. Keep-alives have room
+//! of their own, so requests never delay a renewal.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use lock_protocol::{KeepAlive, SESSIONS_IN_CALL_MAX, SessionId, ViewSummary, tick_interval};
+
+use crate::core::outbox::BatchId;
+use crate::core::session::nanoseconds;
+use crate::core::view_check::{LONG_PATIENCE, ViewCheck, ViewQuestion};
+
+/// Most submissions, reports and requests to end a session that are under way.
+const CALLS_MAX: usize = 32;
+/// Most messages with keep-alives that are under way. Further keep-alives wait for the next answer,
+/// which comes with the server's next tick, and then share one message.
+const RENEWALS_MAX: usize = 16;
+/// Interval at which the server is asked for the members. The first question on a connection comes
+/// at once, or after the quiet time if the client knows the server from an earlier view.
+const ASK_MEMBERS: Duration = Duration::from_secs(60);
+/// Sessions of one connection do their periodic work up to this part of its interval early, so that
+/// they do it together.
+const EARLY_PART: u64 = 4;
+
+/// A call that needs a commit, among those of its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CallKey {
+    Submission(BatchId),
+    /// A report on the recovery of this dead session.
+    Report(SessionId),
+    Close,
+}
+
+/// The request of [`ClerkEffect::Attach`](crate::core::clerk::ClerkEffect::Attach) that is under way.
+#[derive(Debug)]
+struct Attaching {
+    sessions: Vec<SessionId>,
+    /// Boot time at which the client leaves the server, ns.
+    until_ns: u64,
+}
+
+/// An open connection.
+#[derive(Debug)]
+pub(crate) struct Line {
+    /// Sessions that the server has to be told about.
+    unattached: BTreeSet<SessionId>,
+    attaching: Option<Attaching>,
+    /// Whether the server has accepted a request to attach sessions, and so was the primary.
+    is_primary: bool,
+    /// Whether the server has accepted all sessions that existed when the connection was opened.
+    is_serving: bool,
+    /// Boot time at which each call under way was sent, ns.
+    calls: BTreeMap<(SessionId, CallKey), u64>,
+    /// Sessions that wait for room among the calls.
+    blocked: VecDeque<SessionId>,
+    /// Keep-alives that are not sent yet, each with the boot time from which its answer is late, ns.
+    /// A session adds at most ten before it leaves the server.
+    unsent: VecDeque<(KeepAlive, u64)>,
+    /// Boot time from which the answer to each message with keep-alives is late, ns.
+    renewals: VecDeque<u64>,
+    ask_members_ns: u64,
+    /// Boot time of the question for the members that the server has not answered, ns.
+    members_ns: Option<u64>,
+    /// Boot time before which the client is patient with the server, ns. After a fail-over, the
+    /// members are busy with all clients that reconnect.
+    quiet_until_ns: u64,
+    /// Boot time at which the connection was opened, ns.
+    opened_ns: u64,
+    pub(crate) is_shared: bool,
+    pub(crate) view_check: ViewCheck,
+}
+
+impl Line {
+    /// A connection that was opened at this boot time, ns. `known` is the server's member id and an
+    /// earlier view, if the client has reconnected to a member of that view.
+    pub(crate) fn new(
+        now_ns: u64,
+        sessions: BTreeSet<SessionId>,
+        known: Option<(u64, ViewSummary)>,
+        spread: Duration,
+    ) -> Self {
+        let mut view_check = ViewCheck::default();
+        let mut quiet_until_ns = now_ns;
+        if let Some((member, view)) = known {
+            view_check.on_own_view(member, view);
+            quiet_until_ns = now_ns.saturating_add(nanoseconds(LONG_PATIENCE + 2 * spread));
+        }
+        Line {
+            is_shared: sessions.len() > 1,
+            unattached: sessions,
+            attaching: None,
+            is_primary: false,
+            is_serving: false,
+            calls: BTreeMap::new(),
+            blocked: VecDeque::new(),
+            unsent: VecDeque::new(),
+            renewals: VecDeque::new(),
+            ask_members_ns: quiet_until_ns,
+            members_ns: None,
+            quiet_until_ns,
+            opened_ns: now_ns,
+            view_check,
+        }
+    }
+
+    /// Whether the server has shown that it was the primary.
+    pub(crate) fn is_primary(&self) -> bool {
+        self.is_primary
+    }
+
+    /// Plans to attach a session, for the first time or again.
+    pub(crate) fn attach(&mut self, session: SessionId) {
+        self.unattached.insert(session);
+    }
+
+    /// The sessions to attach now. The first request is also made without sessions, because its
+    /// answer shows whether the server is the primary.
+    pub(crate) fn next_attach(&mut self, until_ns: impl FnOnce(&Self) -> u64) -> Option<&mut Vec<SessionId>> {
+        if self.attaching.is_some() || self.is_primary && self.unattached.is_empty() {
+            return None;
+        }
+        let sessions = std::iter::from_fn(|| self.unattached.pop_first()).take(SESSIONS_IN_CALL_MAX).collect();
+        let attaching = Attaching { sessions, until_ns: until_ns(self) };
+        Some(&mut self.attaching.insert(attaching).sessions)
+    }
+
+    /// Whether the server has left the request to attach sessions without an answer.
+    pub(crate) fn is_attach_overdue(&self, now_ns: u64) -> bool {
+        self.attaching.as_ref().is_some_and(|attaching| now_ns >= attaching.until_ns)
+    }
+
+    /// The server has accepted the request to attach sessions. Returns them, and whether they are the
+    /// last of those that existed when the connection was opened.
+    pub(crate) fn on_attached(&mut self) -> (Vec<SessionId>, bool) {
+        let begins_to_serve = !self.is_serving && self.unattached.is_empty();
+        (self.is_primary, self.is_serving) = (true, self.is_serving || begins_to_serve);
+        (self.attaching.take().map(|attaching| attaching.sessions).unwrap_or_default(), begins_to_serve)
+    }
+
+    /// Whether another call may be sent.
+    pub(crate) fn has_room(&self) -> bool {
+        self.calls.len() < CALLS_MAX
+    }
+
+    /// Whether a session that has not waited may send a call.
+    pub(crate) fn has_spare_room(&self) -> bool {
+        self.has_room() && self.blocked.is_empty()
+    }
+
+    pub(crate) fn on_sent(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
+        self.calls.insert((session, call), now_ns);
+    }
+
+    pub(crate) fn on_answered(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
+        if let (Some(sent_ns), CallKey::Submission(_)) = (self.calls.remove(&(session, call)), call) {
+            self.view_check.on_answered(now_ns.saturating_sub(sent_ns));
+        }
+    }
+
+    /// The session has calls to send, and waits for its turn.
+    pub(crate) fn block(&mut self, session: SessionId) {
+        self.blocked.push_back(session);
+    }
+
+    /// The session whose turn it is.
+    pub(crate) fn unblock(&mut self) -> Option<SessionId> {
+        if self.has_room() { self.blocked.pop_front() } else { None }
+    }
+
+    /// Plans to send a keep-alive of a session with this lease.
+    pub(crate) fn renew(&mut self, keep_alive: KeepAlive, lease: Duration, now_ns: u64) {
+        let late_ns = now_ns.saturating_add(nanoseconds(tick_interval(lease) + LONG_PATIENCE));
+        self.unsent.push_back((keep_alive, late_ns));
+    }
+
+    /// The keep-alives to send now.
+    pub(crate) fn next_renewal(&mut self) -> Option<Vec<KeepAlive>> {
+        if self.renewals.len() >= RENEWALS_MAX {
+            return None;
+        }
+        let count = self.unsent.len().min(SESSIONS_IN_CALL_MAX);
+        self.renewals.push_back(self.unsent.range(..count).map(|(_, late_ns)| *late_ns).min()?);
+        Some(self.unsent.drain(..count).map(|(keep_alive, _)| keep_alive).collect())
+    }
+
+    /// A message with keep-alives was answered. The server answers them in their order.
+    pub(crate) fn on_renewed(&mut self) {
+        self.renewals.pop_front();
+    }
+
+    /// Boot time for periodic work that is due at `due_ns` and has this interval, ns.
+    pub(crate) fn align(&self, due_ns: u64, interval_ns: u64) -> u64 {
+        let early_ns = due_ns.saturating_sub(self.opened_ns).checked_rem(interval_ns / EARLY_PART);
+        due_ns - early_ns.filter(|_| self.is_shared).unwrap_or(0)
+    }
+
+    /// Whether to ask the server for the members now.
+    pub(crate) fn asks_members(&mut self, now_ns: u64) -> bool {
+        let is_due = self.is_primary && now_ns >= self.ask_members_ns;
+        if is_due {
+            self.ask_members_ns = now_ns.saturating_add(nanoseconds(ASK_MEMBERS));
+            self.members_ns = Some(now_ns);
+        }
+        is_due
+    }
+
+    /// The server has answered the question for the members. Returns the time since the question,
+    /// which is a round trip, because the answer needs no commit.
+    pub(crate) fn on_members(&mut self, now_ns: u64) -> Option<Duration> {
+        self.members_ns.take().map(|asked_ns| Duration::from_nanos(now_ns.saturating_sub(asked_ns)))
+    }
+
+    /// Whether to ask another member for its view, or to stop that.
+    pub(crate) fn view_question(&mut self, now_ns: u64) -> Option<ViewQuestion> {
+        self.view_check.set_patient(now_ns < self.quiet_until_ns);
+        self.view_check.due(now_ns, self.waiting_since_ns())
+    }
+
+    /// Next boot time at which the connection needs attention, ns. It may be in the past.
+    pub(crate) fn next_ns(&self) -> Option<u64> {
+        let attach = self.attaching.as_ref().map(|attaching| attaching.until_ns);
+        let members = self.is_primary.then_some(self.ask_members_ns);
+        [attach, members, self.view_check.next_ns(self.waiting_since_ns())].into_iter().flatten().min()
+    }
+
+    /// Boot time since which the oldest call is unanswered, ns. Keep-alives count when their tick is
+    /// late.
+    fn waiting_since_ns(&self) -> Option<u64> {
+        self.calls.values().chain(&self.renewals).copied().chain(self.members_ns).min()
+    }
+}

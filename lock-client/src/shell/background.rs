@@ -1,0 +1,28 @@
+//! The runtime of one of the client's threads.
+
+use std::io;
+
+use tokio::runtime::Runtime;
+
+/// A runtime. Its last owner may drop it inside another runtime, and such a drop must not
+/// wait for its tasks.
+#[derive(Debug)]
+pub(crate) struct Background(Option<Runtime>);
+
+impl Background {
+    pub(crate) fn new() -> io::Result<Self> {
+        Ok(Background(Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?)))
+    }
+
+    pub(crate) fn runtime(&self) -> &Runtime {
+        self.0.as_ref().expect("taken by drop only")
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

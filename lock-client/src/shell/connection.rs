@@ -1,0 +1,197 @@
+//! The connection of a clerk and the calls under way on it. It carries out the effects of
+//! [`core::clerk::Clerk`](crate::core::clerk::Clerk), and turns their results into events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt, TryFutureExt, pending, ready};
+use futures::stream::{FuturesUnordered, StreamExt};
+use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof};
+use tarpc::client::RpcError;
+use wire::{DialError, Endpoint, Tls};
+
+use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
+use crate::shell::calls::Calls;
+use crate::shell::dial::{Ends, Server, broke, context, dial_service, pause_for};
+use crate::shell::other_member::OtherMember;
+use crate::shell::released_member::{self, Callbacks, Dialled};
+
+/// Result of a call or a dial.
+enum Done {
+    Event(ClerkEvent),
+    Connected(LockServiceClient, Ends),
+    Callbacks(Dialled),
+}
+
+/// The connection to one server.
+pub(crate) struct Connection {
+    endpoint: Endpoint,
+    tls: Option<Tls>,
+    program: Arc<Calls>,
+    server: Option<Server>,
+    calls: FuturesUnordered<BoxFuture<'static, Done>>,
+    /// Exists if the server has an earlier release.
+    callbacks: Option<Callbacks>,
+    other: OtherMember,
+}
+
+impl Connection {
+    /// An open connection. `program` gets the server while that is the primary.
+    pub(crate) fn new(
+        (endpoint, service, ends): (Endpoint, LockServiceClient, Ends),
+        tls: Option<Tls>,
+        program: Arc<Calls>,
+    ) -> Self {
+        let (calls, other) = (FuturesUnordered::new(), OtherMember::default());
+        let mut connection = Connection { endpoint, tls, program, server: None, calls, callbacks: None, other };
+        connection.on_connected(service, ends);
+        connection
+    }
+
+    /// Waits for the next event. The caller may drop this future and wait again.
+    pub(crate) async fn event(&mut self) -> ClerkEvent {
+        let callback = async {
+            match &mut self.callbacks {
+                Some(callbacks) => callbacks.event().await,
+                None => pending().await,
+            }
+        };
+        let done = tokio::select! {
+            biased;
+            event = callback => return event,
+            Some(done) = self.calls.next() => done,
+            view = self.other.view() => return ClerkEvent::OtherView(view),
+        };
+        match done {
+            Done::Event(event) => {
+                if matches!(event, ClerkEvent::Notices(Ok(_))) {
+                    self.fetch_notices();
+                }
+                event
+            }
+            Done::Connected(service, ends) => {
+                self.on_connected(service, ends);
+                ClerkEvent::Connected
+            }
+            Done::Callbacks(dialled) => {
+                let callbacks = self.callbacks.get_or_insert_with(Callbacks::new);
+                ClerkEvent::Attached(dialled.map(|dialled| callbacks.serve(dialled)))
+            }
+        }
+    }
+
+    /// The session is over.
+    pub(crate) fn forget(&mut self, session: SessionId) {
+        self.callbacks.iter_mut().for_each(|callbacks| callbacks.close(session));
+    }
+
+    pub(crate) fn carry_out(&mut self, effect: ClerkEffect) {
+        match effect {
+            ClerkEffect::Disconnect { endpoint, answer } => {
+                tracing::debug!(%endpoint, %answer, "looking for the primary");
+                self.program.server.send_replace(None);
+                (self.server, self.calls, self.callbacks) = (None, FuturesUnordered::new(), None);
+            }
+            ClerkEffect::Dial { endpoint, pause, timeout } => {
+                self.calls.push(match std::mem::take(&mut self.other).connection_to(&endpoint) {
+                    Some((service, ends)) => ready(Done::Connected(service, ends)).boxed(),
+                    None => dial(endpoint.clone(), self.tls.clone(), pause, timeout).boxed(),
+                });
+                self.endpoint = endpoint;
+            }
+            ClerkEffect::Attach(proofs) => self.attach(proofs),
+            ClerkEffect::Serve => {
+                self.program.server.send_replace(self.server.clone());
+                if self.callbacks.is_none() {
+                    self.fetch_notices();
+                }
+            }
+            ClerkEffect::Submit { batch, submission } => self.call(async move |service| {
+                let session = submission.session;
+                Ok(ClerkEvent::Submitted { session, batch, answer: service.submit(context(), submission).await? })
+            }),
+            ClerkEffect::Renew(keep_alives) if self.callbacks.is_some() => {
+                let program = Arc::clone(&self.program);
+                self.run(|service| released_member::renew(service, program, keep_alives).map_ok(Done::Event));
+            }
+            ClerkEffect::Renew(keep_alives) => {
+                self.call(async move |service| service.renew(context(), keep_alives).await.map(ClerkEvent::Renewed));
+            }
+            ClerkEffect::Report(report) => self.call(async move |service| {
+                Ok(ClerkEvent::Reported { report, answer: service.report_recovery(context(), report).await? })
+            }),
+            ClerkEffect::Close(session, end) => self.call(|service| close(service, session, end)),
+            ClerkEffect::AskMembers => self.call(async |service| {
+                let status = service.status(context()).await?;
+                Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
+            }),
+            ClerkEffect::AskOther { endpoint, pause, timeout } => {
+                self.other.ask(endpoint, self.tls.clone(), pause, timeout);
+            }
+            ClerkEffect::LeaveOther => self.other = OtherMember::default(),
+        }
+    }
+
+    fn on_connected(&mut self, service: LockServiceClient, ends: Ends) {
+        self.callbacks = (ends.revision < ATTACH_REVISION).then(Callbacks::new);
+        self.server = Some(Server { endpoint: self.endpoint.clone(), service, revision: ends.revision });
+        self.run(async move |_| {
+            ends.ended().await;
+            Err("the connection broke".to_owned())
+        });
+    }
+
+    fn attach(&mut self, proofs: Vec<SessionProof>) {
+        let Some(callbacks) = &mut self.callbacks else {
+            return self.call(async move |service| service.attach(context(), proofs).await.map(ClerkEvent::Attached));
+        };
+        proofs.iter().for_each(|proof| callbacks.close(proof.session));
+        let member = (self.endpoint.clone(), self.tls.clone());
+        self.run(|service| released_member::dial_callbacks(service, member, proofs).map_ok(Done::Callbacks));
+    }
+
+    fn fetch_notices(&self) {
+        self.call(async |service| service.fetch_notices(context()).await.map(ClerkEvent::Notices));
+    }
+
+    fn call<Fut>(&self, call: impl FnOnce(LockServiceClient) -> Fut)
+    where
+        Fut: Future<Output = Result<ClerkEvent, RpcError>> + Send + 'static,
+    {
+        self.run(|service| call(service).map(|event| event.map(Done::Event).map_err(broke)));
+    }
+
+    /// An error of the work is the reason why the connection has ended.
+    fn run<Fut>(&self, work: impl FnOnce(LockServiceClient) -> Fut)
+    where
+        Fut: Future<Output = Result<Done, String>> + Send + 'static,
+    {
+        if let Some(Server { service, .. }) = &self.server {
+            let ended = |answer| Done::Event(ClerkEvent::Disconnected(Failure::broken(answer)));
+            self.calls.push(work(service.clone()).unwrap_or_else(ended).boxed());
+        }
+    }
+}
+
+async fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Pause, timeout: Duration) -> Done {
+    pause_for(pause).await;
+    match dial_service(&endpoint, tls.as_ref(), timeout).await {
+        Ok((service, ends)) => Done::Connected(service, ends),
+        Err(error) => {
+            let is_timeout = matches!(error, DialError::Timeout(_));
+            Done::Event(ClerkEvent::Disconnected(Failure { answer: error.to_string(), is_timeout }))
+        }
+    }
+}
+
+async fn close(
+    service: LockServiceClient,
+    session: SessionId,
+    end: Option<SessionEnd>,
+) -> Result<ClerkEvent, RpcError> {
+    let answer = match end {
+        Some(end) => service.end(context(), session, end).await?,
+        None => service.close(context(), session).await?,
+    };
+    Ok(ClerkEvent::Closed(session, answer))
+}

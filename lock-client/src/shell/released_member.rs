@@ -1,0 +1,135 @@
+//! The calls of [`ATTACH_REVISION`](lock_protocol::ATTACH_REVISION), made of those that members of
+//! earlier releases know. Such a member calls each session on a connection of its own, and takes
+//! one keep-alive in each call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::{pending, try_join_all};
+use futures::{StreamExt, TryStreamExt, stream};
+use lock_protocol::{
+    KeepAlive, Load, LockCallback, LockServiceClient, Notice, Refusal, RenewedSessions, RequestNumber, SessionId,
+    SessionNotices, SessionProof,
+};
+use tarpc::context::Context;
+use tarpc::server::{BaseChannel, Channel};
+use tokio::sync::mpsc;
+use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
+
+use crate::core::clerk::{ClerkEvent, Failure};
+use crate::shell::calls::Calls;
+use crate::shell::dial::{DIAL_TIMEOUT_MAX, Task, broke, context};
+
+/// Most callback connections that are dialled at the same time.
+const DIALS_AT_ONCE: usize = 32;
+/// Most events of callback connections that wait for the clerk.
+const EVENTS_MAX: usize = 16;
+
+/// The callback connection of each session, or `None` if the session has ended.
+pub(crate) type Dialled = Result<Vec<(SessionId, Option<Connection>)>, Refusal>;
+
+/// The callback connections to one member. A drop closes them.
+#[derive(Debug)]
+pub(crate) struct Callbacks {
+    open: BTreeMap<SessionId, Task>,
+    sender: mpsc::Sender<ClerkEvent>,
+    events: mpsc::Receiver<ClerkEvent>,
+}
+
+impl Callbacks {
+    pub(crate) fn new() -> Self {
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        Callbacks { open: BTreeMap::new(), sender, events }
+    }
+
+    /// Closes the connection of a session.
+    pub(crate) fn close(&mut self, session: SessionId) {
+        self.open.remove(&session);
+    }
+
+    /// Serves new connections. Returns whether each session may still exist.
+    pub(crate) fn serve(&mut self, dialled: Vec<(SessionId, Option<Connection>)>) -> Vec<bool> {
+        let serve = |(session, connection): (SessionId, Option<Connection>)| {
+            let Some(connection) = connection else { return false };
+            let callback = Callback { session, events: self.sender.clone() };
+            self.open.insert(session, Task::spawn(callback.run(connection)));
+            true
+        };
+        dialled.into_iter().map(serve).collect()
+    }
+
+    /// Waits for notices, or for the end of a connection. The caller may drop this future.
+    pub(crate) async fn event(&mut self) -> ClerkEvent {
+        match self.events.recv().await {
+            Some(event) => event,
+            None => pending().await,
+        }
+    }
+}
+
+/// Dials a callback connection for each session.
+pub(crate) async fn dial_callbacks(
+    service: LockServiceClient,
+    (endpoint, tls): (Endpoint, Option<Tls>),
+    proofs: Vec<SessionProof>,
+) -> Result<Dialled, String> {
+    let dial = async |SessionProof { session, nonce }| {
+        let hello = Hello { role: Role::Callback, cluster: 0, sender: session.0, secret: nonce };
+        let tls = tls.as_ref().map(|tls| (tls, Expected::AnyMember));
+        let reason = match wire::dial_with(tls, &endpoint, &hello, DIAL_TIMEOUT_MAX).await {
+            Ok((connection, ..)) => return Ok((session, Some(connection))),
+            Err(error @ DialError::Refused(_)) => error.to_string(),
+            Err(error) => return Err(Err(error.to_string())),
+        };
+        // The refusal is only a text. The answer to a keep-alive names the primary. The clerk never uses
+        // this stamp.
+        match service.keep_alive(context(), KeepAlive { session, stamp: 0, floor: RequestNumber(0) }).await {
+            Ok(Err(Refusal::SessionGone)) => Ok((session, None)),
+            Ok(Err(refusal @ Refusal::NotPrimary { .. })) => Err(Ok(refusal)),
+            _ => Err(Err(reason)),
+        }
+    };
+    let dials: Vec<_> = proofs.into_iter().map(&dial).collect();
+    match stream::iter(dials).buffered(DIALS_AT_ONCE).try_collect().await {
+        Ok(dialled) => Ok(Ok(dialled)),
+        Err(refused) => refused.map(Err),
+    }
+}
+
+/// Sends each keep-alive in a call of its own.
+pub(crate) async fn renew(
+    service: LockServiceClient,
+    calls: Arc<Calls>,
+    keep_alives: Vec<KeepAlive>,
+) -> Result<ClerkEvent, String> {
+    let (service, calls) = (&service, &calls);
+    let renewals = keep_alives.into_iter().map(|keep_alive| async move {
+        let _permit = calls.keep_alives.acquire().await;
+        service.keep_alive(context(), keep_alive).await.map(|answer| (keep_alive.session, answer))
+    });
+    let answers = try_join_all(renewals).await.map_err(broke)?;
+    Ok(ClerkEvent::Renewed(Ok(RenewedSessions { answers, load: Load::default() })))
+}
+
+/// Passes the notices of one session to the clerk.
+#[derive(Clone, Debug)]
+struct Callback {
+    session: SessionId,
+    events: mpsc::Sender<ClerkEvent>,
+}
+
+impl Callback {
+    async fn run(self, connection: Connection) {
+        let events = self.events.clone();
+        BaseChannel::with_defaults(wire::transport(connection)).execute(self.serve()).for_each(|call| call).await;
+        // An error means that the clerk has left the server.
+        drop(events.send(ClerkEvent::Disconnected(Failure::broken("the callback connection broke"))).await);
+    }
+}
+
+impl LockCallback for Callback {
+    async fn notify(self, _: Context, notices: Vec<Notice>) {
+        let notices = vec![SessionNotices { session: self.session, notices }];
+        drop(self.events.send(ClerkEvent::Notices(Ok(notices))).await);
+    }
+}

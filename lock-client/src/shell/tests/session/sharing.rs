@@ -1,0 +1,197 @@
+//! The connection: attaching sessions, sharing it, and leaving it.
+
+use std::time::Duration;
+
+use lock_protocol::KeepAlive;
+
+use super::*;
+use crate::shell::simulated::Companion;
+
+impl Script {
+    /// Opens and attaches further sessions, which have the numbers from 100.
+    fn companions(&mut self, count: u64) -> Vec<Companion> {
+        let mut all = Vec::new();
+        for id in 100..100 + count {
+            let session = Session::opened(Opened { session: SessionId(id), lease_ms: 10_000 }, self.now);
+            all.push(
+                self.client.add_companion((session.expect("a lease that the protocol allows"), id.into()), LIMITS),
+            );
+        }
+        self.settle();
+        self.attach();
+        all
+    }
+
+    /// The messages with keep-alives since the last look.
+    fn renewals(&mut self) -> Vec<Vec<KeepAlive>> {
+        let mut all = Vec::new();
+        self.effects.retain(|effect| {
+            let ClientEffect::Clerk(ClerkEffect::Renew(keep_alives)) = effect else { return true };
+            all.push(keep_alives.clone());
+            false
+        });
+        all
+    }
+
+    /// Answers all keep-alives, and returns the number of their messages.
+    fn renew_all(&mut self, answer: impl Fn(KeepAlive) -> Result<Renewed, Refusal>) -> usize {
+        let messages = self.renewals();
+        for message in &messages {
+            let answers = message.iter().map(|keep_alive| (keep_alive.session, answer(*keep_alive))).collect();
+            self.event(ClerkEvent::Renewed(Ok(RenewedSessions { answers, load: Load::default() })));
+        }
+        messages.len()
+    }
+
+    fn last_dial(&self) -> (String, Duration, Duration) {
+        let dials = self.effects.iter().filter_map(|effect| match effect {
+            ClientEffect::Clerk(ClerkEffect::Dial { endpoint, pause, timeout }) => {
+                Some((endpoint.to_string(), pause.most, *timeout))
+            }
+            _ => None,
+        });
+        dials.last().expect("it dials")
+    }
+}
+
+fn granted_lease(KeepAlive { stamp, .. }: KeepAlive) -> Result<Renewed, Refusal> {
+    Ok(Renewed { stamp, notices: Vec::new(), more: false })
+}
+
+#[test]
+pub(crate) fn l30_no_session_sends_on_a_new_connection_before_all_are_attached() {
+    script(|mut script| {
+        let _companions = script.companions(2);
+        script.disconnect();
+        script.effects.clear();
+        script.event(ClerkEvent::Connected);
+        script.acquire(Exclusive, 'a');
+        assert!(script.submitted().is_empty() && script.renewals().is_empty());
+        assert_eq!(script.attach(), [7, 100, 101].map(SessionId));
+        assert_eq!(script.submitted().len(), 1);
+    });
+}
+
+#[test]
+fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_server() {
+    script(|mut script| {
+        script.disconnect();
+        script.event(ClerkEvent::Connected);
+        script.event(ClerkEvent::Attached(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
+        assert_eq!(script.last_dial().0, "h:3");
+        script.event(ClerkEvent::Connected);
+        script.effects.clear();
+        script.run(1_100);
+        assert!(script.has_left_server());
+    });
+}
+
+#[test]
+fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
+    script(|mut script| {
+        script.event(ClerkEvent::Notices(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
+        assert_eq!(script.last_dial().0, "h:3");
+    });
+}
+
+#[test]
+pub(crate) fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
+    script(|mut script| {
+        let companions = script.companions(3);
+        for _ in 0..10 {
+            script.run(1_000);
+            script.renew_all(|keep_alive| match keep_alive.session.0 {
+                100 => Err(Refusal::SessionGone),
+                _ => granted_lease(keep_alive),
+            });
+        }
+        assert_eq!(
+            companions.iter().map(Companion::stage).collect::<Vec<_>>(),
+            [Stage::Lost, Stage::Open, Stage::Open]
+        );
+        assert!(!script.has_left_server() && !companions[1].lease_left().is_zero());
+        script.disconnect();
+        script.event(ClerkEvent::Connected);
+        script.event(ClerkEvent::Attached(Ok(vec![false, true, true])));
+        assert_eq!((script.client.stage(), companions[2].stage()), (Stage::Lost, Stage::Open));
+    });
+}
+
+#[test]
+fn the_keep_alives_of_sessions_that_began_at_different_times_share_few_messages() {
+    script(|mut script| {
+        let mut companions = Vec::new();
+        for id in 100..300 {
+            let session = Session::opened(Opened { session: SessionId(id), lease_ms: 10_000 }, script.now);
+            companions.push(script.client.add_companion((session.expect("an allowed lease"), id.into()), LIMITS));
+            script.settle();
+            script.attach();
+            script.renew_all(granted_lease);
+            script.run(10);
+        }
+        let mut messages = 0;
+        for _ in 0..100 {
+            script.run(100);
+            messages += script.renew_all(granted_lease);
+        }
+        assert!(messages <= 21, "{messages} messages in a lease");
+        assert!(companions.iter().all(|companion| companion.lease_left() > Duration::from_secs(6)));
+    });
+}
+
+#[test]
+fn sessions_take_turns_when_the_connection_has_no_room_for_their_requests() {
+    script(|mut script| {
+        let companions = script.companions(100);
+        let mut acquires: Vec<_> = companions.iter().map(|companion| companion.acquire(&name(), Shared)).collect();
+        acquires.iter_mut().for_each(|acquire| assert!(acquire.now_or_never().is_none()));
+        script.settle();
+        let mut served = Vec::new();
+        while served.len() < companions.len() {
+            let is_submit = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Submit { .. }));
+            let sent: Vec<_> = script.effects.extract_if(.., is_submit).collect();
+            assert!((1..=32).contains(&sent.len()), "{} submissions under way", sent.len());
+            for effect in sent {
+                let ClientEffect::Clerk(ClerkEffect::Submit { batch, submission }) = effect else { continue };
+                served.push(submission.session);
+                script.event(ClerkEvent::Submitted {
+                    session: submission.session,
+                    batch,
+                    answer: Ok(vec![granted(5)]),
+                });
+            }
+        }
+        assert!(served.is_sorted(), "{served:?}");
+        assert!(acquires.into_iter().all(|acquire| acquire.now_or_never().is_some_and(|guard| guard.is_ok())));
+    });
+}
+
+#[test]
+pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient() {
+    script(|mut script| {
+        let stamp = script.stamps()[0];
+        let answer = Ok(Renewed { stamp, notices: Vec::new(), more: false });
+        script.event(renewed(answer, Load { spread_ms: 60_000, is_crowded: false }));
+        script.disconnect();
+        let (_, pause, timeout) = script.last_dial();
+        assert_eq!((pause.as_secs(), timeout.as_secs()), (2, 3), "the spread is at most a fifth of the lease");
+        script.disconnect();
+        assert_eq!(script.last_dial().1, Duration::ZERO, "it waits only once");
+        script.event(ClerkEvent::Connected);
+        script.effects.clear();
+        script.run(2_900);
+        assert!(!script.has_left_server());
+    });
+}
+
+#[test]
+fn an_idle_client_asks_the_successor_for_the_view_when_the_tick_of_its_keep_alive_is_late() {
+    script(|mut script| {
+        script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
+        let asks = |effect: &_| matches!(effect, ClerkEffect::AskOther { endpoint: to, .. } if *to == endpoint(2));
+        script.run(1_090);
+        assert!(!script.any_clerk(asks));
+        script.run(20);
+        assert!(script.any_clerk(asks));
+    });
+}

@@ -1,0 +1,122 @@
+//! The connection of a client, to members of this release and of the first one.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use lock_client::Mode::Exclusive;
+use lock_client::{AcquireError, Builder, LockClient};
+
+use crate::fake::{Cluster, soon, until};
+
+/// With this lease, no keep-alive brings a revoke in time.
+const LONG: Duration = Duration::from_secs(600);
+
+async fn connect(builder: Builder) -> LockClient {
+    soon("a session", builder.connect()).await.expect("the cluster runs")
+}
+
+fn builder(cluster: &Cluster, lease: Duration) -> Builder {
+    LockClient::builder(cluster.addresses()).lease(lease)
+}
+
+fn start(members: usize, is_first_release: bool) -> Cluster {
+    let cluster = Cluster::start(members);
+    cluster.control.is_first_release.store(is_first_release, SeqCst);
+    cluster
+}
+
+async fn takes(client: &LockClient, name: &str) {
+    drop(soon(name, client.acquire(name, Exclusive)).await.expect("the lock"));
+}
+
+#[tokio::test]
+async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
+    let cluster = Cluster::start(1);
+    let first = connect(builder(&cluster, LONG)).await;
+    let shared = (0..400).map(|_| connect(builder(&cluster, LONG).share_connection(&first)));
+    let clients = futures::future::join_all(shared).await;
+    let guard = first.acquire("l", Exclusive).await.expect("the lock");
+    assert!(clients[0].try_acquire("l", Exclusive).await.expect("an answer").is_none());
+    drop(guard);
+    futures::future::join_all(clients.iter().map(|client| takes(client, "l"))).await;
+    assert_eq!(cluster.control.hellos.load(SeqCst), 1);
+}
+
+#[tokio::test]
+async fn a_shared_connection_outlives_its_first_session_and_comes_back_after_its_last() {
+    let cluster = Cluster::start(1);
+    let first = connect(builder(&cluster, LONG)).await;
+    let share = || LockClient::builder([""; 0]).share_connection(&first);
+    let second = connect(share()).await;
+    first.close().await.expect("a clean close");
+    assert_eq!(first.acquire("l", Exclusive).await.expect_err("it is closed"), AcquireError::Closed);
+    takes(&second, "l").await;
+    drop(second);
+    for _ in 0..20 {
+        takes(&connect(share()).await, "l").await;
+    }
+}
+
+#[tokio::test]
+async fn all_sessions_of_a_connection_get_their_revokes_after_a_fail_over_to_any_release() {
+    for is_first_release in [false, true] {
+        let cluster = Cluster::start(2);
+        let first = connect(builder(&cluster, LONG)).await;
+        let second = connect(builder(&cluster, LONG).share_connection(&first)).await;
+        takes(&first, "first").await;
+        takes(&second, "second").await;
+        cluster.control.is_first_release.store(is_first_release, SeqCst);
+        cluster.control.set_primary(1);
+        cluster.control.kill(0);
+        let third = connect(builder(&cluster, LONG).share_connection(&first)).await;
+        takes(&third, "first").await;
+        takes(&third, "second").await;
+    }
+}
+
+#[tokio::test]
+async fn a_session_that_ended_during_a_fail_over_is_lost_on_any_release() {
+    for is_first_release in [false, true] {
+        let cluster = start(2, is_first_release);
+        let client = connect(builder(&cluster, LONG)).await;
+        let guard = client.acquire("l", Exclusive).await.expect("the lock");
+        cluster.control.expire_all();
+        cluster.control.set_primary(1);
+        cluster.control.kill(0);
+        soon("the loss", guard.lost()).await;
+    }
+}
+
+#[tokio::test]
+async fn l16_a_session_without_notices_is_attached_again_on_any_release() {
+    for is_first_release in [false, true] {
+        let cluster = start(1, is_first_release);
+        let lease = Duration::from_secs(2);
+        let (one, two) = (connect(builder(&cluster, lease)).await, connect(builder(&cluster, lease)).await);
+        takes(&one, "l").await;
+        takes(&two, "other").await;
+        cluster.control.mute_callbacks.store(true, SeqCst);
+        let opened = cluster.control.callbacks_opened.load(SeqCst);
+        // The notice of the grant is lost too. The client asks again for queued locks.
+        takes(&two, "l").await;
+        until("it is attached again", || cluster.control.callbacks_opened.load(SeqCst) > opened).await;
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_the_program_asks_for_in_the_cache_stays_there_while_other_locks_move() {
+    let cluster = Cluster::start(1);
+    let (one, two) = (connect(builder(&cluster, LONG)).await, connect(builder(&cluster, LONG).no_cache()).await);
+    for round in 0..30 {
+        let name = format!("moves/{round}");
+        takes(&one, &name).await;
+        takes(&two, &name).await;
+        assert!(two.acquire_cached(&name, Exclusive).is_none());
+    }
+    for round in 0..5 {
+        let name = format!("pinned/{round}");
+        assert!(one.acquire_cached(&name, Exclusive).is_none());
+        takes(&one, &name).await;
+        assert!(one.acquire_cached(&name, Exclusive).is_some());
+    }
+}

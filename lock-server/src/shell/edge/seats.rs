@@ -1,0 +1,132 @@
+//! The limit on connections with sessions.
+//!
+//! A connection takes a *seat* when it opens or attaches its first session, and keeps it until its
+//! end. Only an open can be refused, so a client that has a session always gets back in. A new primary
+//! also keeps a seat free for each session that has not come back yet.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use lock_protocol::Refusal;
+
+/// Time for which a new primary keeps seats free for the sessions that existed before.
+pub(super) const RETURN_TIME: Duration = Duration::from_secs(5);
+/// Connections that a new primary takes over in a millisecond, with time left for other work.
+const CONNECTIONS_PER_MS: usize = 5;
+
+/// The seats of this member.
+#[derive(Debug)]
+pub(crate) struct Seats {
+    most: usize,
+    taken: AtomicUsize,
+    /// Number of sessions that the open connections have attached.
+    attached: AtomicUsize,
+}
+
+/// The seat of one connection, which may not be taken yet.
+#[derive(Debug)]
+pub(super) struct Seat {
+    seats: Arc<Seats>,
+    is_taken: AtomicBool,
+    attached: AtomicUsize,
+}
+
+impl Seats {
+    /// At most `wanted` seats, and at most seven eighths of the connections that the process can have.
+    /// The other connections are for clients that come back, for operators, and for refusals.
+    pub(crate) fn new(wanted: Option<usize>, connections: usize) -> Arc<Self> {
+        let possible = connections - connections / 8;
+        if let Some(wanted) = wanted.filter(|wanted| *wanted > possible) {
+            tracing::warn!("max-connections is {wanted}, but the limit on open files allows only {possible}; raise it");
+        }
+        let most = wanted.map_or(possible, |wanted| wanted.min(possible));
+        Arc::new(Seats { most, taken: AtomicUsize::new(0), attached: AtomicUsize::new(0) })
+    }
+
+    pub(super) fn seat(self: &Arc<Self>) -> Seat {
+        Seat { seats: Arc::clone(self), is_taken: AtomicBool::new(false), attached: AtomicUsize::new(0) }
+    }
+
+    /// Whether the next connection would get no seat.
+    pub(crate) fn is_full(&self) -> bool {
+        self.taken.load(Relaxed) >= self.most
+    }
+
+    /// See [`lock_protocol::Load::spread_ms`].
+    pub(super) fn spread_ms(&self) -> u32 {
+        u32::try_from(self.taken.load(Relaxed) / CONNECTIONS_PER_MS).unwrap_or(u32::MAX)
+    }
+}
+
+impl Seat {
+    /// Takes the seat for a new session. `earlier` is the number of sessions that may come back.
+    ///
+    /// # Errors
+    /// All seats are taken, or are kept for sessions that have not come back yet.
+    pub(super) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
+        let Seats { most, taken, attached } = &*self.seats;
+        if self.is_taken.load(Relaxed) {
+            return Ok(());
+        }
+        if self.seats.is_full() {
+            return Err(Refusal::Invalid(format!(
+                "the primary has reached its limit of {most} client connections; share connections, or raise \
+                 max-connections and the limit on open files"
+            )));
+        }
+        if taken.load(Relaxed) + earlier.saturating_sub(attached.load(Relaxed)) >= *most {
+            return Err(Refusal::Busy("the primary is new, and serves the existing sessions first".into()));
+        }
+        self.take_for(0);
+        Ok(())
+    }
+
+    /// Takes the seat for this number of existing sessions, even beyond the limit.
+    pub(super) fn take_for(&self, sessions: usize) {
+        if !self.is_taken.swap(true, Relaxed) {
+            self.seats.taken.fetch_add(1, Relaxed);
+        }
+        self.attached.fetch_add(sessions, Relaxed);
+        self.seats.attached.fetch_add(sessions, Relaxed);
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.seats.taken.fetch_sub(usize::from(*self.is_taken.get_mut()), Relaxed);
+        self.seats.attached.fetch_sub(*self.attached.get_mut(), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn at_the_limit_only_new_connections_with_new_sessions_are_refused() {
+        let seats = Seats::new(Some(2), 1000);
+        let [first, second, third] = [(); 3].map(|()| seats.seat());
+        assert_eq!((first.take_for_open(0), second.take_for_open(0)), (Ok(()), Ok(())));
+        assert!(matches!(third.take_for_open(0), Err(Refusal::Invalid(text)) if text.contains("limit of 2 ")));
+        assert_eq!(first.take_for_open(0), Ok(()), "a further session on a connection");
+        third.take_for(1);
+        drop((first, second));
+        assert_eq!(seats.seat().take_for_open(0), Ok(()));
+    }
+
+    #[test]
+    fn a_new_primary_keeps_seats_for_the_sessions_that_have_not_come_back() {
+        let seats = Seats::new(Some(3), 1000);
+        let (shared, new) = (seats.seat(), seats.seat());
+        assert!(matches!(new.take_for_open(10), Err(Refusal::Busy(_))));
+        shared.take_for(9);
+        assert_eq!(new.take_for_open(10), Ok(()));
+        assert!(matches!(seats.seat().take_for_open(10), Err(Refusal::Busy(_))), "the last seat is kept");
+    }
+
+    #[test]
+    fn the_limit_follows_the_file_descriptors() {
+        assert_eq!((Seats::new(None, 800).most, Seats::new(Some(5000), 800).most), (700, 700));
+    }
+}

@@ -1,0 +1,103 @@
+//! How a member takes connections, attaches their sessions and renews them.
+
+use std::collections::BTreeMap;
+
+use lock_protocol::{KeepAlive, Load, Refusal, RenewedSessions, SessionId, SessionProof};
+use lock_server::primary::{Renewal, RetryerEvent, RevokerEvent, within_one_answer};
+
+use super::{LineId, LockEvent, Packet};
+use crate::simulator::invariants::{Check, Run, Violation};
+use crate::simulator::world::{Event, World};
+
+/// In a storm, the time in which a member takes the connections of all clients, µs.
+const TAKE_OVER_US: u64 = 1_500_000;
+/// In a storm, the number of clients divided by this number is the most connections that may wait.
+const BACKLOG_PART: u64 = 3;
+
+/// The number of a message with keep-alives, and the session of one of them.
+pub(super) type Renewer = (u64, SessionId);
+
+/// The messages with keep-alives that are not answered.
+#[derive(Debug, Default)]
+pub(super) struct Renewing {
+    last: u64,
+    /// The connection, the number of keep-alives, and the answers so far.
+    messages: BTreeMap<u64, (LineId, usize, Vec<(SessionId, Result<Renewal, Refusal>)>)>,
+}
+
+impl World {
+    pub(super) fn on_hello(&mut self, id: LineId, index: usize) -> Check {
+        let (now, clients) = (self.now, self.locks.clients.len() as u64);
+        let Some(process) = self.members[index].process.as_mut() else { return Ok(()) };
+        let (run, edge) = (process.run, &mut process.edge);
+        self.locks.lines.get_mut(id).into_iter().for_each(|line| line.member_run = Some(run));
+        if !(self.locks.is_storm && edge.serving) {
+            self.send_on(id, false, Packet::Welcome);
+            return Ok(());
+        }
+        edge.accepts_at = edge.accepts_at.max(now) + TAKE_OVER_US / clients;
+        let wait = edge.accepts_at - now;
+        self.schedule(wait, Event::Lock(LockEvent::Handle { line: id, member: index, run, packet: Packet::Hello }));
+        self.invariants.counters.hit("connections in a storm");
+        if wait > TAKE_OVER_US / BACKLOG_PART {
+            let detail = format!("a connection to member {} waits {wait} µs behind others", index + 1);
+            return Err(Violation::new("clients do not overrun a new primary", detail));
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_attach(&mut self, id: LineId, (index, run): (usize, Run), proofs: &[SessionProof]) {
+        let (refusal, true_now) = (self.not_serving(index), self.now);
+        let Some(process) = self.process(index, run) else { return };
+        let now = process.local(true_now);
+        let (edge, Some(machine)) = (&mut process.edge, process.replica.machine().locks()) else { return };
+        // Only a replaced primary lacks a session. The server learns that from a commit that fails.
+        if !edge.serving || proofs.iter().any(|proof| proof.session.0 > machine.applied()) {
+            return self.send_on(id, false, Packet::Attached(Err(refusal)));
+        }
+        let attach = |&SessionProof { session, nonce }| {
+            let is_live = machine.is_opened_by(session, nonce);
+            if is_live {
+                edge.callbacks.insert(session, id);
+                edge.retryer.on_event(now, RetryerEvent::Connected(session));
+            }
+            if is_live && !machine.revokes_of(session, 1).0.is_empty() {
+                edge.revoker.on_event(now, RevokerEvent::Connected(session));
+            }
+            is_live
+        };
+        let live = proofs.iter().map(attach).collect();
+        self.send_on(id, false, Packet::Attached(Ok(live)));
+        self.edge_goes_on(index);
+    }
+
+    pub(super) fn on_renew(&mut self, id: LineId, (index, run): (usize, Run), keep_alives: Vec<KeepAlive>) {
+        let refusal = self.not_serving(index);
+        let Some(edge) = self.process(index, run).map(|process| &mut process.edge) else { return };
+        if !edge.serving {
+            return self.send_on(id, false, Packet::Renewed(Err(refusal)));
+        }
+        edge.renewing.last += 1;
+        edge.renewing.messages.insert(edge.renewing.last, (id, keep_alives.len(), Vec::new()));
+        for keep_alive in keep_alives {
+            edge.ticker.take_in(keep_alive, (edge.renewing.last, keep_alive.session));
+        }
+        self.edge_goes_on(index);
+    }
+
+    /// Answers the message of this keep-alive if all its keep-alives have an answer.
+    pub(super) fn on_renewal(&mut self, index: usize, (message, session): Renewer, answer: Result<Renewal, Refusal>) {
+        let spread_us = if self.plan.locks.has_storm { 2 * TAKE_OVER_US } else { self.plan.locks.others.spread_us };
+        let Some(process) = self.members[index].process.as_mut() else { return };
+        let messages = &mut process.edge.renewing.messages;
+        let Some((_, count, answers)) = messages.get_mut(&message) else { return };
+        answers.push((session, answer));
+        if answers.len() == *count
+            && let Some((line, _, answers)) = messages.remove(&message)
+        {
+            let load = Load { spread_ms: (spread_us / 1000) as u32, is_crowded: false };
+            let renewed = RenewedSessions { answers: within_one_answer(answers), load };
+            self.send_on(line, false, Packet::Renewed(Ok(renewed)));
+        }
+    }
+}
