@@ -15,7 +15,8 @@
 //!
 //! Dropping the guard frees the lock for the next user in this process. The client keeps the lock
 //! **cached** until another client wants it, so acquiring it again needs no request and takes less
-//! than a microsecond. Dropping the client releases all locks.
+//! than a microsecond. If its locks usually move to other clients before their next use, the client
+//! releases them after each use instead. Dropping the client releases all locks.
 //!
 //! # Limit the wait
 //!

@@ -11,7 +11,7 @@
 //!
 //! The server answers [`Command::Acquire`] at once, with [`Outcome::Granted`] or
 //! [`Outcome::Queued`]. When a queued acquire is granted, the server sends a [`Notice::Granted`] on
-//! the client's callback connection. A notice can get lost, so the client also repeats the acquire
+//! the connection that has attached the session ([`SessionProof`]). A notice can get lost, so the client also repeats the acquire
 //! from time to time, under the same number. A session keeps a granted lock until the server sends
 //! a [`Notice::Revoke`] or the client gives the lock back.
 //!
@@ -73,7 +73,7 @@
 //! - **L15, upgrade.** An upgrade succeeds at once or changes nothing, so no session waits for an
 //!   exclusive lock while it holds the lock shared. (`lock-server/src/core/machine/table.rs`)
 //! - **L16, second path.** The answer to a keep-alive repeats the session's revokes, and the client
-//!   replaces a callback connection that did not deliver them. (`lock-client/src/core/exchange.rs`)
+//!   attaches the session again if no notice delivered them. (`lock-client/src/core/exchange.rs`)
 //! - **L17, flush first.** The client gives back a used lock only after the owner's flush hook has
 //!   succeeded. (`lock-client/src/core/cache.rs`)
 //! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
@@ -104,6 +104,12 @@
 //!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
 //! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
 //!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/fork.rs`)
+//! - **L30, attach.** A session proves its nonce on each connection before it sends a request there, and its
+//!   notices go to the connection that did so last. (`lock-server/src/shell/edge/sessions.rs`)
+//! - **L31, shared connection.** An answer renews or ends only the session that it names.
+//!   (`lock-client/src/core/clerk.rs`)
+//! - **L32, spread.** A client that loses its primary waits for a random part of the time that this primary
+//!   has announced, and adds that time to its timeouts. (`lock-client/src/core/clerk.rs`)
 //! - **L33, permit.** A semaphore grants only its first waiter, and only if the weights of all
 //!   holders then stay within that request's limit. (`lock-server/src/core/machine/semaphores.rs`)
 //! - **L34, end of a permit.** The client releases a permit only when its user has dropped it, and

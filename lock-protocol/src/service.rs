@@ -1,4 +1,4 @@
-//! The server's service, and the service that a client offers on its callback connection.
+//! The server's service, and the service of a client on a callback connection.
 //!
 //! A handler submits ops, waits for their replies, and turns them into an answer. tarpc drops the
 //! handler at the request's deadline or when the caller disconnects. The submitted ops are still
@@ -118,7 +118,8 @@ pub trait LockService {
     async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
 }
 
-/// The service of a client on its callback connection.
+/// The service of a client on a callback connection, which it needs if one side lacks
+/// [`crate::ATTACH_REVISION`].
 #[tarpc::service]
 pub trait LockCallback {
     /// Delivers notices. When the call returns, the client has received them, but may not have

@@ -113,8 +113,7 @@ pub struct Renewed {
     /// Stamp of the keep-alive that this answers.
     pub stamp: u64,
     /// Notices that the session has not acted on, at most [`crate::NOTICES_MAX`]. A revoke should
-    /// arrive on the callback connection first. If it arrives here first, the client replaces that
-    /// connection (L16).
+    /// arrive as a notice first. If it arrives only here, the client attaches the session again (L16).
     pub notices: Vec<Notice>,
     /// Whether there are more notices than fit.
     pub more: bool,

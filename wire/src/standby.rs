@@ -1,4 +1,4 @@
-//! Standby connections: a client opens its next callback connection before the primary fails.
+//! Standby connections: a client of revision 3 opens its next callback connection before the primary fails.
 //!
 //! ```text
 //! client                          backup

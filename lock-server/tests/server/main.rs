@@ -16,4 +16,5 @@ mod operations;
 mod probes;
 mod service;
 mod session_owner;
+mod sharing;
 mod standby;

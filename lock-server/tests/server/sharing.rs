@@ -1,0 +1,104 @@
+//! Several sessions on one connection, and the limit on connections.
+
+use std::time::Duration;
+
+use lock_protocol::{
+    ClientIdentity, KeepAlive, LockServiceClient, Notice, Open, Outcome, Refusal, RequestNumber,
+    SESSIONS_IN_CALL_MAX, SessionId, SessionProof,
+};
+
+use crate::cluster::{Client, Cluster, call, context, dial, run, token};
+
+const LONG: Duration = Duration::from_secs(600);
+
+fn proof(client: &Client) -> SessionProof {
+    SessionProof { session: client.session, nonce: client.nonce }
+}
+
+async fn attach(service: &LockServiceClient, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
+    call(service.attach(context(), proofs)).await.expect("an answer")
+}
+
+async fn open(service: &LockServiceClient, nonce: u128) -> Result<SessionId, Refusal> {
+    let open = Open { nonce, lease_ms: 600_000, identity: ClientIdentity::default() };
+    call(service.open(context(), open)).await.expect("an answer").map(|opened| opened.session)
+}
+
+#[test]
+fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let (mut first, mut second) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
+        let (mut stranger, mut waiter) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
+        for (client, lock) in [(&mut first, "a"), (&mut second, "b"), (&mut stranger, "c")] {
+            token(&client.acquire(lock).await);
+        }
+        // One revoke exists before the sessions are attached, and one follows.
+        assert_eq!((waiter.acquire("a").await, waiter.acquire("c").await), (Outcome::Queued, Outcome::Queued));
+        let guessed = SessionProof { nonce: 0, ..proof(&stranger) };
+        let unused = SessionProof { session: SessionId(1 << 40), nonce: 0 };
+        let service = dial(&cluster.endpoints[0]).await.expect("it listens");
+        let attached = attach(&service, vec![proof(&first), guessed, proof(&second), unused]).await;
+        assert_eq!(attached, Ok(vec![true, false, true, false]));
+        waiter.acquire("b").await;
+
+        let mut missing = vec![(first.session, "a"), (second.session, "b")];
+        while !missing.is_empty() {
+            for fetched in call(service.fetch_notices(context())).await.expect("an answer").expect("it serves") {
+                assert_ne!(fetched.session, stranger.session);
+                let [Notice::Revoke { name, .. }] = &fetched.notices[..] else { panic!("{fetched:?}") };
+                missing.retain(|revoke| *revoke != (fetched.session, name.as_str()));
+            }
+        }
+        let too_many = attach(&service, vec![guessed; SESSIONS_IN_CALL_MAX + 1]).await;
+        assert!(matches!(too_many, Err(Refusal::Invalid(_))), "{too_many:?}");
+    });
+}
+
+#[test]
+fn l31_one_message_renews_the_live_sessions_and_names_the_ended_one() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let (live, ended) = (Client::open(&cluster, Duration::from_secs(4)).await, Client::open(&cluster, LONG).await);
+        call(ended.service.close(context(), ended.session)).await.expect("an answer").expect("closed");
+        let keep_alive = |client: &Client, stamp| KeepAlive { session: client.session, stamp, floor: RequestNumber(1) };
+        let renewed = call(live.service.renew(context(), vec![keep_alive(&ended, 3), keep_alive(&live, 7)])).await;
+        let answers = renewed.expect("an answer").expect("it serves").answers.into_iter();
+        let stamps: Vec<_> = answers.map(|(session, answer)| (session, answer.map(|renewed| renewed.stamp))).collect();
+        assert_eq!(stamps, [(ended.session, Err(Refusal::SessionGone)), (live.session, Ok(7))]);
+    });
+}
+
+#[test]
+fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let (client, primary) = (Client::open(&cluster, LONG).await, cluster.primary().await);
+        assert_eq!(attach(&client.service, vec![proof(&client)]).await, Ok(vec![true]));
+        let promote = async {
+            let change = lock_protocol::MemberChange::Promote { member: primary as u64 % 3 + 1 };
+            while cluster.primary().await == primary {
+                drop(call(client.service.change_members(context(), change.clone())).await);
+            }
+        };
+        let (fetched, ()) = tokio::join!(client.service.fetch_notices(context()), promote);
+        assert!(matches!(fetched, Ok(Err(Refusal::NotPrimary { .. } | Refusal::ViewChanging))), "{fetched:?}");
+    });
+}
+
+#[test]
+fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_session() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        let arguments = [cluster.arguments(1), vec!["--max-connections=2".to_owned()]].concat();
+        cluster.spawn_with(1, &arguments);
+        let (first, second) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
+        let third = dial(&cluster.endpoints[0]).await.expect("operators can connect");
+        let refused = open(&third, 3).await;
+        assert!(matches!(&refused, Err(Refusal::Invalid(text)) if text.contains("limit of 2 ")), "{refused:?}");
+        let waits_for = cluster.status(1).await.expect("it runs").waits_for;
+        assert!(waits_for.is_some_and(|text| text.contains("max-connections")));
+        assert!(open(&first.service, 4).await.is_ok(), "a further session on a connection");
+        assert_eq!(attach(&third, vec![proof(&second)]).await, Ok(vec![true]));
+    });
+}
