@@ -14,6 +14,10 @@ use crate::server::ThisProgram;
 /// Starts a cluster of one member. Its directory has `ca.pem`, and `me.pem` and `me.key` for a client.
 /// The certificate with the name `expiring` is valid for ten more days.
 fn start(expiring: &str) -> Launcher<ThisProgram> {
+    start_with_rules(expiring, None)
+}
+
+fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<ThisProgram> {
     let mut cluster = Launcher::<ThisProgram>::stopped(1);
     let file = |name: &str| cluster.dir.path().join(name).display().to_string();
     let mut authority = CertificateParams::default();
@@ -36,6 +40,10 @@ fn start(expiring: &str) -> Launcher<ThisProgram> {
     }
     let flags = [("cert", "member.pem"), ("key", "member.key"), ("ca", "ca.pem")];
     cluster.extra[0] = flags.map(|(flag, name)| format!("--tls-{flag}={}", file(name))).into();
+    if let Some(rules) = rules {
+        fs::write(file("rules.toml"), rules).expect("written");
+        cluster.extra[0].push(format!("--access-rules={}", file("rules.toml")));
+    }
     cluster.spawn(1);
     let text = format!(
         "endpoints = [\"{}\"]\ntls-cert = '../me.pem'\ntls-key = '../me.key'\ntls-ca = '../ca.pem'\n",
@@ -91,6 +99,27 @@ fn a_connection_error_of_tls_is_short_and_names_the_variables() {
     }
     let (exit, text) = said(&mut configured(cluster.dir.path(), &["status", "--tls-cluster", "other"]));
     assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster runs"), "{text}");
+}
+
+#[test]
+fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
+    let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['acquire', 'list']"));
+    for (line, status, expected) in [
+        ("run --limit 2 team/s -- echo ran", 0, "ran"),
+        ("run --once-per 1d team/job -- echo ran", 0, "ran"),
+        ("inspect team/job", 0, "mark of team/job"),
+        ("why team/s", 0, "the chain can be incomplete; --prefix"),
+        ("why --prefix team/", 0, "no client waits"),
+        ("deadlocks team/", 0, "no clients wait"),
+        ("why --prefix team/ other", 2, "does not start with"),
+        ("why other", 77, "may not"),
+        ("run --limit 2 other -- echo ran", 77, "may not"),
+        ("run --once-per 1d other -- echo ran", 77, "may not"),
+        ("delete-mark team/job", 77, "may not"),
+    ] {
+        let (exit, text) = said(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
+        assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");
+    }
 }
 
 /// Checks that `status` warns of this certificate and of no other.
