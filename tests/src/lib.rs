@@ -21,3 +21,8 @@ struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/leaders.md")]
 struct Leaders;
+
+/// Compiles the examples of the page about semaphores.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/semaphores.md")]
+struct Semaphores;

@@ -124,3 +124,16 @@ fn l23_a_session_has_only_as_many_unconfirmed_forced_permits_as_one_answer_repor
     script.restart_from_snapshot();
     assert_eq!(script.machine.revokes_of(session, 1_000).0.len(), FORCED_PERMITS_MAX);
 }
+
+#[test]
+fn a_session_holds_or_waits_for_at_most_65536_permits() {
+    let mut script = Script::new();
+    let session = script.open(1, 60_000);
+    let mut ask = |number| {
+        let request = Request { number: RequestNumber(number), command: acquire(2, 1) };
+        script.apply(&Op::Request { session, floor: request.number, request })
+    };
+    assert_eq!((1..=65_536).map(&mut ask).filter(|reply| *reply == Reply::Outcome(Outcome::Queued)).count(), 65_534);
+    let limit = "permits that a session holds or waits for: at most 65536".into();
+    assert_eq!(ask(65_537), Reply::Outcome(Outcome::LimitReached { limit }));
+}
