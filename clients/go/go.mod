@@ -1,0 +1,3 @@
+module example.org/plumeria/clients/go
+
+go 1.19

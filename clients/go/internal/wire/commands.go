@@ -1,0 +1,226 @@
+package wire
+
+// Limits of the protocol.
+const (
+	// RequestWindow is the number of request numbers that a session may use from its floor on.
+	RequestWindow = 4096
+	// SubmissionMax is the greatest number of requests in one submission.
+	SubmissionMax = 256
+	// SetMax is the greatest number of locks in a set.
+	SetMax = 64
+	// PageMax is the greatest number of locks in a page, and of holders or waiters of a listed lock.
+	PageMax = 1000
+)
+
+// Mode is the mode of a lock.
+type Mode uint8
+
+// The modes.
+const (
+	Shared Mode = iota
+	Exclusive
+)
+
+func readMode(d *decoder) Mode { return Mode(d.variant("Mode", 2)) }
+
+// CommandKind is the variant of a Command.
+type CommandKind uint8
+
+// The commands.
+const (
+	Acquire CommandKind = iota
+	Cancel
+	Release
+	Downgrade
+	_ // Upgrade
+	AcquireAll
+	AcquirePermit
+	ReleasePermit
+)
+
+// Command has the fields of all variants.
+type Command struct {
+	Kind CommandKind
+	Name string
+	// Mode of an acquire, or of the requeue of a release.
+	Mode     Mode
+	Requeues bool
+	// Number of the request that a Cancel or ReleasePermit ends.
+	Acquire uint64
+	Token   uint64
+	// Ordered by name.
+	Set           []Wanted
+	Limit, Weight uint32
+	Waits         bool
+}
+
+// Wanted is one lock of a set.
+type Wanted struct {
+	Name string
+	Mode Mode
+}
+
+// Request is a numbered command.
+type Request struct {
+	Number  uint64
+	Command Command
+}
+
+func (c *Command) write(e *encoder) {
+	e.uint(uint64(c.Kind))
+	if c.Kind != AcquireAll {
+		e.string(c.Name)
+	}
+	switch c.Kind {
+	case Acquire:
+		e.uint(uint64(c.Mode))
+	case Cancel, ReleasePermit:
+		e.uint(c.Acquire)
+	case Release:
+		e.uint(c.Token)
+		if e.bool(c.Requeues); c.Requeues {
+			e.uint(uint64(c.Mode))
+		}
+	case Downgrade:
+		e.uint(c.Token)
+	case AcquireAll:
+		e.uint(uint64(len(c.Set)))
+		for _, wanted := range c.Set {
+			e.string(wanted.Name)
+			e.uint(uint64(wanted.Mode))
+		}
+	case AcquirePermit:
+		e.uint(uint64(c.Limit))
+		e.uint(uint64(c.Weight))
+		e.bool(c.Waits)
+	}
+}
+
+// OutcomeKind is the variant of an Outcome.
+type OutcomeKind uint8
+
+// The outcomes.
+const (
+	Granted OutcomeKind = iota
+	Queued
+	Released
+	Downgraded
+	Cancelled
+	AlreadyHeld
+	NotHeld
+	Gone
+	SessionGone
+	BelowFloor
+	LimitReached
+	Upgraded
+	NotUpgraded
+	Denied
+	PermitGranted
+	NoPermit
+	outcomeCount
+)
+
+// Outcome has the fields of all variants.
+type Outcome struct {
+	Kind          OutcomeKind
+	Token         uint64
+	OthersWaiting bool
+	Slot          uint32
+	// Result of the requeue of a release: Granted or Queued. Nil without a requeue.
+	Requeued *Outcome
+	// The limit, or the reason of a denial.
+	Text string
+}
+
+func readOutcome(d *decoder) Outcome {
+	o := Outcome{Kind: OutcomeKind(d.variant("Outcome", uint8(outcomeCount)))}
+	switch o.Kind {
+	case Granted:
+		o.Token, o.OthersWaiting = d.uint(), d.bool()
+	case Released:
+		if !d.bool() {
+			break
+		}
+		if o.Requeued = (&Outcome{Kind: Queued}); d.variant("Requeued", 2) == 1 {
+			o.Requeued = &Outcome{Kind: Granted, Token: d.uint(), OthersWaiting: d.bool()}
+		}
+	case AlreadyHeld:
+		o.Token = d.uint()
+		readMode(d)
+	case LimitReached, Denied:
+		o.Text = d.string()
+	case Upgraded:
+		o.Token = d.uint()
+	case PermitGranted:
+		o.Token, o.Slot = d.uint(), d.uint32()
+	}
+	return o
+}
+
+// Submit executes requests. The outcomes have the order of the requests.
+func Submit(session, floor uint64, requests []Request) Call[[]Outcome] {
+	encode := func(e *encoder) {
+		e.uint(session)
+		e.uint(floor)
+		e.uint(uint64(len(requests)))
+		for i := range requests {
+			e.uint(requests[i].Number)
+			requests[i].Command.write(e)
+		}
+	}
+	return Call[[]Outcome]{method: methodSubmit, encode: encode, decode: readOutcomes}
+}
+
+func readOutcomes(d *decoder) []Outcome { return list(d, readOutcome) }
+
+// NoticeKind is the variant of a Notice.
+type NoticeKind uint8
+
+// The notices.
+const (
+	NoticeRevoke NoticeKind = iota
+	NoticeGranted
+	NoticeForced
+	NoticeRecover
+	NoticePermitGranted
+	NoticePermitForced
+	noticeCount
+)
+
+// Notice has the fields of all variants, except those of a recovery.
+type Notice struct {
+	Kind           NoticeKind
+	Name           string
+	Token, Acquire uint64
+	Slot           uint32
+	// The holder of a revoked lock may keep it as a shared one.
+	KeepsShared   bool
+	OthersWaiting bool
+}
+
+func readNotice(d *decoder) Notice {
+	n := Notice{Kind: NoticeKind(d.variant("Notice", uint8(noticeCount)))}
+	switch n.Kind {
+	case NoticeRevoke:
+		n.Name, n.Token = d.string(), d.uint()
+		if n.KeepsShared = d.bool(); n.KeepsShared {
+			readMode(d)
+		}
+	case NoticeGranted:
+		n.Name, n.Acquire, n.Token, n.OthersWaiting = d.string(), d.uint(), d.uint(), d.bool()
+	case NoticeForced:
+		n.Name, n.Token = d.string(), d.uint()
+	case NoticeRecover:
+		_, _, _, _, _, _ = d.uint(), d.uint(), d.string(), d.string(), d.string(), d.uint32()
+	case NoticePermitGranted:
+		n.Acquire, n.Token, n.Slot = d.uint(), d.uint(), d.uint32()
+	case NoticePermitForced:
+		n.Name, n.Acquire = d.string(), d.uint()
+	}
+	return n
+}
+
+// EnablePermits succeeds if all members know semaphores.
+func EnablePermits(name string) Call[struct{}] {
+	return Call[struct{}]{method: methodEnablePermits, encode: func(e *encoder) { e.string(name) }}
+}

@@ -1,0 +1,245 @@
+// Package wire implements the connection between a client and a member, and its messages.
+// docs/client-protocol.md specifies the bytes.
+package wire
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+)
+
+const (
+	frameMaxBytes = 4 << 20
+	// Time after which a member drops a call. The client has shorter timeouts of its own.
+	deadlineSeconds = 3600
+)
+
+// Call is a request whose answer has the type T.
+type Call[T any] struct {
+	method uint64
+	encode func(*encoder)
+	decode func(*decoder) T
+	// The answer is T itself, not a Result with a refusal.
+	neverRefused bool
+}
+
+// Conn is a connection to a member. It is safe for concurrent use.
+type Conn struct {
+	// Endpoint is the address that was dialled.
+	Endpoint string
+	// Member is the id of the member.
+	Member uint64
+
+	// The socket, and the stream on it, which differs with TLS.
+	socket, stream net.Conn
+	wake           chan struct{}
+	done           chan struct{}
+
+	mu          sync.Mutex
+	unwritten   []byte
+	lastID      uint64
+	unanswered  map[uint64]func(*decoder)
+	beforeWrite func()
+	err         error
+}
+
+func (c *Conn) start() {
+	c.wake, c.done, c.unanswered = make(chan struct{}, 1), make(chan struct{}), map[uint64]func(*decoder){}
+	go func() { c.Close(c.read()) }()
+	go func() { c.Close(c.write()) }()
+}
+
+// Send starts a call and does not block. The connection's goroutine calls answered, unless the
+// connection ends first.
+func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) {
+	c.mu.Lock()
+	c.lastID++
+	c.unwritten = call.appendFrame(c.unwritten, c.lastID)
+	c.unanswered[c.lastID] = func(d *decoder) {
+		if answer, refusal := call.readAnswer(d); d.err == nil {
+			answered(answer, refusal)
+		}
+	}
+	c.mu.Unlock()
+	c.Wake()
+}
+
+// Do makes a call and waits for its answer. A refusal is an error of the type *Refusal.
+func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) {
+	var result, nothing T
+	errs := make(chan error, 1)
+	Send(c, call, func(answer T, refusal *Refusal) {
+		if result = answer; refusal != nil {
+			errs <- refusal
+		}
+		close(errs)
+	})
+	select {
+	case err := <-errs:
+		return result, err
+	case <-ctx.Done():
+		return nothing, ctx.Err()
+	case <-c.done:
+	}
+	// A member can close the connection directly after its answer.
+	select {
+	case err := <-errs:
+		return result, err
+	default:
+		return nothing, c.Err()
+	}
+}
+
+// BeforeWrite sets a function that can add calls before each write. Calls that are made as late as
+// possible form larger batches.
+func (c *Conn) BeforeWrite(add func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.beforeWrite = add
+}
+
+// Wake causes a call of the function of BeforeWrite.
+func (c *Conn) Wake() {
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Close ends the connection and does not block. The first cause counts.
+func (c *Conn) Close(cause error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err == nil {
+		c.err = cause
+		close(c.done)
+		// Closing a TLS stream would wait for a member that hangs.
+		c.socket.Close()
+	}
+}
+
+// Done is closed when the connection has ended.
+func (c *Conn) Done() <-chan struct{} { return c.done }
+
+// Err returns why the connection has ended.
+func (c *Conn) Err() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
+func (c *Conn) write() error {
+	var frames []byte
+	for {
+		select {
+		case <-c.wake:
+		case <-c.done:
+			return net.ErrClosed
+		}
+		c.mu.Lock()
+		add := c.beforeWrite
+		c.mu.Unlock()
+		if add != nil {
+			add()
+		}
+		c.mu.Lock()
+		frames, c.unwritten = c.unwritten, frames[:0]
+		c.mu.Unlock()
+		if len(frames) > 0 {
+			if _, err := c.stream.Write(frames); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (c *Conn) read() error {
+	reader := bufio.NewReaderSize(c.stream, 16<<10)
+	for {
+		frame, err := readFrame(reader)
+		if err != nil {
+			return err
+		}
+		d := &decoder{bytes: frame}
+		id := readEnvelope(d)
+		c.mu.Lock()
+		answered := c.unanswered[id]
+		delete(c.unanswered, id)
+		c.mu.Unlock()
+		if answered == nil {
+			d.fail("no call has the id %d", id)
+		} else if d.err == nil {
+			answered(d)
+		}
+		if d.err != nil {
+			return d.err
+		}
+	}
+}
+
+func readFrame(reader io.Reader) ([]byte, error) {
+	var header [4]byte
+	if _, err := io.ReadFull(reader, header[:]); err != nil {
+		return nil, fmt.Errorf("the connection has ended: %w", err)
+	}
+	length := binary.BigEndian.Uint32(header[:])
+	if length > frameMaxBytes {
+		return nil, fmt.Errorf("%w: a frame has %d bytes", ErrMalformed, length)
+	}
+	frame := make([]byte, length)
+	if _, err := io.ReadFull(reader, frame); err != nil {
+		return nil, fmt.Errorf("the connection has ended within a frame: %w", err)
+	}
+	return frame, nil
+}
+
+func (call Call[T]) appendFrame(frames []byte, id uint64) []byte {
+	start := len(frames)
+	e := &encoder{append(frames, 0, 0, 0, 0)}
+	// A request and not a cancel, with a deadline in seconds and nanoseconds.
+	e.uint(0)
+	e.uint(deadlineSeconds)
+	e.uint(0)
+	// No trace id, no span id, and not sampled.
+	e.bytes = append(e.bytes, make([]byte, 16)...)
+	e.uint(0)
+	e.uint(1)
+	e.uint(id)
+	e.uint(call.method)
+	if call.encode != nil {
+		call.encode(e)
+	}
+	binary.BigEndian.PutUint32(e.bytes[start:], uint32(len(e.bytes)-start-4))
+	return e.bytes
+}
+
+// readEnvelope returns the id of the call that a frame answers.
+func readEnvelope(d *decoder) uint64 {
+	id := d.uint()
+	if d.bool() {
+		d.uint32()
+		if detail := d.string(); d.err == nil {
+			d.err = fmt.Errorf("it dropped a call: %s", detail)
+		}
+	}
+	return id
+}
+
+func (call Call[T]) readAnswer(d *decoder) (answer T, refusal *Refusal) {
+	if method := d.uint(); method != call.method {
+		d.fail("call %d has the answer of call %d", call.method, method)
+	}
+	if !call.neverRefused && d.bool() {
+		refusal = readRefusal(d)
+	} else if call.decode != nil {
+		answer = call.decode(d)
+	}
+	if len(d.bytes) > 0 {
+		d.fail("%d bytes follow the answer", len(d.bytes))
+	}
+	return answer, refusal
+}

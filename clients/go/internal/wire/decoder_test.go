@@ -1,0 +1,143 @@
+package wire
+
+import (
+	"bytes"
+	"errors"
+	"math/big"
+	"math/rand"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+func answerVectors(t testing.TB) (some []vector) {
+	for _, v := range vectors(t) {
+		if v.kind == "answer" {
+			some = append(some, v)
+		}
+	}
+	return some
+}
+
+func TestAnAnswerThatIsCutOrHasFurtherBytesIsMalformed(t *testing.T) {
+	for _, v := range answerVectors(t) {
+		body := v.frame[4:]
+		wrong := [][]byte{append(body[:len(body):len(body)], 0)}
+		for length := range body {
+			wrong = append(wrong, body[:length])
+		}
+		for _, bytes := range wrong {
+			if _, err := v.call().read(bytes); !errors.Is(err, ErrMalformed) {
+				t.Errorf("%s with %d of %d bytes: %v", v.name, len(bytes), len(body), err)
+			}
+		}
+	}
+}
+
+func mutated(random *rand.Rand, original []byte) []byte {
+	bytes := append([]byte(nil), original...)
+	for n := 1 + random.Intn(3); n > 0 && len(bytes) > 0; n-- {
+		switch at := random.Intn(len(bytes)); random.Intn(4) {
+		case 0:
+			bytes[at] = byte(random.Intn(256))
+		case 1:
+			bytes[at] = byte(random.Intn(20))
+		case 2:
+			bytes = append(bytes[:at], bytes[at+1:]...)
+		default:
+			// A number of any size, such as a huge length.
+			e := &encoder{bytes[:at:at]}
+			e.uint128(Uint128{random.Uint64() >> random.Intn(64), uint64(random.Intn(5) / 4)})
+			bytes = append(e.bytes, bytes[at+1:]...)
+		}
+	}
+	return bytes
+}
+
+// readAnyAnswer checks what must hold for every input, apart from the absence of a panic.
+func readAnyAnswer(t *testing.T, call anyCall, body []byte) (isAccepted bool) {
+	answer, err := call.read(body)
+	if err != nil && !errors.Is(err, ErrMalformed) && !strings.HasPrefix(err.Error(), "it dropped a call") {
+		t.Fatalf("%x: %v", body, err)
+	}
+	if changes, ok := answer.(Changes); ok {
+		for _, event := range changes.Events {
+			if event.Kind >= changeCount || event.Party.Mode > Exclusive {
+				t.Fatalf("%x: %+v", body, event)
+			}
+		}
+	}
+	return err == nil
+}
+
+func TestDamagedAnswersCauseNoPanicAndLittleAllocation(t *testing.T) {
+	const rounds = 2000
+	random := rand.New(rand.NewSource(1))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	all, accepted := answerVectors(t), 0
+	for _, v := range all {
+		for i := 0; i < rounds; i++ {
+			if readAnyAnswer(t, v.call(), mutated(random, v.frame[4:])) {
+				accepted++
+			}
+		}
+	}
+	runtime.ReadMemStats(&after)
+	total := len(all) * rounds
+	if each := (after.TotalAlloc - before.TotalAlloc) / uint64(total); each > 4096 || accepted == 0 || accepted > total/2 {
+		t.Errorf("%d bytes allocated for each answer, and %d of %d accepted", each, accepted, total)
+	}
+}
+
+// Run it with: go test -fuzz . ./internal/wire
+func FuzzAnswers(f *testing.F) {
+	for _, v := range answerVectors(f) {
+		f.Add(v.frame[4:])
+	}
+	f.Fuzz(func(t *testing.T, body []byte) {
+		for _, call := range calls {
+			readAnyAnswer(t, call, body)
+		}
+	})
+}
+
+func TestNumbersOfAllSizesAreGroupsOfSevenBits(t *testing.T) {
+	random := rand.New(rand.NewSource(2))
+	for i := 0; i < 5000; i++ {
+		n := Uint128{random.Uint64() >> random.Intn(65), random.Uint64() >> random.Intn(128)}
+		e := &encoder{}
+		e.uint128(n)
+		got, want := new(big.Int), new(big.Int).SetUint64(n.High)
+		want.Lsh(want, 64).Or(want, new(big.Int).SetUint64(n.Low))
+		for at, b := range e.bytes {
+			got.Or(got, new(big.Int).Lsh(big.NewInt(int64(b&0x7f)), uint(7*at)))
+		}
+		wide, narrow := &decoder{bytes: e.bytes}, &decoder{bytes: e.bytes}
+		wide.skipUint128()
+		if low := narrow.uint(); got.Cmp(want) != 0 || wide.err != nil || len(wide.bytes) > 0 ||
+			(narrow.err == nil) != (n.High == 0) || n.High == 0 && low != n.Low {
+			t.Fatalf("%v has the bytes %x", n, e.bytes)
+		}
+	}
+}
+
+func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
+	welcome := []byte("PLUMERIA\x01\x00\x00" + strings.Repeat("c", 16) + "\x02\x01\x00\x00\x00\x00\x00\x00" +
+		"\x04\x00\x05\x00\x00\x00")
+	if member, err := readWelcome(bytes.NewReader(welcome)); member != 258 || err != nil {
+		t.Fatal(member, err)
+	}
+	for length := range welcome {
+		if _, err := readWelcome(bytes.NewReader(welcome[:length])); err == nil {
+			t.Errorf("%d bytes are accepted", length)
+		}
+	}
+	random := rand.New(rand.NewSource(3))
+	for i := 0; i < 5000; i++ {
+		damaged := mutated(random, welcome)
+		if _, err := readWelcome(bytes.NewReader(damaged)); err == nil && !bytes.HasPrefix(damaged, welcome[:11]) {
+			t.Errorf("%q is accepted", damaged)
+		}
+	}
+}

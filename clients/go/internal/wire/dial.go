@@ -1,0 +1,134 @@
+package wire
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"syscall"
+)
+
+const (
+	magic   = "PLUMERIA"
+	version = 1
+	// First revision in which one connection carries requests and notices.
+	revisionMin = 4
+	roleClient  = 2
+)
+
+var (
+	// ErrTooOld means that the member's revision is too low.
+	ErrTooOld = errors.New("upgrade it")
+	// ErrTLS means that the TLS settings of the two sides do not fit.
+	ErrTLS = errors.New("TLS")
+)
+
+// Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS.
+func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
+	config *tls.Config) (*Conn, error) {
+	network, address := "tcp", endpoint
+	if strings.HasPrefix(endpoint, "unix:") {
+		network, address = "unix", strings.TrimPrefix(endpoint, "unix:")
+	}
+	socket, err := dial(ctx, network, address)
+	var failed *net.OpError
+	if errors.As(err, &failed) && failed.Timeout() {
+		return nil, context.DeadlineExceeded
+	} else if failed != nil {
+		// The caller names the address.
+		return nil, failed.Err
+	} else if err != nil {
+		return nil, err
+	}
+	c := &Conn{Endpoint: endpoint, socket: socket, stream: socket}
+	greeted := make(chan error, 1)
+	go func() { greeted <- c.greet(config) }()
+	select {
+	case err = <-greeted:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		socket.Close()
+		return nil, err
+	}
+	c.start()
+	return c, nil
+}
+
+func (c *Conn) greet(config *tls.Config) (err error) {
+	if config != nil {
+		stream := tls.Client(c.socket, config)
+		if err := stream.Handshake(); err != nil {
+			return handshakeError(err)
+		}
+		c.stream = stream
+	}
+	if _, err = c.stream.Write(hello()); err == nil {
+		c.Member, err = readWelcome(c.stream)
+	}
+	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
+	if alert := new(net.OpError); errors.As(err, &alert) && alert.Op == "remote error" {
+		return fmt.Errorf("%w: it refused the client's certificate (%v)", ErrTLS, alert.Err)
+	}
+	return err
+}
+
+func handshakeError(err error) error {
+	var errno syscall.Errno
+	switch {
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return fmt.Errorf("%w: it does not speak TLS, but this client has a certificate", ErrTLS)
+	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &errno):
+		return errors.New("the connection ended within the TLS handshake: does it speak TLS?")
+	}
+	return fmt.Errorf("%w: %v", ErrTLS, err)
+}
+
+// hello has no cluster, sender or secret.
+func hello() []byte {
+	return append(append([]byte(magic), version, 0, roleClient), make([]byte, 16+8+16)...)
+}
+
+// readWelcome returns the id of the member.
+func readWelcome(reader io.Reader) (uint64, error) {
+	var head [len(magic) + 2 + 1 + 16 + 8 + 2]byte
+	// Another protocol may send fewer bytes and then wait, so the start is checked first.
+	_, err := io.ReadFull(reader, head[:2])
+	switch {
+	case err == nil && (head[0] == 0x15 || head[0] == 0x16) && head[1] == 3:
+		return 0, fmt.Errorf("%w: it speaks TLS, but this client has no certificate", ErrTLS)
+	case err == nil && head[0] == magic[0]:
+		_, err = io.ReadFull(reader, head[2:])
+	}
+	if err != nil {
+		return 0, fmt.Errorf("the connection ended before the welcome: %w", err)
+	}
+	if !bytes.HasPrefix(head[:], []byte(magic)) {
+		return 0, errors.New("it does not speak Plumeria's protocol")
+	}
+	if theirs := binary.LittleEndian.Uint16(head[8:]); theirs != version {
+		return 0, fmt.Errorf("it speaks version %d of the protocol, this client %d; upgrade the older one", theirs, version)
+	}
+	rest := make([]byte, binary.LittleEndian.Uint16(head[35:]))
+	if _, err := io.ReadFull(reader, rest); err != nil {
+		return 0, fmt.Errorf("the connection ended within the welcome: %w", err)
+	}
+	if head[10] != 0 {
+		return 0, fmt.Errorf("it refused the connection: %s", bytes.ToValidUTF8(rest, []byte("?")))
+	}
+	var revision uint32
+	if len(rest) >= 4 {
+		revision = binary.LittleEndian.Uint32(rest)
+	}
+	if revision < revisionMin {
+		return 0, fmt.Errorf("it has revision %d of the protocol, and the Go library needs %d: %w",
+			revision, revisionMin, ErrTooOld)
+	}
+	return binary.LittleEndian.Uint64(head[27:]), nil
+}

@@ -1,0 +1,216 @@
+package wire
+
+import (
+	"math"
+	"time"
+)
+
+// Numbers of the calls that this client makes.
+const (
+	methodSubmit        = 1
+	methodClose         = 3
+	methodStatus        = 5
+	methodOpenWith      = 9
+	methodPublish       = 14
+	methodReadLocks     = 15
+	methodFetchChanges  = 16
+	methodEnablePermits = 17
+	methodSetMark       = 19
+	methodAttach        = 24
+	methodRenew         = 25
+	methodFetchNotices  = 26
+)
+
+// RefusalKind is the variant of a Refusal.
+type RefusalKind uint8
+
+// The refusals.
+const (
+	RefusedNotPrimary RefusalKind = iota
+	RefusedViewChanging
+	RefusedBusy
+	RefusedUnknown
+	RefusedSessionGone
+	RefusedInvalid
+	RefusedDenied
+	refusalCount
+)
+
+// Refusal says why a member refused a call.
+type Refusal struct {
+	Kind RefusalKind
+	// The address of the primary, or the reason. It can be empty.
+	Text string
+}
+
+func (r *Refusal) Error() string {
+	switch r.Kind {
+	case RefusedNotPrimary:
+		if r.Text != "" {
+			return "not the primary (ask " + r.Text + ")"
+		}
+		return "not the primary"
+	case RefusedViewChanging:
+		return "a view change is under way"
+	case RefusedBusy:
+		return "busy: " + r.Text
+	case RefusedUnknown:
+		return "the primary changed while the request was under way"
+	case RefusedSessionGone:
+		return "the session has ended"
+	}
+	return r.Text
+}
+
+func readRefusal(d *decoder) *Refusal {
+	r := &Refusal{Kind: RefusalKind(d.variant("Refusal", uint8(refusalCount)))}
+	switch r.Kind {
+	case RefusedNotPrimary:
+		r.Text = d.optionalString()
+	case RefusedBusy, RefusedInvalid, RefusedDenied:
+		r.Text = d.string()
+	}
+	return r
+}
+
+// Session describes the session that a client wants.
+type Session struct {
+	Nonce            Uint128
+	Lease, LockDelay time.Duration
+	Client, Host     string
+	PID              uint32
+}
+
+// Opened is an open session.
+type Opened struct {
+	Session uint64
+	Lease   time.Duration
+}
+
+// Open opens a session without a recovery group.
+func Open(s Session) Call[Opened] {
+	encode := func(e *encoder) {
+		e.uint128(s.Nonce)
+		e.milliseconds(s.Lease)
+		e.string(s.Client)
+		e.string(s.Host)
+		e.uint(uint64(s.PID))
+		e.milliseconds(s.LockDelay)
+		e.bool(false)
+	}
+	decode := func(d *decoder) Opened { return Opened{d.uint(), d.milliseconds()} }
+	return Call[Opened]{method: methodOpenWith, encode: encode, decode: decode}
+}
+
+func (e *encoder) milliseconds(duration time.Duration) { e.uint(uint64(duration.Milliseconds())) }
+
+func (d *decoder) milliseconds() time.Duration {
+	ms := d.uint()
+	if ms > math.MaxInt64/uint64(time.Millisecond) {
+		return math.MaxInt64
+	}
+	return time.Duration(ms) * time.Millisecond
+}
+
+// Close ends a session.
+func Close(session uint64) Call[struct{}] {
+	return Call[struct{}]{method: methodClose, encode: func(e *encoder) { e.uint(session) }}
+}
+
+// one reads a list that must have one element, because the client has asked about one session.
+func (d *decoder) one() {
+	if n := d.length(); n != 1 {
+		d.fail("a call for one session has %d answers", n)
+	}
+}
+
+// Attach moves a session to this connection. The answer is false if the session has ended.
+func Attach(session uint64, nonce Uint128) Call[bool] {
+	encode := func(e *encoder) {
+		e.uint(1)
+		e.uint(session)
+		e.uint128(nonce)
+	}
+	decode := func(d *decoder) bool {
+		d.one()
+		return d.bool()
+	}
+	return Call[bool]{method: methodAttach, encode: encode, decode: decode}
+}
+
+// Renewed answers the keep-alive of one session.
+type Renewed struct {
+	Session uint64
+	// If it is not nil, the lease was not renewed.
+	Refusal   *Refusal
+	Stamp     uint64
+	Notices   []Notice
+	Spread    time.Duration
+	IsCrowded bool
+}
+
+// Renew sends a keep-alive.
+func Renew(session, stamp, floor uint64) Call[Renewed] {
+	encode := func(e *encoder) {
+		e.uint(1)
+		e.uint(session)
+		e.uint(stamp)
+		e.uint(floor)
+	}
+	decode := func(d *decoder) (r Renewed) {
+		d.one()
+		if r.Session = d.uint(); d.bool() {
+			r.Refusal = readRefusal(d)
+		} else {
+			r.Stamp, r.Notices, _ = d.uint(), list(d, readNotice), d.bool()
+		}
+		r.Spread, r.IsCrowded = d.milliseconds(), d.bool()
+		return r
+	}
+	return Call[Renewed]{method: methodRenew, encode: encode, decode: decode}
+}
+
+// SessionNotices are notices for one session.
+type SessionNotices struct {
+	Session uint64
+	Notices []Notice
+}
+
+// FetchNotices waits for notices to the attached sessions.
+func FetchNotices() Call[[]SessionNotices] {
+	decode := func(d *decoder) []SessionNotices {
+		return list(d, func(d *decoder) SessionNotices { return SessionNotices{d.uint(), list(d, readNotice)} })
+	}
+	return Call[[]SessionNotices]{method: methodFetchNotices, decode: decode}
+}
+
+// Status is the part of a member's status that a client needs.
+type Status struct {
+	IsServing bool
+	// Number of the member's view and id of its primary. Both are 0 before the bootstrap.
+	View, Primary uint64
+	// Addresses by member id.
+	Members map[uint64]string
+}
+
+// GetStatus asks a member in any role for its status.
+func GetStatus() Call[Status] {
+	decode := func(d *decoder) (s Status) {
+		d.uint()
+		d.skipUint128()
+		d.uint32()
+		s.IsServing, _ = d.bool(), d.optionalString()
+		if d.bool() {
+			s.View, s.Primary, _ = d.uint(), d.uint(), list(d, (*decoder).uint)
+			s.Members = map[uint64]string{}
+			list(d, func(d *decoder) uint32 {
+				id := d.uint()
+				s.Members[id] = d.string()
+				return d.uint32()
+			})
+		}
+		_, _, _, _, _, _ = d.uint(), d.uint(), d.uint(), d.string(), d.string(), d.uint32()
+		return s
+	}
+	return Call[Status]{method: methodStatus, decode: decode, neverRefused: true}
+}

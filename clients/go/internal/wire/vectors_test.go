@@ -1,0 +1,188 @@
+package wire
+
+import (
+	"bytes"
+	"encoding/hex"
+	"math"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+)
+
+const id, session, token = 300, 7, 1<<53 - 1
+
+var (
+	nonce    = Uint128{High: 0xfedc_ba98_7654_3210, Low: 0x0123_4567_89ab_cdef}
+	process  = Process{session, "indexer", "höst", 70_000}
+	holder   = Party{Process: process, Mode: Exclusive, Token: token}
+	waiter   = Party{Process: process, Mode: Shared}
+	position = Position{math.MaxUint64, 128}
+	write    = Write{session, "a", token, 3}
+
+	from, until, started = time.UnixMilli(1_800_000_000_000), time.UnixMilli(1_800_003_600_000),
+		time.UnixMilli(1_800_000_000_123)
+)
+
+// anyCall hides the type of a call's answer.
+type anyCall struct {
+	frame []byte
+	// Returns the answer or the refusal in the body of a frame.
+	read func(body []byte) (any, error)
+}
+
+func erased[T any](call Call[T]) anyCall {
+	return anyCall{call.appendFrame(nil, id), func(body []byte) (any, error) {
+		d := &decoder{bytes: body}
+		if readEnvelope(d) != id {
+			d.fail("another id")
+		}
+		answer, refusal := call.readAnswer(d)
+		if refusal != nil {
+			return *refusal, d.err
+		}
+		return answer, d.err
+	}}
+}
+
+var calls = map[string]anyCall{
+	"open_with": erased(Open(Session{nonce, 15 * time.Second, 200 * time.Millisecond, "indexer", "höst", 70_000})),
+	"attach":    erased(Attach(session, nonce)),
+	"renew":     erased(Renew(session, 9, 128)),
+	"close":     erased(Close(session)),
+	"status":    erased(GetStatus()),
+	"submit": erased(Submit(session, 126, []Request{
+		{128, Command{Kind: Acquire, Name: "orders/42", Mode: Exclusive}},
+		{129, Command{Kind: Cancel, Name: "a", Acquire: 127}},
+		{130, Command{Kind: Release, Name: "a", Token: token}},
+		{131, Command{Kind: Release, Name: "ö", Token: token, Requeues: true, Mode: Shared}},
+		{132, Command{Kind: Downgrade, Name: "a", Token: token}},
+		{133, Command{Kind: AcquireAll, Set: []Wanted{{"a", Exclusive}, {"b", Shared}}}},
+		{134, Command{Kind: AcquirePermit, Name: "a", Limit: math.MaxUint32, Weight: 2, Waits: true}},
+		{135, Command{Kind: ReleasePermit, Name: "a", Acquire: 127}},
+	})),
+	"enable_permits":   erased(EnablePermits("a")),
+	"fetch_notices":    erased(FetchNotices()),
+	"publish":          erased(Publish(write, "10.0.0.7:80")),
+	"set_mark":         erased(SetMark(write, from, until, started, true)),
+	"read_locks":       erased(ReadLocks("a", "a/1", 1000, true)),
+	"read_locks/first": erased(ReadLocks("", "", 1, false)),
+	"fetch_changes":    erased(FetchChanges("a", position, 5*time.Second)),
+}
+
+var answers = map[string]any{
+	"open_with":    Opened{session, 15 * time.Second},
+	"attach":       true,
+	"attach/ended": false,
+	"renew": Renewed{Session: session, Stamp: 9, Notices: []Notice{{Kind: NoticeForced, Name: "a", Token: token}},
+		Spread: 1500 * time.Millisecond, IsCrowded: true},
+	"renew/ended":         Renewed{Session: session, Refusal: &Refusal{Kind: RefusedSessionGone}},
+	"close":               struct{}{},
+	"close/not_primary":   Refusal{RefusedNotPrimary, "10.0.0.2:7101"},
+	"close/no_hint":       Refusal{RefusedNotPrimary, ""},
+	"close/view_changing": Refusal{RefusedViewChanging, ""},
+	"close/busy":          Refusal{RefusedBusy, "full"},
+	"close/unknown":       Refusal{RefusedUnknown, ""},
+	"close/session_gone":  Refusal{RefusedSessionGone, ""},
+	"close/invalid":       Refusal{RefusedInvalid, "wrong"},
+	"close/denied":        Refusal{RefusedDenied, "no"},
+	"status":              Status{true, 5, 2, map[uint64]string{1: "10.0.0.1:7101", 2: "10.0.0.2:7101"}},
+	"status/no_view":      Status{},
+	"submit": []Outcome{
+		{Kind: Granted, Token: token, OthersWaiting: true}, {Kind: Queued}, {Kind: Released},
+		{Kind: Released, Requeued: &Outcome{Kind: Queued}},
+		{Kind: Released, Requeued: &Outcome{Kind: Granted, Token: token, OthersWaiting: true}},
+		{Kind: Downgraded}, {Kind: Cancelled}, {Kind: AlreadyHeld, Token: token}, {Kind: NotHeld}, {Kind: Gone},
+		{Kind: SessionGone}, {Kind: BelowFloor}, {Kind: LimitReached, Text: "full"}, {Kind: Upgraded, Token: token},
+		{Kind: NotUpgraded}, {Kind: Denied, Text: "no"}, {Kind: PermitGranted, Token: token, Slot: 130}, {Kind: NoPermit},
+	},
+	"enable_permits": struct{}{},
+	"fetch_notices": []SessionNotices{{session, []Notice{
+		{Kind: NoticeRevoke, Name: "a", Token: token},
+		{Kind: NoticeRevoke, Name: "a", Token: token, KeepsShared: true},
+		{Kind: NoticeGranted, Name: "a", Acquire: 127, Token: token, OthersWaiting: true},
+		{Kind: NoticeForced, Name: "a", Token: token},
+		{Kind: NoticeRecover},
+		{Kind: NoticePermitGranted, Acquire: 127, Token: token, Slot: 130},
+		{Kind: NoticePermitForced, Name: "a", Acquire: 127},
+	}}},
+	"fetch_notices/none": []SessionNotices(nil),
+	"publish":            Written{},
+	"publish/not_held":   Written{IsNotHeld: true},
+	"publish/limit":      Written{Limit: "full"},
+	"set_mark":           Written{},
+	"set_mark/taken":     Written{Taken: &Mark{process, from, until, started, token}},
+	"set_mark/not_held":  Written{IsNotHeld: true},
+	"set_mark/limit":     Written{Limit: "full"},
+	"read_locks": Page{200, []Lock{{"a/2", []Party{{process, Exclusive, token, "10.0.0.7:80"}, holder}, []Party{waiter}}},
+		true, &position},
+	"read_locks/none": Page{Op: 200},
+	"fetch_changes": Changes{[]Event{
+		{201, "a", ChangeGranted, holder},
+		{201, "a", ChangeDowngraded, Party{Process: Process{Session: session}, Token: token}},
+		{201, "a", ChangePublished, Party{Process: Process{Session: session}, Token: token, Value: "10.0.0.7:80"}},
+		{201, "a", ChangeReleased, Party{Process: Process{Session: session}, Token: token}},
+		{201, "a", ChangeLost, Party{Process: Process{Session: session}, Token: token}},
+		{201, "a", ChangeWaiting, waiter},
+		{201, "a", ChangeLeft, Party{Process: Process{Session: session}}},
+	}, &position},
+	"fetch_changes/lost": Changes{},
+}
+
+type vector struct {
+	// "call", "answer" or "dropped".
+	kind, name string
+	frame      []byte
+}
+
+// call returns the call to which an answer belongs.
+func (v vector) call() anyCall { return calls[strings.Split(v.name, "/")[0]] }
+
+// vectors reads the frames that a test of the Rust types has written.
+func vectors(t testing.TB) (all []vector) {
+	text, err := os.ReadFile("testdata/vectors.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range strings.Split(string(text), "\n") {
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		path, digits, _ := strings.Cut(line, " ")
+		kind, name, _ := strings.Cut(path, "/")
+		frame, err := hex.DecodeString(digits)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, vector{kind, name, frame})
+	}
+	return all
+}
+
+func TestCallsAndAnswersHaveTheBytesOfTheRustTypes(t *testing.T) {
+	all := vectors(t)
+	if len(all) != len(calls)+len(answers)+1 {
+		t.Errorf("%d vectors for %d calls and %d answers", len(all), len(calls), len(answers))
+	}
+	for _, v := range all {
+		body, err := readFrame(bytes.NewReader(v.frame))
+		if err != nil || len(body) != len(v.frame)-4 {
+			t.Fatalf("%s is not one frame: %v", v.name, err)
+		}
+		switch v.kind {
+		case "call":
+			if got := calls[v.name].frame; !bytes.Equal(got, v.frame) {
+				t.Errorf("call %s:\n got %x\nwant %x", v.name, got, v.frame)
+			}
+		case "answer":
+			if got, err := v.call().read(body); err != nil || !reflect.DeepEqual(got, answers[v.name]) {
+				t.Errorf("answer %s: %v\n got %+v\nwant %+v", v.name, err, got, answers[v.name])
+			}
+		default:
+			if _, err := calls["close"].read(body); err == nil || err.Error() != "it dropped a call: too many calls" {
+				t.Errorf("a dropped call: %v", err)
+			}
+		}
+	}
+}

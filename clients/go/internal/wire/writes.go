@@ -1,0 +1,87 @@
+package wire
+
+import "time"
+
+// Write names the grant with which a holder stores a value or a mark.
+type Write struct {
+	Session uint64
+	Name    string
+	Token   uint64
+	// Greater for each later write of the session.
+	Number uint64
+}
+
+func (w Write) write(e *encoder) {
+	e.uint(w.Session)
+	e.string(w.Name)
+	e.uint(w.Token)
+	e.uint(w.Number)
+}
+
+// Written answers a write. The zero value is a success.
+type Written struct {
+	IsNotHeld bool
+	// Description of a limit that is reached, or "".
+	Limit string
+	// Mark of another run, or nil.
+	Taken *Mark
+}
+
+// Mark is the record of a job's latest run.
+type Mark struct {
+	Process              Process
+	From, Until, Started time.Time
+	Token                uint64
+}
+
+// Publish stores a value with a grant.
+func Publish(w Write, value string) Call[Written] {
+	encode := func(e *encoder) {
+		w.write(e)
+		e.string(value)
+	}
+	decode := func(d *decoder) Written {
+		switch d.variant("Published", 3) {
+		case 1:
+			return Written{IsNotHeld: true}
+		case 2:
+			return readLimit(d)
+		}
+		return Written{}
+	}
+	return Call[Written]{method: methodPublish, encode: encode, decode: decode}
+}
+
+func readLimit(d *decoder) Written {
+	if limit := d.string(); limit != "" {
+		return Written{Limit: limit}
+	}
+	return Written{Limit: "unnamed limit"}
+}
+
+// SetMark marks a period as done. With onlyChecks, the answer is the same, but nothing is stored.
+func SetMark(w Write, from, until, started time.Time, onlyChecks bool) Call[Written] {
+	encode := func(e *encoder) {
+		w.write(e)
+		e.uint(uint64(from.UnixMilli()))
+		e.uint(uint64(until.UnixMilli()))
+		e.uint(uint64(started.UnixMilli()))
+		e.bool(onlyChecks)
+	}
+	decode := func(d *decoder) Written {
+		switch d.variant("Marked", 4) {
+		case 1:
+			d.string()
+			mark := Mark{From: d.time(), Until: d.time(), Started: d.time(), Process: readProcess(d), Token: d.uint()}
+			return Written{Taken: &mark}
+		case 2:
+			return Written{IsNotHeld: true}
+		case 3:
+			return readLimit(d)
+		}
+		return Written{}
+	}
+	return Call[Written]{method: methodSetMark, encode: encode, decode: decode}
+}
+
+func (d *decoder) time() time.Time { return time.UnixMilli(int64(d.uint())) }

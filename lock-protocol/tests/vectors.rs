@@ -1,0 +1,244 @@
+//! Byte-exact frames for clients in other languages. docs/client-protocol.md specifies them, and the
+//! tests of the Go library read them.
+//!
+//! After adding a vector, run this test with `PLUMERIA_WRITE_VECTORS=1`. Existing vectors never change.
+
+use std::fmt::{Debug, Write};
+use std::time::{Duration, Instant};
+use std::{env, fs, io};
+
+use lock_protocol::{LockServiceRequest as Call, LockServiceResponse as Answer, *};
+use tarpc::{ClientMessage, Response, ServerError};
+
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/go/internal/wire/testdata/vectors.txt");
+const HEADER: &str = "\
+# Frames of the client protocol, written by lock-protocol/tests/vectors.rs.
+# Each line has a name and a whole frame in hexadecimal. The comment above it shows the message.
+# All calls have the id 300 and a deadline of 3600 s.
+";
+const ID: u64 = 300;
+const DEADLINE: Duration = Duration::from_secs(3600);
+const SESSION: SessionId = SessionId(7);
+const TOKEN: FencingToken = FencingToken((1 << 53) - 1);
+const NONCE: u128 = 0xfedc_ba98_7654_3210_0123_4567_89ab_cdef;
+const POSITION: WatchPosition = WatchPosition { watch: u64::MAX, next: 128 };
+
+struct Vectors(String);
+
+impl Vectors {
+    fn add(&mut self, name: &str, message: &dyn Debug, body: &[u8]) {
+        let hex: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
+        writeln!(self.0, "\n# {message:?}\n{name} {:08x}{hex}", body.len()).expect("a string has room");
+    }
+
+    fn call(&mut self, name: &str, message: Call) {
+        // tarpc sends the time until the deadline. Only for a deadline that has passed is it exact: 0 s, 0 ns.
+        let mut context = tarpc::context::current();
+        (context.deadline, context.trace_context) = (Instant::now(), tarpc::trace::Context::default());
+        let mut body = encoded(&ClientMessage::Request(tarpc::Request { context, id: ID, message: &message }));
+        assert_eq!(body.splice(1..3, encoded(&DEADLINE)).collect::<Vec<_>>(), [0, 0]);
+
+        let before = Instant::now();
+        let Ok(ClientMessage::<Call>::Request(read)) = postcard::from_bytes(&body) else { panic!("{name} is no call") };
+        assert!((before..=Instant::now()).contains(&(read.context.deadline - DEADLINE)));
+        assert_eq!((read.id, encoded(&read.message)), (ID, encoded(&message)));
+        self.add(&format!("call/{name}"), &message, &body);
+    }
+
+    fn answer(&mut self, name: &str, message: Answer) {
+        let body = encoded(&Response { request_id: ID, message: Ok(&message) });
+        self.add(&format!("answer/{name}"), &message, &body);
+    }
+}
+
+fn encoded(message: &impl serde::Serialize) -> Vec<u8> {
+    postcard::to_stdvec(message).expect("encoding to memory succeeds")
+}
+
+fn name(text: &str) -> LockName {
+    LockName::new(text).expect("a name")
+}
+
+fn identity() -> ClientIdentity {
+    ClientIdentity { client: "indexer".into(), host: "höst".into(), pid: 70_000 }
+}
+
+fn sessions(vectors: &mut Vectors) {
+    let open = Open { nonce: NONCE, lease_ms: 15_000, identity: identity() };
+    let options = SessionOptions { lock_delay_ms: 200, recovery: None };
+    vectors.call("open_with", Call::OpenWith { open: OpenWith { open, options } });
+    vectors.answer("open_with", Answer::OpenWith(Ok(Opened { session: SESSION, lease_ms: 15_000 })));
+    vectors.call("attach", Call::Attach { proofs: vec![SessionProof { session: SESSION, nonce: NONCE }] });
+    vectors.answer("attach", Answer::Attach(Ok(vec![true])));
+    vectors.answer("attach/ended", Answer::Attach(Ok(vec![false])));
+
+    let keep_alive = KeepAlive { session: SESSION, stamp: 9, floor: RequestNumber(128) };
+    vectors.call("renew", Call::Renew { keep_alives: vec![keep_alive] });
+    let renewed = |answer, load| Answer::Renew(Ok(RenewedSessions { answers: vec![(SESSION, answer)], load }));
+    let forced = Renewed { stamp: 9, notices: vec![Notice::Forced { name: name("a"), token: TOKEN }], more: true };
+    vectors.answer("renew", renewed(Ok(forced), Load { spread_ms: 1500, is_crowded: true }));
+    vectors.answer("renew/ended", renewed(Err(Refusal::SessionGone), Load::default()));
+
+    vectors.call("close", Call::Close { session: SESSION });
+    vectors.answer("close", Answer::Close(Ok(())));
+    for (name, refusal) in [
+        ("not_primary", Refusal::NotPrimary { hint: Some("10.0.0.2:7101".into()) }),
+        ("no_hint", Refusal::NotPrimary { hint: None }),
+        ("view_changing", Refusal::ViewChanging),
+        ("busy", Refusal::Busy("full".into())),
+        ("unknown", Refusal::Unknown),
+        ("session_gone", Refusal::SessionGone),
+        ("invalid", Refusal::Invalid("wrong".into())),
+        ("denied", Refusal::Denied("no".into())),
+    ] {
+        vectors.answer(&format!("close/{name}"), Answer::Close(Err(refusal)));
+    }
+    let error = ServerError::new(io::ErrorKind::WouldBlock, "too many calls".into());
+    vectors.add("dropped", &error, &encoded(&Response::<()> { request_id: ID, message: Err(error.clone()) }));
+}
+
+fn status(vectors: &mut Vectors) {
+    let member = |id, role| ViewMember { id, address: format!("10.0.0.{id}:7101"), role };
+    let members = vec![member(1, Role::Witness), member(2, Role::Primary)];
+    let status = MemberStatus {
+        id: 2,
+        cluster: NONCE,
+        role: Role::Primary,
+        serving: true,
+        waits_for: None,
+        view: Some(ViewSummary { id: 5, primary: 2, in_sync: vec![1, 2], members }),
+        applied_op: 200,
+        commit_op: 201,
+        last_op: 202,
+        state_hash: "0123456789abcdef".into(),
+        durability: "nvm".into(),
+        pid: 70_000,
+    };
+    vectors.call("status", Call::Status {});
+    vectors.answer("status", Answer::Status(status.clone()));
+    let new = MemberStatus { cluster: 0, serving: false, waits_for: Some("members".into()), view: None, ..status };
+    vectors.answer("status/no_view", Answer::Status(new));
+}
+
+fn commands(vectors: &mut Vectors) {
+    let (token, acquire) = (TOKEN, RequestNumber(127));
+    let set = LockSet::new([(name("b"), Mode::Shared), (name("a"), Mode::Exclusive)]).expect("a set");
+    let commands = [
+        Command::Acquire { name: name("orders/42"), mode: Mode::Exclusive },
+        Command::Cancel { name: name("a"), acquire },
+        Command::Release { name: name("a"), token, requeue: None },
+        Command::Release { name: name("ö"), token, requeue: Some(Mode::Shared) },
+        Command::Downgrade { name: name("a"), token },
+        Command::AcquireAll { set },
+        Command::AcquirePermit { name: name("a"), size: PermitSize::new(u32::MAX, 2).expect("a size"), wait: true },
+        Command::ReleasePermit { name: name("a"), acquire },
+    ];
+    let requests = (128..).zip(commands).map(|(number, command)| Request { number: RequestNumber(number), command });
+    let submission = Submission { session: SESSION, floor: RequestNumber(126), requests: requests.collect() };
+    vectors.call("submit", Call::Submit { submission });
+    let outcomes = vec![
+        Outcome::Granted { token, others_waiting: true },
+        Outcome::Queued,
+        Outcome::Released { requeued: None },
+        Outcome::Released { requeued: Some(Requeued::Queued) },
+        Outcome::Released { requeued: Some(Requeued::Granted { token, others_waiting: true }) },
+        Outcome::Downgraded,
+        Outcome::Cancelled,
+        Outcome::AlreadyHeld { token, mode: Mode::Exclusive },
+        Outcome::NotHeld,
+        Outcome::Gone,
+        Outcome::SessionGone,
+        Outcome::BelowFloor,
+        Outcome::LimitReached { limit: "full".into() },
+        Outcome::Upgraded { token },
+        Outcome::NotUpgraded,
+        Outcome::Denied { reason: "no".into() },
+        Outcome::PermitGranted { token, slot: 130 },
+        Outcome::NoPermit,
+    ];
+    vectors.answer("submit", Answer::Submit(Ok(outcomes)));
+    vectors.call("enable_permits", Call::EnablePermits { name: name("a") });
+    vectors.answer("enable_permits", Answer::EnablePermits(Ok(())));
+
+    let group = GroupName::new("group").expect("a name");
+    let notices = vec![
+        Notice::Revoke { name: name("a"), token, target: None },
+        Notice::Revoke { name: name("a"), token, target: Some(Mode::Shared) },
+        Notice::Granted { name: name("a"), acquire, token, others_waiting: true },
+        Notice::Forced { name: name("a"), token },
+        Notice::Recover(DeadSession { session: SessionId(3), token: RecoveryToken(4), group, identity: identity() }),
+        Notice::PermitGranted { acquire, token, slot: 130 },
+        Notice::PermitForced { name: name("a"), acquire },
+    ];
+    vectors.call("fetch_notices", Call::FetchNotices {});
+    vectors.answer("fetch_notices", Answer::FetchNotices(Ok(vec![SessionNotices { session: SESSION, notices }])));
+    vectors.answer("fetch_notices/none", Answer::FetchNotices(Ok(Vec::new())));
+}
+
+fn values_and_marks(vectors: &mut Vectors) {
+    let (session, token, number) = (SESSION, TOKEN, 3);
+    let value = LockValue::new("10.0.0.7:80").expect("a value");
+    vectors.call("publish", Call::Publish { publish: Publish { session, name: name("a"), token, number, value } });
+    vectors.answer("publish", Answer::Publish(Ok(Published::Done)));
+    vectors.answer("publish/not_held", Answer::Publish(Ok(Published::NotHeld)));
+    vectors.answer("publish/limit", Answer::Publish(Ok(Published::LimitReached { limit: "full".into() })));
+
+    let period = Period::new(1_800_000_000_000, 1_800_003_600_000).expect("a period");
+    let started_ms = 1_800_000_000_123;
+    let mark = SetMark { session, name: name("a"), token, number, period, started_ms, only_check: true };
+    vectors.call("set_mark", Call::SetMark { mark });
+    let ClientIdentity { client, host, pid } = identity();
+    let mark = Mark { name: name("a"), period, started_ms, session, client, host, pid, token };
+    vectors.answer("set_mark", Answer::SetMark(Ok(Marked::Yours)));
+    vectors.answer("set_mark/taken", Answer::SetMark(Ok(Marked::Taken(mark))));
+    vectors.answer("set_mark/not_held", Answer::SetMark(Ok(Marked::NotHeld)));
+    vectors.answer("set_mark/limit", Answer::SetMark(Ok(Marked::LimitReached { limit: "full".into() })));
+}
+
+fn watches(vectors: &mut Vectors) {
+    let (session, token, since_ms) = (SESSION, TOKEN, 1000);
+    let ClientIdentity { client, host, pid } = identity();
+    let waiter = Waiter { session, client: client.clone(), host: host.clone(), pid, mode: Mode::Shared, since_ms };
+    let holder = Holder { session, client, host, pid, mode: Mode::Exclusive, token, since_ms };
+    let value = LockValue::new("10.0.0.7:80").expect("a value");
+
+    let read = ReadLocks { prefix: "a".into(), after: Some(name("a/1")), limit: 1000, watch: true };
+    vectors.call("read_locks", Call::ReadLocks { read });
+    let read = ReadLocks { prefix: String::new(), after: None, limit: 1, watch: false };
+    vectors.call("read_locks/first", Call::ReadLocks { read });
+    let holders = [Some(value.clone()), None].map(|value| WatchedHolder { holder: holder.clone(), value });
+    let locks = vec![WatchedLock { name: name("a/2"), holders: holders.into(), waiters: vec![waiter.clone()] }];
+    let page = LocksPage { op: 200, locks, more: true, position: Some(POSITION) };
+    vectors.answer("read_locks", Answer::ReadLocks(Ok(page)));
+    let page = LocksPage { op: 200, locks: Vec::new(), more: false, position: None };
+    vectors.answer("read_locks/none", Answer::ReadLocks(Ok(page)));
+
+    let fetch = FetchChanges { prefix: "a".into(), position: POSITION, wait_ms: 5000 };
+    vectors.call("fetch_changes", Call::FetchChanges { fetch });
+    let changes = [
+        LockChange::Granted(holder),
+        LockChange::Downgraded { session, token },
+        LockChange::Published { session, token, value },
+        LockChange::Released { session, token },
+        LockChange::Lost { session, token },
+        LockChange::Waiting(waiter),
+        LockChange::Left { session },
+    ];
+    let events = changes.map(|change| LockEvent { op: 201, name: name("a"), change }).into();
+    vectors.answer("fetch_changes", Answer::FetchChanges(Ok(Changes::Next { events, position: POSITION })));
+    vectors.answer("fetch_changes/lost", Answer::FetchChanges(Ok(Changes::Lost)));
+}
+
+#[test]
+fn the_published_vectors_have_the_bytes_of_the_messages() {
+    let mut vectors = Vectors(HEADER.to_owned());
+    for add in [sessions, status, commands, values_and_marks, watches] {
+        add(&mut vectors);
+    }
+    if env::var_os("PLUMERIA_WRITE_VECTORS").is_some() {
+        fs::write(FILE, &vectors.0).expect("the vectors are written");
+    }
+    // Comments may differ, because they show the names of fields.
+    let frames = |text: &str| text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect::<Vec<_>>();
+    assert_eq!(frames(&fs::read_to_string(FILE).expect("the file of vectors exists")), frames(&vectors.0));
+}
