@@ -8,6 +8,7 @@ mod blocked_output;
 mod break_points;
 mod cluster;
 mod command_line;
+mod go_client;
 mod health;
 mod hostile;
 mod members;

@@ -1,0 +1,120 @@
+package plumeria
+
+import (
+	"container/list"
+	"time"
+)
+
+// Caching says whether a lock stays with the client after its use. A cached lock is acquired again
+// without a request, but another client must first revoke it. A Caching is also an [Option].
+type Caching uint8
+
+const (
+	// AdaptiveCache caches a lock if its last stay in the cache ended in a reuse, or if that held for
+	// most of the other locks that the client cached recently.
+	AdaptiveCache Caching = iota + 1
+	// AlwaysCache keeps a lock until another client wants it or the cache evicts it.
+	AlwaysCache
+	// NeverCache releases a lock after each use, so the next user gets a greater token.
+	NeverCache
+)
+
+func (c Caching) apply(o options) options {
+	o.caching = c
+	return o
+}
+
+func (c Caching) check() error {
+	if c < AdaptiveCache || c > NeverCache {
+		return invalid("%d is not a value of Caching", c)
+	}
+	return nil
+}
+
+const (
+	scoreMax = 32
+	// While caching does not pay, the client still caches one grant in this many to notice a change.
+	probeEvery = 32
+	// Longest idle time of a cached lock while the cluster is near its limit.
+	crowdedIdle = time.Second
+)
+
+// cache knows which of a session's locks are worth keeping.
+type cache struct {
+	// Held locks, the least recently used first. The values are of type *lock.
+	order list.List
+	// Locks whose last trial ended in a reuse, at most Config.CacheLocks.
+	winners map[string]struct{}
+	// From 0 to scoreMax. It rises and falls with the trials of the other locks.
+	score int
+}
+
+func (c *cache) remove(l *lock) {
+	if l.cached != nil {
+		c.order.Remove(l.cached)
+		l.cached = nil
+	}
+}
+
+// beginTrial decides whether to cache a grant that becomes idle for the first time.
+func (l *lock) beginTrial() bool {
+	c, g := &l.session.cache, l.grant
+	_, hasWon := c.winners[l.name]
+	// Tokens can have a regular step, so they are hashed first.
+	isProbe := (g.token*0x9e3779b97f4a7c15>>32)%probeEvery == 0
+	g.isDecided, g.isOnTrial = true, hasWon || c.score > scoreMax/2 || isProbe
+	return g.isOnTrial
+}
+
+func (l *lock) endTrial(isReused bool) {
+	if !l.grant.isOnTrial {
+		return
+	}
+	l.grant.isOnTrial = false
+	c := &l.session.cache
+	_, hasWon := c.winners[l.name]
+	switch {
+	case hasWon && !isReused:
+		delete(c.winners, l.name)
+	case !hasWon && !isReused && c.score > 0:
+		c.score--
+	case !hasWon && isReused:
+		if c.score < scoreMax {
+			c.score++
+		}
+		if len(c.winners) >= l.session.config.CacheLocks {
+			for other := range c.winners {
+				delete(c.winners, other)
+				break
+			}
+		}
+		c.winners[l.name] = struct{}{}
+	}
+}
+
+// onUsed notes that a user of the lock has stopped.
+func (s *session) onUsed(l *lock) {
+	l.lastUsed = s.now.mono
+	if l.cached != nil {
+		s.cache.order.MoveToBack(l.cached)
+		return
+	}
+	l.cached = s.cache.order.PushBack(l)
+	s.evict(s.config.CacheIdle)
+}
+
+// evict gives back the least recently used locks, until the cache is within its limit and none was idle
+// for longer than idle. A lock in use only leaves the list, and returns when its user stops.
+func (s *session) evict(idle time.Duration) {
+	for s.cache.order.Len() > 0 {
+		l := s.cache.order.Front().Value.(*lock)
+		if s.cache.order.Len() <= s.config.CacheLocks && s.now.mono-l.lastUsed < idle {
+			return
+		}
+		s.cache.remove(l)
+		if l.grant != nil && l.users == 0 {
+			l.grant.isSpent = true
+			s.touch(l)
+		}
+	}
+}

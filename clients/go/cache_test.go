@@ -1,0 +1,194 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func TestACachedLockNeedsNoServer(t *testing.T) {
+	var n network
+	client, name := commonCluster(t).connect(t, Config{Dial: n.dial, Lease: time.Hour}), t.Name()
+	token := use(t, client, name)
+	n.reset(true)
+	defer n.reset(false)
+	equal(t, use(t, client, name), token)
+	equal(t, use(t, client, name, Shared), token)
+}
+
+func TestNeverCacheGivesEachUseAGreaterToken(t *testing.T) {
+	client, name := commonCluster(t).connect(t, Config{Caching: NeverCache}), t.Name()
+	rises(t, use(t, client, name), use(t, client, name))
+	untilState(t, client, name, 0, 0)
+	equal(t, use(t, client, name, AlwaysCache), use(t, client, name, AlwaysCache))
+}
+
+func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{}), c.connect(t, Config{Caching: NeverCache})
+	isCachedAfterUse := func(name string) bool { return use(t, one, name) == use(t, one, name) }
+	equal(t, isCachedAfterUse(name+"/stays"), true)
+	// The next grant of this lock has not been cached yet.
+	use(t, one, name+"/stays", NeverCache)
+	cached := 0
+	for i := 0; i < 40; i++ {
+		moving := fmt.Sprint(name, i)
+		use(t, one, moving)
+		until(t, "the session", one, func(s *session) bool {
+			if l := s.locks[moving]; l != nil && l.grant != nil {
+				cached++
+			}
+			return true
+		})
+		use(t, other, moving)
+	}
+	if cached < scoreMax/2 || cached > scoreMax/2+10 {
+		t.Fatalf("%d of 40 moving locks were cached", cached)
+	}
+	equal(t, isCachedAfterUse(name+"/stays"), true)
+	eventually(t, "a cached grant", func() bool { return isCachedAfterUse(name + "/later") })
+}
+
+func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	small := c.connect(t, Config{CacheLocks: 2})
+	use(t, small, name+"/used")
+	used := must(small.Acquire(limited(t), name+"/used"))(t)
+	for _, suffix := range []string{"/a", "/b", "/a", "/c"} {
+		use(t, small, name+suffix)
+	}
+	untilState(t, small, name+"/b", 0, 0)
+	for _, suffix := range []string{"/used", "/a", "/c"} {
+		untilState(t, small, name+suffix, 1, 0)
+	}
+	check(t, used.Release())
+
+	brief := c.connect(t, Config{CacheIdle: 50 * time.Millisecond})
+	use(t, brief, name)
+	untilState(t, brief, name, 0, 0)
+}
+
+func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
+	n := network{filter: func(method byte, answer []byte) []byte {
+		if method == renewCall && answer[0] == 0 {
+			answer[len(answer)-1] = 1
+		}
+		return answer
+	}}
+	client := commonCluster(t).connect(t, Config{Dial: n.dial, Lease: 3 * time.Second, Caching: AlwaysCache})
+	session := client.current.Load()
+	use(t, client, t.Name())
+	untilState(t, client, t.Name(), 0, 0)
+	equal(t, client.current.Load(), session)
+}
+
+// hookCall is a call of the flush hook that waits for its result.
+type hookCall struct {
+	*Revocation
+	ctx    context.Context
+	result chan error
+}
+
+// steppedHook returns a hook whose calls the test answers. After the test, it succeeds by itself.
+func steppedHook(t *testing.T) (hook func(context.Context, *Revocation) error, next func() hookCall, stop func()) {
+	calls := make(chan hookCall)
+	stopped, stop := context.WithCancel(context.Background())
+	hook = func(ctx context.Context, revocation *Revocation) error {
+		call := hookCall{revocation, ctx, make(chan error)}
+		select {
+		case calls <- call:
+		case <-stopped.Done():
+		}
+		select {
+		case err := <-call.result:
+			return err
+		case <-stopped.Done():
+			return nil
+		}
+	}
+	next = func() hookCall {
+		t.Helper()
+		select {
+		case call := <-calls:
+			return call
+		case <-time.After(deadline):
+			t.Fatal("the hook is not called")
+			return hookCall{}
+		}
+	}
+	return hook, next, stop
+}
+
+func TestL17ALockStaysUntilItsHookHasSucceeded(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	hook, next, stop := steppedHook(t)
+	defer stop()
+	one, other := c.connect(t, Config{OnRevoke: hook}), c.connect(t, Config{})
+	token := use(t, one, name)
+	waiting := acquiring(t, other, name)
+	for _, result := range []error{errors.New("the disk is full"), nil} {
+		call := next()
+		equal(t, fmt.Sprint(call.Name, call.Token, call.Mode, call.KeepsShared), fmt.Sprint(name, token, Exclusive, false))
+		equal(t, call.ValidFor() > 0, true)
+		expect(t, errorOf(one.TryAcquire(limited(t), name)), ErrInUse, "")
+		waiting.isPendingFor(t, time.Millisecond)
+		call.result <- result
+	}
+	must(waiting.get())(t)
+}
+
+func TestAReaderMakesTheHolderFlushAndKeepTheLockShared(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	hook, next, stop := steppedHook(t)
+	defer stop()
+	one, other := c.connect(t, Config{OnRevoke: hook}), c.connect(t, Config{})
+	token := use(t, one, name)
+	local := must(one.Acquire(limited(t), name, Shared))(t)
+	waiting := acquiring(t, other, name, Shared)
+	call := next()
+	equal(t, call.KeepsShared, true)
+	call.result <- nil
+	must(waiting.get())(t)
+	check(t, local.Release())
+	equal(t, use(t, one, name, Shared), token)
+	equal(t, untilState(t, one, name, 2, 0).Holders[0].Mode, Shared)
+}
+
+func TestTheContextOfAHookEndsAfterItsTimeout(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var calls atomic.Int32
+	hook := func(ctx context.Context, _ *Revocation) error {
+		if calls.Add(1) == 1 {
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		return nil
+	}
+	use(t, c.connect(t, Config{OnRevoke: hook, FlushTimeout: 20 * time.Millisecond}), name)
+	use(t, c.connect(t, Config{}), name)
+	equal(t, calls.Load(), 2)
+}
+
+func TestCloseFlushesEachUsedLockOnceAndReportsAFailure(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var calls atomic.Int32
+	client := c.connect(t, Config{OnRevoke: func(context.Context, *Revocation) error {
+		calls.Add(1)
+		return nil
+	}})
+	for i := 0; i < 2*flushesAtOnce; i++ {
+		use(t, client, fmt.Sprint(name, i))
+	}
+	must(client.Acquire(limited(t), name+"/used"))(t)
+	check(t, client.Close())
+	equal(t, calls.Load(), 2*flushesAtOnce+1)
+
+	failure := errors.New("the disk is full")
+	client = c.connect(t, Config{Lease: 2 * time.Second, FlushTimeout: time.Second,
+		OnRevoke: func(context.Context, *Revocation) error { return failure }})
+	use(t, client, name)
+	expect(t, client.Close(), failure, "was not flushed")
+}

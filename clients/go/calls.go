@@ -1,0 +1,137 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Pause before a call is repeated.
+const callPause = 50 * time.Millisecond
+
+// call asks the primary until it answers, or until ctx or the session ends. The call must be safe to
+// repeat.
+func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
+	return callWith(ctx, s, false, func(bool) wire.Call[T] { return c })
+}
+
+// query is like call, but gives up if no primary answers for a while.
+func query[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
+	s.enter()
+	timeout := s.timeout(answerWait)
+	s.mu.Unlock()
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	answer, err := call(limited, s, c)
+	if errors.Is(err, ErrUnavailable) {
+		err = s.client.unavailable("", ctx.Err())
+	}
+	return answer, err
+}
+
+// callWith is like call. A fetch may wait at the server, and learns whether other fetches need its
+// place on the connection.
+func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(isFull bool) wire.Call[T]) (T, error) {
+	var nothing T
+	for {
+		s.enter()
+		k, linked, ended := s.link, s.linked, s.ended
+		s.mu.Unlock()
+		switch {
+		case ended != nil:
+			return nothing, ended
+		case ctx.Err() != nil:
+			return nothing, s.client.unavailable("", ctx.Err())
+		case k == nil:
+			select {
+			case <-linked:
+			case <-ctx.Done():
+			case <-s.context.Done():
+			}
+			continue
+		}
+		answer, err := callOnce(ctx, k, isFetch, build)
+		var refusal *wire.Refusal
+		if err == nil {
+			return answer, nil
+		} else if errors.As(err, &refusal) && finalError(refusal) != nil {
+			return nothing, finalError(refusal)
+		}
+		sleep(ctx, callPause)
+	}
+}
+
+// finalError returns the error for a refusal that every primary would repeat, or nil.
+func finalError(refusal *wire.Refusal) error {
+	switch refusal.Kind {
+	case wire.RefusedInvalid:
+		return &Error{Kind: ErrInvalid, Reason: refusal.Text}
+	case wire.RefusedDenied:
+		return &Error{Kind: ErrDenied, Reason: refusal.Text}
+	}
+	return nil
+}
+
+var errInterrupted = errors.New("the call or its connection has ended")
+
+type result[T any] struct {
+	answer  T
+	refusal *wire.Refusal
+}
+
+func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool) wire.Call[T]) (answer T, err error) {
+	places := k.queries
+	if isFetch {
+		places = k.fetches
+	}
+	select {
+	case places <- struct{}{}:
+	case <-ctx.Done():
+		return answer, errInterrupted
+	case <-k.conn.Done():
+		return answer, errInterrupted
+	}
+	results, s := make(chan result[T], 1), k.session
+	s.enter()
+	sent := s.now.mono
+	if !isFetch {
+		k.calls = append(k.calls, &sent)
+	}
+	// The place stays taken until the server has answered, even if the caller gives up.
+	send(k, build(len(places) == cap(places)), func(answer T, refusal *wire.Refusal) {
+		<-places
+		k.calls = without(k.calls, &sent)
+		results <- result[T]{answer, refusal}
+		if refusal != nil && finalError(refusal) == nil {
+			k.onRefusal(refusal)
+		}
+	})
+	s.mu.Unlock()
+	var got result[T]
+	select {
+	case got = <-results:
+	case <-ctx.Done():
+		return answer, errInterrupted
+	case <-k.conn.Done():
+		return answer, errInterrupted
+	}
+	if got.refusal != nil {
+		return answer, got.refusal
+	}
+	return got.answer, nil
+}
+
+// sleep returns early if ctx ends.
+func sleep(ctx context.Context, delay time.Duration) {
+	if delay <= 0 {
+		return
+	}
+	timer := time.NewTimer(delay)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,187 @@
+package plumeria
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Client is a connection to a cluster. Make one for the whole program. It is safe for concurrent use.
+//
+// A client has one session at a time. If the cluster ends the session, its guards stay invalid, and the
+// next call opens a new one.
+type Client struct {
+	config       Config
+	certificates *certificates
+	route        route
+	// Nil while the client has no session.
+	current atomic.Pointer[session]
+	// Ends when the client is closed.
+	context context.Context
+	cancel  context.CancelFunc
+
+	mu      sync.Mutex
+	opening *opening
+
+	closeOnce  sync.Once
+	closeError error
+}
+
+// opening is one attempt to open a session. All callers that need a session share it.
+type opening struct {
+	done chan struct{}
+	err  error
+}
+
+// Connect opens a session. ctx limits only this call. The caller must call [Client.Close].
+func Connect(ctx context.Context, config Config) (*Client, error) {
+	if err := config.complete(); err != nil {
+		return nil, err
+	}
+	certificates, err := config.readCertificates()
+	if err != nil {
+		return nil, err
+	}
+	c := &Client{config: config, certificates: certificates}
+	c.route.configured = config.Endpoints
+	c.context, c.cancel = context.WithCancel(context.Background())
+	if _, err := c.session(ctx); err != nil {
+		// A session that has just been opened holds nothing, so the caller need not wait for its end.
+		go c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// Close gives all locks and permits back. Go runs no code when a program exits, so call it before:
+// otherwise even the cached locks stay taken until the lease ends.
+//
+// Close ends all waits and makes all guards invalid. It waits for guards that have reported a time with
+// ValidFor, then for the flush hooks, and then about 5 s for a primary. If it returns an error, the
+// locks stay taken until the lease ends. Further calls return the same result.
+func (c *Client) Close() error {
+	c.closeOnce.Do(func() {
+		c.mu.Lock()
+		c.cancel()
+		attempt := c.opening
+		c.mu.Unlock()
+		if attempt != nil {
+			<-attempt.done
+		}
+		if s := c.current.Load(); s != nil {
+			c.closeError = s.close()
+		}
+	})
+	return c.closeError
+}
+
+// session returns the current session, and opens one if there is none.
+func (c *Client) session(ctx context.Context) (*session, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, &Error{Kind: err}
+	}
+	for {
+		if s := c.current.Load(); s != nil {
+			return s, nil
+		}
+		attempt := c.beginOpening()
+		if attempt == nil {
+			return nil, errClosed
+		}
+		select {
+		case <-attempt.done:
+			if attempt.err != nil && c.context.Err() == nil {
+				return nil, attempt.err
+			}
+		case <-ctx.Done():
+			return nil, c.unavailable("", ctx.Err())
+		}
+	}
+}
+
+// beginOpening returns nil if the client is closed.
+func (c *Client) beginOpening() *opening {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.context.Err() != nil {
+		return nil
+	}
+	if c.opening == nil {
+		attempt := &opening{done: make(chan struct{})}
+		c.opening = attempt
+		go func() {
+			if c.current.Load() == nil {
+				attempt.err = c.open()
+			}
+			c.mu.Lock()
+			c.opening = nil
+			c.mu.Unlock()
+			close(attempt.done)
+		}()
+	}
+	return c.opening
+}
+
+// open sends the same nonce to each server, so that a lost answer opens no second session. The lease
+// counts from the first transmission (L3). When half of it has passed, the client takes a new nonce.
+func (c *Client) open() error {
+	host, _ := os.Hostname()
+	open := wire.Session{
+		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
+		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
+	}
+	var first *instant
+	var opened wire.Opened
+	greet := func(ctx context.Context, conn *wire.Conn) (err error) {
+		if now := c.config.clock(); first == nil || now.mono-first.mono > open.Lease/2 {
+			if err := binary.Read(rand.Reader, binary.LittleEndian, &open.Nonce); err != nil {
+				return final{fmt.Errorf("plumeria: no random number for the session: %w", err)}
+			}
+			first = &now
+		}
+		var refusal *wire.Refusal
+		if opened, err = wire.Do(ctx, conn, wire.Open(open)); errors.As(err, &refusal) && finalError(refusal) != nil {
+			return final{&Error{Kind: ErrDenied, Reason: refusal.Text}}
+		} else if err != nil {
+			return err
+		}
+		if opened.Lease < leaseMin || opened.Lease > leaseMax {
+			return fmt.Errorf("it opened a session with a lease of %v", opened.Lease)
+		}
+		alive, err := wire.Do(ctx, conn, wire.Attach(opened.Session, open.Nonce))
+		if err == nil && !alive {
+			first = nil
+			return errors.New("it opened the session after the end of its lease")
+		}
+		return err
+	}
+	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
+	defer cancel()
+	conn, err := c.findPrimary(ctx, nil, 0, greet)
+	if err != nil {
+		return err
+	}
+	s := newSession(c, opened.Session, open.Nonce, lease{length: opened.Lease, start: *first})
+	// First, because the end of the session removes it again.
+	c.current.Store(s)
+	go s.stayConnected(s.attach(conn))
+	go s.keepTime()
+	return nil
+}
+
+// cut makes a text acceptable as the name of a client or host.
+func cut(text string) string {
+	text = strings.ToValidUTF8(text, "\ufffd")
+	if len(text) > nameMaxBytes {
+		text = strings.ToValidUTF8(text[:nameMaxBytes], "")
+	}
+	return text
+}

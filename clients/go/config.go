@@ -1,0 +1,262 @@
+package plumeria
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Config has the settings of a client. The zero value reads the variables of lockctl.
+type Config struct {
+	// Endpoints are addresses of members: HOST:PORT or unix:PATH. Default: LOCK_ENDPOINTS, or else
+	// the addresses of "lock-server dev".
+	Endpoints []string
+	// Name is what operators see as the holder of a lock. Default: the name of the program.
+	Name string
+	// Lease is between 500 ms and 1 h. The client keeps its locks if it is cut off for less than this
+	// time. If the program crashes, its locks stay taken for this time. Default: 15 s.
+	Lease time.Duration
+	// LockDelay is an additional time, at most 1 h, for which the exclusive locks of an expired session
+	// stay taken. Use it for resources that cannot check fencing tokens.
+	LockDelay time.Duration
+	// ConnectTimeout limits each attempt to open a session. Default: 10 s.
+	ConnectTimeout time.Duration
+
+	// TLSCert, TLSKey and TLSCA are PEM files: the client's certificate, its key, and the CA of the
+	// members. Each new connection reads them again. Defaults: LOCK_TLS_CERT, LOCK_TLS_KEY and
+	// LOCK_TLS_CA. Without them, connections are not encrypted.
+	TLSCert, TLSKey, TLSCA string
+	// TLSCluster is the cluster's name in the members' certificates. Default: LOCK_TLS_CLUSTER, or
+	// else "plumeria".
+	TLSCluster string
+
+	// Caching says whether a lock stays with the client after its use. Default: [AlwaysCache] if
+	// OnRevoke, CacheLocks or CacheIdle is set, otherwise [AdaptiveCache].
+	Caching Caching
+	// CacheLocks is the greatest number of unused locks that the client keeps. Default: 100,000.
+	CacheLocks int
+	// CacheIdle is the longest time for which the client keeps an unused lock. Default: 1 h.
+	CacheIdle time.Duration
+
+	// OnRevoke is the flush hook. It writes out what a lock protects, before the client gives back a
+	// lock that was used. If it fails, the client keeps the lock and calls it again after a pause.
+	//
+	// The context ends when the hook may not write any more, or after FlushTimeout. Hooks of different
+	// locks run concurrently. A hook must not acquire its own lock.
+	OnRevoke func(context.Context, *Revocation) error
+	// FlushTimeout limits one call of OnRevoke. Default: 10 s.
+	FlushTimeout time.Duration
+	// OnSessionLost is called in a goroutine of its own when the cluster has ended a session. The cached
+	// locks of that session are gone, and OnRevoke is not called for them.
+	OnSessionLost func()
+	// Logf receives one line for each change of the server, lost lease and failed hook, for example
+	// log.Printf. Default: no output.
+	Logf func(format string, arguments ...any)
+	// Dial opens connections, for example through a proxy. Default: the DialContext of a [net.Dialer].
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+
+	// Tests replace the clocks.
+	clock func() instant
+}
+
+const (
+	leaseMin     = 500 * time.Millisecond
+	leaseMax     = time.Hour
+	lockDelayMax = time.Hour
+	// Longest name of a lock, client or host.
+	nameMaxBytes = 255
+	devCluster   = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
+)
+
+// complete adds the variables and the defaults, and checks the result.
+func (c *Config) complete() error {
+	if err := c.completeEndpoints(); err != nil {
+		return err
+	}
+	if c.Caching == 0 && (c.OnRevoke != nil || c.CacheLocks != 0 || c.CacheIdle != 0) {
+		c.Caching = AlwaysCache
+	}
+	if len(os.Args) > 0 {
+		setDefault(&c.Name, filepath.Base(os.Args[0]))
+	}
+	setDefault(&c.Caching, AdaptiveCache)
+	setDefault(&c.Lease, 15*time.Second)
+	setDefault(&c.ConnectTimeout, 10*time.Second)
+	setDefault(&c.FlushTimeout, 10*time.Second)
+	setDefault(&c.CacheLocks, 100_000)
+	setDefault(&c.CacheIdle, time.Hour)
+	setDefault(&c.TLSCert, variable("LOCK_TLS_CERT"))
+	setDefault(&c.TLSKey, variable("LOCK_TLS_KEY"))
+	setDefault(&c.TLSCA, variable("LOCK_TLS_CA"))
+	setDefault(&c.TLSCluster, variable("LOCK_TLS_CLUSTER"))
+	setDefault(&c.TLSCluster, "plumeria")
+	if c.Logf == nil {
+		c.Logf = func(string, ...any) {}
+	}
+	if c.Dial == nil {
+		c.Dial = new(net.Dialer).DialContext
+	}
+	if c.clock == nil {
+		c.clock = readClocks
+	}
+	switch {
+	case c.Lease < leaseMin || c.Lease > leaseMax:
+		return invalid("Lease must be between %v and %v, not %v", leaseMin, leaseMax, c.Lease)
+	case c.LockDelay < 0 || c.LockDelay > lockDelayMax:
+		return invalid("LockDelay must be between 0 and %v, not %v", lockDelayMax, c.LockDelay)
+	case c.ConnectTimeout < 0 || c.FlushTimeout < 0 || c.CacheIdle < 0 || c.CacheLocks < 0:
+		return invalid("ConnectTimeout, FlushTimeout, CacheIdle and CacheLocks must not be negative")
+	}
+	return c.Caching.check()
+}
+
+func setDefault[T comparable](setting *T, value T) {
+	var zero T
+	if *setting == zero {
+		*setting = value
+	}
+}
+
+// variable returns the value of a variable without what env files leave around it: a byte order
+// mark, white space and one pair of quotes.
+func variable(name string) string {
+	value := strings.TrimSpace(strings.TrimPrefix(os.Getenv(name), "\ufeff"))
+	if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
+		return strings.TrimSpace(value[1 : n-1])
+	}
+	return value
+}
+
+func (c *Config) completeEndpoints() error {
+	source, list := "Endpoints", strings.Join(c.Endpoints, ",")
+	if len(c.Endpoints) == 0 {
+		source, list = "the variable LOCK_ENDPOINTS", variable("LOCK_ENDPOINTS")
+		setDefault(&list, devCluster)
+	}
+	c.Endpoints = strings.Split(strings.TrimSuffix(strings.TrimSpace(list), ","), ",")
+	for i, endpoint := range c.Endpoints {
+		c.Endpoints[i] = strings.TrimSpace(endpoint)
+		if problem := endpointProblem(c.Endpoints[i]); problem != "" {
+			return invalid("%s: %q is not an address: %s; write HOST:PORT (127.0.0.1:7101) or unix:PATH",
+				source, c.Endpoints[i], problem)
+		}
+	}
+	return nil
+}
+
+// endpointProblem returns why the text is not an address, or "".
+func endpointProblem(text string) string {
+	isStray := func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-._:[]%", r)
+	}
+	host, port, err := net.SplitHostPort(text)
+	switch stray := strings.IndexFunc(text, isStray); {
+	case text == "" || text == "unix:":
+		return "it is empty"
+	case strings.HasPrefix(text, "unix:"):
+		return ""
+	case strings.Contains(text, "://"):
+		return "it is a URL"
+	case strings.ContainsAny(text, " \t\n;|"):
+		return "separate several addresses with commas"
+	case stray >= 0:
+		character, _ := utf8.DecodeRuneInString(text[stray:])
+		return fmt.Sprintf("it has the character %+q", character)
+	case err != nil && strings.Count(text, ":") > 1 && text[0] != '[':
+		return "it has several colons; an IPv6 host stands in brackets, as in [::1]:7101"
+	case err != nil:
+		return "the port is missing"
+	case host == "":
+		return "the host is missing"
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return "the port is a number from 0 to 65535"
+	}
+	return ""
+}
+
+// certificates provides the TLS settings of each new connection.
+type certificates struct {
+	cert, key, ca, cluster string
+
+	mu sync.Mutex
+	// Result of the last successful reading.
+	last *tls.Config
+}
+
+// readCertificates returns nil if the client does not use TLS.
+func (c *Config) readCertificates() (*certificates, error) {
+	if c.TLSCert == "" && c.TLSKey == "" && c.TLSCA == "" {
+		return nil, nil
+	}
+	files := &certificates{cert: c.TLSCert, key: c.TLSKey, ca: c.TLSCA, cluster: c.TLSCluster}
+	names := []string{"TLSCert (LOCK_TLS_CERT)", "TLSKey (LOCK_TLS_KEY)", "TLSCA (LOCK_TLS_CA)"}
+	var err error
+	for i, path := range []*string{&files.cert, &files.key, &files.ca} {
+		if *path == "" {
+			return nil, invalid("TLS needs a certificate, a key and a CA: %s is missing", names[i])
+		}
+		// The program can change its working directory later.
+		if *path, err = filepath.Abs(*path); err != nil {
+			return nil, invalid("%s: %v", names[i], err)
+		}
+	}
+	if files.last, err = files.read(); err != nil {
+		return nil, invalid("%v", err)
+	}
+	return files, nil
+}
+
+// current reads the files again. Damaged, half-written or expired files never replace working ones.
+func (c *certificates) current(logf func(string, ...any)) *tls.Config {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if config, err := c.read(); err != nil {
+		logf("plumeria: the client keeps its earlier TLS files: %v", err)
+	} else {
+		c.last = config
+	}
+	return c.last
+}
+
+func (c *certificates) read() (*tls.Config, error) {
+	pair, err := tls.LoadX509KeyPair(c.cert, c.key)
+	if err == nil {
+		pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0])
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the certificate %q with the key %q: %w", c.cert, c.key, err)
+	}
+	if time.Now().After(pair.Leaf.NotAfter) {
+		return nil, fmt.Errorf("the certificate %q has expired", c.cert)
+	}
+	pem, err := os.ReadFile(c.ca)
+	if err != nil {
+		return nil, fmt.Errorf("the CA: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("the CA %q contains no certificate in PEM format", c.ca)
+	}
+	return &tls.Config{
+		// With Certificates, Go would show none to a member of another CA, which hides the cause.
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
+		RootCAs:              roots,
+		// A member's certificate names its role, not its host.
+		ServerName: "member." + c.cluster,
+		MinVersion: tls.VersionTLS13,
+	}, nil
+}

@@ -1,0 +1,175 @@
+package plumeria
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestVariablesAreReadAsEnvFilesLeaveThem(t *testing.T) {
+	t.Setenv("LOCK_ENDPOINTS", "\ufeff\"a:1, [::1]:2,unix:/run/s,\"\r")
+	t.Setenv("LOCK_TLS_CLUSTER", " 'west' ")
+	var config Config
+	check(t, config.complete())
+	equal(t, fmt.Sprint(config.Endpoints, config.TLSCluster), "[a:1 [::1]:2 unix:/run/s]west")
+
+	given := []string{" b:1,c:2", "d:3"}
+	config = Config{Endpoints: given}
+	check(t, config.complete())
+	equal(t, fmt.Sprint(config.Endpoints, given), "[b:1 c:2 d:3] [ b:1,c:2 d:3]")
+
+	t.Setenv("LOCK_ENDPOINTS", "")
+	config = Config{}
+	check(t, config.complete())
+	equal(t, strings.Join(config.Endpoints, ","), devCluster)
+}
+
+func TestWrongSettingsAreRefusedWithTheirCause(t *testing.T) {
+	refusal := func(config Config) error {
+		if err := config.complete(); err != nil {
+			return err
+		}
+		return errorOf(config.readCertificates())
+	}
+	for list, cause := range map[string]string{
+		"localhost": "port is missing", "[::1]": "port is missing", ":7101": "host is missing", "a:port": "a number",
+		"a:70000": "a number", "::1:7101": "brackets", "http://a:1": "URL", "a:1;b:2": "commas", "a:1 b:2": "commas",
+		"a:1,,b:2": "empty", "unix:": "empty", "db\u20131:80": `'\u2013'`,
+	} {
+		t.Setenv("LOCK_ENDPOINTS", list)
+		expect(t, refusal(Config{}), ErrInvalid, cause)
+		expect(t, refusal(Config{}), ErrInvalid, "LOCK_ENDPOINTS")
+	}
+	t.Setenv("LOCK_ENDPOINTS", "")
+	missing := filepath.Join(t.TempDir(), "missing")
+	expect(t, refusal(Config{Lease: 15}), ErrInvalid, "not 15ns")
+	expect(t, refusal(Config{LockDelay: 2 * time.Hour}), ErrInvalid, "LockDelay")
+	expect(t, refusal(Config{CacheLocks: -1}), ErrInvalid, "negative")
+	expect(t, refusal(Config{TLSCert: missing, TLSCA: missing}), ErrInvalid, "LOCK_TLS_KEY")
+	expect(t, refusal(Config{TLSCert: missing, TLSKey: missing, TLSCA: missing}), ErrInvalid, missing)
+}
+
+// answering returns the address of a server that sends this text to each caller.
+func answering(t *testing.T, text string) string {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			socket, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer socket.Close()
+				io.WriteString(socket, text)
+				io.Copy(io.Discard, socket)
+			}()
+		}
+	}()
+	return listener.Addr().String()
+}
+
+func welcome(code, rest string) string {
+	return "PLUMERIA\x01\x00" + code + strings.Repeat("\x00", 24) + string([]byte{byte(len(rest)), 0}) + rest
+}
+
+func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
+	c := commonCluster(t)
+	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x03\x00\x00\x00"))}
+	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
+	expect(t, err, ErrTooOld, old[1]+": it has revision 3 of the protocol, and the Go library needs 4: upgrade it")
+	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
+}
+
+func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
+	t.Parallel()
+	causes := map[string]string{
+		answering(t, "HTTP/1.1 400"):                         "it does not speak Plumeria's protocol",
+		answering(t, ""):                                     "it does not answer",
+		answering(t, welcome("\x01", "no room")):             "it refused the connection: no room",
+		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "it speaks version 2",
+		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",
+
+		answering(t, welcome("\x00", "\x04\x00\x00\x00")+"\xff\xff\xff\xff"): "malformed message",
+	}
+	config := Config{Lease: 4 * time.Second, ConnectTimeout: 2 * time.Second}
+	for endpoint := range causes {
+		config.Endpoints = append(config.Endpoints, endpoint)
+	}
+	err := errorOf(Connect(limited(t), config))
+	for endpoint, cause := range causes {
+		expect(t, err, ErrUnavailable, endpoint+": "+cause)
+	}
+	expect(t, errorOf(Connect(within(t, 10*time.Millisecond), config)), context.DeadlineExceeded, "")
+}
+
+func TestTLSAndAccessRules(t *testing.T) {
+	own, foreign := t.TempDir(), t.TempDir()
+	for _, directory := range []string{own, foreign} {
+		check(t, exec.Command(serverProgram(), "certs", directory, "--member=1", "--client=app").Run())
+	}
+	rules := filepath.Join(own, "rules.toml")
+	check(t, os.WriteFile(rules, []byte("[[rule]]\nclient = 'app'\nprefix = 'app/'\nmay = ['acquire']\n"), 0o600))
+	c := ownCluster(t, 1, func(int) []string {
+		return []string{"--tls-cert", own + "/member-1.crt", "--tls-key", own + "/member-1.key", "--tls-ca", own + "/ca.crt",
+			"--access-rules", rules}
+	})
+	with := func(pair, ca string) Config {
+		return Config{Endpoints: c.endpoints, TLSCert: pair + "/app.crt", TLSKey: pair + "/app.key", TLSCA: ca + "/ca.crt"}
+	}
+	client, ctx := c.connect(t, with(own, own)), limited(t)
+	guard := must(client.Acquire(ctx, "app/a"))(t)
+	expect(t, errorOf(client.Acquire(ctx, "other")), ErrDenied, "app")
+	expect(t, errorOf(client.AcquireAll(ctx, map[string]Mode{"app/b": Shared, "other": Shared})), ErrDenied, "")
+	expect(t, errorOf(client.Semaphore("other", 1).Acquire(ctx)), ErrDenied, "")
+	must(client.Semaphore("app/a", 1).Acquire(ctx))(t)
+	expect(t, errorOf(client.Semaphore("other", 1).Acquire(ctx)), ErrDenied, "")
+	expect(t, errorOf(client.Inspect(ctx, "app/a")), ErrDenied, "")
+	expect(t, errorOf(client.Watch("app/").Next(ctx)), ErrDenied, "")
+
+	otherCluster := with(own, own)
+	otherCluster.TLSCluster = "west"
+	expect(t, errorOf(Connect(ctx, otherCluster)), ErrDenied, "member.west")
+	expect(t, errorOf(Connect(ctx, with(own, foreign))), ErrDenied, "unknown authority")
+	expect(t, errorOf(Connect(ctx, with(foreign, own))), ErrDenied, "refused the client's certificate")
+	expect(t, errorOf(Connect(ctx, Config{Endpoints: c.endpoints})), ErrDenied, "it speaks TLS")
+
+	// A half-written file does not replace a working one.
+	check(t, os.WriteFile(own+"/app.crt", nil, 0o600))
+	c.kill(0)
+	check(t, c.start(0))
+	use(t, client, "app/b")
+	check(t, guard.Release())
+}
+
+func TestAClientWithTLSNamesAServerWithout(t *testing.T) {
+	c, directory := commonCluster(t), t.TempDir()
+	c.connect(t, Config{})
+	check(t, exec.Command(serverProgram(), "certs", directory, "--client=app").Run())
+	config := Config{Endpoints: c.endpoints, TLSCert: directory + "/app.crt", TLSKey: directory + "/app.key",
+		TLSCA: directory + "/ca.crt", ConnectTimeout: 2 * time.Second}
+	expect(t, errorOf(Connect(limited(t), config)), ErrUnavailable, "does it speak TLS?")
+}
+
+// This test is not parallel, so it sees only its own goroutines.
+func TestAClosedClientLeavesNoGoroutine(t *testing.T) {
+	c := must(newCluster(1, nil))(t)
+	defer c.stop()
+	before := runtime.NumGoroutine()
+	client := c.connect(t, Config{Name: strings.Repeat("é", 200) + "\xff"})
+	watch := client.Watch("")
+	expectEvents(t, watch, EventState)
+	watch.Next(within(t, time.Millisecond))
+	must(client.Acquire(limited(t), "lock"))(t).Context()
+	equal(t, untilState(t, client, "lock", 1, 0).Holders[0].Client, strings.Repeat("é", 127))
+	check(t, client.Close())
+	eventually(t, "the end of the goroutines", func() bool { return runtime.NumGoroutine() <= before })
+}

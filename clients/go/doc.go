@@ -1,0 +1,26 @@
+// Package plumeria is the Go client of Plumeria, a replicated lock service. It has locks with fencing
+// tokens, semaphores, leader election and jobs that run once per period. It talks to the members
+// directly and needs only the standard library.
+//
+//	client, err := plumeria.Connect(ctx, plumeria.Config{})
+//	if err != nil {
+//		return err
+//	}
+//	defer client.Close()
+//
+//	guard, err := client.Acquire(ctx, "orders/42")
+//	if err != nil {
+//		return err
+//	}
+//	defer guard.Release()
+//	return save(guard.Context(), order, guard.Token())
+//
+// A lock is a lease that the client renews in the background. If it cannot, the guard's context ends
+// before another client gets the lock. A paused program can still act late, so a resource for which
+// that would do damage must refuse tokens below the greatest that it has seen.
+//
+// After its use, a lock can stay cached until another client wants it. See [Caching].
+//
+// Comments cite the rules of the protocol by their numbers, such as L13. They are listed in
+// lock-protocol/src/lib.rs.
+package plumeria

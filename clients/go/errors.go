@@ -1,0 +1,72 @@
+package plumeria
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// The kinds of errors. Test for them with [errors.Is].
+var (
+	// ErrInUse means that a try found the lock or semaphore in use.
+	ErrInUse = errors.New("in use")
+	// ErrLost means that a guard became invalid while it was in use.
+	ErrLost = errors.New("lost")
+	// ErrReleased means that the program has released the guard.
+	ErrReleased = errors.New("released")
+	// ErrClosed means that the program has closed the client.
+	ErrClosed = errors.New("the client is closed")
+	// ErrUnavailable means that no primary answered.
+	ErrUnavailable = errors.New("no primary answers")
+	// ErrDenied means that a certificate was refused, or that the access rules forbid the call.
+	ErrDenied = errors.New("denied")
+	// ErrLimit means that a limit of the cluster is reached.
+	ErrLimit = errors.New("limit reached")
+	// ErrInvalid means that an argument, a variable or a TLS file is wrong, or that the cluster
+	// refused a request as invalid.
+	ErrInvalid = errors.New("invalid")
+	// ErrTooOld means that the members run a release that this library cannot use.
+	ErrTooOld = errors.New("the members are too old")
+)
+
+// Error is the type of the errors of this package.
+//
+// If a context ends a call, the error matches the context's error. It also matches
+// [ErrUnavailable] if the client had no primary at that moment.
+type Error struct {
+	// Name of the lock or semaphore, or "".
+	Name string
+	// Kind is one of the Err variables of this package, or the error of a context.
+	Kind error
+	// Reason describes the cause for people.
+	Reason string
+
+	// Further error that this one matches.
+	also error
+}
+
+func (e *Error) Error() string {
+	parts := []string{"plumeria"}
+	if e.Name != "" {
+		parts = append(parts, fmt.Sprintf("%q", e.Name))
+	}
+	parts = append(parts, e.Kind.Error())
+	if e.Reason != "" {
+		parts = append(parts, e.Reason)
+	}
+	return strings.Join(parts, ": ")
+}
+
+// Unwrap returns the kind.
+func (e *Error) Unwrap() error { return e.Kind }
+
+// Is supports [errors.Is] for errors with two causes.
+func (e *Error) Is(target error) bool { return e.also != nil && errors.Is(e.also, target) }
+
+func invalid(format string, arguments ...any) error {
+	return &Error{Kind: ErrInvalid, Reason: fmt.Sprintf(format, arguments...)}
+}
+
+// errSessionGone ends a wait or call whose session the cluster has ended. The caller goes on with a
+// new session, or reports a loss.
+var errSessionGone = errors.New("the cluster has ended the session")

@@ -1,0 +1,55 @@
+package plumeria
+
+import "time"
+
+// instant is a reading of both clocks.
+type instant struct {
+	// Monotonic time since the start of the process. It stands still while the machine sleeps.
+	mono time.Duration
+	// Time of day since 1970.
+	wall time.Duration
+}
+
+var processStart = time.Now()
+
+func readClocks() instant {
+	now := time.Now()
+	return instant{mono: now.Sub(processStart), wall: time.Duration(now.UnixNano())}
+}
+
+// lease is a session's lease as the client counts it. It ends before the lease on the server.
+type lease struct {
+	length time.Duration
+	// When the client sent the latest request that started or renewed the lease (L2).
+	start instant
+}
+
+// margin is the time by which the client ends the lease early (L9).
+func (l lease) margin() time.Duration { return longer(l.length/10, 50*time.Millisecond) }
+
+// deadline is the monotonic time at which the lease ends at the latest.
+func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.margin() }
+
+// left returns the remaining time, or 0. Only the time of day shows that the machine slept or was
+// paused, so the clock that has advanced further counts (L9).
+func (l lease) left(now instant) time.Duration {
+	lead := (now.wall - l.start.wall) - (now.mono - l.start.mono)
+	if lead > l.margin() {
+		return 0
+	}
+	return longer(l.deadline()-now.mono-longer(lead, 0), 0)
+}
+
+func longer(a, b time.Duration) time.Duration {
+	if a > b {
+		return a
+	}
+	return b
+}
+
+func shorter(a, b time.Duration) time.Duration {
+	if a < b {
+		return a
+	}
+	return b
+}

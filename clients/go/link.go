@@ -1,0 +1,283 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+const (
+	// Interval at which queued acquires are repeated: the longest delay that a lost notice causes.
+	askAgainInterval = 3 * time.Second
+	// Interval at which the client asks for the list of members.
+	membersInterval = time.Minute
+	// If a renewal brings a new revoke, a notice must follow within this time (L16).
+	noticeGrace = 200 * time.Millisecond
+	// The client leaves a silent server long before this many keep-alives are unanswered.
+	keepAlivesMax = 8
+	// After this time without an answer, the client asks another member whether the server is still
+	// the primary. The members need less time to replace a silent one.
+	suspicionTime = 500 * time.Millisecond
+)
+
+// link is a session's connection to the primary. The session's mutex guards it.
+type link struct {
+	session     *session
+	conn        *wire.Conn
+	submissions []*submission
+	// When each unanswered keep-alive was sent, the oldest first.
+	keepAlives []*instant
+	// Monotonic times at which the program's unanswered calls were sent.
+	calls []*time.Duration
+	// A member accepts 256 calls on a connection. These limit queries and waiting watches.
+	queries, fetches chan struct{}
+	// Number of the view in which the server was the primary, or 0.
+	view uint64
+	// Whether the server has renewed the lease or executed a submission.
+	hasServed bool
+
+	// Monotonic times.
+	busyUntil, nextAskAgain, nextMembers, nextProbe time.Duration
+	// Monotonic time by which a notice must arrive, or 0.
+	noticeDue time.Duration
+	// Whether the client attaches the session again, or asks another member for its view.
+	isAttaching, isProbing bool
+	probes                 int
+}
+
+// pace has the measurements from which a session's timeouts follow.
+type pace struct {
+	stamp uint64
+	// Monotonic time of the last keep-alive, or 0 if the next one is due.
+	lastKeepAlive time.Duration
+	// Longest recent time that a primary took to answer a keep-alive.
+	answerTime time.Duration
+	// Time that a member needs to take over all clients (L32).
+	spread time.Duration
+	// Number of servers in a row that the client left because they were silent.
+	silences int
+}
+
+// timeout returns least, unless the cluster is slow or has many clients.
+func (s *session) timeout(least time.Duration) time.Duration {
+	return longer(least, shorter(2*s.pace.answerTime, s.lease.length)) + s.pace.spread
+}
+
+// stayConnected serves the session on one connection after the other, until the session ends.
+func (s *session) stayConnected(k *link) {
+	for failures := 0; ; {
+		conn := k.conn
+		select {
+		case <-conn.Done():
+		case <-s.context.Done():
+		}
+		conn.Close(errClosed)
+		spread := s.detach(k)
+		if s.context.Err() != nil {
+			return
+		}
+		s.config.Logf("plumeria: session %d leaves %s: %v", s.id, conn.Endpoint, conn.Err())
+		// The pause also grows if servers accept the session and then fail at once.
+		if failures++; k.hasServed {
+			failures = 0
+		}
+		sleep(s.context, random(spread)+roundPause(failures-1))
+		var err error
+		if conn, err = s.client.findPrimary(s.context, conn, spread, s.prove); err != nil {
+			s.enter()
+			s.end(errSessionGone)
+			s.mu.Unlock()
+			return
+		}
+		k = s.attach(conn)
+	}
+}
+
+// prove attaches the session to a connection.
+func (s *session) prove(ctx context.Context, conn *wire.Conn) error {
+	alive, err := wire.Do(ctx, conn, wire.Attach(s.id, s.nonce))
+	if err == nil && !alive {
+		return final{errSessionGone}
+	}
+	return err
+}
+
+func (s *session) attach(conn *wire.Conn) *link {
+	s.enter()
+	defer s.mu.Unlock()
+	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
+	if s.ended == nil {
+		// Many clients arrive together after a fail-over, and their questions can wait.
+		k.nextMembers = s.now.mono + s.pace.spread
+		s.link = k
+		close(s.linked)
+		conn.BeforeWrite(k.submit)
+		k.fetchNotices()
+		k.onTime()
+	}
+	return k
+}
+
+// detach returns the unanswered requests to the outbox.
+func (s *session) detach(k *link) (spread time.Duration) {
+	s.enter()
+	defer s.mu.Unlock()
+	s.link, s.linked = nil, make(chan struct{})
+	for _, sent := range k.submissions {
+		s.outbox.again = append(s.outbox.again, sent.requests...)
+	}
+	if len(k.keepAlives) > 0 || !s.isLive {
+		s.pace.lastKeepAlive = 0
+	}
+	return s.pace.spread
+}
+
+// send starts a call. If the link is still in use at the answer, answered runs with the mutex.
+func send[T any](k *link, call wire.Call[T], answered func(T, *wire.Refusal)) {
+	wire.Send(k.conn, call, func(answer T, refusal *wire.Refusal) {
+		k.session.enter()
+		defer k.session.mu.Unlock()
+		if k.session.link == k {
+			answered(answer, refusal)
+		}
+	})
+}
+
+func (k *link) onRefusal(refusal *wire.Refusal) {
+	switch refusal.Kind {
+	case wire.RefusedBusy:
+	case wire.RefusedSessionGone:
+		k.session.end(errSessionGone)
+	default:
+		k.conn.Close(refusal)
+	}
+}
+
+// fetchNotices keeps one call for notices under way.
+func (k *link) fetchNotices() {
+	s := k.session
+	send(k, wire.FetchNotices(), func(all []wire.SessionNotices, refusal *wire.Refusal) {
+		if refusal != nil {
+			k.conn.Close(refusal)
+			return
+		}
+		for _, some := range all {
+			if some.Session == s.id {
+				k.noticeDue = 0
+				s.onNotices(some.Notices)
+			}
+		}
+		k.fetchNotices()
+	})
+}
+
+var errSilent = errors.New("it does not answer")
+
+// onTime sends what is due, and leaves a server that is silent.
+func (k *link) onTime() {
+	s, now, length := k.session, k.session.now.mono, k.session.lease.length
+	interval, waited := length/5, time.Duration(0)
+	if len(k.submissions) > 0 {
+		waited = now - k.submissions[0].sent
+	}
+	if len(k.calls) > 0 {
+		waited = longer(waited, now-*k.calls[0])
+	}
+	isSilent := waited > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
+	if len(k.keepAlives) > 0 {
+		// The primary answers with its next tick. The timeout doubles, because otherwise the clients of
+		// a slow server would reconnect for ever.
+		tick, age := shorter(longer(length/20, 50*time.Millisecond), time.Second), now-k.keepAlives[0].mono
+		least := longer(length/5, 2*tick+100*time.Millisecond)
+		isSilent = isSilent || age > s.timeout(doubled(least, s.pace.silences, length))
+		interval, waited = length/10, longer(waited, age-tick)
+	}
+	if isSilent {
+		s.pace.silences++
+		k.conn.Close(errSilent)
+		return
+	}
+	if len(k.keepAlives) < keepAlivesMax && (s.pace.lastKeepAlive == 0 || now >= s.pace.lastKeepAlive+interval) {
+		k.keepAlive()
+	}
+	if now >= k.nextAskAgain {
+		k.nextAskAgain = now + askAgainInterval
+		s.askAgain()
+	}
+	if now >= k.nextMembers {
+		k.nextMembers = now + membersInterval
+		send(k, wire.GetStatus(), func(status wire.Status, _ *wire.Refusal) {
+			k.view = status.View
+			s.client.route.onMembers(status.Members)
+		})
+	}
+	if k.noticeDue != 0 && now >= k.noticeDue && !k.isAttaching {
+		k.attachAgain()
+	}
+	if waited > suspicionTime+s.pace.spread && now >= k.nextProbe && !k.isProbing {
+		k.isProbing, k.nextProbe = true, now+waited/4
+		k.probes++
+		go k.probe(k.view, k.probes)
+	}
+}
+
+func (k *link) keepAlive() {
+	s, sent := k.session, k.session.now
+	s.pace.stamp++
+	s.pace.lastKeepAlive = sent.mono
+	k.keepAlives = append(k.keepAlives, &sent)
+	stamp := s.pace.stamp
+	send(k, wire.Renew(s.id, stamp, s.outbox.floor()), func(renewed wire.Renewed, refusal *wire.Refusal) {
+		k.keepAlives = without(k.keepAlives, &sent)
+		if refusal == nil {
+			refusal = renewed.Refusal
+		}
+		if refusal != nil {
+			k.onRefusal(refusal)
+			return
+		}
+		// The server does not block a forced lock for the renewed lease. So its guards must be invalid
+		// before they can report the new deadline (L28).
+		if s.onNotices(renewed.Notices) && k.noticeDue == 0 {
+			k.noticeDue = s.now.mono + noticeGrace
+		}
+		if renewed.Session == s.id && renewed.Stamp == stamp {
+			s.renew(sent)
+		}
+		k.hasServed, s.pace.silences = true, 0
+		s.pace.answerTime = longer(s.now.mono-sent.mono, s.pace.answerTime/4*3)
+		s.pace.spread = shorter(longer(renewed.Spread, s.pace.spread/4*3), s.lease.length/5)
+		if renewed.IsCrowded {
+			s.evict(crowdedIdle)
+			s.settle()
+		}
+	})
+}
+
+// attachAgain repairs the path of notices (L16).
+func (k *link) attachAgain() {
+	k.noticeDue, k.isAttaching = 0, true
+	send(k, wire.Attach(k.session.id, k.session.nonce), func(alive bool, refusal *wire.Refusal) {
+		k.isAttaching = false
+		if refusal != nil {
+			k.onRefusal(refusal)
+		} else if !alive {
+			k.session.end(errSessionGone)
+		}
+	})
+}
+
+// probe asks another member for its view. A process that hangs keeps its connections open, but a
+// client must not leave a primary that is only slow.
+func (k *link) probe(view uint64, attempt int) {
+	s := k.session
+	status, err := s.client.askOther(s.context, k.conn, attempt)
+	if err == nil && status.IsServing && status.View > view && status.Primary != k.conn.Member {
+		k.conn.Close(&wire.Refusal{Kind: wire.RefusedNotPrimary, Text: status.Members[status.Primary]})
+	}
+	s.enter()
+	defer s.mu.Unlock()
+	k.isProbing = false
+}

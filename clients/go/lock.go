@@ -1,0 +1,297 @@
+package plumeria
+
+import (
+	"container/list"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// After a revoke, a lock serves at most this many local waiters, within this time (L14).
+const (
+	yieldStartsMax = 16
+	yieldTime      = 5 * time.Millisecond
+)
+
+// lock is a session's state of one name. The session's mutex guards it.
+//
+// Users, answers and notices only record facts. Then settle decides what follows from all facts, and
+// nextRequest what the server must be asked. A lock has at most one unanswered request (L13), and
+// notices take effect only while it has none. So the order in which answers and notices arrive does
+// not matter. The only exception is a forced release, which ends the guards at once (L23).
+type lock struct {
+	session *session
+	name    string
+	// Local waiters in the order of their arrival. The values are of type *waiter.
+	waiters list.List
+	// Tries that have not learned yet that the lock is in use.
+	tries []*waiter
+	// Number of holds that rely on the grant, including invalid ones with a promise (L28).
+	users int
+	// Whether one of the users is exclusive.
+	isExclusive bool
+	// Whether the flush hook runs, or pauses after a failure.
+	isFlushing bool
+
+	grant *grant
+	// Place in the server's queue. Its number is 0 if there is none.
+	place place
+	// Token of a grant that the client has stopped using and must release, or 0.
+	toRelease uint64
+	// Greatest token that the server has confirmed as released.
+	released  uint64
+	isPending bool
+	isDue     bool
+
+	// Latest notices that have not taken effect. Their tokens are 0 if there are none.
+	granted, revoked, unconfirmed wire.Notice
+	// Greatest token that an operator ended by force.
+	forced uint64
+
+	// Entry in the session's list of cached locks, or nil.
+	cached *list.Element
+	// Monotonic time at which the last user stopped.
+	lastUsed time.Duration
+}
+
+// place is an acquire that waits in the server's queue.
+type place struct {
+	number uint64
+	mode   Mode
+	isSet  bool
+	// The client must repeat the acquire to learn its state (L11).
+	isStale bool
+}
+
+// grant is one period in which the session holds the lock.
+type grant struct {
+	token uint64
+	mode  Mode
+	// Number of the request that asked for it.
+	acquire uint64
+	// A user has had the grant, so it may need a flush.
+	isUsed bool
+	// The grant is released when it has no user any more (L27).
+	isSingleUse bool
+	// The grant serves no further user.
+	isSpent bool
+	// The hook has succeeded, and the grant must become shared.
+	mustDowngrade bool
+	// Number of failed calls of the hook in a row.
+	failures int
+	// The client has decided whether to cache the grant, or must cache it.
+	isDecided bool
+	// The grant is cached, and its next use or its release shows whether that paid.
+	isOnTrial bool
+
+	// What other sessions need, and which local waiters are served before them.
+	demand      demand
+	lastWaiter  uint64
+	startsLeft  int
+	startsUntil time.Duration
+}
+
+type demand uint8
+
+const (
+	demandNothing demand = iota
+	demandShare
+	demandRelease
+)
+
+func (l *lock) front() *waiter {
+	if element := l.waiters.Front(); element != nil {
+		return element.Value.(*waiter)
+	}
+	return nil
+}
+
+// settle does everything that the facts allow. Only session.settle calls it.
+func (l *lock) settle() {
+	s := l.session
+	if !l.isPending {
+		l.takeNotices()
+		if g := l.grant; g != nil && g.token <= l.forced {
+			if l.users == 0 {
+				l.grant, l.toRelease = nil, g.token
+			}
+		} else if g != nil && s.isLive {
+			l.serve()
+			l.giveBack()
+		}
+		if w := l.front(); w != nil && w.number != 0 && !l.isAssembling(w) {
+			w.dissolve()
+		}
+	}
+	// L18
+	if l.users > 0 || l.isFlushing || l.place.number != 0 {
+		for _, w := range l.tries {
+			close(w.inUse)
+		}
+		l.tries = nil
+	}
+	if l.grant == nil {
+		s.cache.remove(l)
+	}
+	switch {
+	case l.nextStep() != nil:
+		if !l.isDue {
+			l.isDue = true
+			s.outbox.add(l)
+		}
+	case l.isBlank() && l.waiters.Len() == 0 && !l.isFlushing && s.locks[l.name] == l:
+		delete(s.locks, l.name)
+	}
+}
+
+// isBlank reports whether the session neither holds nor requests the lock.
+func (l *lock) isBlank() bool {
+	return l.grant == nil && l.place.number == 0 && l.toRelease == 0 && !l.isPending
+}
+
+// onNotice records a notice.
+func (l *lock) onNotice(notice wire.Notice) {
+	switch notice.Kind {
+	case wire.NoticeGranted:
+		if notice.Token > l.granted.Token {
+			l.granted = notice
+		}
+	case wire.NoticeRevoke:
+		if notice.Token > l.revoked.Token || notice.Token == l.revoked.Token && !notice.KeepsShared {
+			l.revoked = notice
+		}
+		// The server may have granted the acquire, and the notice of that is lost or late.
+		l.place.isStale = l.place.isStale || l.place.number != 0 && notice.Token > l.released
+	case wire.NoticeForced:
+		l.unconfirmed = notice
+		l.onForced(notice.Token)
+	}
+}
+
+// onForced ends the guards of a grant that an operator took. The release that confirms the end waits
+// until their users have stopped, at most until the end of the current lease (L23).
+func (l *lock) onForced(token uint64) {
+	if token <= l.forced {
+		return
+	}
+	l.forced = token
+	if l.grant != nil && l.grant.token <= token {
+		l.session.force(func(h *hold) bool { return h.uses(l) })
+	}
+}
+
+func (l *lock) takeNotices() {
+	if l.place.number != 0 && l.granted.Acquire == l.place.number {
+		l.onGranted(l.place, l.granted.Token, l.granted.OthersWaiting)
+	}
+	l.granted = wire.Notice{}
+
+	if token := l.unconfirmed.Token; token != 0 && l.toRelease == 0 {
+		if l.grant == nil || l.grant.token > token {
+			// The ended grant may belong to the queued acquire, which has then lost its place.
+			l.toRelease, l.place.isStale = token, l.place.number != 0
+		}
+		l.unconfirmed = wire.Notice{}
+	}
+
+	switch revoked, g := l.revoked, l.grant; {
+	case revoked.Token <= l.released:
+	case g != nil && g.token == revoked.Token && !revoked.KeepsShared:
+		l.yield(demandRelease)
+	case g != nil && g.token == revoked.Token && g.mode == Exclusive:
+		l.yield(demandShare)
+	case g != nil:
+	case l.place.number != 0 || l.toRelease != 0:
+		// The revoke may concern a grant that is on its way.
+		return
+	default:
+		// L12
+		l.toRelease = revoked.Token
+	}
+	l.revoked = wire.Notice{}
+}
+
+func (l *lock) onGranted(asked place, token uint64, othersWaiting bool) {
+	l.place, l.grant = place{}, &grant{token: token, mode: asked.mode, acquire: asked.number}
+	if othersWaiting {
+		l.yield(demandRelease)
+	}
+}
+
+// yield limits the local users that are served before other sessions (L14).
+func (l *lock) yield(wanted demand) {
+	s, g := l.session, l.grant
+	if g.demand == demandNothing {
+		g.lastWaiter, g.startsLeft, g.startsUntil = s.waiters, yieldStartsMax, s.now.mono+yieldTime
+	}
+	if wanted > g.demand {
+		g.demand = wanted
+	}
+}
+
+// admits reports whether the grant and its users allow a further user.
+func (l *lock) admits(mode Mode) bool {
+	g := l.grant
+	switch {
+	case g == nil || g.token <= l.forced || g.isSpent || g.mustDowngrade || l.isFlushing || l.isPending:
+		return false
+	case l.users > 0:
+		return mode == Shared && !l.isExclusive
+	default:
+		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleUse && g.isUsed)
+	}
+}
+
+// isUsedAgainst reports whether a local user has the lock in a mode that conflicts with this one.
+func (l *lock) isUsedAgainst(mode Mode) bool {
+	return l.users > 0 && !l.isFlushing && (l.isExclusive || mode == Exclusive)
+}
+
+func (l *lock) startUse(mode Mode, caching Caching) {
+	g := l.grant
+	l.users++
+	l.isExclusive, g.isUsed = mode == Exclusive, true
+	g.startsLeft--
+	g.isSingleUse = g.isSingleUse || caching == NeverCache
+	g.isDecided = g.isDecided || caching == AlwaysCache
+	l.endTrial(true)
+}
+
+// serve starts waiters in their order. The first user of a grant is served even if other sessions
+// wait, so that each hand-over is useful.
+func (l *lock) serve() {
+	g := l.grant
+	for w := l.front(); w != nil && w.canStart(); w = l.front() {
+		hasTurn := w.arrival <= g.lastWaiter && g.startsLeft > 0 && l.session.now.mono < g.startsUntil
+		if g.demand != demandNothing && g.isUsed && !hasTurn {
+			return
+		}
+		w.start()
+	}
+}
+
+// giveBack begins to release or downgrade the grant if that is due.
+func (l *lock) giveBack() {
+	g, w := l.grant, l.front()
+	if l.isFlushing || g.mustDowngrade || w != nil && l.isAssembling(w) {
+		return
+	}
+	// A session never waits for a lock that it holds (L15, L19).
+	needsNewGrant := w != nil && (w.isSet() || w.wants[0].mode == Exclusive)
+	switch {
+	case l.users == 0 && (g.isSpent || g.isSingleUse || !g.isUsed || g.demand == demandRelease || needsNewGrant):
+		g.isSpent = true
+		l.flush(false)
+	case g.demand == demandShare && !l.isExclusive && !g.isSpent && !needsNewGrant:
+		l.flush(true)
+	case l.users == 0 && !g.isDecided && !l.beginTrial():
+		g.isSpent = true
+		l.flush(false)
+	}
+}
+
+// isAssembling reports whether the request of this set has a place or a usable grant at this lock.
+func (l *lock) isAssembling(w *waiter) bool {
+	g := l.grant
+	return w.number != 0 && (l.place.number == w.number || g != nil && g.acquire == w.number && g.token > l.forced)
+}

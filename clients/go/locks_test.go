@@ -1,0 +1,235 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestALockPassesToTheWaiterWithAGreaterToken(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{Name: "one"}), c.connect(t, Config{Name: "other"})
+	first := must(one.Acquire(limited(t), name))(t)
+	waiting := acquiring(t, other, name)
+	state := untilState(t, one, name, 1, 1)
+	equal(t, fmt.Sprint(state.Holders[0].Client, state.Holders[0].Token, state.Waiters[0].Client),
+		fmt.Sprint("one", first.Token(), "other"))
+	waiting.isPendingFor(t, 50*time.Millisecond)
+	check(t, first.Context().Err())
+
+	check(t, first.Release())
+	rises(t, first.Token(), must(waiting.get())(t).Token())
+	equal(t, first.Context().Err(), context.Canceled)
+	expect(t, first.Err(), ErrReleased, "")
+	equal(t, first.ValidFor(), 0)
+	check(t, first.Release())
+}
+
+func TestSharedHoldersExcludeOnlyExclusiveOnesAndDoNotOvertakeThem(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{}), c.connect(t, Config{})
+	var readers []*Guard
+	for _, client := range []*Client{one, one, other} {
+		readers = append(readers, must(client.Acquire(limited(t), name, Shared))(t))
+	}
+	writer := acquiring(t, one, name)
+	untilLocalWaiters(t, one, name, 1)
+	late := acquiring(t, one, name, Shared)
+	for _, reader := range readers {
+		writer.isPendingFor(t, 30*time.Millisecond)
+		check(t, reader.Release())
+	}
+	guard := must(writer.get())(t)
+	late.isPendingFor(t, 30*time.Millisecond)
+	check(t, guard.Release())
+	must(late.get())(t)
+}
+
+func TestL18ATryReportsUseButRevokesALockThatIsOnlyCached(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{}), c.connect(t, Config{})
+	guard := must(one.TryAcquire(limited(t), name))(t)
+	expect(t, errorOf(one.TryAcquire(limited(t), name, Shared)), ErrInUse, "this client uses it")
+	expect(t, errorOf(other.TryAcquire(limited(t), name)), ErrInUse, name)
+	untilState(t, one, name, 1, 0)
+	check(t, guard.Release())
+	// A busy machine can need more than the time that a try waits.
+	for i, isTaken := 0, false; !isTaken; i++ {
+		cached := fmt.Sprint(name, i)
+		use(t, one, cached, AlwaysCache)
+		err := errorOf(other.TryAcquire(limited(t), cached))
+		if isTaken = err == nil; i == 20 || err != nil && !errors.Is(err, ErrInUse) {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestL12AWaiterThatGivesUpLeavesTheQueue(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{}), c.connect(t, Config{})
+	guard := must(one.Acquire(limited(t), name))(t)
+	ctx, cancel := context.WithCancel(limited(t))
+	waiting := start(func() (*Guard, error) { return other.Acquire(ctx, name) })
+	untilState(t, one, name, 1, 1)
+	cancel()
+	expect(t, errorOf(waiting.get()), context.Canceled, name)
+	untilState(t, one, name, 1, 0)
+	expect(t, errorOf(other.Acquire(within(t, 50*time.Millisecond), name)), context.DeadlineExceeded, "")
+	expect(t, errorOf(other.Acquire(ctx, name+"/free")), context.Canceled, "")
+	check(t, guard.Release())
+	untilState(t, one, name, 0, 0)
+	until(t, "an empty table", other, func(s *session) bool { return len(s.locks) == 0 })
+}
+
+func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	// The clocks stand still, so only the number of waiters limits the turn.
+	now := readClocks()
+	one, other := c.connect(t, Config{Lease: time.Hour, clock: func() instant { return now }}), c.connect(t, Config{})
+	guard := must(one.Acquire(limited(t), name))(t)
+	var waiters []*future[uint64]
+	for i := 1; i <= 20; i++ {
+		waiters = append(waiters, start(func() (token uint64, err error) {
+			err = one.Do(context.Background(), name, func(_ context.Context, g *Guard) error {
+				token = g.Token()
+				return nil
+			})
+			return token, err
+		}))
+		untilLocalWaiters(t, one, name, i)
+	}
+	remote := acquiring(t, other, name)
+	until(t, "the revoke", one, func(s *session) bool { return s.locks[name].grant.demand == demandRelease })
+	check(t, guard.Release())
+	between := must(remote.get())(t)
+	check(t, between.Release())
+	for i, waiter := range waiters {
+		if token := must(waiter.get())(t); i < yieldStartsMax {
+			equal(t, token, guard.Token())
+		} else {
+			rises(t, between.Token(), token)
+		}
+	}
+}
+
+func TestL19ASetHoldsNothingWhileItWaits(t *testing.T) {
+	c, a, b := commonCluster(t), t.Name()+"/a", t.Name()+"/b"
+	one, other := c.connect(t, Config{}), c.connect(t, Config{})
+	blocker := must(other.Acquire(limited(t), b))(t)
+	use(t, one, a, AlwaysCache)
+	ctx, cancel := context.WithCancel(limited(t))
+	acquireSet := func(ctx context.Context) *future[*Guard] {
+		set := start(func() (*Guard, error) { return one.AcquireAll(ctx, map[string]Mode{b: Exclusive, a: Shared}) })
+		untilState(t, one, a, 0, 1)
+		return set
+	}
+	set := acquireSet(ctx)
+	cancel()
+	expect(t, errorOf(set.get()), context.Canceled, "")
+	untilState(t, one, a, 0, 0)
+
+	set = acquireSet(limited(t))
+	check(t, blocker.Release())
+	guard := must(set.get())(t)
+	for name, mode := range map[string]Mode{a: Shared, b: Exclusive} {
+		holder := untilState(t, one, name, 1, 0).Holders[0]
+		equal(t, fmt.Sprint(holder.Mode, holder.Token), fmt.Sprint(mode, guard.Token()))
+	}
+	expect(t, guard.Publish(limited(t), "x"), ErrInvalid, "one lock")
+	check(t, guard.Release())
+	use(t, other, a)
+	use(t, other, b)
+}
+
+func TestDoReleasesTheLockAfterAnErrorOrPanic(t *testing.T) {
+	client, name, failure := commonCluster(t).connect(t, Config{}), t.Name(), errors.New("failure")
+	equal(t, client.Do(limited(t), name, func(context.Context, *Guard) error { return failure }), failure)
+	func() {
+		defer func() { equal(t, recover() == failure, true) }()
+		client.Do(limited(t), name, func(context.Context, *Guard) error { panic(failure) })
+	}()
+	must(client.TryAcquire(limited(t), name))(t)
+}
+
+func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
+	var n network
+	client, ctx := commonCluster(t).connect(t, Config{Dial: n.dial}), limited(t)
+	n.reset(true)
+	var all []*future[*Guard]
+	for i := 0; i < 4200; i++ {
+		name := fmt.Sprint(t.Name(), i)
+		all = append(all, start(func() (*Guard, error) { return client.Acquire(ctx, name) }))
+	}
+	n.reset(false)
+	for _, one := range all {
+		must(one.get())(t)
+	}
+}
+
+func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	for name, cause := range map[string]string{
+		"": "this one has 0", strings.Repeat("é", 128): "this one has 256", "a\nb": "control", "a\u0085": "control",
+		"\xff": "not UTF-8",
+	} {
+		expect(t, errorOf(client.Acquire(ctx, name)), ErrInvalid, cause)
+		expect(t, errorOf(client.AcquireAll(ctx, map[string]Mode{"a": Shared, name: Shared})), ErrInvalid, cause)
+		expect(t, errorOf(client.Inspect(ctx, name)), ErrInvalid, cause)
+		expect(t, errorOf(client.WatchLock(name).Next(ctx)), ErrInvalid, cause)
+		expect(t, errorOf(client.Semaphore(name, 1).Acquire(ctx)), ErrInvalid, cause)
+	}
+	set := map[string]Mode{}
+	expect(t, errorOf(client.AcquireAll(ctx, set)), ErrInvalid, "1 to 64 locks")
+	for i := 0; i < 64; i++ {
+		set[fmt.Sprint(t.Name(), "ö", i)] = Shared
+	}
+	must(client.AcquireAll(ctx, set))(t)
+	set["65"] = Shared
+	expect(t, errorOf(client.AcquireAll(ctx, set)), ErrInvalid, "this one has 65")
+	expect(t, errorOf(client.Acquire(ctx, "a", Mode(2))), ErrInvalid, "Mode")
+	expect(t, errorOf(client.Acquire(ctx, "a", Caching(9))), ErrInvalid, "Caching")
+	guard := must(client.Acquire(ctx, t.Name()+strings.Repeat("x", 255-len(t.Name()))))(t)
+	expect(t, guard.Publish(ctx, strings.Repeat("x", 1025)), ErrInvalid, "1025")
+	expect(t, guard.Publish(ctx, "\xff"), ErrInvalid, "UTF-8")
+	check(t, guard.Publish(ctx, strings.Repeat("x", 1024)))
+}
+
+func TestCloseEndsGuardsAndWaitsAndFreesTheLocks(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
+	use(t, one, name+"/cached")
+	guard := must(one.Acquire(limited(t), name))(t)
+	permit := must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
+	waiting := acquiring(t, one, name)
+	untilLocalWaiters(t, one, name, 1)
+	check(t, one.Close())
+	check(t, one.Close())
+
+	expect(t, errorOf(waiting.get()), ErrClosed, "")
+	expect(t, guard.Release(), ErrLost, "closed")
+	expect(t, permit.Release(), ErrClosed, "")
+	expect(t, errorOf(one.Acquire(limited(t), name)), ErrClosed, "")
+	expect(t, errorOf(one.Watch("").Next(limited(t))), ErrClosed, "")
+	use(t, other, name)
+	use(t, other, name+"/cached")
+	must(other.Semaphore(name, 1).TryAcquire(limited(t)))(t)
+}
+
+func TestL28CloseWaitsForAGuardThatHasReportedATime(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
+	guard := must(one.Acquire(limited(t), name))(t)
+	if left := guard.ValidFor(); left < 50*time.Minute || left > 54*time.Minute {
+		t.Fatal("the guard is valid for ", left)
+	}
+	waiting := acquiring(t, other, name)
+	closing := start(func() (any, error) { return nil, one.Close() })
+	untilDone(t, guard.Context())
+	waiting.isPendingFor(t, 200*time.Millisecond)
+	guard.Release()
+	must(closing.get())(t)
+	must(waiting.get())(t)
+}

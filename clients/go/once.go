@@ -1,0 +1,114 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Schedule divides time into periods, which count from 1970 in UTC by the caller's clock.
+type Schedule struct {
+	// Period is the length of a period, from 1 ms to 366 days.
+	Period time.Duration
+	// Offset shifts the boundaries. It is shorter than a period.
+	Offset time.Duration
+	// RetryAfterFailure marks the period only after the job has succeeded. Then another caller runs the
+	// job again after a failure or crash, so it can run more than once.
+	RetryAfterFailure bool
+}
+
+// Period is the time from Start up to, but not including, End.
+type Period struct{ Start, End time.Time }
+
+// Run is given to a job of [Client.RunOnce].
+type Run struct {
+	// Guard of the exclusive lock that has the name of the job.
+	Guard  *Guard
+	Period Period
+}
+
+// Once is the result of [Client.RunOnce].
+type Once struct {
+	// Ran reports whether this call started the job.
+	Ran bool
+	// Period in which the call was made.
+	Period Period
+	// Done describes the run that has marked this period or a later one. If it is nil and the job was
+	// skipped, another run is still active.
+	Done *Mark
+}
+
+// Mark is the record of a job's latest run.
+type Mark struct {
+	Process
+	Period Period
+	// Started is the start of the run, by the clock of its host.
+	Started time.Time
+	// Token is the fencing token of the run.
+	Token uint64
+}
+
+// RunOnce runs job unless another caller has started it in the current period, or still runs it. Of
+// all callers in one period, at most one starts the job. Skipping is not an error.
+//
+// The job runs under the exclusive lock with this name. Its context and the error are as in [Client.Do].
+func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
+	job func(context.Context, Run) error) (once Once, err error) {
+	started := time.Unix(0, int64(c.config.clock().wall))
+	if once.Period, err = schedule.periodAt(started); err != nil {
+		return once, err
+	}
+	guard, err := c.TryAcquire(ctx, name, NeverCache)
+	if errors.Is(err, ErrInUse) {
+		return once, nil
+	} else if err != nil {
+		return once, err
+	}
+	defer func() {
+		if loss := guard.Release(); once.Ran && !errors.Is(err, ErrLost) {
+			err = withLoss(err, loss)
+		}
+	}()
+	if once.Done, err = guard.mark(ctx, once.Period, started, schedule.RetryAfterFailure); err != nil || once.Done != nil {
+		return once, err
+	}
+	once.Ran = true
+	err = guard.run(ctx, func(ctx context.Context) error { return job(ctx, Run{guard, once.Period}) })
+	if err == nil && schedule.RetryAfterFailure {
+		// A success counts even if ctx has ended meanwhile.
+		_, err = guard.mark(context.Background(), once.Period, started, false)
+	}
+	return once, err
+}
+
+func (s Schedule) periodAt(now time.Time) (Period, error) {
+	length, offset, ms := s.Period.Milliseconds(), s.Offset.Milliseconds(), now.UnixMilli()
+	switch {
+	case length < 1 || s.Period > 366*24*time.Hour:
+		return Period{}, invalid("a period lasts from 1 ms to 366 days, not %v", s.Period)
+	case s.Offset < 0 || offset >= length:
+		return Period{}, invalid("the offset must be at least 0 and shorter than the period, not %v", s.Offset)
+	case ms < offset:
+		return Period{}, invalid("the period would begin before 1970: check the clock")
+	}
+	start := ms - (ms-offset)%length
+	return Period{time.UnixMilli(start), time.UnixMilli(start + length)}, nil
+}
+
+// mark returns the mark of another run, or nil if the period belongs to this one (L35).
+func (g *Guard) mark(ctx context.Context, period Period, started time.Time, onlyChecks bool) (*Mark, error) {
+	write, err := g.beginWrite()
+	if err != nil {
+		return nil, err
+	}
+	answer, err := ask(ctx, &g.hold, wire.SetMark(write, period.Start, period.End, started, onlyChecks))
+	if err != nil {
+		return nil, err
+	}
+	if taken := answer.Taken; taken != nil {
+		return &Mark{Process(taken.Process), Period{taken.From, taken.Until}, taken.Started, taken.Token}, nil
+	}
+	return nil, g.writeError(answer)
+}

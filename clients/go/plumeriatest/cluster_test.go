@@ -1,0 +1,96 @@
+package plumeriatest_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/plumeriatest"
+)
+
+func TestStopEndsTheMembers(t *testing.T) {
+	cluster := plumeriatest.Start(t, 3)
+	if _, err := cluster.Connect(t, plumeria.Config{}).TryAcquire(context.Background(), "a"); err != nil {
+		t.Fatal(err)
+	}
+	if len(cluster.Endpoints) != 3 {
+		t.Fatal(cluster.Endpoints)
+	}
+	socket, err := net.Dial("tcp", cluster.Endpoints[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer socket.Close()
+	cluster.Stop()
+	if _, err := socket.Read(make([]byte, 1)); err == nil {
+		t.Fatal("the member still answers")
+	}
+}
+
+func TestAClusterThatCannotStartSaysWhy(t *testing.T) {
+	if _, err := plumeriatest.New(0); err == nil || !strings.Contains(err.Error(), "replicas") {
+		t.Error(err)
+	}
+	t.Setenv("PLUMERIA_SERVER", filepath.Join(t.TempDir(), "missing"))
+	if _, err := plumeriatest.New(1); err == nil || !strings.Contains(err.Error(), "install the Plumeria server") {
+		t.Error(err)
+	}
+}
+
+// goCommand runs the Go tool without any access to the network.
+func goCommand(t *testing.T, directory string, cluster *plumeriatest.Cluster, arguments ...string) string {
+	t.Helper()
+	command := exec.Command("go", arguments...)
+	command.Dir = directory
+	command.Env = append(os.Environ(), "GOPROXY=off", "GOWORK=off", "LOCK_TLS_CERT=", "LOCK_TLS_KEY=", "LOCK_TLS_CA=",
+		"LOCK_ENDPOINTS="+strings.Join(cluster.Endpoints, ","))
+	output, err := command.CombinedOutput()
+	if err != nil {
+		t.Fatalf("go %v: %v\n%s", arguments, err, output)
+	}
+	return string(output)
+}
+
+func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheReadmeAndTheGuide(t *testing.T) {
+	const path = "example.org/plumeria/clients/go"
+	library, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	module, cluster := t.TempDir(), plumeriatest.Start(t, 1)
+	client := cluster.Connect(t, plumeria.Config{})
+	goCommand(t, module, cluster, "mod", "init", "example.com/app")
+	goCommand(t, module, cluster, "mod", "edit", "-require", path+"@v0.0.0", "-replace", path+"="+library)
+
+	programs := 0
+	for _, page := range []string{"README.md", "docs/go.md"} {
+		text, err := os.ReadFile(filepath.Join(library, "../..", page))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, block := range regexp.MustCompile("(?s)```go\n(package main\n.*?)```").FindAllSubmatch(text, -1) {
+			programs++
+			if err := os.WriteFile(filepath.Join(module, "main.go"), block[1], 0o600); err != nil {
+				t.Fatal(err)
+			}
+			var token uint64
+			output := goCommand(t, module, cluster, "run", ".")
+			if _, err := fmt.Sscanf(output, "I hold orders/42 with fencing token %d\n", &token); err != nil {
+				t.Errorf("the example of %s printed %q", page, output)
+			}
+			if state, err := client.Inspect(context.Background(), "orders/42"); err != nil || len(state.Holders) > 0 {
+				t.Errorf("the example of %s has not given its lock back: %v, %v", page, state, err)
+			}
+		}
+	}
+	if programs == 0 {
+		t.Fatal("no page has an example")
+	}
+}

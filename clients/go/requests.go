@@ -1,0 +1,189 @@
+package plumeria
+
+import "example.org/plumeria/clients/go/internal/wire"
+
+// nextRequest makes the request that the lock needs at the moment of sending. So a release and the
+// next acquire become one request if the first has not left yet, and a waiter that gives up early
+// costs nothing.
+func (l *lock) nextRequest() *request {
+	l.isDue = false
+	step := l.nextStep()
+	if step == nil {
+		return nil
+	}
+	l.isPending = true
+	return step(l)
+}
+
+// nextStep returns the method that makes the next request, or nil if none is needed.
+func (l *lock) nextStep() func(*lock) *request {
+	switch w := l.front(); {
+	case l.isPending:
+	case l.toRelease != 0:
+		return (*lock).release
+	case l.grant != nil:
+		if l.grant.mustDowngrade && l.grant.token > l.forced {
+			return (*lock).downgrade
+		}
+	case l.place.number != 0:
+		if !l.isPlaceUseful() {
+			return (*lock).cancel
+		}
+		if l.place.isStale {
+			return (*lock).repeat
+		}
+	case w == nil:
+	case !w.isSet():
+		return (*lock).acquire
+	case w.isGathered():
+		return (*lock).acquireAll
+	}
+	return nil
+}
+
+// isPlaceUseful reports whether the first waiter needs the queued acquire. An exclusive grant is not
+// useful for a shared waiter, because it would keep other sessions out.
+func (l *lock) isPlaceUseful() bool {
+	switch w := l.front(); {
+	case w == nil:
+		return false
+	case w.isSet() || l.place.isSet:
+		return w.number == l.place.number
+	default:
+		return w.wants[0].mode == l.place.mode
+	}
+}
+
+// ask numbers a command. The lock settles after its outcome was handled.
+func (l *lock) ask(command wire.Command, handle func(number uint64, outcome wire.Outcome)) *request {
+	command.Name = l.name
+	return l.session.outbox.number(command, func(number uint64, outcome wire.Outcome) {
+		l.isPending = false
+		handle(number, outcome)
+		l.session.settle(l)
+	})
+}
+
+func (l *lock) acquire() *request {
+	mode := l.front().wants[0].mode
+	return l.ask(wire.Command{Kind: wire.Acquire, Mode: mode.wire()}, func(number uint64, outcome wire.Outcome) {
+		l.onAcquire(place{number: number, mode: mode}, outcome)
+		l.refuseWaiters(outcome)
+	})
+}
+
+func (l *lock) acquireAll() *request {
+	w := l.front()
+	command := wire.Command{Kind: wire.AcquireAll}
+	for _, want := range w.wants {
+		want.lock.isPending = true
+		command.Set = append(command.Set, wire.Wanted{Name: want.lock.name, Mode: want.mode.wire()})
+	}
+	r := l.session.outbox.number(command, func(number uint64, outcome wire.Outcome) {
+		for _, want := range w.wants {
+			want.lock.isPending = false
+			want.lock.onAcquire(place{number: number, mode: want.mode, isSet: true}, outcome)
+			l.session.touch(want.lock)
+		}
+		if err := refusalIn(w.wants[0].lock.name, outcome); err != nil {
+			w.finish(nil, err)
+		}
+		l.session.settle()
+	})
+	w.number = r.Number
+	return r
+}
+
+// repeat asks for the state of a queued acquire, under its old number (L11).
+func (l *lock) repeat() *request {
+	l.place.isStale = false
+	asked := l.place
+	command := wire.Command{Kind: wire.Acquire, Name: l.name, Mode: asked.mode.wire()}
+	answered := func(_ uint64, outcome wire.Outcome) {
+		l.isPending = false
+		// The access rules have changed. The place remains until a cancel removes it.
+		if outcome.Kind != wire.Denied {
+			l.onAcquire(asked, outcome)
+		}
+		l.refuseWaiters(outcome)
+		l.session.settle(l)
+	}
+	return &request{Request: wire.Request{Number: asked.number, Command: command}, answered: answered}
+}
+
+// onAcquire handles the outcome of an acquire. After any other outcome than these, the session has
+// no place, and the waiters ask again.
+func (l *lock) onAcquire(asked place, outcome wire.Outcome) {
+	l.place = place{}
+	switch outcome.Kind {
+	case wire.Granted:
+		l.onGranted(asked, outcome.Token, outcome.OthersWaiting)
+	case wire.Queued:
+		l.place = asked
+	case wire.AlreadyHeld:
+		// The client does not know this grant, so it does not use it.
+		l.toRelease = outcome.Token
+	}
+}
+
+// refuseWaiters fails all waiters if the outcome is a refusal.
+func (l *lock) refuseWaiters(outcome wire.Outcome) {
+	if err := refusalIn(l.name, outcome); err != nil {
+		for w := l.front(); w != nil; w = l.front() {
+			w.finish(nil, err)
+		}
+	}
+}
+
+// cancel also ends the grant if the server has made it meanwhile (L12).
+func (l *lock) cancel() *request {
+	asked := l.place
+	l.place = place{}
+	return l.ask(wire.Command{Kind: wire.Cancel, Acquire: asked.number}, func(_ uint64, outcome wire.Outcome) {
+		if outcome.Kind == wire.LimitReached {
+			l.place = asked
+		}
+	})
+}
+
+// release joins the queue again in the same request if a local user waits.
+func (l *lock) release() *request {
+	command, mode := wire.Command{Kind: wire.Release, Token: l.toRelease}, Exclusive
+	if w := l.front(); w != nil && !w.isSet() && l.grant == nil && l.place.number == 0 {
+		mode = w.wants[0].mode
+		command.Requeues, command.Mode = true, mode.wire()
+	}
+	return l.ask(command, func(number uint64, outcome wire.Outcome) {
+		if outcome.Kind == wire.LimitReached || outcome.Kind == wire.Denied {
+			// The server executed nothing. It denies only the requeue, never the release.
+			l.refuseWaiters(outcome)
+			return
+		}
+		if command.Token > l.released {
+			l.released = command.Token
+		}
+		if l.toRelease == command.Token {
+			l.toRelease = 0
+		}
+		if outcome.Kind == wire.Released && outcome.Requeued != nil {
+			l.onAcquire(place{number: number, mode: mode}, *outcome.Requeued)
+		}
+	})
+}
+
+func (l *lock) downgrade() *request {
+	g := l.grant
+	return l.ask(wire.Command{Kind: wire.Downgrade, Token: g.token}, func(_ uint64, outcome wire.Outcome) {
+		switch outcome.Kind {
+		case wire.Downgraded:
+			g.mode, g.mustDowngrade = Shared, false
+			if g.demand == demandShare {
+				g.demand = demandNothing
+			}
+		case wire.LimitReached:
+		default:
+			// The server does not know the grant, so an operator has ended it.
+			l.onForced(g.token)
+		}
+	})
+}

@@ -1,0 +1,98 @@
+package plumeria
+
+import (
+	"context"
+	"math"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Semaphore admits several holders at once. Its name is independent of the names of locks. Waiters are
+// served in their order, and permits are never cached.
+type Semaphore struct {
+	client        *Client
+	name          string
+	limit, weight int
+}
+
+// Semaphore returns a semaphore whose holders have at most limit units together. If programs name
+// different limits, each request's own limit applies. The acquires report wrong arguments.
+func (c *Client) Semaphore(name string, limit int) Semaphore {
+	return Semaphore{client: c, name: name, limit: limit, weight: 1}
+}
+
+// WithWeight returns a copy whose permits take this many units instead of one. Use it instead of
+// acquiring one permit after the other, which can deadlock.
+func (m Semaphore) WithWeight(weight int) Semaphore {
+	m.weight = weight
+	return m
+}
+
+// Permit is the use of a semaphore. It ends like a [Guard], and each permit has a token of its own.
+// A lost permit counts until it is released or its session ends.
+type Permit struct {
+	hold
+	slot int
+}
+
+// Slot returns the lowest number, from 0, that no other permit had at the grant. Tokens rise for each
+// slot. Use it to choose a port or a device.
+func (p *Permit) Slot() int { return p.slot }
+
+// Acquire waits for a permit until ctx ends.
+func (m Semaphore) Acquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx, false) }
+
+// TryAcquire returns [ErrInUse] if the permit does not fit or another request waits. If no primary
+// answers within 5 s, the error is [ErrUnavailable].
+func (m Semaphore) TryAcquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx, true) }
+
+func (m Semaphore) acquire(ctx context.Context, isTry bool) (*Permit, error) {
+	if err := checkName(m.name); err != nil {
+		return nil, err
+	}
+	if m.limit < 1 || int64(m.limit) > math.MaxUint32 {
+		return nil, invalid("the limit of a semaphore must be from 1 to %d, not %d", uint32(math.MaxUint32), m.limit)
+	}
+	if m.weight < 1 || m.weight > m.limit {
+		return nil, invalid("the weight of a permit must be from 1 to the limit of %d, not %d", m.limit, m.weight)
+	}
+	return withSession(ctx, m.client, func(s *session) (*Permit, error) {
+		if err := s.enablePermits(ctx, m.name, isTry); err != nil {
+			return nil, err
+		}
+		s.enter()
+		defer s.mu.Unlock()
+		if s.refusesUsers != nil {
+			return nil, s.refusesUsers
+		}
+		p := &permit{session: s, Semaphore: m, wait: newWait(isTry)}
+		p.join()
+		p.finish(s.await(ctx, m.name, &p.wait))
+		return p.user, p.err
+	})
+}
+
+// enablePermits checks once for each session that all members know semaphores (L36).
+func (s *session) enablePermits(ctx context.Context, name string, isTry bool) error {
+	s.enter()
+	isEnabled := s.permits.areEnabled
+	s.mu.Unlock()
+	if isEnabled {
+		return nil
+	}
+	var err error
+	if isTry {
+		_, err = query(ctx, s, wire.EnablePermits(name))
+	} else {
+		_, err = call(ctx, s, wire.EnablePermits(name))
+	}
+	if failure, ok := err.(*Error); ok && failure.Kind == ErrInvalid {
+		return &Error{Name: name, Kind: ErrTooOld, Reason: failure.Reason}
+	} else if err != nil {
+		return err
+	}
+	s.enter()
+	defer s.mu.Unlock()
+	s.permits.areEnabled = true
+	return nil
+}

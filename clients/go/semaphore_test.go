@@ -1,0 +1,137 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+func untilQueuedPermits(t *testing.T, client *Client, count int) {
+	t.Helper()
+	until(t, "queued permits", client, func(s *session) bool {
+		queued := 0
+		for p := range s.permits.all {
+			if p.number != 0 && p.token == 0 && !p.isPending {
+				queued++
+			}
+		}
+		return queued == count
+	})
+}
+
+func TestPermitsHaveSlotsAndASmallRequestDoesNotOvertakeALargeOne(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	pool := client.Semaphore(t.Name(), 3)
+	first, second := must(pool.Acquire(ctx))(t), must(pool.TryAcquire(ctx))(t)
+	equal(t, fmt.Sprint(first.Slot(), second.Slot(), first.Name()), fmt.Sprint(0, 1, t.Name()))
+	rises(t, first.Token(), second.Token())
+	use(t, client, t.Name())
+
+	large := start(func() (*Permit, error) { return pool.WithWeight(2).Acquire(ctx) })
+	untilQueuedPermits(t, client, 1)
+	expect(t, errorOf(pool.TryAcquire(ctx)), ErrInUse, t.Name())
+	expect(t, errorOf(pool.Acquire(within(t, 50*time.Millisecond))), context.DeadlineExceeded, "")
+	check(t, first.Release())
+	permit := must(large.get())(t)
+	equal(t, permit.Slot(), 0)
+	check(t, permit.Release())
+	check(t, second.Release())
+	until(t, "no permits", client, func(s *session) bool {
+		return len(s.permits.all)+len(s.permits.leaving)+len(s.permits.byNumber) == 0
+	})
+	must(pool.WithWeight(3).TryAcquire(ctx))(t)
+}
+
+func TestATryDoesNotFailBecauseOfTheClientsOwnRelease(t *testing.T) {
+	pool := commonCluster(t).connect(t, Config{}).Semaphore(t.Name(), 1)
+	for i := 0; i < 30; i++ {
+		check(t, must(pool.TryAcquire(limited(t)))(t).Release())
+	}
+}
+
+func TestWrongSizesAndSchedulesAreRefused(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	expect(t, errorOf(client.Semaphore("a", 0).Acquire(ctx)), ErrInvalid, "limit")
+	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(3).Acquire(ctx)), ErrInvalid, "weight")
+	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(0).TryAcquire(ctx)), ErrInvalid, "weight")
+	for schedule, cause := range map[Schedule]string{
+		{}: "1 ms to 366 days", {Period: 367 * 24 * time.Hour}: "366 days",
+		{Period: time.Hour, Offset: time.Hour}: "offset", {Period: time.Hour, Offset: -1}: "offset",
+	} {
+		expect(t, errorOf(client.RunOnce(ctx, "a", schedule, nil)), ErrInvalid, cause)
+	}
+}
+
+func TestPeriodsCountFrom1970AndAnOffsetShiftsThem(t *testing.T) {
+	for _, c := range []struct{ now, offset, start int64 }{{7_199_999, 0, 3_600_000}, {7_200_000, 0, 7_200_000},
+		{7_200_000, 1_800_000, 5_400_000}} {
+		schedule := Schedule{Period: time.Hour, Offset: time.Duration(c.offset) * time.Millisecond}
+		period := must(schedule.periodAt(time.UnixMilli(c.now)))(t)
+		equal(t, period, Period{time.UnixMilli(c.start), time.UnixMilli(c.start + 3_600_000)})
+	}
+}
+
+// daily returns a schedule whose boundaries are far from the current time.
+func daily() Schedule {
+	const day = 24 * time.Hour
+	return Schedule{Period: day, Offset: time.Duration(time.Now().Add(day/2).UnixNano()) % day}
+}
+
+func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
+	c, name, schedule, ctx := commonCluster(t), t.Name(), daily(), limited(t)
+	var n network
+	one, other := c.connect(t, Config{Name: "one", Dial: n.dial}), c.connect(t, Config{})
+	never := func(context.Context, Run) error { return errors.New("the job ran twice") }
+	failure := errors.New("failure")
+	var token uint64
+	const setMarkCall = 19
+	n.loseOnce(setMarkCall)
+	once, err := one.RunOnce(ctx, name, schedule, func(_ context.Context, run Run) error {
+		token = run.Guard.Token()
+		for _, client := range []*Client{one, other} {
+			equal(t, must(client.RunOnce(ctx, name, schedule, never))(t), Once{Period: run.Period})
+		}
+		return failure
+	})
+	equal(t, err, failure)
+	equal(t, once.Ran, true)
+	for _, client := range []*Client{one, other} {
+		untilState(t, client, name, 0, 0)
+		later := must(client.RunOnce(ctx, name, schedule, never))(t)
+		equal(t, fmt.Sprint(later.Ran, later.Done.Client, later.Done.Token, later.Done.Period),
+			fmt.Sprint(false, "one", token, once.Period))
+	}
+}
+
+func TestWithRetriesOnlyASuccessMarksThePeriod(t *testing.T) {
+	client, schedule := commonCluster(t).connect(t, Config{}), daily()
+	schedule.RetryAfterFailure = true
+	runs := 0
+	for i := 0; i < 4; i++ {
+		untilState(t, client, t.Name(), 0, 0)
+		once, err := client.RunOnce(limited(t), t.Name(), schedule, func(context.Context, Run) error {
+			if runs++; runs == 1 {
+				return errors.New("failure")
+			}
+			return nil
+		})
+		equal(t, fmt.Sprint(once.Ran, err != nil), fmt.Sprint(i < 2, i == 0))
+	}
+}
+
+func TestTheJobRunsAgainInTheNextPeriodButNotWithAClockFarAhead(t *testing.T) {
+	var clock shiftedClock
+	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
+	run := func() (Once, error) {
+		untilState(t, client, t.Name(), 0, 0)
+		job := func(context.Context, Run) error { return nil }
+		return client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Minute}, job)
+	}
+	equal(t, must(run())(t).Ran, true)
+	clock.wall.Store(int64(time.Minute))
+	equal(t, must(run())(t).Ran, true)
+	clock.wall.Store(int64(time.Hour))
+	expect(t, errorOf(run()), ErrInvalid, "")
+}

@@ -1,0 +1,252 @@
+package plumeria
+
+import (
+	"container/list"
+	"context"
+	"sync"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// session is one registration with the cluster, with its lease and everything that it holds. It
+// survives changes of the connection. One mutex guards it, and no code blocks or calls the program
+// while it has this mutex.
+type session struct {
+	client *Client
+	config *Config
+	id     uint64
+	nonce  wire.Uint128
+	// Ends with the session, and stops its goroutines.
+	context context.Context
+	cancel  context.CancelFunc
+
+	mu sync.Mutex
+	// Signals each step of the session while it closes.
+	stepped sync.Cond
+	// The clocks when the mutex was locked.
+	now   instant
+	lease lease
+	// Whether the lease is in force. If not, no user starts and no hook runs.
+	isLive bool
+	// Error for new users while the session closes and after its end, or nil.
+	refusesUsers error
+	// Why the session has ended, or nil.
+	ended error
+
+	locks   map[string]*lock
+	permits permits
+	// Holds that count as users. The values are of type *hold.
+	holds list.List
+	// Number of waiters so far, and of values and marks.
+	waiters, writes uint64
+	// Locks whose facts have changed.
+	touched []*lock
+	cache   cache
+	outbox  outbox
+
+	flushes []flush
+	// Number of goroutines that run hooks.
+	flushers int
+	// Last error of a hook.
+	flushError error
+
+	// Connection to the primary, or nil.
+	link *link
+	// Closed while there is a link.
+	linked chan struct{}
+	pace   pace
+}
+
+func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session {
+	s := &session{client: c, config: &c.config, id: id, nonce: nonce, lease: opened, isLive: true}
+	s.context, s.cancel = context.WithCancel(context.Background())
+	s.stepped.L, s.outbox.session = &s.mu, s
+	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
+	s.cache.winners, s.cache.score = map[string]struct{}{}, scoreMax
+	return s
+}
+
+// enter locks the mutex and ends the lease if its time is over. So no step depends on a timer, and a
+// renewal that arrives too late revives no guard (L10).
+func (s *session) enter() {
+	s.mu.Lock()
+	s.now = s.config.clock()
+	if s.isLive && s.lease.left(s.now) == 0 {
+		s.isLive, s.pace.lastKeepAlive = false, 0
+		s.lose(nil, "the lease ran out before a primary renewed it", everyHold)
+		s.settle()
+		go s.config.Logf("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
+	}
+}
+
+// after calls step with the mutex after this time.
+func (s *session) after(delay time.Duration, step func()) {
+	time.AfterFunc(delay, func() {
+		s.enter()
+		defer s.mu.Unlock()
+		step()
+		s.settle()
+	})
+}
+
+// lock returns the state of a name. Settling removes it again when it is not needed.
+func (s *session) lock(name string) *lock {
+	l := s.locks[name]
+	if l == nil {
+		l = &lock{session: s, name: name}
+		s.locks[name] = l
+	}
+	return l
+}
+
+func (s *session) touch(l *lock) { s.touched = append(s.touched, l) }
+
+// settle settles these locks and all touched ones.
+func (s *session) settle(locks ...*lock) {
+	s.touched = append(s.touched, locks...)
+	for i := 0; i < len(s.touched); i++ {
+		if s.ended == nil {
+			s.touched[i].settle()
+		}
+		s.touched[i] = nil
+	}
+	s.touched = s.touched[:0]
+	if s.refusesUsers != nil {
+		s.stepped.Broadcast()
+	}
+}
+
+// wake makes the connection ask for the requests that are due.
+func (s *session) wake() {
+	if s.link != nil {
+		s.link.conn.Wake()
+	}
+}
+
+// isServed reports whether a primary answers, as far as the client knows.
+func (s *session) isServed() bool {
+	k := s.link
+	return s.isLive && k != nil && (len(k.submissions) == 0 || s.now.mono-k.submissions[0].sent < s.timeout(suspicionTime))
+}
+
+// onNotices returns whether a revoke was new to the client.
+func (s *session) onNotices(notices []wire.Notice) (isNews bool) {
+	for _, notice := range notices {
+		switch notice.Kind {
+		case wire.NoticePermitGranted, wire.NoticePermitForced:
+			s.onPermitNotice(notice)
+			continue
+		case wire.NoticeRecover:
+			continue
+		}
+		l := s.lock(notice.Name)
+		g := l.grant
+		isNews = isNews || notice.Kind == wire.NoticeRevoke && g != nil && g.token == notice.Token &&
+			g.demand == demandNothing && (g.mode == Exclusive || !notice.KeepsShared)
+		l.onNotice(notice)
+		s.touch(l)
+	}
+	s.settle()
+	return isNews
+}
+
+// renew starts the lease anew from the time at which an answered keep-alive was sent (L2).
+func (s *session) renew(sent instant) {
+	if sent.mono < s.lease.start.mono {
+		return
+	}
+	s.lease.start = sent
+	if s.isLive || s.lease.left(s.now) == 0 {
+		return
+	}
+	s.isLive = true
+	for _, l := range s.locks {
+		s.touch(l)
+	}
+	for p := range s.permits.all {
+		p.settle()
+	}
+	s.settle()
+}
+
+// askAgain repeats all queued acquires, so that a lost notice does no harm (L11).
+func (s *session) askAgain() {
+	for _, l := range s.locks {
+		if l.place.number != 0 {
+			l.place.isStale = true
+			s.touch(l)
+		}
+	}
+	for p := range s.permits.all {
+		p.isStale = true
+		p.settle()
+	}
+	s.settle()
+}
+
+// keepTime does what depends only on time, until the session ends.
+func (s *session) keepTime() {
+	// Timers stand still while the machine sleeps, so the clocks are read regularly.
+	interval := shorter(s.config.Lease/20, 100*time.Millisecond)
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-timer.C:
+		case <-s.context.Done():
+			return
+		}
+		s.enter()
+		if s.link != nil {
+			s.link.onTime()
+		}
+		s.evict(s.config.CacheIdle)
+		s.settle()
+		next := interval
+		if s.isLive {
+			next = shorter(next, s.lease.left(s.now))
+		}
+		s.mu.Unlock()
+		timer.Reset(next)
+	}
+}
+
+// refuseUsers fails all waiters, and all later calls.
+func (s *session) refuseUsers(err error) {
+	if s.refusesUsers == nil {
+		s.refusesUsers = err
+	}
+	for _, l := range s.locks {
+		for w := l.front(); w != nil; w = l.front() {
+			w.finish(nil, err)
+		}
+	}
+	for p := range s.permits.all {
+		p.finish(err)
+	}
+}
+
+// end ends the session on this side.
+func (s *session) end(cause error) {
+	if s.ended != nil {
+		return
+	}
+	isLoss := cause == errSessionGone && s.refusesUsers == nil
+	s.ended, s.isLive = cause, false
+	s.client.current.CompareAndSwap(s, nil)
+	s.refuseUsers(cause)
+	s.lose(nil, cause.Error(), everyHold)
+	s.settle()
+	s.cancel()
+	if s.link != nil {
+		s.link.conn.Close(cause)
+		s.link = nil
+	}
+	if isLoss {
+		go s.config.Logf("plumeria: the cluster has ended session %d", s.id)
+		if s.config.OnSessionLost != nil {
+			go s.config.OnSessionLost()
+		}
+	}
+}

@@ -1,0 +1,125 @@
+package plumeria
+
+import (
+	"context"
+	"sort"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// LockState shows who holds a lock and who waits for it. A lock that a client only caches is held.
+type LockState struct {
+	Name string
+	// Holders in the order of their tokens, at most 1000.
+	Holders []Holder
+	// Waiters in the order of the queue, at most 1000.
+	Waiters []Waiter
+}
+
+// Process identifies a client for people. The cluster does not verify the names.
+type Process struct {
+	Session      uint64
+	Client, Host string
+	PID          int
+}
+
+// Holder is a session that holds a lock.
+type Holder struct {
+	Process
+	Mode  Mode
+	Token uint64
+	// Value is the published text, or "".
+	Value string
+}
+
+// Waiter is a session that waits for a lock.
+type Waiter struct {
+	Process
+	Mode Mode
+}
+
+// Value returns the value of the first holder that has one, or "". In an election, it names the leader.
+func (l LockState) Value() string {
+	for _, holder := range l.Holders {
+		if holder.Value != "" {
+			return holder.Value
+		}
+	}
+	return ""
+}
+
+// Inspect reads the current state of a lock. If no primary answers within 5 s, the error is
+// [ErrUnavailable].
+func (c *Client) Inspect(ctx context.Context, name string) (LockState, error) {
+	if err := checkName(name); err != nil {
+		return LockState{}, err
+	}
+	return withSession(ctx, c, func(s *session) (LockState, error) {
+		// A name comes before all longer names that begin with it.
+		page, err := query(ctx, s, wire.ReadLocks(name, "", 1, false))
+		if err != nil || len(page.Locks) == 0 || page.Locks[0].Name != name {
+			return LockState{Name: name}, err
+		}
+		return *stateOf(page.Locks[0]), nil
+	})
+}
+
+func stateOf(lock wire.Lock) *LockState {
+	state := &LockState{Name: lock.Name}
+	for _, party := range lock.Holders {
+		state.Holders = append(state.Holders, holderOf(party))
+	}
+	for _, party := range lock.Waiters {
+		state.Waiters = append(state.Waiters, Waiter{Process(party.Process), modeOf(party.Mode)})
+	}
+	return state
+}
+
+func holderOf(party wire.Party) Holder {
+	return Holder{Process(party.Process), modeOf(party.Mode), party.Token, party.Value}
+}
+
+func (l *LockState) clone() LockState {
+	return LockState{l.Name, append([]Holder(nil), l.Holders...), append([]Waiter(nil), l.Waiters...)}
+}
+
+// apply makes a change that is later than this state.
+func (l *LockState) apply(event wire.Event) {
+	party := event.Party
+	switch event.Kind {
+	case wire.ChangeDowngraded, wire.ChangePublished:
+		for i := range l.Holders {
+			if holder := &l.Holders[i]; holder.Session != party.Session || holder.Token != party.Token {
+				continue
+			} else if event.Kind == wire.ChangeDowngraded {
+				holder.Mode = Shared
+			} else {
+				holder.Value = party.Value
+			}
+		}
+	case wire.ChangeWaiting:
+		if len(l.Waiters) < wire.PageMax {
+			l.Waiters = append(l.Waiters, Waiter{Process(party.Process), modeOf(party.Mode)})
+		}
+	default:
+		l.Holders = filter(l.Holders, func(holder Holder) bool { return holder.Session != party.Session })
+		l.Waiters = filter(l.Waiters, func(waiter Waiter) bool { return waiter.Session != party.Session })
+		if event.Kind == wire.ChangeGranted && len(l.Holders) < wire.PageMax {
+			l.Holders = append(l.Holders, holderOf(party))
+			sort.Slice(l.Holders, func(i, j int) bool {
+				a, b := &l.Holders[i], &l.Holders[j]
+				return a.Token < b.Token || a.Token == b.Token && a.Session < b.Session
+			})
+		}
+	}
+}
+
+func filter[T any](items []T, keeps func(T) bool) []T {
+	kept := items[:0]
+	for _, item := range items {
+		if keeps(item) {
+			kept = append(kept, item)
+		}
+	}
+	return kept
+}

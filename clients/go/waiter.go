@@ -1,0 +1,106 @@
+package plumeria
+
+import "container/list"
+
+// waiter is a local user that waits for one lock or for a lock set.
+//
+// A set joins the local queues of all its locks in one step, so two sets have the same order in every
+// queue. When it is first in all of them and the session has given back their grants, one request
+// asks for all locks (L19).
+type waiter struct {
+	session *session
+	// Ordered by name.
+	wants   []want
+	caching Caching
+	// Position among all waiters of the session.
+	arrival uint64
+	// Number of the request for the whole set, or 0.
+	number uint64
+	wait
+	guard *Guard
+}
+
+type want struct {
+	lock  *lock
+	mode  Mode
+	entry *list.Element
+}
+
+// join adds the waiter to the local queues.
+func (w *waiter) join() {
+	s := w.session
+	s.waiters++
+	w.arrival = s.waiters
+	for i := range w.wants {
+		want := &w.wants[i]
+		want.entry = want.lock.waiters.PushBack(w)
+		if w.inUse != nil {
+			want.lock.tries = append(want.lock.tries, w)
+		}
+		s.touch(want.lock)
+	}
+	s.settle()
+}
+
+func (w *waiter) isSet() bool { return len(w.wants) > 1 }
+
+// isGathered reports whether the request for the set can be sent.
+func (w *waiter) isGathered() bool {
+	for _, want := range w.wants {
+		if want.lock.front() != w || !want.lock.isBlank() {
+			return false
+		}
+	}
+	return true
+}
+
+// dissolve gives up the request for a set of which one lock has lost its place or grant. The other
+// locks give back theirs, and the set asks again.
+func (w *waiter) dissolve() {
+	w.number = 0
+	for _, want := range w.wants {
+		w.session.touch(want.lock)
+	}
+}
+
+// canStart reports whether the grants allow the waiter. It must be first in one of its queues.
+func (w *waiter) canStart() bool {
+	for _, want := range w.wants {
+		if !want.lock.admits(want.mode) || w.isSet() && want.lock.grant.acquire != w.number {
+			return false
+		}
+	}
+	return true
+}
+
+func (w *waiter) start() {
+	locks := make([]*lock, len(w.wants))
+	for i, want := range w.wants {
+		locks[i] = want.lock
+		want.lock.startUse(want.mode, w.caching)
+	}
+	w.finish(w.session.newGuard(locks), nil)
+}
+
+// finish answers the waiter, unless it has an answer. The caller must settle the session.
+func (w *waiter) finish(guard *Guard, err error) {
+	if !w.end(err) {
+		return
+	}
+	w.guard = guard
+	for _, want := range w.wants {
+		want.lock.waiters.Remove(want.entry)
+		if w.inUse != nil {
+			want.lock.tries = without(want.lock.tries, w)
+		}
+		w.session.touch(want.lock)
+	}
+}
+
+// without removes an item from a short list.
+func without[T comparable](items []T, item T) []T {
+	if i := index(items, item); i >= 0 {
+		return append(items[:i], items[i+1:]...)
+	}
+	return items
+}

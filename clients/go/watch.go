@@ -1,0 +1,259 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"sort"
+	"sync/atomic"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// EventKind says what a watch reports.
+type EventKind string
+
+// The kinds of events.
+const (
+	// EventState means that the watch has read the whole state. It comes first, and again if changes
+	// were missed: after a fail-over, or if the program was too slow.
+	EventState EventKind = "state"
+	// EventSilent means that no primary has answered for a lease. The locks may have changed meanwhile.
+	EventSilent EventKind = "silent"
+	// EventResumed means that a primary answers again.
+	EventResumed EventKind = "resumed"
+
+	EventGranted    EventKind = "granted"
+	EventDowngraded EventKind = "downgraded"
+	EventPublished  EventKind = "published"
+	EventReleased   EventKind = "released"
+	// EventLost means that the holder's lease ran out, or that an operator took the lock.
+	EventLost    EventKind = "lost"
+	EventWaiting EventKind = "waiting"
+	// EventLeft means that a waiter left the queue without a grant.
+	EventLeft EventKind = "left"
+)
+
+// By the number of the variant on the wire.
+var changeKinds = [...]EventKind{
+	EventGranted, EventDowngraded, EventPublished, EventReleased, EventLost, EventWaiting, EventLeft,
+}
+
+// Event is one report of a watch. [Watch.Lock] and [Watch.Locks] show the state after it.
+type Event struct {
+	Kind EventKind
+	// Op is the number of the op that made the change, or after which the state was read.
+	Op uint64
+	// Name of the changed lock, or "".
+	Name string
+	// Session that the change concerns, or 0.
+	Session uint64
+}
+
+// How long the server may wait for a change, and the same while watches take turns.
+const (
+	watchWait       = 5 * time.Second
+	watchWaitInTurn = 250 * time.Millisecond
+)
+
+// Watch follows locks. It reports every change in order and once, or else the whole state again (L26).
+// It outlasts fail-overs and sessions, and needs no closing. It is not safe for concurrent use.
+type Watch struct {
+	client  *Client
+	prefix  string
+	isExact bool
+
+	locks    locksByName
+	position *wire.Position
+	// Changes that were fetched and not reported yet.
+	changes []wire.Event
+	// Receives the result of the question that is under way. Nil if there is none.
+	answers  chan watchAnswer
+	isSilent atomic.Bool
+	resumes  bool
+}
+
+type locksByName map[string]*LockState
+
+type watchAnswer struct {
+	// The state after op, or nil if only changes were fetched.
+	locks    locksByName
+	op       uint64
+	changes  []wire.Event
+	position *wire.Position
+	err      error
+}
+
+// Watch follows all locks whose names begin with prefix.
+func (c *Client) Watch(prefix string) *Watch { return &Watch{client: c, prefix: prefix} }
+
+// WatchLock follows the lock with exactly this name.
+func (c *Client) WatchLock(name string) *Watch { return &Watch{client: c, prefix: name, isExact: true} }
+
+// Lock returns the state of a lock after the last event.
+func (w *Watch) Lock(name string) LockState {
+	if lock := w.locks[name]; lock != nil {
+		return lock.clone()
+	}
+	return LockState{Name: name}
+}
+
+// Locks returns the locks that were held or waited for after the last event, ordered by name.
+func (w *Watch) Locks() []LockState {
+	locks := make([]LockState, 0, len(w.locks))
+	for _, lock := range w.locks {
+		locks = append(locks, lock.clone())
+	}
+	sort.Slice(locks, func(i, j int) bool { return locks[i].Name < locks[j].Name })
+	return locks
+}
+
+// Next waits for the next event. No event is lost if ctx ends.
+func (w *Watch) Next(ctx context.Context) (Event, error) {
+	if w.isExact || w.prefix != "" {
+		if err := checkName(w.prefix); err != nil {
+			return Event{}, err
+		}
+	}
+	ticker := time.NewTicker(w.client.config.Lease / 20)
+	defer ticker.Stop()
+	for {
+		if len(w.changes) > 0 {
+			change := w.changes[0]
+			w.changes = w.changes[1:]
+			w.locks.apply(change)
+			return Event{changeKinds[change.Kind], change.Op, change.Name, change.Party.Session}, nil
+		}
+		if w.resumes {
+			w.resumes = false
+			return Event{Kind: EventResumed}, nil
+		}
+		if w.answers == nil {
+			w.answers = make(chan watchAnswer, 1)
+			go func(answers chan<- watchAnswer, position *wire.Position) { answers <- w.ask(position) }(w.answers, w.position)
+		}
+		select {
+		case answer := <-w.answers:
+			if w.answers = nil; answer.err != nil {
+				return Event{}, answer.err
+			}
+			w.changes, w.position = answer.changes, answer.position
+			w.resumes = !w.client.isCutOff() && w.isSilent.Swap(false)
+			if answer.locks != nil {
+				w.locks = answer.locks
+				return Event{Kind: EventState, Op: answer.op}, nil
+			}
+		case <-ticker.C:
+		case <-ctx.Done():
+			return Event{}, &Error{Kind: ctx.Err()}
+		}
+		if !w.resumes && len(w.changes) == 0 && w.client.isCutOff() && !w.isSilent.Swap(true) {
+			return Event{Kind: EventSilent}, nil
+		}
+	}
+}
+
+// isCutOff reports whether the client is open and has no lease.
+func (c *Client) isCutOff() bool {
+	s := c.current.Load()
+	if s == nil {
+		return c.context.Err() == nil
+	}
+	s.enter()
+	defer s.mu.Unlock()
+	return !s.isLive && s.refusesUsers == nil
+}
+
+// ask fetches the next changes. Without a position, or if changes are lost, it reads the state.
+func (w *Watch) ask(position *wire.Position) watchAnswer {
+	for {
+		answer, err := withSession(context.Background(), w.client, func(s *session) (watchAnswer, error) {
+			if position == nil {
+				return w.read(s)
+			}
+			changes, err := w.fetch(s, *position, watchWait)
+			return watchAnswer{changes: changes.Events, position: changes.Position}, err
+		})
+		switch {
+		case errors.Is(err, ErrUnavailable):
+		case err != nil || answer.position != nil:
+			answer.err = err
+			return answer
+		default:
+			position = nil
+		}
+	}
+}
+
+func (w *Watch) covers(name string) bool { return !w.isExact || name == w.prefix }
+
+func (w *Watch) fetch(s *session, position wire.Position, wait time.Duration) (wire.Changes, error) {
+	changes, err := callWith(context.Background(), s, true, func(isFull bool) wire.Call[wire.Changes] {
+		if w.isSilent.Load() {
+			wait = shorter(wait, callPause)
+		} else if isFull {
+			wait = shorter(wait, watchWaitInTurn)
+		}
+		return wire.FetchChanges(w.prefix, position, wait)
+	})
+	changes.Events = filter(changes.Events, func(event wire.Event) bool { return w.covers(event.Name) })
+	return changes, err
+}
+
+// read returns the state after the op of the last page. Earlier pages show earlier ops, so it applies
+// the changes that they lack. The answer has no position if those changes are lost.
+func (w *Watch) read(s *session) (watchAnswer, error) {
+	answer := watchAnswer{locks: locksByName{}}
+	limit := uint32(wire.PageMax)
+	if w.isExact {
+		limit = 1
+	}
+	// Last name and op of each page but the last.
+	var lasts []string
+	var ops []uint64
+	for after := ""; ; {
+		page, err := call(context.Background(), s, wire.ReadLocks(w.prefix, after, limit, true))
+		if err != nil || page.Position == nil {
+			return watchAnswer{}, err
+		}
+		if answer.op = page.Op; answer.position == nil {
+			answer.position = page.Position
+		}
+		for _, lock := range page.Locks {
+			if after = lock.Name; w.covers(lock.Name) {
+				answer.locks[lock.Name] = stateOf(lock)
+			}
+		}
+		if !page.HasMore || w.isExact {
+			break
+		}
+		lasts, ops = append(lasts, after), append(ops, page.Op)
+	}
+	for isBehind := len(ops) > 0; isBehind; {
+		changes, err := w.fetch(s, *answer.position, 0)
+		if err != nil || changes.Position == nil {
+			return watchAnswer{}, err
+		}
+		answer.position = changes.Position
+		for _, event := range changes.Events {
+			if page := sort.SearchStrings(lasts, event.Name); event.Op > answer.op {
+				answer.changes = append(answer.changes, event)
+			} else if page < len(ops) && event.Op > ops[page] {
+				answer.locks.apply(event)
+			}
+		}
+		isBehind = len(changes.Events) > 0 && len(answer.changes) == 0
+	}
+	return answer, nil
+}
+
+func (locks locksByName) apply(event wire.Event) {
+	lock := locks[event.Name]
+	if lock == nil {
+		lock = &LockState{Name: event.Name}
+		locks[event.Name] = lock
+	}
+	if lock.apply(event); len(lock.Holders) == 0 && len(lock.Waiters) == 0 {
+		delete(locks, event.Name)
+	}
+}

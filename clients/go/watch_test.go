@@ -1,0 +1,116 @@
+package plumeria
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"testing"
+	"time"
+)
+
+func expectEvents(t *testing.T, watch *Watch, kinds ...EventKind) {
+	t.Helper()
+	for _, kind := range kinds {
+		equal(t, must(watch.Next(limited(t)))(t).Kind, kind)
+	}
+}
+
+func TestL27AFollowerSeesEachLeaderAndAValueEndsWithItsUser(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one, other := c.connect(t, Config{Caching: AlwaysCache}), c.connect(t, Config{})
+	leader := must(one.Acquire(ctx, name))(t)
+	check(t, leader.Publish(ctx, "10.0.0.1:80"))
+	equal(t, must(other.Inspect(ctx, name))(t).Value(), "10.0.0.1:80")
+	equal(t, len(must(other.Inspect(ctx, name[:len(name)-1]))(t).Holders), 0)
+	watch := other.WatchLock(name)
+	expectEvents(t, watch, EventState)
+	before := watch.Lock(name)
+
+	use(t, one, name+"/longer")
+	expect(t, errorOf(watch.Next(within(t, 20*time.Millisecond))), context.DeadlineExceeded, "")
+	candidate := acquiring(t, other, name)
+	expectEvents(t, watch, EventWaiting)
+	check(t, leader.Release())
+	expectEvents(t, watch, EventReleased, EventGranted)
+	equal(t, watch.Lock(name).Value(), "")
+	next := must(candidate.get())(t)
+	check(t, next.Publish(ctx, "10.0.0.2:80"))
+	expectEvents(t, watch, EventPublished)
+	equal(t, before.Value()+" "+watch.Lock(name).Value(), "10.0.0.1:80 10.0.0.2:80")
+
+	check(t, next.Release())
+	expectEvents(t, watch, EventReleased)
+	equal(t, len(watch.Locks()), 0)
+	expect(t, next.Publish(ctx, "late"), ErrReleased, "")
+}
+
+func TestL26AStateOfSeveralPagesContainsTheChangesBetweenThemOnce(t *testing.T) {
+	c, prefix, ctx := commonCluster(t), t.Name()+"/", limited(t)
+	holder := c.connect(t, Config{Caching: NeverCache})
+	for set := 0; set < 20; set++ {
+		locks := map[string]Mode{}
+		for i := 0; i < 64; i++ {
+			locks[fmt.Sprintf("%sm%02d-%02d", prefix, set, i)] = Shared
+		}
+		must(holder.AcquireAll(ctx, locks))(t)
+	}
+	early := must(holder.Acquire(ctx, prefix+"a"))(t)
+	must(holder.Acquire(ctx, prefix+"z"))(t)
+	const readLocksCall = 15
+	pages, resume := make(chan struct{}, 9), make(chan struct{})
+	n := network{filter: func(method byte, answer []byte) []byte {
+		if method == readLocksCall {
+			pages <- struct{}{}
+			<-resume
+		}
+		return answer
+	}}
+	watch := c.connect(t, Config{Dial: n.dial, Lease: time.Hour}).Watch(prefix)
+	state := start(func() (Event, error) { return watch.Next(ctx) })
+	<-pages
+	// The first page lacks the first two changes, and the second page contains the third.
+	check(t, early.Release())
+	must(holder.Acquire(ctx, prefix+"b"))(t)
+	acquiring(t, c.connect(t, Config{}), prefix+"z")
+	untilState(t, holder, prefix+"z", 1, 1)
+	close(resume)
+
+	equal(t, must(state.get())(t).Kind, EventState)
+	fresh := holder.Watch(prefix)
+	expectEvents(t, fresh, EventState)
+	equal(t, len(watch.Locks()), 20*64+2)
+	equal(t, reflect.DeepEqual(watch.Locks(), fresh.Locks()), true)
+	must(holder.Acquire(ctx, prefix+"c"))(t)
+	equal(t, must(watch.Next(ctx))(t).Name, prefix+"c")
+}
+
+func TestL26AWatchReadsTheStateAgainAfterARestartOfTheServer(t *testing.T) {
+	c := ownCluster(t, 1, nil)
+	client := c.connect(t, Config{Lease: time.Hour})
+	watch := client.Watch("")
+	expectEvents(t, watch, EventState)
+	c.kill(0)
+	check(t, c.start(0))
+	guard := must(client.Acquire(limited(t), "lock"))(t)
+	expectEvents(t, watch, EventState)
+	equal(t, watch.Lock("lock").Holders[0].Token, guard.Token())
+}
+
+func TestMoreWatchesThanCallsOnAConnectionAllGetTheChange(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	var events []*future[Event]
+	var watches [300]*Watch
+	next := func(watch *Watch) *future[Event] { return start(func() (Event, error) { return watch.Next(ctx) }) }
+	for i := range watches {
+		watches[i] = client.WatchLock(t.Name())
+		events = append(events, next(watches[i]))
+	}
+	for i, watch := range watches {
+		equal(t, must(events[i].get())(t).Kind, EventState)
+		events[i] = next(watch)
+	}
+	use(t, client, t.Name())
+	for _, event := range events {
+		equal(t, must(event.get())(t).Kind, EventGranted)
+	}
+}
