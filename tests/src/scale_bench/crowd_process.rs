@@ -165,16 +165,6 @@ async fn acquire(client: &LockClient, prefix: &str) -> Result<LockGuard, String>
     client.acquire_timeout(name, Mode::Exclusive, ANSWER_MAX).await.map_err(|error| error.to_string())
 }
 
-/// Stands in until the client has a method of this name, which then takes precedence.
-#[allow(dead_code)]
-trait Pending: Sized {
-    fn share_connection(self, _: &LockClient) -> Self {
-        panic!("this client cannot share connections")
-    }
-}
-
-impl Pending for Builder {}
-
 #[cfg(test)]
 mod tests {
     use super::*;
