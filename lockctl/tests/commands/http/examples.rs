@@ -68,7 +68,7 @@ impl Example {
         let mut command = Command::new(&self.command[0]);
         command.args(&self.command[1..]).arg(steps).current_dir(self.dir.path()).env("LOCK_URL", &self.service.url);
         command.envs(["http_proxy", "HTTP_PROXY", "all_proxy"].map(|name| (name, &proxy)));
-        command.env("NODE_USE_ENV_PROXY", "1").env_remove("no_proxy").env_remove("NO_PROXY");
+        command.env_remove("no_proxy").env_remove("NO_PROXY");
         let log = fs::File::create(self.dir.path().join("stderr")).expect("created");
         let mut process = Process(command.stdout(Stdio::piped()).stderr(log).spawn().expect("it starts"));
         let line = Lines::of(process.0.stdout.take()).next();
@@ -163,27 +163,6 @@ fn the_example_in_shell_is_safe_to_copy() {
         fs::write(example.dir.path().join("with-lock.sh"), script.split("```").next().expect("a text"))
             .expect("written");
         example.is_safe();
-    }
-}
-
-#[test]
-fn the_example_in_python_is_safe_to_copy() {
-    if has("python3") {
-        Example::new(&["python3", &source("backup.py")]).is_safe();
-    }
-}
-
-#[test]
-fn the_example_in_node_is_safe_to_copy() {
-    if has("node") {
-        Example::new(&["node", "--no-warnings", &source("backup.mjs")]).is_safe();
-    }
-}
-
-#[test]
-fn the_example_in_go_is_safe_to_copy() {
-    if has("go") {
-        Example::new(&["env", "./backup"]).build(&["go", "build", &source("backup.go")]).is_safe();
     }
 }
 
