@@ -8,8 +8,9 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
+use lock_client::QueryError;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::protection::Refused;
 use crate::routes::File;
@@ -59,7 +60,25 @@ pub(crate) fn file(file: &'static File) -> HttpAnswer {
 pub(crate) fn events(events: impl Stream<Item = String> + Send + 'static) -> HttpAnswer {
     use futures::StreamExt;
     let frames = events.map(|event| Ok(Frame::data(Bytes::from(event))));
-    answer(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync())
+    let mut answer = answer(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync());
+    // Otherwise nginx holds events back until its buffer is full.
+    answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    answer
+}
+
+/// Plain text, for probes and for Prometheus.
+pub(crate) fn text(status: StatusCode, text: String) -> HttpAnswer {
+    answer(status, "text/plain; version=0.0.4; charset=utf-8", full(text))
+}
+
+/// A JSON object with the status 200.
+pub(crate) fn ok(value: &impl Serialize) -> Result<HttpAnswer, Problem> {
+    Ok(json_answer(StatusCode::OK, value))
+}
+
+/// A request that is wrong.
+pub(crate) fn bad(reason: String) -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, reason)
 }
 
 /// One server-sent event. JSON has no line ends.
@@ -72,25 +91,24 @@ pub(crate) fn event(name: &str, data: &impl Serialize) -> String {
 #[derive(Debug)]
 pub(crate) struct Problem {
     status: StatusCode,
-    reason: String,
-    header: Option<(HeaderName, HeaderValue)>,
+    body: Value,
+    header: Option<Box<(HeaderName, HeaderValue)>>,
 }
 
 impl Problem {
     pub(crate) fn new(status: StatusCode, reason: impl Into<String>) -> Self {
-        Problem { status, reason: reason.into(), header: None }
+        Problem { status, body: json!({ "error": reason.into() }), header: None }
     }
 
     pub(crate) fn with_header(self, name: HeaderName, value: &str) -> Self {
-        Problem { header: HeaderValue::from_str(value).ok().map(|value| (name, value)), ..self }
+        Problem { header: HeaderValue::from_str(value).ok().map(|value| Box::new((name, value))), ..self }
     }
 }
 
 impl From<Problem> for HttpAnswer {
     fn from(problem: Problem) -> Self {
-        let mut answer =
-            answer(problem.status, "application/json", full(json!({ "error": problem.reason }).to_string()));
-        answer.headers_mut().extend(problem.header);
+        let mut answer = answer(problem.status, "application/json", full(problem.body.to_string()));
+        answer.headers_mut().extend(problem.header.map(|header| *header));
         answer
     }
 }
@@ -102,7 +120,19 @@ impl From<Refusal> for Problem {
             Refusal::Conflict(reason) => Problem::new(StatusCode::BAD_REQUEST, reason),
             Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),
             Refusal::Denied(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
+            Refusal::Unavailable(reason) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason),
+            Refusal::Stopping => Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the service is stopping, and serves only sessions that hold a lock",
+            ),
+            Refusal::Skipped(skipped) => Problem { status: StatusCode::CONFLICT, body: json!(skipped), header: None },
         }
+    }
+}
+
+impl From<QueryError> for Problem {
+    fn from(error: QueryError) -> Self {
+        Refusal::from(error).into()
     }
 }
 

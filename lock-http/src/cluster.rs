@@ -1,156 +1,126 @@
-//! The service's session with the cluster. If the session is lost, the service opens another.
+//! The service's connection to the cluster. Its first session only reads. The sessions of all callers
+//! share its connection.
 
+mod grants;
+mod session;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::try_join_all;
-use lock_client::{
-    AcquireError, LockClient, LockGuard, LockName, LockValue, Mode, PublishError, QueryError, SessionId,
-};
-use tokio::sync::{mpsc, watch};
+use lock_client::{LockClient, QueryError, SessionId};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::sleep;
 
+pub(crate) use self::grants::{Held, acquire};
+pub(crate) use self::session::{ClusterSession, SessionLink};
 use crate::Backend;
-use crate::sessions::{Grant, Refusal, Wanted};
 
-/// Pause between two searches.
+/// Pause between two attempts to open a session.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Most sessions that are being opened at the same time. Further ones wait in the service, where
+/// they cost nothing if their caller leaves.
+const OPENS_MAX: usize = 128;
+/// Answer while there is no session with the cluster.
+pub(crate) const NOT_CONNECTED: &str = "the service is not connected to the cluster";
 
-/// A lock that the cluster has granted to the service, with its published value.
-pub(crate) struct Held {
-    guard: LockGuard,
-    value: Option<LockValue>,
-}
-
-impl Held {
-    /// Gives the lock back, so that the next session gets a greater token.
-    pub(crate) fn release(self) {
-        self.guard.release();
-    }
-}
-
-impl Grant for Held {
-    fn name(&self) -> &LockName {
-        self.guard.name()
-    }
-
-    fn mode(&self) -> Mode {
-        self.guard.mode()
-    }
-
-    fn token(&self) -> u64 {
-        self.guard.token().0
-    }
-
-    fn value(&self) -> Option<&LockValue> {
-        self.value.as_ref()
-    }
-
-    fn valid_for(&self) -> Duration {
-        self.guard.valid_for()
-    }
-}
-
-/// The current session.
-#[derive(Clone, Debug)]
+/// The connection.
+#[derive(Debug)]
 pub(crate) struct Cluster {
-    client: watch::Receiver<Option<LockClient>>,
-    /// Takes the ids of lost sessions.
-    lost: mpsc::UnboundedSender<SessionId>,
+    /// The session that reads. If it is lost, the service opens another.
+    reader: watch::Sender<Option<LockClient>>,
+    /// Whether the lease of that session is in force.
+    answers: AtomicBool,
+    /// Shortest lease of a cluster session.
+    pub(crate) lease: Duration,
+    opens: Semaphore,
+    /// Cluster sessions of callers.
+    callers: Mutex<BTreeSet<SessionId>>,
 }
 
 impl Cluster {
     /// Connects in the background, and again after each loss.
-    pub(crate) fn new(backend: impl Backend) -> Self {
-        let (sender, client) = watch::channel(None);
-        let (lost, losses) = mpsc::unbounded_channel();
-        drop(tokio::spawn(stay_connected(backend, sender, lost.clone(), losses)));
-        Cluster { client, lost }
+    pub(crate) fn start(backend: impl Backend) -> Arc<Self> {
+        let cluster = Arc::new(Cluster {
+            reader: watch::Sender::new(None),
+            answers: AtomicBool::new(false),
+            lease: backend.lease(),
+            opens: Semaphore::new(OPENS_MAX),
+            callers: Mutex::default(),
+        });
+        drop(tokio::spawn(Arc::clone(&cluster).stay_connected(backend)));
+        cluster
     }
 
-    /// `None` while there is no session.
-    pub(crate) fn client(&self) -> Option<LockClient> {
-        self.client.borrow().clone()
+    /// The session that reads.
+    pub(crate) fn reader(&self) -> Result<LockClient, QueryError> {
+        self.reader.borrow().clone().ok_or(QueryError::Closed)
     }
 
-    /// Leaves the session without releasing its locks, which end with its lease.
-    pub(crate) fn abandon(&self) {
-        self.client().iter().for_each(LockClient::abandon);
-    }
-
-    /// Waits for a session.
-    async fn connected(&mut self) -> LockClient {
-        match self.client.wait_for(Option::is_some).await.map(|client| client.clone()) {
-            Ok(Some(client)) => client,
-            // The sender was dropped, because the service ends.
-            _ => std::future::pending().await,
-        }
-    }
-
-    /// Acquires locks and publishes their value. Waits without a limit, also for the cluster.
-    pub(crate) async fn acquire(mut self, wanted: Wanted) -> Result<Vec<Held>, Refusal> {
+    /// Waits for the session that reads.
+    pub(crate) async fn connected(&self) -> LockClient {
+        let mut changes = self.reader.subscribe();
         loop {
-            let client = self.connected().await;
-            let acquired = match wanted.names.as_slice() {
-                [name] => client.acquire(name.as_str(), wanted.mode).await.map(|guard| vec![guard]),
-                names => client.acquire_all(names.iter().map(|name: &LockName| (name.as_str(), wanted.mode))).await,
-            };
-            match acquired {
-                Err(AcquireError::SessionLost | AcquireError::Closed) => {
-                    self.lost.send(client.session()).ok();
-                    tokio::time::sleep(PAUSE).await;
-                }
-                Err(AcquireError::Denied(reason)) => return Err(Refusal::Denied(reason)),
-                Err(error) => return Err(Refusal::Limit(error.to_string())),
-                Ok(guards) => match publish(&guards, wanted.value.as_ref()).await {
-                    Ok(()) => {
-                        let value = &wanted.value;
-                        return Ok(guards.into_iter().map(|guard| Held { guard, value: value.clone() }).collect());
-                    }
-                    Err(PublishError::Limit(limit)) => return Err(Refusal::Limit(limit)),
-                    Err(PublishError::Query(QueryError::Refused(reason) | QueryError::Denied(reason))) => {
-                        return Err(Refusal::Denied(reason));
-                    }
-                    // Asks again: the locks are lost, or no primary answers.
-                    Err(_) => {}
-                },
+            if let Ok(reader) = self.reader() {
+                return reader;
             }
+            // The channel cannot close before, because `self` has its sender.
+            drop(changes.changed().await);
         }
     }
-}
 
-async fn publish(guards: &[LockGuard], value: Option<&LockValue>) -> Result<(), PublishError> {
-    match value {
-        Some(value) => try_join_all(guards.iter().map(|guard| guard.publish(value.as_str()))).await.map(drop),
-        None => Ok(()),
+    /// Whether a primary has answered within the last lease.
+    pub(crate) fn answers(&self) -> bool {
+        self.answers.load(Ordering::Relaxed)
     }
-}
 
-async fn stay_connected(
-    backend: impl Backend,
-    client: watch::Sender<Option<LockClient>>,
-    lost: mpsc::UnboundedSender<SessionId>,
-    mut losses: mpsc::UnboundedReceiver<SessionId>,
-) {
-    let mut is_reported = false;
-    loop {
-        match backend.connect().await {
-            Ok(connected) => {
-                let (session, in_hook) = (connected.session(), lost.clone());
-                connected.on_lost(move || in_hook.send(session).unwrap_or_default());
-                client.send_replace(Some(connected));
-                if std::mem::take(&mut is_reported) {
-                    backend.say("connected to the cluster");
+    /// Whether this session belongs to a caller of this service.
+    pub(crate) fn is_caller(&self, session: SessionId) -> bool {
+        self.callers.lock().contains(&session)
+    }
+
+    /// Whether a cluster session of a caller is still open.
+    pub(crate) fn has_callers(&self) -> bool {
+        !self.callers.lock().is_empty()
+    }
+
+    async fn stay_connected(self: Arc<Self>, backend: impl Backend) {
+        let mut is_reported = false;
+        loop {
+            match backend.connect().await {
+                Ok(reader) => {
+                    if std::mem::take(&mut is_reported) {
+                        backend.say("connected to the cluster");
+                    }
+                    self.use_until_lost(reader).await;
+                    backend.say("the cluster has ended the session of the service; callers may have lost their locks");
                 }
-                // Reports of earlier sessions can come late.
-                while losses.recv().await != Some(session) {}
-                client.send_replace(None);
-                backend.say("the session with the cluster is lost, and the locks of all callers with it");
+                Err(reason) if !is_reported => {
+                    backend.say(&reason);
+                    is_reported = true;
+                }
+                Err(_) => {}
             }
-            Err(reason) if !is_reported => {
-                backend.say(&reason);
-                is_reported = true;
-            }
-            Err(_) => {}
+            sleep(PAUSE).await;
         }
-        tokio::time::sleep(PAUSE).await;
+    }
+
+    async fn use_until_lost(self: &Arc<Self>, reader: LockClient) {
+        let set_answers = |answers| {
+            let cluster = Arc::downgrade(self);
+            move || cluster.upgrade().iter().for_each(|cluster| cluster.answers.store(answers, Ordering::Relaxed))
+        };
+        let lost = Arc::new(Notify::new());
+        let in_hook = Arc::clone(&lost);
+        self.answers.store(true, Ordering::Relaxed);
+        reader.on_suspend(set_answers(false));
+        reader.on_resume(set_answers(true));
+        reader.on_lost(move || in_hook.notify_one());
+        self.reader.send_replace(Some(reader));
+        lost.notified().await;
+        self.answers.store(false, Ordering::Relaxed);
+        self.reader.send_replace(None);
     }
 }

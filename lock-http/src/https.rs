@@ -1,42 +1,72 @@
 //! The certificate for HTTPS.
 
-use std::path::{Path, PathBuf};
+use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
-use rustls::ServerConfig;
+use humantime::format_rfc3339_seconds;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{CertificateError, Error, RootCertStore, ServerConfig};
 
-/// The certificate of the service.
-#[derive(Debug)]
-pub(crate) struct HttpsFiles {
-    certificate: PathBuf,
-    key: PathBuf,
-    /// As last read without an error.
-    config: Mutex<Arc<ServerConfig>>,
+/// Time before its end from which a certificate causes a warning. For a certificate with a short
+/// life, it is a quarter of that life.
+const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The last second of the year 9999, which is the last date that a certificate can have.
+const LAST_S: u64 = 253_402_300_799;
+
+/// A certificate with its key.
+#[derive(Clone, Debug)]
+pub(crate) struct Certificate {
+    pub(crate) config: Arc<ServerConfig>,
+    pub(crate) validity: RangeInclusive<SystemTime>,
 }
 
-impl HttpsFiles {
-    /// Reads a certificate and its key.
-    pub(crate) fn new(certificate: PathBuf, key: PathBuf) -> Result<Self, String> {
-        let config = Mutex::new(read(&certificate, &key)?);
-        Ok(HttpsFiles { certificate, key, config })
-    }
-
-    /// Reads the files again, so that a new connection uses a renewed certificate. Damaged files do
-    /// not replace working ones.
-    pub(crate) fn current(&self) -> Arc<ServerConfig> {
-        let mut config = self.config.lock();
-        if let Ok(read) = read(&self.certificate, &self.key) {
-            *config = read;
+impl Certificate {
+    /// Reads a certificate and its key. Fails if the certificate has expired.
+    pub(crate) fn read(certificate: &Path, key: &Path, now: SystemTime) -> Result<Self, String> {
+        let wrong = |problem: String| format!("{}: {problem}", certificate.display());
+        let (chain, private_key) = wire::read_identity(certificate, key).map_err(|error| error.to_string())?;
+        let validity = validity(&chain[0]).map_err(wrong)?;
+        if *validity.end() < now {
+            let end = format_rfc3339_seconds(*validity.end());
+            return Err(wrong(format!("this certificate expired at {end}; renew it")));
         }
-        Arc::clone(&config)
+        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+        let config = config.with_no_client_auth().with_single_cert(chain, private_key);
+        Ok(Certificate { config: Arc::new(config.map_err(|error| wrong(error.to_string()))?), validity })
+    }
+
+    /// Returns a line for the operator if callers refuse the certificate, or will soon.
+    pub(crate) fn warning(&self, now: SystemTime) -> Option<String> {
+        let (start, end) = (*self.validity.start(), *self.validity.end());
+        if now < start {
+            return Some(format!("the HTTPS certificate is not valid before {}", format_rfc3339_seconds(start)));
+        }
+        let (life, left) = (end.duration_since(start).unwrap_or_default(), end.duration_since(now).unwrap_or_default());
+        let verb = if left.is_zero() { "expired" } else { "expires" };
+        (left <= WARNING_BEFORE.min(life / 4))
+            .then(|| format!("the HTTPS certificate {verb} at {}: renew it", format_rfc3339_seconds(end)))
     }
 }
 
-fn read(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
-    let (chain, private_key) = wire::read_identity(certificate, key).map_err(|error| error.to_string())?;
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let config = config.with_no_client_auth().with_single_cert(chain, private_key);
-    config.map(Arc::new).map_err(|error| format!("{}: {error}", certificate.display()))
+/// The verifier has no call for the dates, but it checks them first, and its errors contain them.
+fn validity(certificate: &CertificateDer<'static>) -> Result<RangeInclusive<SystemTime>, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate.clone()).map_err(|error| error.to_string())?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+    let verifier = verifier.build().map_err(|error| error.to_string())?;
+    let nearest_valid = |seconds| {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let time = match verifier.verify_client_cert(certificate, &[], time) {
+            Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => not_before,
+            Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => not_after,
+            _ => time,
+        };
+        UNIX_EPOCH + Duration::from_secs(time.as_secs())
+    };
+    Ok(nearest_valid(0)..=nearest_valid(LAST_S))
 }

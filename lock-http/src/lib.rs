@@ -4,13 +4,15 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `server`, `https` | the start, the limits of connections, and the certificate |
+//! | `server`, `secrets`, `https` | the start and the stop, the limits of connections, the token and the certificate |
 //! | `handlers` | from a request to its response |
 //! | `routes`, `protection`, `requests` | which path it has, whether it is allowed, and what it asks for |
 //! | `sessions` | the sessions of callers with their locks and promises, without I/O |
-//! | `service`, `cluster` | the clock and the tasks around `sessions`, and the session with the cluster |
-//! | `feed`, `listed`, `overview` | events, lists of locks and the state of the cluster |
-//! | `answers` | responses and errors |
+//! | `service`, `cluster` | the clock and the tasks around `sessions`, and one cluster session for each |
+//! | `events`, `feed`, `overview` | changes of locks, and the state of the cluster |
+//! | `survey` | the service's copy of all locks, in which the web page searches |
+//! | `listed`, `blockers`, `answers` | locks and chains of waits in JSON, responses and errors |
+//! | `probes` | health, readiness and metrics |
 //!
 //! Beside `src/` are the web page in `page/`, the description `openapi.json`, and programs that use
 //! the API in `examples/`. `docs/http.md` is the manual. The tests that need a running service are in
@@ -18,40 +20,51 @@
 //!
 //! # Limits of this implementation
 //!
-//! All callers share one session with the cluster. If it is lost, all of them lose their locks.
+//! Sessions live in the memory of their service, and end with it.
 #![forbid(unsafe_code)]
 
 mod answers;
+mod blockers;
 mod cluster;
+mod events;
 mod feed;
 mod handlers;
 mod https;
 mod listed;
 mod overview;
+mod probes;
 mod protection;
 mod requests;
 mod routes;
+mod secrets;
 mod server;
 mod service;
 mod sessions;
+mod survey;
 
 use std::time::Duration;
 
-use lock_client::LockClient;
+use lock_client::{About, LockClient};
 
 pub use crate::overview::{MemberState, Overview};
-pub use crate::server::{Server, Settings, StartError};
+pub use crate::server::{Options, Server, Settings, StartError};
 
 /// How the service reaches the cluster and the operator. The program that starts it provides this.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// Opens a session with the cluster. The error is a line for the operator.
+    /// Opens the session whose connection all callers share. The error is a line for the operator.
     fn connect(&self) -> impl Future<Output = Result<LockClient, String>> + Send;
 
-    /// Returns the lease of these sessions.
+    /// Returns the lease of that session, which is also the shortest lease of a caller's cluster session.
     fn lease(&self) -> Duration;
 
     /// Asks the members for their state.
     fn overview(&mut self) -> impl Future<Output = Overview> + Send;
+
+    /// Asks one member for its version and the name of its cluster. `None` if it does not answer or
+    /// is too old.
+    fn about(&self, _address: &str) -> impl Future<Output = Option<About>> + Send {
+        std::future::ready(None)
+    }
 
     /// Writes a line for the operator. It must not block.
     fn say(&self, line: &str);

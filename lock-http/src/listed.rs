@@ -1,18 +1,26 @@
-//! Locks, as the service lists them.
+//! Locks and semaphores, as the service lists them.
 
-use lock_client::{Holder, LockName, LockValue, SessionId, Waiter, WatchedLock};
+use lock_client::{
+    FencingToken, Holder, LockName, LockValue, PermitEntry, PermitSize, SemaphoreEntry, SessionId, Waiter,
+    WatchedHolder, WatchedLock,
+};
 use serde::Serialize;
 
 /// Whether a program uses a lock that its session holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Usage {
-    /// A caller of this service uses the lock, or a value is published with it.
+    /// A caller of this service holds the lock, or a value is published with it. Such a lock is never
+    /// cached.
     InUse,
-    /// The service has the lock cached.
-    Cached,
     /// Only the holder knows.
     Unknown,
+}
+
+impl Usage {
+    pub(crate) fn of(held: &WatchedHolder, is_caller: impl Fn(SessionId) -> bool) -> Self {
+        if held.value.is_some() || is_caller(held.holder.session) { Usage::InUse } else { Usage::Unknown }
+    }
 }
 
 /// A session that holds a lock.
@@ -42,75 +50,74 @@ pub(crate) struct HolderOf {
 }
 
 impl ListedLock {
-    /// `own` is the cluster session of this service. `callers` are the names of the HTTP sessions
-    /// that hold the lock. They are listed as the holder instead of the service.
-    pub(crate) fn new(lock: WatchedLock, own: SessionId, callers: &[String]) -> Self {
-        let list = |held: lock_client::WatchedHolder| {
-            let mut holder = held.holder;
-            let usage = match (holder.session == own, callers.is_empty()) {
-                (true, true) => Usage::Cached,
-                (true, false) => {
-                    holder.client = callers.join(", ");
-                    Usage::InUse
-                }
-                // A lock with a value is never cached.
-                (false, _) if held.value.is_some() => Usage::InUse,
-                (false, _) => Usage::Unknown,
-            };
-            ListedHolder { holder, usage, value: held.value }
-        };
+    /// `is_caller` selects the sessions of this service's callers.
+    pub(crate) fn new(lock: WatchedLock, is_caller: impl Fn(SessionId) -> bool) -> Self {
+        let list = |held| ListedHolder { usage: Usage::of(&held, &is_caller), holder: held.holder, value: held.value };
         ListedLock { name: lock.name, holders: lock.holders.into_iter().map(list).collect(), waiters: lock.waiters }
     }
 
-    /// The holders that another session may have to wait for. The service itself is left out if it
-    /// only has the lock cached, because it then releases the lock on request.
     pub(crate) fn into_holders(self) -> impl Iterator<Item = HolderOf> {
-        let used = self.holders.into_iter().filter(|holder| holder.usage != Usage::Cached);
-        used.map(move |holder| HolderOf { lock: self.name.clone(), holder })
+        self.holders.into_iter().map(move |holder| HolderOf { lock: self.name.clone(), holder })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use lock_client::{FencingToken, Mode, WatchedHolder};
+/// A permit that is held or waited for. See [`PermitEntry`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct ListedPermit {
+    session: SessionId,
+    client: String,
+    host: String,
+    pid: u32,
+    token: FencingToken,
+    #[serde(flatten)]
+    size: PermitSize,
+    slot: Option<u32>,
+    since_ms: u64,
+    blocked_ms: Option<u64>,
+}
 
-    use super::*;
+impl From<PermitEntry> for ListedPermit {
+    fn from(entry: PermitEntry) -> Self {
+        let PermitEntry { session, client, host, pid, token, size, slot, since_ms, blocked_ms, .. } = entry;
+        ListedPermit { session, client, host, pid, token, size, slot, since_ms, blocked_ms }
+    }
+}
 
-    fn holder(session: u64) -> Holder {
-        let (client, host) = ("indexer-7".into(), "db1".into());
-        Holder {
-            session: SessionId(session),
-            client,
-            host,
-            pid: 42,
-            mode: Mode::Shared,
-            token: FencingToken(17),
-            since_ms: 0,
+/// A semaphore with its holders and waiters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct ListedSemaphore {
+    name: LockName,
+    /// Sum of the weights of the holders.
+    used: u64,
+    holders: Vec<ListedPermit>,
+    waiters: Vec<ListedPermit>,
+}
+
+impl From<SemaphoreEntry> for ListedSemaphore {
+    fn from(entry: SemaphoreEntry) -> Self {
+        let list = |permits: Vec<PermitEntry>| permits.into_iter().map(Into::into).collect();
+        ListedSemaphore {
+            used: entry.used(),
+            name: entry.name,
+            holders: list(entry.holders),
+            waiters: list(entry.waiters),
         }
     }
+}
 
-    fn listed(callers: &[&str], value: Option<&str>) -> String {
-        let value = value.map(|text| LockValue::new(text).expect("short"));
-        let holders =
-            vec![WatchedHolder { holder: holder(3), value: None }, WatchedHolder { holder: holder(5), value }];
-        let lock = WatchedLock { name: LockName::new("a").expect("a name"), holders, waiters: vec![] };
-        let callers: Vec<String> = callers.iter().map(|text| (*text).to_owned()).collect();
-        let listed = ListedLock::new(lock, SessionId(3), &callers);
-        assert_eq!(listed.clone().into_holders().count(), 1 + usize::from(!callers.is_empty()));
-        serde_json::to_string(&listed).expect("plain data")
+/// A semaphore that no session holds or waits for.
+pub(crate) fn unused(name: LockName) -> SemaphoreEntry {
+    SemaphoreEntry { name, holders: Vec::new(), waiters: Vec::new() }
+}
+
+/// Applies a change of one permit. Holders and waiters stay ordered by token.
+pub(crate) fn apply(semaphore: &mut SemaphoreEntry, permit: PermitEntry, has_ended: bool) {
+    let find = |permits: &[PermitEntry]| permits.binary_search_by_key(&permit.token, |other| other.token);
+    for permits in [&mut semaphore.holders, &mut semaphore.waiters] {
+        find(permits).ok().map(|index| permits.remove(index));
     }
-
-    #[test]
-    fn a_lock_of_this_service_has_the_names_of_its_callers() {
-        let json = listed(&["job-1", "job-2"], None);
-        assert!(json.contains(r#""session":3,"client":"job-1, job-2","host":"db1""#), "{json}");
-        assert!(json.contains(r#""use":"in_use","value":null"#) && json.contains(r#""use":"unknown""#), "{json}");
-    }
-
-    #[test]
-    fn a_lock_without_callers_is_cached_and_one_with_a_value_is_in_use() {
-        let json = listed(&[], Some("10.0.0.7"));
-        assert!(json.contains(r#""use":"cached","value":null"#), "{json}");
-        assert!(json.contains(r#""use":"in_use","value":"10.0.0.7""#), "{json}");
+    let permits = if permit.slot.is_some() { &mut semaphore.holders } else { &mut semaphore.waiters };
+    if let (false, Err(index)) = (has_ended, find(permits)) {
+        permits.insert(index, permit);
     }
 }

@@ -4,8 +4,8 @@
 //!   a page of another site makes and that could change something. A page can also let its own name
 //!   point to this host (DNS rebinding). Then the header `Host` has that name. The service refuses
 //!   both kinds of requests.
-//! - **A service that other hosts can reach requires the token for every request.** If only this
-//!   host can reach the service, only a forced release needs the token.
+//! - **A service that other hosts can reach requires the token for every request.** So does one behind
+//!   a proxy. If only this host can reach the service, only operator commands need the token.
 
 use core::net::IpAddr;
 
@@ -23,10 +23,8 @@ pub(crate) enum Refused {
 }
 
 /// How the service is protected.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Protection {
-    /// Content of the token file.
-    pub(crate) token: Option<String>,
     /// Whether every request to the API needs the token.
     pub(crate) always: bool,
 }
@@ -40,13 +38,21 @@ pub(crate) struct Headers<'a> {
 }
 
 impl Protection {
-    /// Checks a request. `needs_token` is set for operator commands.
-    pub(crate) fn check(&self, headers: Headers<'_>, needs_token: bool) -> Result<(), Refused> {
+    /// Checks a request. `needs_token` is set for operator commands. `token` returns the content of the
+    /// token file.
+    pub(crate) fn check(
+        self,
+        headers: Headers<'_>,
+        needs_token: bool,
+        token: impl FnOnce() -> Option<String>,
+    ) -> Result<(), Refused> {
         let host = headers.host.unwrap_or_default();
         // If every request needs the token, a web page of another site cannot use the API under any
         // host name, because it does not know the token.
         if !self.always && !is_this_host(host) {
-            return Err(Refused::Foreign("the header Host names another host than localhost"));
+            return Err(Refused::Foreign(
+                "the header Host names another host than localhost; behind a proxy, start the service with --require-token",
+            ));
         }
         if let Some(origin) = headers.origin
             && origin.split_once("://").map(|(_, host)| host) != Some(host)
@@ -56,8 +62,10 @@ impl Protection {
         if !self.always && !needs_token {
             return Ok(());
         }
-        let token = self.token.as_deref().ok_or(Refused::TokenUnset)?;
-        let given = headers.authorization.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
+        let token = token().ok_or(Refused::TokenUnset)?;
+        let given = headers.authorization.and_then(|value| value.split_once(' '));
+        // RFC 9110, section 11.1: the name of the scheme is case-insensitive.
+        let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer")).map_or("", |(_, token)| token);
         let is_right: bool = given.trim().as_bytes().ct_eq(token.as_bytes()).into();
         if is_right { Ok(()) } else { Err(Refused::NoToken) }
     }
@@ -78,18 +86,17 @@ mod tests {
 
     const LOCAL: Headers<'_> = Headers { host: Some("localhost:7180"), origin: None, authorization: None };
 
-    fn protection(always: bool) -> Protection {
-        Protection { token: Some("secret".to_owned()), always }
+    fn check(always: bool, headers: Headers<'_>, needs_token: bool) -> Result<(), Refused> {
+        Protection { always }.check(headers, needs_token, || Some("secret".to_owned()))
     }
 
     #[test]
     fn a_web_page_of_another_site_cannot_use_the_api() {
-        let local = protection(false);
         for host in ["localhost:7180", "127.0.0.1:7180", "[::1]:7180", "LOCALHOST"] {
-            assert_eq!(local.check(Headers { host: Some(host), ..LOCAL }, false), Ok(()), "{host}");
+            assert_eq!(check(false, Headers { host: Some(host), ..LOCAL }, false), Ok(()), "{host}");
         }
         for host in [None, Some("evil.example:7180"), Some("10.0.0.1"), Some("127.0.0.1.evil.example"), Some("")] {
-            assert!(matches!(local.check(Headers { host, ..LOCAL }, false), Err(Refused::Foreign(_))), "{host:?}");
+            assert!(matches!(check(false, Headers { host, ..LOCAL }, false), Err(Refused::Foreign(_))), "{host:?}");
         }
         for (origin, is_allowed) in [
             ("http://localhost:7180", true),
@@ -97,7 +104,7 @@ mod tests {
             ("https://evil.example", false),
             ("null", false),
         ] {
-            let checked = local.check(Headers { origin: Some(origin), ..LOCAL }, false);
+            let checked = check(false, Headers { origin: Some(origin), ..LOCAL }, false);
             assert_eq!(checked.is_ok(), is_allowed, "{origin}");
         }
     }
@@ -105,13 +112,14 @@ mod tests {
     #[test]
     fn an_operator_command_needs_the_token_and_elsewhere_every_request_does() {
         let with = |authorization| Headers { authorization: Some(authorization), ..LOCAL };
-        assert_eq!(protection(false).check(LOCAL, true), Err(Refused::NoToken));
-        assert_eq!(protection(false).check(with("Bearer secreT"), true), Err(Refused::NoToken));
-        assert_eq!(protection(false).check(with("Bearer secret"), true), Ok(()));
+        assert_eq!(check(false, LOCAL, true), Err(Refused::NoToken));
+        assert_eq!(check(false, with("Bearer secreT"), true), Err(Refused::NoToken));
+        assert_eq!(check(false, with("Bearer secret"), true), Ok(()));
         let remote = Headers { host: Some("locks.example"), ..with("Bearer secret") };
-        assert_eq!(protection(true).check(remote, false), Ok(()));
-        assert_eq!(protection(true).check(LOCAL, false), Err(Refused::NoToken));
-        let unset = Protection { token: None, always: false };
-        assert_eq!(unset.check(with("Bearer "), true), Err(Refused::TokenUnset));
+        assert_eq!(check(true, remote, false), Ok(()));
+        assert_eq!(check(true, LOCAL, false), Err(Refused::NoToken));
+        assert_eq!(check(false, with("bearer  secret"), true), Ok(()));
+        assert_eq!(check(false, with("Basic secret"), true), Err(Refused::NoToken));
+        assert_eq!(Protection { always: false }.check(with("Bearer "), true, || None), Err(Refused::TokenUnset));
     }
 }

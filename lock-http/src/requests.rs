@@ -1,17 +1,21 @@
 //! Parses the requests of HTTP callers, and refuses invalid ones.
 
+mod parameters;
+
 use std::time::Duration;
 
-use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode};
-use serde::Deserialize;
+use lock_client::{
+    FencingToken, LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode, PermitSize, Resource,
+};
 
-use crate::sessions::{NewSession, SessionKey, Wanted};
+use self::parameters::{Parameters, required};
+use crate::sessions::{Item, NewSession, SessionKey, Terms, Wanted};
 
 /// Lease of a session that asks for none.
 const LEASE: Duration = Duration::from_secs(10);
 /// Longest wait of one request. Proxies and client libraries end longer ones.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Longest name of a session.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Longest name of a session, and longest id of a request or permit.
 const NAME_MAX_BYTES: usize = 255;
 /// Shortest id of a request. With a short one, two callers could get the same session by accident.
 const REQUEST_ID_MIN_BYTES: usize = 16;
@@ -19,25 +23,17 @@ const REQUEST_ID_MIN_BYTES: usize = 16;
 const PAGE: usize = 100;
 /// Highest limit that a caller can set for the locks in one answer.
 const PAGE_MAX: usize = 1000;
+/// Longest text of a search.
+const SEARCH_MAX_BYTES: usize = 512;
 
-/// The body of a request for a session.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewSessionBody {
-    name: Option<String>,
-    lease_ms: Option<u64>,
-    request_id: Option<String>,
+/// The query and the body of a request. All errors of its methods are for the caller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Input<'a> {
+    pub(crate) query: &'a str,
+    pub(crate) body: &'a [u8],
 }
 
-/// The body of a forced release.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ForceBody {
-    pub(crate) name: String,
-    pub(crate) token: u64,
-}
-
-/// A request for locks.
+/// A request for locks or for a permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Acquire {
     pub(crate) wanted: Wanted,
@@ -45,117 +41,254 @@ pub(crate) struct Acquire {
     pub(crate) wait: Option<Duration>,
 }
 
-/// A request for a part of the list of locks.
+/// A request to run a job once per period.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Once {
+    pub(crate) name: LockName,
+    pub(crate) length: Duration,
+    pub(crate) offset: Duration,
+    pub(crate) retry: bool,
+}
+
+/// The names that a request is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Names {
+    Prefix(String),
+    Exact(LockName),
+}
+
+impl Names {
+    pub(crate) fn prefix(&self) -> &str {
+        match self {
+            Names::Prefix(prefix) => prefix,
+            Names::Exact(name) => name.as_str(),
+        }
+    }
+
+    /// Whether a name that has the [`Names::prefix`] is meant.
+    pub(crate) fn admits(&self, name: &LockName) -> bool {
+        !matches!(self, Names::Exact(exact) if exact != name)
+    }
+}
+
+/// A request for a part of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Page {
-    pub(crate) prefix: String,
+    pub(crate) names: Names,
     pub(crate) after: Option<LockName>,
     pub(crate) limit: usize,
 }
 
-/// Parses a JSON body. The error is for the caller.
-pub(crate) fn json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("the body is not the expected JSON: {error}"))
+/// A list of the web page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum List {
+    /// Locks and semaphores.
+    Locks,
+    Sessions,
+    Marks,
 }
 
-pub(crate) fn new_session(body: &[u8]) -> Result<NewSession, String> {
-    let NewSessionBody { name, lease_ms, request_id } = match body {
-        [] => NewSessionBody::default(),
-        body => json(body)?,
-    };
-    let lease = lease_ms.map_or(LEASE, Duration::from_millis);
-    if !(LEASE_MIN..=LEASE_MAX).contains(&lease) {
-        return Err(format!("lease_ms must be from {} to {}", LEASE_MIN.as_millis(), LEASE_MAX.as_millis()));
-    }
-    let name = name.unwrap_or_else(|| "http".to_owned());
-    if name.is_empty() || name.len() > NAME_MAX_BYTES {
-        return Err(format!("name must have 1 to {NAME_MAX_BYTES} bytes"));
-    }
-    if request_id.as_ref().is_some_and(|id| !(REQUEST_ID_MIN_BYTES..=NAME_MAX_BYTES).contains(&id.len())) {
-        return Err(format!(
-            "request_id must have {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes; use a random one, such as a UUID"
-        ));
-    }
-    Ok(NewSession { name, lease, request_id })
+/// The order of the rows that a search finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sort {
+    /// Most waiters or waits first.
+    Waiting,
+    Name,
+    Holder,
+    /// Longest hold, shortest remaining lease or latest run first.
+    Time,
 }
 
-/// The parameters of a query, each at most once, except for `name`.
-struct Parameters(Vec<(String, String)>);
+/// A search in a list of the web page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Search {
+    pub(crate) list: List,
+    pub(crate) text: String,
+    pub(crate) sort: Sort,
+    pub(crate) reverse: bool,
+    pub(crate) offset: usize,
+    pub(crate) limit: usize,
+}
 
-impl Parameters {
-    fn new(query: &str, known: &[&str]) -> Result<Self, String> {
-        let all: Vec<(String, String)> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
-        for (place, (key, _)) in all.iter().enumerate() {
-            if !known.contains(&key.as_str()) {
-                return Err(format!("unknown parameter '{key}'; known are {}", known.join(", ")));
-            }
-            if key != "name" && all[..place].iter().any(|(other, _)| other == key) {
-                return Err(format!("the parameter '{key}' is given twice"));
-            }
+impl Input<'_> {
+    fn with(self, known: &[&str]) -> Result<Parameters, String> {
+        Parameters::new(self.query, self.body, known)
+    }
+
+    /// A request without parameters.
+    pub(crate) fn nothing(self) -> Result<(), String> {
+        self.with(&[]).map(drop)
+    }
+
+    pub(crate) fn new_session(self) -> Result<NewSession, String> {
+        let given = self.with(&["name", "lease_ms", "request_id"])?;
+        let ms = |lease: Duration| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
+        let lease = given.number("lease_ms", ms(LEASE_MIN)..=ms(LEASE_MAX))?.map_or(LEASE, Duration::from_millis);
+        let name = given.text("name")?.unwrap_or("http").to_owned();
+        if name.is_empty() || name.len() > NAME_MAX_BYTES {
+            return Err(format!("name must have 1 to {NAME_MAX_BYTES} bytes"));
         }
-        Ok(Parameters(all))
-    }
-
-    fn get(&self, key: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str())
-    }
-
-    /// All lock names, ascending, at least one.
-    fn names(&self) -> Result<Vec<LockName>, String> {
-        let names = self.0.iter().filter(|(key, _)| key == "name").map(|(_, name)| lock_name(name));
-        let mut names = names.collect::<Result<Vec<_>, _>>()?;
-        names.sort();
-        names.dedup();
-        match names.len() {
-            0 => Err("the parameter 'name' is missing".to_owned()),
-            1..=LOCK_SET_MAX => Ok(names),
-            count => Err(LockSetError::TooMany(count).to_string()),
+        let request_id = given.text("request_id")?.map(str::to_owned);
+        if request_id.as_ref().is_some_and(|id| !(REQUEST_ID_MIN_BYTES..=NAME_MAX_BYTES).contains(&id.len())) {
+            return Err(format!(
+                "request_id must have {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes; use a random one, such as a UUID"
+            ));
         }
+        Ok(NewSession { name, lease, request_id })
     }
+
+    pub(crate) fn acquire(self) -> Result<Acquire, String> {
+        let given = self.with(&["name", "mode", "wait", "value"])?;
+        let mode = choice(&given, "mode", &[("exclusive", Mode::Exclusive), ("shared", Mode::Shared)])?;
+        let terms = Terms::Lock { mode, value: value(&given)? };
+        Ok(Acquire { wanted: Wanted { items: locks(&given)?, terms }, wait: wait(&given)? })
+    }
+
+    pub(crate) fn release(self) -> Result<Vec<Item>, String> {
+        locks(&self.with(&["name"])?)
+    }
+
+    pub(crate) fn publish(self) -> Result<(LockName, LockValue), String> {
+        let given = self.with(&["name", "value"])?;
+        Ok((name(&given)?, required("value", value(&given)?)?))
+    }
+
+    pub(crate) fn acquire_permit(self) -> Result<Acquire, String> {
+        let given = self.with(&["name", "limit", "weight", "wait", "id"])?;
+        let units = |key| Ok::<_, String>(given.number(key, 1..=u32::MAX.into())?.and_then(|it| it.try_into().ok()));
+        let size = PermitSize::new(required("limit", units("limit")?)?, units("weight")?.unwrap_or(1));
+        let terms = Terms::Permit(size.map_err(|error| error.to_string())?);
+        Ok(Acquire { wanted: Wanted { items: vec![permit(&given)?], terms }, wait: wait(&given)? })
+    }
+
+    pub(crate) fn release_permit(self) -> Result<Vec<Item>, String> {
+        Ok(vec![permit(&self.with(&["name", "id"])?)?])
+    }
+
+    pub(crate) fn once(self) -> Result<Once, String> {
+        let given = self.with(&["name", "period", "offset", "retry"])?;
+        Ok(Once {
+            name: name(&given)?,
+            length: required("period", given.duration("period")?)?,
+            offset: given.duration("offset")?.unwrap_or_default(),
+            retry: given.flag("retry")?.unwrap_or(false),
+        })
+    }
+
+    /// A request with only a name.
+    pub(crate) fn name(self) -> Result<LockName, String> {
+        name(&self.with(&["name"])?)
+    }
+
+    /// A request about one lock or semaphore.
+    pub(crate) fn resource(self) -> Result<Resource, String> {
+        resource(&self.with(&["name", "kind"])?)
+    }
+
+    pub(crate) fn force(self) -> Result<(Resource, FencingToken), String> {
+        let given = self.with(&["name", "token", "kind"])?;
+        Ok((resource(&given)?, FencingToken(required("token", given.number("token", 0..=u64::MAX)?)?)))
+    }
+
+    pub(crate) fn page(self) -> Result<Page, String> {
+        let given = self.with(&["prefix", "name", "after", "limit"])?;
+        let after = given.word("after")?.map(lock_name).transpose()?;
+        Ok(Page { names: names(&given)?, after, limit: limit(&given)? })
+    }
+
+    /// The names to follow, and whether they are names of semaphores.
+    pub(crate) fn events(self) -> Result<(Names, bool), String> {
+        let given = self.with(&["prefix", "name", "kind"])?;
+        Ok((names(&given)?, is_semaphore(&given)?))
+    }
+
+    pub(crate) fn search(self) -> Result<Search, String> {
+        let given = self.with(&["list", "text", "sort", "reverse", "offset", "limit"])?;
+        let lists = [("locks", List::Locks), ("sessions", List::Sessions), ("marks", List::Marks)];
+        let sorts = [("waiting", Sort::Waiting), ("name", Sort::Name), ("holder", Sort::Holder), ("time", Sort::Time)];
+        let text = given.text("text")?.unwrap_or_default().to_owned();
+        if text.len() > SEARCH_MAX_BYTES {
+            return Err(format!("text has at most {SEARCH_MAX_BYTES} bytes"));
+        }
+        Ok(Search {
+            list: choice(&given, "list", &lists)?,
+            text,
+            sort: choice(&given, "sort", &sorts)?,
+            reverse: given.flag("reverse")?.unwrap_or(false),
+            offset: given.number("offset", 0..=u32::MAX.into())?.map_or(0, |offset| offset as usize),
+            limit: limit(&given)?,
+        })
+    }
+}
+
+/// One of several words. The first is the default.
+fn choice<T: Copy>(given: &Parameters, key: &str, choices: &[(&str, T)]) -> Result<T, String> {
+    let word = given.word(key)?.unwrap_or(choices[0].0);
+    choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)).map(|(_, value)| *value).ok_or_else(|| {
+        let known: Vec<String> = choices.iter().map(|(known, _)| format!("'{known}'")).collect();
+        format!("{key} must be {}, not '{word}'", known.join(" or "))
+    })
 }
 
 fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| error.to_string())
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text.trim()).map_err(|error| format!("{error}; write 500ms or 30s"))
+fn name(given: &Parameters) -> Result<LockName, String> {
+    lock_name(required("name", given.text("name")?)?)
 }
 
-pub(crate) fn acquire(query: &str) -> Result<Acquire, String> {
-    let parameters = Parameters::new(query, &["name", "mode", "wait", "value"])?;
-    let mode = match parameters.get("mode") {
-        None | Some("exclusive") => Mode::Exclusive,
-        Some("shared") => Mode::Shared,
-        Some(other) => return Err(format!("mode must be 'exclusive' or 'shared', not '{other}'")),
-    };
-    let wait = parameters.get("wait").map(duration).transpose().map_err(|error| format!("wait: {error}"))?;
-    if wait.is_some_and(|wait| wait > WAIT_MAX) {
-        return Err(format!("wait is at most {}; ask again to wait longer", humantime::format_duration(WAIT_MAX)));
+/// All locks of a request, ascending, at least one.
+fn locks(given: &Parameters) -> Result<Vec<Item>, String> {
+    let names = given.texts("name")?.into_iter().map(|name| lock_name(name).map(Item::Lock));
+    let mut names = names.collect::<Result<Vec<_>, _>>()?;
+    names.sort();
+    names.dedup();
+    match names.len() {
+        0 => required("name", None),
+        1..=LOCK_SET_MAX => Ok(names),
+        count => Err(LockSetError::TooMany(count).to_string()),
     }
-    let wait = wait.filter(|wait| !wait.is_zero());
-    let value = parameters.get("value").map(LockValue::new).transpose().map_err(|error| error.to_string())?;
-    Ok(Acquire { wanted: Wanted { names: parameters.names()?, mode, value }, wait })
 }
 
-pub(crate) fn release(query: &str) -> Result<Vec<LockName>, String> {
-    Parameters::new(query, &["name"])?.names()
+fn permit(given: &Parameters) -> Result<Item, String> {
+    match given.text("id")?.unwrap_or_default() {
+        id if id.len() > NAME_MAX_BYTES => Err(format!("id has at most {NAME_MAX_BYTES} bytes")),
+        id => Ok(Item::Permit { name: name(given)?, id: id.to_owned() }),
+    }
 }
 
-pub(crate) fn page(query: &str) -> Result<Page, String> {
-    let parameters = Parameters::new(query, &["prefix", "after", "limit"])?;
-    let limit = parameters.get("limit").map_or(Ok(PAGE), str::parse);
-    let limit = limit.ok().filter(|limit| (1..=PAGE_MAX).contains(limit));
-    Ok(Page {
-        prefix: parameters.get("prefix").unwrap_or_default().to_owned(),
-        after: parameters.get("after").map(lock_name).transpose()?,
-        limit: limit.ok_or_else(|| format!("limit must be from 1 to {PAGE_MAX}"))?,
-    })
+fn is_semaphore(given: &Parameters) -> Result<bool, String> {
+    choice(given, "kind", &[("lock", false), ("semaphore", true)])
 }
 
-/// The prefix of a request for events.
-pub(crate) fn prefix(query: &str) -> Result<String, String> {
-    Ok(Parameters::new(query, &["prefix"])?.get("prefix").unwrap_or_default().to_owned())
+fn resource(given: &Parameters) -> Result<Resource, String> {
+    name(given).map(if is_semaphore(given)? { Resource::Semaphore } else { Resource::Lock })
+}
+
+fn names(given: &Parameters) -> Result<Names, String> {
+    match (given.text("name")?, given.word("prefix")?) {
+        (Some(_), Some(_)) => Err("write either name or prefix".to_owned()),
+        (Some(name), None) => lock_name(name).map(Names::Exact),
+        (None, prefix) => Ok(Names::Prefix(prefix.unwrap_or_default().to_owned())),
+    }
+}
+
+fn value(given: &Parameters) -> Result<Option<LockValue>, String> {
+    given.text("value")?.map(LockValue::new).transpose().map_err(|error| error.to_string())
+}
+
+fn wait(given: &Parameters) -> Result<Option<Duration>, String> {
+    match given.duration("wait")? {
+        Some(wait) if wait > WAIT_MAX => {
+            Err(format!("wait is at most {}; ask again to wait longer", humantime::format_duration(WAIT_MAX)))
+        }
+        wait => Ok(wait.filter(|wait| !wait.is_zero())),
+    }
+}
+
+fn limit(given: &Parameters) -> Result<usize, String> {
+    Ok(given.number("limit", 1..=PAGE_MAX as u64)?.map_or(PAGE, |limit| limit as usize))
 }
 
 /// The value of the header `Lock-Sequence`.
@@ -183,13 +316,37 @@ impl std::str::FromStr for SessionKey {
 mod tests {
     use super::*;
 
+    fn input<'a>(query: &'a str, body: &'a str) -> Input<'a> {
+        Input { query, body: body.as_bytes() }
+    }
+
+    fn acquire(query: &str) -> Result<Acquire, String> {
+        input(query, "").acquire()
+    }
+
+    fn page(query: &str) -> Result<Page, String> {
+        input(query, "").page()
+    }
+
+    #[test]
+    fn parameters_mean_the_same_in_the_query_and_in_the_body() {
+        let expected = acquire("name=a&name=b&mode=shared&wait=1s");
+        assert_eq!(input("name=a", r#"{"name": ["b"], "mode": "shared", "wait": "1s"}"#).acquire(), expected);
+        let expected = input("", r#"{"name": "job", "lease_ms": 2500.0, "request_id": null}"#).new_session();
+        assert_eq!(input("name=job&lease_ms=2500", " ").new_session(), Ok(expected.expect("valid")));
+        assert_eq!(page("after=&prefix=&limit="), page(""));
+        assert!(input("mode=shared", r#"{"mode": "shared"}"#).acquire().expect_err("twice").contains("twice"));
+        assert!(input("", r#"{"lease_ms": 900}"#).nothing().expect_err("unknown").contains("'lease_ms'"));
+    }
+
     #[test]
     fn a_request_for_locks_names_each_lock_once_in_a_fixed_order() {
         let request = acquire("name=b%2F1&name=a&name=b/1&wait=30s&mode=shared").expect("valid");
-        let names: Vec<&str> = request.wanted.names.iter().map(LockName::as_str).collect();
-        assert_eq!((names.as_slice(), request.wanted.mode), (["a", "b/1"].as_slice(), Mode::Shared));
+        let names: Vec<&str> = request.wanted.items.iter().map(|item| item.name().as_str()).collect();
+        assert_eq!(names, ["a", "b/1"]);
+        assert_eq!(request.wanted.terms, Terms::Lock { mode: Mode::Shared, value: None });
         assert_eq!(request.wait, Some(Duration::from_secs(30)));
-        assert_eq!(acquire("name=%3Cb%3E%26%22").expect("valid").wanted.names[0].as_str(), "<b>&\"");
+        assert_eq!(acquire("name=%3Cb%3E%26%22").expect("valid").wanted.items[0].name().as_str(), "<b>&\"");
     }
 
     #[test]
@@ -197,6 +354,7 @@ mod tests {
         for (query, expected) in [
             ("", "'name' is missing"),
             ("name=", "empty"),
+            ("name=%FC", "not UTF-8"),
             ("name=a&wait=5", "write 500ms"),
             ("name=a&wait=2m", "at most 1m"),
             ("name=a&mode=x", "'exclusive' or 'shared'"),
@@ -210,10 +368,12 @@ mod tests {
             (r#"{"lease_ms": 1}"#, "from 500 to"),
             (r#"{"request_id": "1"}"#, "random"),
             (r#"{"name": ""}"#, "1 to 255 bytes"),
-            (r#"{"lease": 1}"#, "unknown field"),
-            ("{", "not the expected JSON"),
+            (r#"{"lease": 1}"#, "unknown parameter 'lease'"),
+            (r#"{"name": 7}"#, "name must be a text"),
+            ("[]", "must be a JSON object"),
+            ("{", "not JSON"),
         ] {
-            let error = new_session(body.as_bytes()).expect_err(body);
+            let error = input("", body).new_session().expect_err(body);
             assert!(error.contains(expected), "{body}: {error}");
         }
         assert!(page("limit=0").is_err() && page("limit=x").is_err() && page("limit=7").is_ok());

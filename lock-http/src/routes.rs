@@ -4,16 +4,54 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     OpenSession,
-    RenewSession,
-    CloseSession,
-    Acquire,
-    Release,
-    Locks,
-    Status,
-    Events,
-    ForceRelease,
+    /// A request with the header `Lock-Session`.
+    OfSession(SessionRoute),
+    Read(ReadRoute),
+    /// A command that always needs the token.
+    Operator(OperatorRoute),
+    /// A request of a supervisor or of Prometheus.
+    Probe(Probe),
     /// A file of the web page.
     Page(&'static File),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SessionRoute {
+    Renew,
+    Close,
+    Acquire,
+    Publish,
+    Release,
+    AcquirePermit,
+    ReleasePermit,
+    RunOnce,
+    RunSucceeded,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadRoute {
+    Locks,
+    Semaphores,
+    Marks,
+    Status,
+    Events,
+    Why,
+    Deadlocks,
+    Search,
+    Changes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OperatorRoute {
+    ForceRelease,
+    DeleteMark,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    Health,
+    Readiness,
+    Metrics,
 }
 
 /// A file of the web page.
@@ -25,26 +63,48 @@ pub(crate) struct File {
 
 const HTML: File = File { kind: "text/html; charset=utf-8", text: include_str!("../page/index.html") };
 const STYLE: File = File { kind: "text/css; charset=utf-8", text: include_str!("../page/style.css") };
-const SCRIPT: File = File { kind: "text/javascript; charset=utf-8", text: include_str!("../page/page.js") };
 const DESCRIPTION: File = File { kind: "application/json", text: include_str!("../openapi.json") };
 const ICON: File = File { kind: "image/svg+xml", text: include_str!("../page/icon.svg") };
 
+const fn script(text: &'static str) -> File {
+    File { kind: "text/javascript; charset=utf-8", text }
+}
+
 /// All routes with their methods and paths. `openapi.json` describes those below `/v1/`.
-pub(crate) const ROUTES: [(&str, &str, Route); 14] = [
+const ROUTES: &[(&str, &str, Route)] = &[
     ("POST", "/v1/session", Route::OpenSession),
-    ("PUT", "/v1/session", Route::RenewSession),
-    ("DELETE", "/v1/session", Route::CloseSession),
-    ("POST", "/v1/locks", Route::Acquire),
-    ("DELETE", "/v1/locks", Route::Release),
-    ("GET", "/v1/locks", Route::Locks),
-    ("GET", "/v1/status", Route::Status),
-    ("GET", "/v1/events", Route::Events),
-    ("POST", "/v1/force-release", Route::ForceRelease),
+    ("PUT", "/v1/session", Route::OfSession(SessionRoute::Renew)),
+    ("DELETE", "/v1/session", Route::OfSession(SessionRoute::Close)),
+    ("POST", "/v1/locks", Route::OfSession(SessionRoute::Acquire)),
+    ("PUT", "/v1/locks", Route::OfSession(SessionRoute::Publish)),
+    ("DELETE", "/v1/locks", Route::OfSession(SessionRoute::Release)),
+    ("POST", "/v1/semaphores", Route::OfSession(SessionRoute::AcquirePermit)),
+    ("DELETE", "/v1/semaphores", Route::OfSession(SessionRoute::ReleasePermit)),
+    ("POST", "/v1/once", Route::OfSession(SessionRoute::RunOnce)),
+    ("PUT", "/v1/once", Route::OfSession(SessionRoute::RunSucceeded)),
+    ("GET", "/v1/locks", Route::Read(ReadRoute::Locks)),
+    ("GET", "/v1/semaphores", Route::Read(ReadRoute::Semaphores)),
+    ("GET", "/v1/marks", Route::Read(ReadRoute::Marks)),
+    ("GET", "/v1/status", Route::Read(ReadRoute::Status)),
+    ("GET", "/v1/events", Route::Read(ReadRoute::Events)),
+    ("GET", "/v1/why", Route::Read(ReadRoute::Why)),
+    ("GET", "/v1/deadlocks", Route::Read(ReadRoute::Deadlocks)),
+    ("GET", "/v1/search", Route::Read(ReadRoute::Search)),
+    ("GET", "/v1/changes", Route::Read(ReadRoute::Changes)),
+    ("POST", "/v1/force-release", Route::Operator(OperatorRoute::ForceRelease)),
+    ("DELETE", "/v1/marks", Route::Operator(OperatorRoute::DeleteMark)),
+    ("GET", "/healthz", Route::Probe(Probe::Health)),
+    ("GET", "/readyz", Route::Probe(Probe::Readiness)),
+    ("GET", "/metrics", Route::Probe(Probe::Metrics)),
     ("GET", "/", Route::Page(&HTML)),
     ("GET", "/style.css", Route::Page(&STYLE)),
-    ("GET", "/page.js", Route::Page(&SCRIPT)),
     ("GET", "/openapi.json", Route::Page(&DESCRIPTION)),
     ("GET", "/icon.svg", Route::Page(&ICON)),
+    ("GET", "/page.js", Route::Page(&script(include_str!("../page/page.js")))),
+    ("GET", "/common.js", Route::Page(&script(include_str!("../page/common.js")))),
+    ("GET", "/lists.js", Route::Page(&script(include_str!("../page/lists.js")))),
+    ("GET", "/details.js", Route::Page(&script(include_str!("../page/details.js")))),
+    ("GET", "/blockers.js", Route::Page(&script(include_str!("../page/blockers.js")))),
 ];
 
 /// Why no route fits.
@@ -87,9 +147,9 @@ mod tests {
 
     #[test]
     fn a_path_with_another_method_names_the_methods_that_it_has() {
-        assert_eq!(find("PUT", "/v1/session"), Ok(Route::RenewSession));
-        assert_eq!(find("HEAD", "/v1/status"), Ok(Route::Status));
-        assert_eq!(find("PUT", "/v1/locks"), Err(NoRoute::Method(vec!["POST", "DELETE", "GET"])));
+        assert_eq!(find("PUT", "/v1/session"), Ok(Route::OfSession(SessionRoute::Renew)));
+        assert_eq!(find("HEAD", "/v1/status"), Ok(Route::Read(ReadRoute::Status)));
+        assert_eq!(find("PATCH", "/v1/locks"), Err(NoRoute::Method(vec!["POST", "PUT", "DELETE", "GET"])));
         assert_eq!(find("GET", "/v1/locks/a"), Err(NoRoute::Path));
     }
 }

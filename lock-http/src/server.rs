@@ -1,34 +1,43 @@
 //! The start and the end of the service.
 
 use std::fs;
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::files;
 use daemon::http::{self, Limits, TlsSource};
-use lock_client::{Endpoint, Listener, input};
+use lock_client::{Endpoint, Listener};
 use rustix::fs::Mode;
 use rustix::process::umask;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 
 use crate::Backend;
 use crate::cluster::Cluster;
+use crate::events::OBSERVERS_MAX;
 use crate::feed::Feed;
 use crate::handlers::Api;
-use crate::https::HttpsFiles;
+use crate::probes::Probes;
 use crate::protection::{Protection, is_this_host};
-use crate::service::Service;
+use crate::secrets::Secrets;
+use crate::service::{Service, TICK};
+use crate::sessions::{SESSIONS_MAX, Sessions};
+use crate::survey::Survey;
 
-/// Shortest token. A shorter one could be guessed.
-const TOKEN_MIN_BYTES: usize = 16;
-/// Largest token file. A longer token would not fit into the head of a request.
-const TOKEN_FILE_MAX_BYTES: u64 = 128 << 10;
-/// File descriptors that callers cannot take, because the connections to the cluster need them.
+/// File descriptors that callers cannot take, because probes and the connections to the cluster need
+/// them.
 const RESERVED_FILES: u64 = 100;
+/// Interval at which the service checks its token and certificate for problems.
+const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after the last release in which a stopping service still answers, so that its callers can end
+/// their sessions.
+const LINGER: Duration = Duration::from_millis(500);
+/// Longest wait for the cluster to confirm the end of the sessions. They then end with their leases.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITS: Limits = Limits {
-    // A caller that waits for a lock uses one connection.
-    connections_max: 10_000,
+    // A session can wait on one connection and renew on another.
+    connections_max: 2 * SESSIONS_MAX,
     // Longer than the time for which client libraries reuse an idle connection.
     head_timeout: Duration::from_secs(75),
     // 64 names of locks fit in.
@@ -37,6 +46,13 @@ const LIMITS: Limits = Limits {
     lifetime: None,
     // A caller that has closed its connection stops waiting for locks.
     half_close: false,
+};
+const PROBE_LIMITS: Limits = Limits {
+    connections_max: 16,
+    head_timeout: Duration::from_secs(10),
+    head_max_bytes: 16 << 10,
+    half_close: true,
+    ..LIMITS
 };
 
 /// Where the service listens, and how it is protected.
@@ -50,6 +66,18 @@ pub struct Settings {
     pub https: Option<(PathBuf, PathBuf)>,
 }
 
+/// Further settings. The default has none of them.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Whether every request needs the token, also on an address that only this host reaches.
+    pub require_token: bool,
+    /// A second address with only health, readiness and metrics, without HTTPS and token.
+    pub metrics_listen: Option<Endpoint>,
+    /// Longest time for which a stopping service lets its callers finish.
+    pub stop_timeout: Duration,
+}
+
 /// Why the service does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -57,7 +85,7 @@ pub enum StartError {
     #[error("{0}")]
     Settings(String),
     /// The system refuses the address.
-    #[error("cannot listen on {0}: {1}; choose another address with --listen")]
+    #[error("cannot listen on {0}: {1}; choose another address")]
     Listen(Endpoint, io::Error),
 }
 
@@ -66,82 +94,160 @@ pub enum StartError {
 pub struct Server {
     address: Endpoint,
     listener: Listener,
-    https: Option<HttpsFiles>,
+    probe_listener: Option<Listener>,
+    secrets: Arc<Secrets>,
     protection: Protection,
+    options: Options,
 }
 
 impl Server {
-    /// Reads the files and binds the address. Also sets the umask of this process.
+    /// Like [`Server::bind_with`], with the default options.
     ///
     /// # Errors
     /// See [`StartError`].
     pub async fn bind(settings: Settings) -> Result<Self, StartError> {
+        Server::bind_with(settings, Options::default()).await
+    }
+
+    /// Reads the files and binds the addresses. Also sets the umask of this process.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub async fn bind_with(settings: Settings, options: Options) -> Result<Self, StartError> {
         // The socket and the token are private to this user.
         umask(Mode::RWXG | Mode::RWXO);
-        let token = settings.token_file.as_deref().map(token).transpose()?;
-        let https = settings.https.map(|(certificate, key)| HttpsFiles::new(certificate, key));
-        let https = https.transpose().map_err(StartError::Settings)?;
-        let address = settings.listen;
-        let always = matches!(&address, Endpoint::Tcp(host) if !is_this_host(host));
-        if always && (https.is_none() || token.is_none()) {
+        let Settings { listen: address, token_file, https } = settings;
+        let is_public = matches!(&address, Endpoint::Tcp(host) if !is_this_host(host));
+        if is_public && (https.is_none() || token_file.is_none()) {
             return Err(StartError::Settings(format!(
                 "other hosts can reach {address}: use --https-cert, --https-key and --token-file, or listen on 127.0.0.1"
             )));
         }
-        let listener = Listener::bind(&address).await.map_err(|error| StartError::Listen(address.clone(), error))?;
-        Ok(Server { address, listener, https, protection: Protection { token, always } })
+        let secrets = Arc::new(Secrets::read(token_file, https).map_err(StartError::Settings)?);
+        let bind =
+            async |at: &Endpoint| Listener::bind(at).await.map_err(|error| StartError::Listen(at.clone(), error));
+        let probe_listener = match &options.metrics_listen {
+            Some(address) => Some(bind(address).await?),
+            None => None,
+        };
+        let protection = Protection { always: is_public || options.require_token };
+        Ok(Server { listener: bind(&address).await?, address, probe_listener, secrets, protection, options })
     }
 
     /// The URL of the service, or `unix:PATH`.
     pub fn url(&self) -> String {
         match (&self.address, self.listener.address()) {
-            (Endpoint::Tcp(_), Some(address)) if self.https.is_some() => format!("https://{address}"),
+            (Endpoint::Tcp(_), Some(address)) if self.secrets.certificate().is_some() => format!("https://{address}"),
             (Endpoint::Tcp(_), Some(address)) => format!("http://{address}"),
             (address, _) => address.to_string(),
         }
     }
 
-    /// Serves until `stop` resolves. Run it on a runtime with one thread. It raises the limit on open
-    /// files of this process.
+    /// Returns a function that reads the token and the certificate again. The service also does this
+    /// by itself when the files change.
+    pub fn reloader(&self) -> impl Fn() + Send + use<> {
+        let secrets = Arc::clone(&self.secrets);
+        move || secrets.read_again()
+    }
+
+    /// Serves until `stop` resolves and the callers have finished. Run it on a runtime with one thread.
+    /// It raises the limit on open files of this process.
+    ///
+    /// Dropping the future stops at once. Locks that callers still hold are never released, but end
+    /// with their leases.
     pub async fn run(self, backend: impl Backend, stop: impl Future<Output = ()>) {
-        let cluster = Cluster::new(backend.clone());
-        let service = Service::start(cluster.clone());
-        let api = Arc::new(Api { service, feed: Feed::start(backend), protection: self.protection });
+        let Server { address, listener, probe_listener, secrets, protection, options } = self;
+        let cluster = Cluster::start(backend.clone());
+        let service = Service::start(Arc::clone(&cluster));
+        let running = Running { service: Arc::clone(&service), addresses: [Some(address), options.metrics_listen] };
+        let tls = secrets.certificate().map(|first| {
+            let secrets = Arc::clone(&secrets);
+            Arc::new(move || secrets.certificate().unwrap_or_else(|| first.clone()).config) as TlsSource
+        });
+        let api = Arc::new(Api {
+            service,
+            feed: Feed::start(backend.clone()),
+            survey: Survey::start(Arc::clone(&cluster)),
+            probes: Probes::default(),
+            observers: Arc::new(Semaphore::new(OBSERVERS_MAX)),
+            secrets: Arc::clone(&secrets),
+            protection,
+        });
         let limits =
             Limits { connections_max: http::connections_for(RESERVED_FILES, LIMITS.connections_max), ..LIMITS };
-        let tls = self.https.map(|files| Arc::new(move || files.current()) as TlsSource);
-        let answering = Arc::clone(&api);
-        let answer = move |request| Arc::clone(&answering).answer(request);
+        let probes = serve_probes(probe_listener, Arc::clone(&api));
         tokio::select! {
-            () = http::serve(self.listener, limits, tls, answer) => {}
-            () = stop => {}
+            () = http::serve(listener, limits, tls, move |request| Arc::clone(&api).answer(request)) => {}
+            () = probes => {}
+            () = report_warnings(&secrets, &backend) => {}
+            () = async { stop.await; running.let_callers_finish(options.stop_timeout, &backend).await } => {}
         }
-        if let Endpoint::Unix(path) = &self.address {
-            fs::remove_file(path).ok();
-        }
-        // Callers may rely on their locks until their leases end. So the locks are not released, but
-        // end with the session's lease. Dropping `api` first would release them.
-        cluster.abandon();
-        drop(api);
+        drop(running);
+        let closed = async {
+            while cluster.has_callers() {
+                sleep(TICK / 10).await;
+            }
+            if let Ok(reader) = cluster.reader() {
+                drop(reader.close().await);
+            }
+        };
+        timeout(CLOSE_TIMEOUT, closed).await.ok();
     }
 }
 
-/// Reads the token, or creates a random one.
-fn token(file: &Path) -> Result<String, StartError> {
-    let wrong = |problem: String| StartError::Settings(format!("{}: {problem}", file.display()));
-    if !file.exists() {
-        let token = format!("{:032x}\n", rand::random::<u128>());
-        match files::create(file, token.as_bytes(), 0o600) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(wrong(error.to_string())),
-            // Another service may have created it at the same moment.
-            _ => {}
+/// A service that runs. Its drop ends all sessions, and removes the files of local sockets.
+struct Running {
+    service: Arc<Service>,
+    addresses: [Option<Endpoint>; 2],
+}
+
+impl Running {
+    async fn let_callers_finish(&self, limit: Duration, backend: &impl Backend) {
+        self.service.decide(Sessions::stop);
+        let counts = || self.service.look(Sessions::counts);
+        if counts().busy > 0 && !limit.is_zero() {
+            let (busy, limit) = (counts().busy, humantime::format_duration(limit));
+            backend
+                .say(&format!("stopping within {limit}; sessions with locks: {busy}; a second signal stops at once"));
+        }
+        let finished = async {
+            let had_sessions = counts().sessions > 0;
+            while counts().busy > 0 {
+                sleep(TICK).await;
+            }
+            if had_sessions {
+                sleep(LINGER).await;
+            }
+        };
+        if timeout(limit, finished).await.is_err() && counts().busy > 0 {
+            backend.say(&format!("sessions that keep their locks until their leases end: {}", counts().busy));
         }
     }
-    let token = input::read_text(file, TOKEN_FILE_MAX_BYTES).map_err(wrong)?.trim().to_owned();
-    if token.len() < TOKEN_MIN_BYTES {
-        return Err(wrong(format!(
-            "a token has at least {TOKEN_MIN_BYTES} characters; remove the file to get a random one"
-        )));
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.service.decide(|sessions, _| sessions.finish());
+        for address in &self.addresses {
+            if let Some(Endpoint::Unix(path)) = address {
+                fs::remove_file(path).ok();
+            }
+        }
     }
-    Ok(token)
+}
+
+async fn serve_probes(listener: Option<Listener>, api: Arc<Api>) {
+    let Some(listener) = listener else { return std::future::pending().await };
+    http::serve(listener, PROBE_LIMITS, None, move |request| std::future::ready(api.answer_probe(&request))).await;
+}
+
+/// Logs each problem of the token or the certificate once.
+async fn report_warnings(secrets: &Secrets, backend: &impl Backend) {
+    let mut reported = Vec::new();
+    loop {
+        let warnings = secrets.warnings();
+        warnings.iter().filter(|warning| !reported.contains(*warning)).for_each(|warning| backend.say(warning));
+        reported = warnings;
+        sleep(SECRETS_INTERVAL).await;
+    }
 }

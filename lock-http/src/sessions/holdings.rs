@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lock_client::{LockName, lease_margin};
+use lock_client::{Mode, lease_margin};
 
 use super::promise::{Order, Promise, Sent};
-use super::{Effect, Grant, HeldLock, LOCKS_MAX, Locks, LostLock, Outcome, Refusal, SessionKey, Wanted};
+use super::{Changeable, Effect, Grant, HeldLock, Item, LOCKS_MAX, Locks, LostLock, Refusal, Terms, Wanted};
 
 enum Lock<G> {
     /// Held or lost, as the grant says.
@@ -16,45 +16,49 @@ enum Lock<G> {
 }
 
 pub(super) struct Holdings<G> {
-    session: SessionKey,
     lease: Duration,
-    locks: BTreeMap<LockName, Lock<G>>,
+    locks: BTreeMap<Item, Lock<G>>,
     /// Granted locks that are given back when their promise is over. Renewals do not extend them.
-    ending: BTreeSet<LockName>,
+    ending: BTreeSet<Item>,
     /// Tokens of ending or ended locks whose loss no answer has reported. At most [`LOCKS_MAX`].
-    unreported: BTreeMap<LockName, u64>,
+    unreported: BTreeMap<Item, u64>,
+    /// Lost permits with the end of their promise. Unlike a lock, a new permit can arrive before that end.
+    replaced: Vec<(G, Duration)>,
 }
 
 impl<G: Grant> Holdings<G> {
-    pub(super) fn new(session: SessionKey, lease: Duration) -> Self {
-        Holdings { session, lease, locks: BTreeMap::new(), ending: BTreeSet::new(), unreported: BTreeMap::new() }
+    pub(super) fn new(lease: Duration) -> Self {
+        let (locks, unreported) = (BTreeMap::new(), BTreeMap::new());
+        Holdings { lease, locks, ending: BTreeSet::new(), unreported, replaced: Vec::new() }
     }
 
     /// Adds a new grant. It replaces an earlier one of the same lock.
-    pub(super) fn insert(&mut self, grant: G, outcome: &mut Outcome<G>) {
-        let name = grant.name().clone();
-        self.forget(&name, outcome);
-        outcome.holders.entry(name.clone()).or_default().insert(self.session);
-        outcome.effects.push(Effect::OtherHolders(name.clone()));
-        self.locks.insert(name, Lock::Granted(grant, Promise::default()));
+    pub(super) fn insert(&mut self, grant: G, effects: &mut Vec<Effect<G>>) {
+        let item = grant.item().clone();
+        if let (Item::Permit { .. }, Some(Lock::Granted(old, promise))) = (&item, self.locks.get(&item)) {
+            self.replaced.push((old.clone(), promise.until));
+            self.locks.remove(&item);
+        }
+        self.forget(&item, effects);
+        self.locks.insert(item, Lock::Granted(grant, Promise::default()));
     }
 
     /// The answer to a renewal.
     pub(super) fn report(&mut self, now: Duration, sent: Sent) -> Locks {
         let mut locks = Locks::default();
-        for (name, token) in std::mem::take(&mut self.unreported) {
-            if let Some(Lock::Granted(grant, promise)) = self.locks.get_mut(&name)
+        for (item, token) in std::mem::take(&mut self.unreported) {
+            if let Some(Lock::Granted(grant, promise)) = self.locks.get_mut(&item)
                 && grant.token() == token
             {
                 promise.on_loss_reported(sent);
             }
-            locks.lost.push(LostLock { name, token });
+            locks.lost.push(LostLock { item, token });
         }
-        for (name, lock) in self.locks.iter_mut().filter(|(name, _)| !self.ending.contains(*name)) {
+        for (item, lock) in self.locks.iter_mut().filter(|(item, _)| !self.ending.contains(*item)) {
             match lock {
                 Lock::Granted(grant, promise) if grant.valid_for().is_zero() => {
                     promise.on_loss_reported(sent);
-                    locks.lost.push(LostLock { name: name.clone(), token: grant.token() });
+                    locks.lost.push(LostLock { item: item.clone(), token: grant.token() });
                 }
                 Lock::Granted(grant, promise) => locks.held.push(promised(grant, promise, self.lease, now, sent)),
                 Lock::ConfirmedLost { .. } => {}
@@ -64,36 +68,33 @@ impl<G: Grant> Holdings<G> {
     }
 
     /// Returns the locks if the session holds all of them, and `None` if it holds none. Fails if it
-    /// holds only some, or holds them in a weaker mode or with another value.
+    /// holds only some, or holds them on other terms.
     pub(super) fn acquire(
         &mut self,
         now: Duration,
         sent: Sent,
         wanted: &Wanted,
     ) -> Result<Option<Vec<HeldLock>>, Refusal> {
-        let held = |name| match self.locks.get(name) {
+        let held = |item| match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => Some(grant),
             _ => None,
         };
-        let grants: Vec<&G> = wanted.names.iter().filter_map(held).collect();
+        let grants: Vec<&G> = wanted.items.iter().filter_map(held).collect();
         let Some(first) = grants.first() else { return Ok(None) };
-        if grants.len() < wanted.names.len() {
+        if grants.len() < wanted.items.len() {
             let reason = "release it first, because waiting for one lock while holding another can block for ever";
-            return Err(Refusal::Conflict(format!("the session already holds '{}': {reason}", first.name())));
+            return Err(Refusal::Conflict(format!("the session already holds {}: {reason}", first.item())));
         }
-        if let Some(weak) = grants.iter().find(|grant| !grant.mode().covers(wanted.mode)) {
-            let name = weak.name();
-            return Err(Refusal::Conflict(format!("the session holds '{name}' in shared mode: release it first")));
-        }
-        if let Some(other) = grants.iter().find(|grant| grant.value() != wanted.value.as_ref()) {
-            let name = other.name();
-            return Err(Refusal::Conflict(format!("the session holds '{name}' with another value: release it first")));
+        for grant in grants {
+            if let Some(how) = grant.terms().mismatch(&wanted.terms) {
+                return Err(Refusal::Conflict(format!("the session holds {} {how}: release it first", grant.item())));
+            }
         }
         let mut locks = Vec::new();
-        for name in &wanted.names {
-            let Some(Lock::Granted(grant, promise)) = self.locks.get_mut(name) else { continue };
-            if self.ending.remove(name) {
-                self.unreported.remove(name);
+        for item in &wanted.items {
+            let Some(Lock::Granted(grant, promise)) = self.locks.get_mut(item) else { continue };
+            if self.ending.remove(item) {
+                self.unreported.remove(item);
             }
             promise.on_acquire(sent, now);
             locks.push(promised(grant, promise, self.lease, now, sent));
@@ -103,44 +104,44 @@ impl<G: Grant> Holdings<G> {
 
     /// The caller asks again for a lock. That confirms its loss only if an answer has reported it.
     /// Otherwise the lock stays closed until its promise is over.
-    pub(super) fn on_asked_again(&mut self, sent: Sent, name: &LockName, outcome: &mut Outcome<G>) {
-        match self.locks.get(name) {
+    pub(super) fn on_asked_again(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) {
+        match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => {}
-            Some(Lock::Granted(grant, promise)) if !promise.knows_loss(sent) => self.end_as_lost(name, grant.token()),
-            _ => self.forget(name, outcome),
+            Some(Lock::Granted(grant, promise)) if !promise.knows_loss(sent) => self.end_as_lost(item, grant.token()),
+            _ => self.forget(item, effects),
         }
     }
 
-    fn end_as_lost(&mut self, name: &LockName, token: u64) {
-        self.ending.insert(name.clone());
+    fn end_as_lost(&mut self, item: &Item, token: u64) {
+        self.ending.insert(item.clone());
         if self.unreported.len() < LOCKS_MAX {
-            self.unreported.insert(name.clone(), token);
+            self.unreported.insert(item.clone(), token);
         }
     }
 
     /// Releases a lock as far as the order of the requests allows. Returns it if it was lost before.
-    pub(super) fn release(&mut self, sent: Sent, name: &LockName, outcome: &mut Outcome<G>) -> Option<LostLock> {
-        let token = match self.locks.get(name) {
+    pub(super) fn release(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) -> Option<LostLock> {
+        let token = match self.locks.get(item) {
             Some(Lock::Granted(grant, promise)) => {
                 let (token, is_lost) = (grant.token(), grant.valid_for().is_zero());
                 match promise.order_of(sent) {
                     Order::BeforeAcquire => {}
-                    Order::BeforeRenewal if !is_lost => drop(self.ending.insert(name.clone())),
-                    Order::BeforeRenewal | Order::Unknown => self.end_as_lost(name, token),
+                    Order::BeforeRenewal if !is_lost => drop(self.ending.insert(item.clone())),
+                    Order::BeforeRenewal | Order::Unknown => self.end_as_lost(item, token),
                     Order::Last => {
-                        self.forget(name, outcome);
-                        self.unreported.remove(name);
+                        self.forget(item, effects);
+                        self.unreported.remove(item);
                         if is_lost {
-                            self.locks.insert(name.clone(), Lock::ConfirmedLost { token });
+                            self.locks.insert(item.clone(), Lock::ConfirmedLost { token });
                         }
                     }
                 }
                 is_lost.then_some(token)
             }
             Some(Lock::ConfirmedLost { token }) => Some(*token),
-            None => self.unreported.remove(name),
+            None => self.unreported.remove(item),
         };
-        token.map(|token| LostLock { name: name.clone(), token })
+        token.map(|token| LostLock { item: item.clone(), token })
     }
 
     /// Whether the session has acquired one of its locks after it sent this request.
@@ -150,45 +151,59 @@ impl<G: Grant> Holdings<G> {
     }
 
     /// Releases all locks. Returns those whose loss the caller has not confirmed.
-    pub(super) fn release_all(&mut self, sent: Sent, outcome: &mut Outcome<G>) -> Vec<LostLock> {
+    pub(super) fn release_all(&mut self, sent: Sent, effects: &mut Vec<Effect<G>>) -> Vec<LostLock> {
         self.locks.retain(|_, lock| matches!(lock, Lock::Granted(..)));
-        let names: BTreeSet<LockName> = self.locks.keys().chain(self.unreported.keys()).cloned().collect();
-        names.iter().filter_map(|name| self.release(sent, name, outcome)).collect()
+        let items: BTreeSet<Item> = self.locks.keys().chain(self.unreported.keys()).cloned().collect();
+        items.iter().filter_map(|item| self.release(sent, item, effects)).collect()
     }
 
-    /// Gives back the ending locks whose promise is over.
-    pub(super) fn expire(&mut self, now: Duration, outcome: &mut Outcome<G>) {
-        let runs = |name| matches!(self.locks.get(name), Some(Lock::Granted(_, promise)) if now < promise.until);
-        for name in self.ending.iter().filter(|name| !runs(*name)).cloned().collect::<Vec<_>>() {
-            self.forget(&name, outcome);
+    /// Returns the grant for a request that changes a held lock.
+    pub(super) fn change(&mut self, sent: Sent, item: &Item) -> Result<Changeable<G>, Refusal> {
+        match self.locks.get_mut(item) {
+            Some(Lock::Granted(grant, promise)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
+                Ok(if promise.on_change(sent) { Changeable::Held(grant.clone()) } else { Changeable::Overtaken })
+            }
+            Some(_) => Ok(Changeable::Lost),
+            None if self.unreported.contains_key(item) => Ok(Changeable::Lost),
+            None => Err(Refusal::Conflict(format!("the session does not hold {item}"))),
         }
     }
 
-    /// Whether a lock waits for the end of its promise.
-    pub(super) fn has_ending(&self) -> bool {
-        !self.ending.is_empty()
+    /// Gives back the ending locks whose promise is over. Returns the time at which the next one ends.
+    pub(super) fn expire(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) -> Option<Duration> {
+        let over: Vec<Item> = self.ending.iter().filter(|item| self.promised_until(item) <= now).cloned().collect();
+        over.iter().for_each(|item| self.forget(item, effects));
+        effects.extend(self.replaced.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| Effect::Release(old)));
+        let ending = self.ending.iter().map(|item| self.promised_until(item));
+        ending.chain(self.replaced.iter().map(|(_, until)| *until)).min()
     }
 
-    /// Gives back all locks. The session's lease is over, and with it all promises.
-    pub(super) fn forget_all(&mut self, outcome: &mut Outcome<G>) {
-        for name in self.locks.keys().cloned().collect::<Vec<_>>() {
-            self.forget(&name, outcome);
+    fn promised_until(&self, item: &Item) -> Duration {
+        match self.locks.get(item) {
+            Some(Lock::Granted(_, promise)) => promise.until,
+            _ => Duration::ZERO,
         }
+    }
+
+    /// Number of grants that the caller may rely on.
+    pub(super) fn granted(&self) -> usize {
+        self.locks.values().filter(|lock| matches!(lock, Lock::Granted(..))).count() + self.replaced.len()
+    }
+
+    pub(super) fn into_grants(self) -> Vec<G> {
+        let grants = self.locks.into_values().filter_map(|lock| match lock {
+            Lock::Granted(grant, _) => Some(grant),
+            Lock::ConfirmedLost { .. } => None,
+        });
+        grants.chain(self.replaced.into_iter().map(|(old, _)| old)).collect()
     }
 
     /// Gives a lock back at once.
-    pub(super) fn forget(&mut self, name: &LockName, outcome: &mut Outcome<G>) {
-        self.ending.remove(name);
-        let Some(Lock::Granted(grant, _)) = self.locks.remove(name) else { return };
-        if let Some(holders) = outcome.holders.get_mut(name) {
-            holders.remove(&self.session);
-            if holders.is_empty() {
-                outcome.holders.remove(name);
-            } else {
-                outcome.effects.push(Effect::OtherHolders(name.clone()));
-            }
+    pub(super) fn forget(&mut self, item: &Item, effects: &mut Vec<Effect<G>>) {
+        self.ending.remove(item);
+        if let Some(Lock::Granted(grant, _)) = self.locks.remove(item) {
+            effects.push(Effect::Release(grant));
         }
-        outcome.effects.push(Effect::Release(grant));
     }
 
     /// Makes room for this number of further locks. Forgets all confirmed losses if necessary.
@@ -210,5 +225,10 @@ fn promised(grant: &impl Grant, promise: &mut Promise, lease: Duration, now: Dur
     let valid = grant.valid_for().min(lease);
     promise.extend(sent, now + valid);
     let valid_ms = u64::try_from(valid.saturating_sub(lease_margin(valid)).as_millis()).unwrap_or(u64::MAX);
-    HeldLock { name: grant.name().clone(), mode: grant.mode(), token: grant.token(), valid_ms }
+    let (mode, period) = match grant.terms() {
+        Terms::Lock { mode, .. } => (mode, None),
+        Terms::Permit(_) => (Mode::Shared, None),
+        Terms::Run { period, .. } => (Mode::Exclusive, Some(period)),
+    };
+    HeldLock { item: grant.item().clone(), mode, token: grant.token(), valid_ms, slot: grant.slot(), period }
 }

@@ -1,25 +1,110 @@
 //! What the shell tells the [`Sessions`](super::Sessions), and what they answer.
 
+use std::fmt;
 use std::time::Duration;
 
-use lock_client::{LockName, LockValue, Mode};
-use serde::Serialize;
+use lock_client::{Holder, LockName, LockValue, Mark, Mode, Period, PermitSize};
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 
 /// Secret id of a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionKey(pub(crate) u128);
 
-/// Number of a request that waits for locks. It is unique during the life of the service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WaitId(pub(super) u64);
+/// Keeps the secret out of logs.
+impl fmt::Debug for SessionKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SessionKey")
+    }
+}
 
-/// A lock that the cluster has granted to the service.
-pub(crate) trait Grant {
-    fn name(&self) -> &LockName;
-    fn mode(&self) -> Mode;
+/// Identifies a request that waits. It is unique during the life of the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WaitId {
+    pub(crate) session: SessionKey,
+    pub(super) number: u64,
+}
+
+/// What a session can hold. Locks and permits follow the same rules, and this module calls both locks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Item {
+    Lock(LockName),
+    /// The caller's id distinguishes several permits of one semaphore.
+    Permit {
+        name: LockName,
+        id: String,
+    },
+}
+
+impl Item {
+    pub(crate) fn name(&self) -> &LockName {
+        let (Item::Lock(name) | Item::Permit { name, .. }) = self;
+        name
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Item::Lock(name) => write!(f, "'{name}'"),
+            Item::Permit { name, .. } => write!(f, "this permit of '{name}'"),
+        }
+    }
+}
+
+impl Serialize for Item {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_map(None)?;
+        fields.serialize_entry("name", self.name())?;
+        if let Item::Permit { id, .. } = self {
+            fields.serialize_entry("kind", "semaphore")?;
+            fields.serialize_entry("id", id)?;
+        }
+        fields.end()
+    }
+}
+
+/// How a session wants an [`Item`], or holds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Terms {
+    /// `value` is published with the lock.
+    Lock {
+        mode: Mode,
+        value: Option<LockValue>,
+    },
+    Permit(PermitSize),
+    /// The exclusive lock of a job that runs once in this period. With `retry`, only a success counts.
+    Run {
+        period: Period,
+        retry: bool,
+    },
+}
+
+impl Terms {
+    /// Why a grant with these terms does not answer a repeated request. `None` if it does.
+    pub(super) fn mismatch(&self, wanted: &Terms) -> Option<&'static str> {
+        match (self, wanted) {
+            (Terms::Lock { mode, .. }, Terms::Lock { mode: wanted, .. }) if !mode.covers(*wanted) => {
+                Some("in shared mode")
+            }
+            (Terms::Lock { value, .. }, Terms::Lock { value: wanted, .. }) => {
+                (value != wanted).then_some("with another value")
+            }
+            _ if self == wanted => None,
+            (Terms::Lock { .. }, _) => Some("as a plain lock"),
+            (Terms::Permit(_), _) => Some("with another limit or weight"),
+            (Terms::Run { .. }, _) => Some("for another run"),
+        }
+    }
+}
+
+/// A lock that the cluster has granted to a session. Its drop gives the lock back.
+pub(crate) trait Grant: Clone {
+    fn item(&self) -> &Item;
+    fn terms(&self) -> Terms;
     fn token(&self) -> u64;
-    /// Text that was published with the lock.
-    fn value(&self) -> Option<&LockValue>;
+    /// `None` unless it is a permit.
+    fn slot(&self) -> Option<u32>;
     /// Time for which the lock is certainly held. Zero if the lock is lost. It then stays zero.
     fn valid_for(&self) -> Duration;
 }
@@ -34,30 +119,35 @@ pub(crate) struct NewSession {
     pub(crate) request_id: Option<String>,
 }
 
-/// Locks that are acquired in one step. The names are ascending.
+/// Items that are acquired in one step, ascending. Only plain locks come in groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    pub(crate) names: Vec<LockName>,
-    pub(crate) mode: Mode,
-    /// Text to publish with each of them.
-    pub(crate) value: Option<LockValue>,
+    pub(crate) items: Vec<Item>,
+    pub(crate) terms: Terms,
 }
 
 /// A lock that a session holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct HeldLock {
-    pub(crate) name: LockName,
+    #[serde(flatten)]
+    pub(crate) item: Item,
+    /// Shared for a permit.
     pub(crate) mode: Mode,
     pub(crate) token: u64,
     /// Time in ms for which the lock is valid, counted from the moment at which the caller sent its
     /// request.
     pub(crate) valid_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) slot: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) period: Option<Period>,
 }
 
 /// A lock that a session has lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct LostLock {
-    pub(crate) name: LockName,
+    #[serde(flatten)]
+    pub(crate) item: Item,
     pub(crate) token: u64,
 }
 
@@ -79,6 +169,22 @@ pub(crate) enum Refusal {
     Limit(String),
     /// The access rules of the cluster do not allow it.
     Denied(String),
+    /// The cluster does not answer or cannot do this yet.
+    Unavailable(String),
+    /// The service serves only sessions that hold something.
+    Stopping,
+    /// The caller must not run its job.
+    Skipped(Box<Skipped>),
+}
+
+/// Why a job does not run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "skipped", rename_all = "snake_case")]
+pub(crate) enum Skipped {
+    /// It has run in this period.
+    Done { mark: Mark },
+    /// Its lock is in use.
+    Active { holder: Option<Holder> },
 }
 
 /// The answer to a request for locks.
@@ -90,16 +196,48 @@ pub(crate) enum Asked {
     Waits(WaitId),
 }
 
+/// The answer to a request that changes a held lock.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Changeable<G> {
+    Held(G),
+    /// The caller has sent a later acquire or change, so this one does nothing.
+    Overtaken,
+    Lost,
+}
+
+/// How a cluster session ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Closed,
+    /// The caller's lease is over. Watchers see its locks as lost.
+    Expired,
+    /// The service ends, and the caller may still rely on its locks. They end with the lease.
+    Abandoned,
+}
+
 /// What the shell has to do, in this order.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Effect<G> {
-    /// Acquire these locks for the service, and report the result.
+    /// Open a cluster session for this session.
+    Open(SessionKey, NewSession),
+    /// Acquire these locks, and report the result.
     Acquire(WaitId, Wanted),
     /// Stop acquiring the locks of this request, and tell its callers to ask again.
     Over(WaitId),
     /// Give the lock back to the cluster.
     Release(G),
-    /// Tell observers that the HTTP sessions that hold this lock have changed. The cluster does not
-    /// report this, because the service itself still holds the lock.
-    OtherHolders(LockName),
+    /// End the cluster session, and only then drop its remaining grants.
+    End(SessionKey, Ending, Vec<G>),
+}
+
+/// Numbers for metrics, and for the stop of the service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) sessions: usize,
+    /// Sessions that hold a lock or wait for one.
+    pub(crate) busy: usize,
+    pub(crate) held: usize,
+    pub(crate) waiting: usize,
+    /// Sessions whose lease has run out since the start.
+    pub(crate) expired: u64,
 }

@@ -47,6 +47,8 @@ pub(super) struct Promise {
     acquire: Option<u64>,
     /// Greatest number of any request whose answer listed the lock as held.
     newest: Option<u64>,
+    /// Greatest number of a request that changed the lock, for example its value.
+    change: Option<u64>,
     /// Latest acquire that found the lock held already, with the time of its answer.
     repeated: Option<(Sent, Duration)>,
     /// First request whose answer reported the loss of the lock.
@@ -66,6 +68,12 @@ impl Promise {
         if !self.until.is_zero() {
             self.repeated = Some((sent, now));
         }
+    }
+
+    /// A request wants to change the lock. Returns false if a later acquire or change has overtaken it.
+    pub(super) fn on_change(&mut self, sent: Sent) -> bool {
+        self.change = self.change.max(sent.sequence);
+        !sent.is_before(self.acquire.max(self.change))
     }
 
     pub(super) fn on_loss_reported(&mut self, sent: Sent) {

@@ -1,11 +1,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use lock_client::{LockValue, Mode};
+use lock_client::{LockName, LockValue, Mode};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+
+mod lifetime;
 
 const LEASE: Duration = Duration::from_secs(10);
 /// A request without a number, on the first connection.
@@ -14,28 +16,27 @@ const PLAIN: Sent = Sent { sequence: None, connected_at: Duration::ZERO };
 /// A grant of the test's cluster, which can be lost.
 #[derive(Clone, Debug, PartialEq)]
 struct Guard {
-    name: LockName,
-    mode: Mode,
+    item: Item,
+    terms: Terms,
     token: u64,
-    value: Option<LockValue>,
     valid: Rc<Cell<Duration>>,
 }
 
 impl Grant for Guard {
-    fn name(&self) -> &LockName {
-        &self.name
+    fn item(&self) -> &Item {
+        &self.item
     }
 
-    fn mode(&self) -> Mode {
-        self.mode
+    fn terms(&self) -> Terms {
+        self.terms.clone()
     }
 
     fn token(&self) -> u64 {
         self.token
     }
 
-    fn value(&self) -> Option<&LockValue> {
-        self.value.as_ref()
+    fn slot(&self) -> Option<u32> {
+        None
     }
 
     fn valid_for(&self) -> Duration {
@@ -51,20 +52,24 @@ struct Script {
     /// Requests that wait for the cluster.
     acquiring: Vec<(WaitId, Wanted)>,
     held: Vec<Guard>,
+    ended: Vec<(SessionKey, Ending)>,
 }
 
-fn name(text: &str) -> LockName {
-    LockName::new(text).expect("a name")
+fn name(text: &str) -> Item {
+    Item::Lock(LockName::new(text).expect("a name"))
 }
 
 fn wanted(names: &[&str]) -> Wanted {
-    Wanted { names: names.iter().map(|text| name(text)).collect(), mode: Mode::Exclusive, value: None }
+    Wanted {
+        items: names.iter().map(|text| name(text)).collect(),
+        terms: Terms::Lock { mode: Mode::Exclusive, value: None },
+    }
 }
 
 impl Script {
     fn new() -> Self {
         let (acquiring, held) = (Vec::new(), Vec::new());
-        Script { sessions: Sessions::new(), now: Duration::ZERO, token: 0, acquiring, held }
+        Script { sessions: Sessions::new(), now: Duration::ZERO, token: 0, acquiring, held, ended: Vec::new() }
     }
 
     fn open(&mut self, key: u128) -> SessionKey {
@@ -91,7 +96,7 @@ impl Script {
         }
     }
 
-    /// Carries out the effects, as a cluster with one client.
+    /// Carries out the effects, as a cluster whose semaphores have no limit.
     fn cluster(&mut self) {
         loop {
             for effect in self.sessions.take_effects() {
@@ -99,18 +104,25 @@ impl Script {
                     Effect::Acquire(id, wanted) => self.acquiring.push((id, wanted)),
                     Effect::Over(id) => self.acquiring.retain(|(other, _)| *other != id),
                     Effect::Release(guard) => self.held.retain(|held| held.token != guard.token),
-                    Effect::OtherHolders(_) => {}
+                    Effect::Open(..) => {}
+                    Effect::End(key, ending, grants) => {
+                        self.held.retain(|held| ending == Ending::Abandoned || !grants.contains(held));
+                        self.ended.push((key, ending));
+                    }
                 }
             }
-            let is_free = |wanted: &Wanted| self.held.iter().all(|held| !wanted.names.contains(&held.name));
+            let is_free = |wanted: &Wanted| {
+                matches!(wanted.terms, Terms::Permit(_))
+                    || self.held.iter().all(|held| !wanted.items.contains(&held.item))
+            };
             let Some(place) = self.acquiring.iter().position(|(_, wanted)| is_free(wanted)) else { return };
-            let (id, Wanted { names, mode, value }) = self.acquiring.remove(place);
-            let grant = |name: LockName| {
+            let (id, Wanted { items, terms }) = self.acquiring.remove(place);
+            let grant = |item| {
                 self.token += 1;
                 let valid = Rc::new(Cell::new(Duration::from_secs(13)));
-                Guard { name, mode, token: self.token, value: value.clone(), valid }
+                Guard { item, terms: terms.clone(), token: self.token, valid }
             };
-            let guards: Vec<Guard> = names.into_iter().map(grant).collect();
+            let guards: Vec<Guard> = items.into_iter().map(grant).collect();
             self.held.extend(guards.iter().cloned());
             self.sessions.on_acquired(id, Ok(guards));
         }
@@ -162,7 +174,10 @@ fn a_repeated_request_returns_the_same_lock() {
     assert_eq!(script.take(key, "a"), token);
     let locks = script.sessions.renew(script.now, key, PLAIN).expect("it lives");
     let valid_ms = 9_000;
-    assert_eq!(locks.held, [HeldLock { name: name("a"), mode: Mode::Exclusive, token, valid_ms }]);
+    assert_eq!(
+        locks.held,
+        [HeldLock { item: name("a"), mode: Mode::Exclusive, token, valid_ms, slot: None, period: None }]
+    );
     assert!(locks.lost.is_empty());
 }
 
@@ -179,7 +194,7 @@ fn a_lock_passes_from_one_session_to_the_next_and_never_belongs_to_two() {
     assert!(held[0].token > token);
     assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]), "a repeated release");
     script.cluster();
-    assert_eq!((script.held.len(), script.sessions.holders(&name("a"))), (1, vec!["job-2"]));
+    assert_eq!((script.held.len(), script.held[0].token), (1, held[0].token));
 }
 
 #[test]
@@ -190,7 +205,7 @@ fn a_dead_caller_loses_its_locks_after_its_lease() {
     script.pass(LEASE - Duration::from_millis(1));
     assert_eq!(script.held.len(), 1);
     script.pass(Duration::from_millis(1));
-    assert!(script.held.is_empty() && script.sessions.holders(&name("a")).is_empty());
+    assert_eq!((script.held.len(), script.ended.as_slice()), (0, [(key, Ending::Expired)].as_slice()));
     assert_eq!(script.sessions.renew(script.now, key, PLAIN), Err(Refusal::Gone));
 }
 
@@ -239,7 +254,7 @@ fn a_lost_lock_is_reported_until_the_caller_confirms_it() {
     let token = script.take(key, "a");
     script.take(key, "b");
     script.lose(token);
-    let lost = vec![LostLock { name: name("a"), token }];
+    let lost = vec![LostLock { item: name("a"), token }];
     for _ in 0..2 {
         let locks = script.sessions.renew(script.now, key, PLAIN).expect("it lives");
         assert_eq!((locks.held.len(), &locks.lost), (1, &lost));
@@ -263,7 +278,8 @@ fn a_session_that_holds_one_lock_of_a_set_must_release_it_first() {
     script.take(key, "a");
     let Err(Refusal::Conflict(reason)) = script.ask(key, &["a", "b"], None) else { panic!("it would block") };
     assert!(reason.contains("already holds 'a'"), "{reason}");
-    let with_value = Wanted { value: LockValue::new("10.0.0.7").ok(), ..wanted(&["a"]) };
+    let terms = Terms::Lock { mode: Mode::Exclusive, value: LockValue::new("10.0.0.7").ok() };
+    let with_value = Wanted { terms, ..wanted(&["a"]) };
     let Err(Refusal::Conflict(reason)) = script.sessions.ask(script.now, key, PLAIN, &with_value, None) else {
         panic!("it is held without a value")
     };
@@ -302,7 +318,7 @@ fn a_grant_for_a_session_that_has_ended_is_given_back() {
     script.sessions.close(script.now, key, PLAIN).expect("it lives");
     script.cluster();
     let valid = Rc::new(Cell::new(LEASE));
-    let guard = Guard { name: name("a"), mode: Mode::Exclusive, token: 7, value: None, valid };
+    let guard = Guard { item: name("a"), terms: wanted(&[]).terms, token: 7, valid };
     script.sessions.on_acquired(id, Ok(vec![guard.clone()]));
     assert_eq!(script.sessions.take_effects(), [Effect::Release(guard)]);
 }
@@ -363,7 +379,7 @@ fn a_release_without_a_number_that_may_be_older_than_a_repeated_acquire_is_repor
         script.try_take(key, on(1)).expect("it is held");
         script.pass(Duration::from_secs(2));
         script.release(key, on(connection));
-        let lost = Vec::from_iter(may_be_older.then(|| LostLock { name: name("a"), token }));
+        let lost = Vec::from_iter(may_be_older.then(|| LostLock { item: name("a"), token }));
         assert_eq!(script.renew(key, on(1)), Locks { held: vec![], lost });
         assert_eq!(script.held.len(), usize::from(may_be_older), "connection {connection}");
         script.pass(LEASE - Duration::from_secs(2));
@@ -378,7 +394,7 @@ fn asking_again_confirms_a_loss_only_after_an_answer_has_reported_it() {
     let token = script.try_take(key, numbered(1)).expect("it is free").token;
     script.lose(token);
     assert_eq!(script.try_take(key, numbered(2)), None);
-    assert_eq!(script.renew(key, numbered(4)).lost, [LostLock { name: name("a"), token }]);
+    assert_eq!(script.renew(key, numbered(4)).lost, [LostLock { item: name("a"), token }]);
     assert_eq!(script.try_take(key, numbered(3)), None, "it was sent before the report");
     assert!(script.try_take(key, numbered(5)).expect("the loss is confirmed").token > token);
 }
@@ -394,7 +410,7 @@ fn a_loss_that_no_answer_has_reported_is_reported_after_its_promise_is_over() {
     script.pass(LEASE / 2);
     let next = script.take(key, "a");
     let locks = script.renew(key, PLAIN);
-    assert_eq!((locks.held[0].token, locks.lost), (next, vec![LostLock { name: name("a"), token }]));
+    assert_eq!((locks.held[0].token, locks.lost), (next, vec![LostLock { item: name("a"), token }]));
 }
 
 proptest! {

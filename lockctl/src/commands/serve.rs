@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use lock_client::{LockClient, Role};
-use lock_http::{Backend, MemberState, Overview, Server, Settings, StartError};
+use lock_client::{About, LockClient, Role, Tls, member_about};
+use lock_http::{Backend, MemberState, Options, Overview, Server, Settings, StartError};
 use rustix::process::{Signal, getppid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 
 use crate::cluster::observer::{Look, Observer};
 use crate::cluster::session::connect;
@@ -20,7 +21,7 @@ use crate::platform::signal_at_end_of_parent;
 /// Longest search for a primary, after which the reason is reported.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves until SIGTERM or SIGINT.
+/// Serves until SIGTERM or SIGINT. A second signal does not wait for the callers.
 pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failure> {
     if let Some(parent) = options.parent
         && (signal_at_end_of_parent(Signal::TERM).is_err() || getppid() != Some(parent))
@@ -28,13 +29,20 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
         return Err(Failure::system("the program that started the service has ended"));
     }
     let https = options.https_cert.zip(options.https_key);
-    let server = Server::bind(Settings { listen: options.listen, token_file: options.token_file, https }).await;
+    let mut further = Options::default();
+    further.require_token = options.require_token;
+    further.metrics_listen = options.metrics_listen;
+    // The parent takes its cluster with it, so no caller could finish.
+    further.stop_timeout = if options.parent.is_some() { Duration::ZERO } else { options.stop_timeout };
+    let settings = Settings { listen: options.listen, token_file: options.token_file, https };
+    let server = Server::bind_with(settings, further).await;
     let server = server.map_err(|error| match error {
         StartError::Settings(_) => Failure::usage(error),
         StartError::Listen(..) => Failure::system(error),
     })?;
-    let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal).into_iter().flatten();
-    let (Some(mut terminate), Some(mut interrupt)) = (signals.next(), signals.next()) else {
+    let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] =
+        [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal)
+    else {
         return Err(Failure::system("signals cannot be handled"));
     };
     let url = server.url();
@@ -45,13 +53,30 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
         false => format!("serving at {url}\n"),
     });
     common.client_name.get_or_insert_with(|| "lockctl serve".to_owned());
-    let stop = async {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
+    let (stop, reload, tls) = (Notify::new(), server.reloader(), common.tls.clone());
+    let second_signal = async {
+        let mut is_stopping = false;
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+                _ = hangup.recv() => {
+                    reload();
+                    tls.iter().for_each(Tls::read_again);
+                    continue;
+                }
+            }
+            if std::mem::replace(&mut is_stopping, true) {
+                return;
+            }
+            stop.notify_one();
         }
     };
-    server.run(Access { common, lease: options.lease, observer: Observer::default() }, stop).await;
+    let access = Access { common, lease: options.lease, observer: Observer::default() };
+    tokio::select! {
+        () = server.run(access, stop.notified()) => {}
+        () = second_signal => {}
+    }
     Ok(exit::OK)
 }
 
@@ -102,6 +127,10 @@ impl Backend for Access {
             ops_per_second: rates.0,
             grants_per_second: rates.1,
         }
+    }
+
+    async fn about(&self, address: &str) -> Option<About> {
+        member_about(address, self.common.tls.as_ref()).await.ok().flatten()
     }
 
     fn say(&self, line: &str) {

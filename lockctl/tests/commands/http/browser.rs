@@ -75,6 +75,12 @@ impl Browser {
         until(expression, || self.value(expression) == true);
     }
 
+    /// Types a text into the search.
+    pub(crate) fn search(&self, text: &str) {
+        self.value(&format!("document.getElementById('search').value = {}", json!(text)));
+        self.value("document.getElementById('search').dispatchEvent(new Event('input'))");
+    }
+
     /// Errors of the page.
     pub(crate) fn errors(&self) -> Vec<String> {
         let log = send(&format!("{}/se/log", self.session), &json!({ "type": "browser" }));

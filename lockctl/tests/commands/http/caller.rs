@@ -1,13 +1,15 @@
 //! A service in its own process, and its callers.
 
-use std::process::{Child, Stdio};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Request;
 
-use crate::program::{Lines, lockctl};
+use crate::program::{Lines, lockctl, until};
 
 /// An HTTP client.
 pub(crate) fn agent() -> Agent {
@@ -66,7 +68,10 @@ impl Service {
     }
 
     pub(crate) fn start_with(endpoint: &str, address: &str, arguments: &[&str]) -> Service {
-        let mut process = lockctl(endpoint, &[&["serve", "--listen", address], arguments].concat());
+        Service::spawn(lockctl(endpoint, &[&["serve", "--listen", address], arguments].concat()))
+    }
+
+    pub(crate) fn spawn(mut process: Command) -> Service {
         let mut process = process.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
         let line = Lines::of(process.stdout.take()).next().expect("it serves");
         let url = line.strip_prefix("serving at ").expect("the address").to_owned();
@@ -78,9 +83,30 @@ impl Service {
         ask(&self.agent, &self.url, method, path, headers, body).expect("an answer")
     }
 
-    /// Closes the open connections to the service.
-    pub(crate) fn close_connections(&mut self) {
-        self.agent = agent();
+    /// Reads JSON. Waits while the service is not connected.
+    pub(crate) fn get(&self, path: &str) -> Value {
+        let mut answer = (0, Value::Null);
+        until(path, || {
+            answer = self.ask("GET", path, &[], "");
+            answer.0 != 503
+        });
+        assert_eq!(answer.0, 200, "{path}: {}", answer.1);
+        answer.1
+    }
+
+    /// Names of the waiters of one name among the `locks` or `semaphores`, in order.
+    pub(crate) fn waiters(&self, list: &str, name: &str) -> Vec<String> {
+        let listed = self.get(&format!("/v1/{list}?name={name}"));
+        let waiters = listed[list][0]["waiters"].as_array().into_iter().flatten();
+        waiters.map(|waiter| waiter["client"].as_str().expect("a name").to_owned()).collect()
+    }
+
+    /// Lets a session wait for a minute, or until the result is dropped.
+    pub(crate) fn wait_in_background(&self, session: &str, path: &str) -> TcpStream {
+        let mut connection = TcpStream::connect(self.url.trim_start_matches("http://")).expect("it listens");
+        let request = format!("POST {path}&wait=60s HTTP/1.0\r\nHost: localhost\r\nLock-Session: {session}\r\n\r\n");
+        connection.write_all(request.as_bytes()).expect("sent");
+        connection
     }
 
     /// Opens a session and returns its id.
@@ -109,5 +135,28 @@ impl Service {
         let (status, answer) = self.of(session, "POST", &format!("/v1/locks?name={name}&wait=20s"));
         assert_eq!(status, 200, "{answer}");
         answer["locks"][0]["token"].as_u64().expect("a token")
+    }
+}
+
+/// Events about locks. They end after a minute.
+pub(crate) struct Events(pub(crate) Box<dyn Iterator<Item = String>>);
+
+impl Events {
+    pub(crate) fn follow(service: &Service, query: &str) -> Events {
+        let answer = agent().get(format!("{}/v1/events?{query}", service.url)).call().expect("events");
+        assert_eq!(answer.headers()["x-accel-buffering"], "no");
+        Events(Box::new(BufReader::new(answer.into_body().into_reader()).lines().map_while(Result::ok)))
+    }
+
+    pub(crate) fn next(&mut self, kind: &str) -> Value {
+        let event = self.0.find(|line| line.starts_with("event: ")).expect("an event");
+        assert_eq!(event, format!("event: {kind}"));
+        let data = self.0.next().expect("data");
+        serde_json::from_str(data.strip_prefix("data: ").expect("data")).expect("JSON")
+    }
+
+    /// Waits for a state of a lock.
+    pub(crate) fn wait(&mut self, is_expected: impl Fn(&Value) -> bool) {
+        while !is_expected(&self.next("lock")["lock"]) {}
     }
 }

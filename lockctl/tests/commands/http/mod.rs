@@ -5,10 +5,14 @@ use std::io::Write;
 mod answers;
 mod browser;
 pub(crate) mod caller;
+mod description;
 mod examples;
 mod faults;
+mod operation;
 mod order;
 mod page;
+mod semaphores;
+mod sessions;
 mod sockets;
 
 /// Whether a program exists. If not, reports that a test is skipped.

@@ -2,14 +2,15 @@
 
 use lock_client::Mode;
 use rustix::process::Signal;
+use test_size::short_or_long;
 
 use super::browser::Browser;
 use super::caller::Service;
-use crate::member;
-use crate::program::NO_SERVER;
+use crate::program::{NO_SERVER, until};
 use crate::server::Server;
 
 const ROWS: &str = "document.querySelectorAll('#rows tr')";
+const DETAILS: &str = "document.getElementById('details').textContent";
 const HEALTH: &str = "document.getElementById('health').textContent";
 
 #[test]
@@ -60,13 +61,11 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
         assert_eq!(page.errors(), [""; 0]);
     }
     let Some(page) = Browser::open(&service.url, 390, "dark") else { return };
-    page.value("document.getElementById('prefix').value = 'orders'");
-    page.value("document.getElementById('prefix').dispatchEvent(new Event('input'))");
+    page.search("<I>JO");
     page.wait(&format!("{ROWS}.length === 1"));
     page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
-    page.wait("document.getElementById('details').open");
-    page.wait("document.getElementById('details').textContent.includes('<i>job')");
-    page.value("document.getElementById('force-open').click()");
+    page.wait(&format!("{DETAILS}.includes('Value: <img src=x>')"));
+    page.value("document.querySelector('.take').click()");
     for (token, expected) in [("wrong", "not the token"), (&service.token, "This lock was taken from <i>job")] {
         page.value(&format!("document.getElementById('force-token').value = '{token}'"));
         page.value("document.querySelector('#force .danger').click()");
@@ -84,11 +83,11 @@ fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{ROWS}.length === 1"));
     page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
-    page.wait("document.getElementById('details').open");
-    page.value("document.getElementById('force-open').click()");
+    page.wait("document.querySelectorAll('.take').length === 2");
+    page.value("document.querySelector('.take').click()");
     let text = page.value("document.getElementById('force-text').textContent");
     let text = text.as_str().expect("a text");
-    assert!(!text.contains("more") && text.ends_with("The other holders keep it."), "{text}");
+    assert!(!text.contains(", ") && text.ends_with("The other holders keep it."), "{text}");
     drop(guards);
 }
 
@@ -102,19 +101,48 @@ fn a_refusal_is_shown_with_its_reason() {
 }
 
 #[test]
-fn a_hundred_thousand_locks_need_few_rows() {
-    let members = member::start(&[1, 2]);
-    let service = Service::start(&members.addresses.join(","));
-    let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
-    page.wait(&format!("{ROWS}.length > 10"));
-    let last = "document.querySelector('#rows tr:last-child .name').textContent";
-    let scroll = "(document.getElementById('window').scrollTop = document.getElementById('window').scrollHeight)";
-    // Step by step, so that the time limit of each wait is enough on a busy machine.
-    for step in 1..=20 {
-        page.wait(&format!("{scroll} && {last} >= '{:07}'", step * 5000));
+fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks_it() {
+    let server = Server::start();
+    let (client, count) = (server.connect(), short_or_long(3200, 100_032));
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let set = |first| (first..first + 64).map(|number| (format!("files/{number:06}"), Mode::Exclusive));
+    let sets = (0..count).step_by(64).map(|first| runtime.block_on(client.as_async().acquire_all(set(first))));
+    let _guards = sets.collect::<Result<Vec<_>, _>>().expect("they are free");
+    let service = Service::start(&server.endpoint);
+    let long_name = "deploy-of-the-billing-database@ci-runner-0042.eu-west-1.example.org/lockctl";
+    let [job, middle, last] = ["nightly-report", "encoder", long_name].map(|name| service.open(name, 120_000));
+    let permit = "/v1/semaphores?name=zone%2Fgpu&limit=1";
+    assert_eq!(service.of(&middle, "POST", permit).0, 200);
+    service.acquire(&last, "zone/schema");
+    assert_eq!(service.of(&last, "POST", "/v1/once?name=vacuum&period=366d").0, 200);
+    let _waits =
+        [service.wait_in_background(&job, permit), service.wait_in_background(&middle, "/v1/locks?name=zone/schema")];
+
+    let Some(page) = Browser::open(&service.url, 1366, "light") else { return };
+    let first_names =
+        format!("[...{ROWS}].slice(0, 3).map((row) => row.querySelector('.name').textContent).sort().join()");
+    page.wait(&format!("{first_names} === 'files/000000,zone/gpu,zone/schema'"));
+    assert_eq!(
+        page.value("[...document.querySelectorAll('td')].every((it) => it.scrollWidth <= it.clientWidth)"),
+        true
+    );
+    page.value("document.querySelector('#count a').click()");
+    page.wait(&format!("{ROWS}[0].textContent.includes('files/000048')"));
+    page.value("document.querySelector('#head a').click()");
+    page.wait(&format!("{ROWS}[0].textContent.includes('files/000000')"));
+    page.search("NIGHTLY");
+    page.wait(&format!("{ROWS}.length === 1"));
+    page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
+    page.wait(&format!("{DETAILS}.includes('The chain ends at {long_name} on')"));
+    assert_eq!(page.value("location.hash.includes('semaphore=zone%2Fgpu')"), true);
+
+    let _closes_the_cycle = service.wait_in_background(&last, permit);
+    page.wait(&format!("{DETAILS}.includes('Requested by {long_name}') && {DETAILS}.includes('wait for each other')"));
+    page.wait("document.getElementById('deadlocks').textContent.includes('Possible deadlock')");
+    for (place, text) in [("list=sessions&text=encoder", "2m 0s"), ("list=marks", "vacuum")] {
+        page.value(&format!("location.hash = '{place}'"));
+        page.wait(&format!("!document.getElementById('details').open && {ROWS}.length === 1 && {ROWS}[0].textContent.includes('{text}')"));
     }
-    assert_eq!(page.value(&format!("{ROWS}.length < 100")), true);
-    page.value("document.getElementById('window').scrollTop = 0");
-    page.wait(&format!("{ROWS}[0].querySelector('.name').textContent === '0000000'"));
+    until("all are counted", || service.get("/v1/search?text=files/")["total"] == count);
     assert_eq!(page.errors(), [""; 0]);
 }

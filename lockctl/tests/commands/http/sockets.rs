@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
-use rcgen::{CertifiedKey, generate_simple_self_signed};
+use rcgen::{CertificateParams, CertifiedKey, date_time_ymd, generate_simple_self_signed};
 
 use super::caller::{Process, Service, agent, ask as request};
 use super::has;
@@ -43,7 +43,7 @@ fn only_the_same_user_can_use_a_local_socket() {
 }
 
 #[test]
-fn with_a_certificate_the_service_speaks_https() {
+fn with_a_certificate_the_service_speaks_https_and_refuses_an_expired_one() {
     if !has("curl") {
         return;
     }
@@ -62,7 +62,16 @@ fn with_a_certificate_the_service_speaks_https() {
     assert!(answer.starts_with(r#"{"serving":false"#), "{answer}");
     let answer = ask(&[&format!("http://localhost:{port}/v1/status")]);
     assert!(answer.starts_with("curl: "), "{answer}");
+
+    let mut expired = CertificateParams::new(["localhost".to_owned()]).expect("a name");
+    expired.not_after = date_time_ymd(2020, 1, 2);
+    fs::write(&certificate, expired.self_signed(&signing_key).expect("a certificate").pem()).expect("written");
+    let answer = ask(&["--cacert", &trusted, &format!("https://localhost:{port}/v1/status")]);
+    assert!(answer.contains("expired at 2020-01-02T00:00:00Z; renew it; the service keeps"), "{answer}");
     drop(service);
+    let arguments = ["serve", "--listen", "127.0.0.1:0", "--https-cert", &certificate, "--https-key", &key];
+    let (exit, _, stderr) = output(NO_SERVER, &arguments);
+    assert!(exit == 2 && stderr.contains("expired at 2020-01-02"), "{stderr}");
 }
 
 #[test]

@@ -1,0 +1,120 @@
+// One lock or semaphore: its holders, waiters and recent changes, and its forced release.
+
+import { showChain } from './blockers.js';
+import { $, age, ask, element, link, number, patch, place, problemOf, quiet, report, who, write } from './common.js';
+
+const PARTIES_SHOWN = 20;
+const CHANGES = {
+  granted: 'Granted to',
+  waiting: 'Requested by',
+  released: 'Released by',
+  lost: 'Lost by',
+  left: 'Request withdrawn by',
+  published: 'New value from',
+  downgraded: 'Made shared by',
+};
+
+/** The lock or semaphore on the page, with its holders. */
+let shown = null;
+/** The holders that lose it if the operator confirms. They all have one token. */
+let losers = [];
+
+/** The lock or semaphore that the address of the page names. */
+function wanted() {
+  const kind = ['lock', 'semaphore'].find((it) => place().has(it));
+  return kind ? { kind, name: place().get(kind) } : null;
+}
+
+const isSame = (one, other) => one?.kind === other?.kind && one?.name === other?.name;
+const share = (it) => it.mode ?? `weight ${it.weight} of ${it.limit}${it.slot === null ? '' : `, slot ${it.slot}`}`;
+
+function section(title, parties, show) {
+  if (parties.length === 0) return [];
+  const rest = parties.length - PARTIES_SHOWN;
+  return [element('h3', {}, title), element('ol', {}, ...parties.slice(0, PARTIES_SHOWN).map(show),
+    ...(rest > 0 ? [element('li', {}, quiet(`and ${number(rest)} more`))] : []))];
+}
+
+function showHolder(it) {
+  const value = it.value ? [element('br'), quiet('Value: '), it.value] : [];
+  return element('li', { className: 'holder' },
+    element('span', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}, token ${it.token}`, ...value),
+    element('button', { type: 'button', className: 'take', value: it.token }, 'Take away …'));
+}
+
+function showHistory({ changes, watched_ms: watchedMs }) {
+  const items = changes.map((it) => element('li', {},
+    element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`), `${CHANGES[it.change] ?? it.change} `, who(it.by)));
+  const note = `${items.length === 0 ? 'None. ' : ''}The service records changes while this page is in use, without a gap for the last ${age(watchedMs)}.`;
+  return [element('h3', {}, 'Recent changes'), element('ol', {}, ...items), element('p', { className: 'quiet' }, note)];
+}
+
+export async function updateDetails() {
+  const asked = wanted();
+  if (!asked) return $('details').close();
+  if (!isSame(asked, shown)) {
+    shown = { ...asked, holders: [] };
+    patch($('details-name'), [quiet(asked.kind === 'lock' ? 'Lock ' : 'Semaphore '), element('span', { className: 'client' }, asked.name)]);
+    patch($('details-content'), ['Loading']);
+    patch($('details-history'), []);
+    [$('force').hidden, $('force-done').hidden] = [true, true];
+  }
+  if (!$('details').open) $('details').showModal();
+  const [list, query] = [`${asked.kind}s`, new URLSearchParams(asked)];
+  const [state, why, changes] = await Promise.allSettled(
+    [`${list}?${new URLSearchParams({ name: asked.name })}`, `why?${query}`, `changes?${query}`].map((path) => ask(`v1/${path}`)));
+  if (!isSame(asked, shown)) return;
+  if (!state.value) return patch($('details-content'), [element('p', { className: 'problem' }, problemOf(state.reason))]);
+  const { holders = [], waiters = [] } = state.value[list][0] ?? {};
+  shown.holders = holders;
+  patch($('details-content'), [
+    element('div', {}, ...(why.value ? showChain(why.value) : [])),
+    element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'No session holds it.')])),
+    ...section('Waiters, in order', waiters, (it) => element('li', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}`)),
+  ]);
+  if (changes.value) patch($('details-history'), showHistory(changes.value));
+}
+
+addEventListener('hashchange', updateDetails);
+
+$('details').addEventListener('close', () => {
+  if ($('details').open) return;
+  if (isSame(wanted(), shown)) history.replaceState(null, '', link({ lock: '', semaphore: '' }));
+  shown = null;
+});
+
+const nameLosers = () => losers.map((it) => `${it.client} on ${it.host}`).join(', ');
+const othersKeepIt = () => shown.holders.some((it) => it.token !== losers[0].token);
+
+$('details-content').addEventListener('click', ({ target }) => {
+  if (!target.matches('.take')) return;
+  losers = shown.holders.filter((it) => `${it.token}` === target.value);
+  const next = othersKeepIt()
+    ? 'The other holders keep it.'
+    : 'The next client gets it when the loss is confirmed, or when the lease of the holder has ended.';
+  write($('force-text'), `This takes “${shown.name}” from ${nameLosers()}. ${next}`);
+  write($('force-problem'), '');
+  [$('force').hidden, $('force-done').hidden] = [false, true];
+  $('force-token').focus();
+});
+
+$('force-cancel').addEventListener('click', () => {
+  $('force').hidden = true;
+});
+
+$('force').addEventListener('submit', async (event) => {
+  event.preventDefault();
+  const { kind, name } = shown;
+  const headers = { Authorization: `Bearer ${$('force-token').value}`, 'Content-Type': 'application/json' };
+  const body = JSON.stringify({ kind, name, token: losers[0].token });
+  try {
+    const { ended } = await ask('v1/force-release', { method: 'POST', headers, body });
+    const next = `The grant ends when the loss is confirmed, in ${age(ended[0].withheld_ms ?? 0)} at the latest.`;
+    $('force-token').value = '';
+    report(`“${name}” was taken from ${nameLosers()}`);
+    write($('force-done'), `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${nameLosers()}. ${next}`);
+    [$('force').hidden, $('force-done').hidden] = [true, false];
+  } catch (error) {
+    write($('force-problem'), error.status === 401 ? 'This is not the token of the service.' : error.message);
+  }
+});

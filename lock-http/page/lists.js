@@ -1,0 +1,149 @@
+// The lists of locks, sessions and marks. The service searches and sorts, and the page shows one part.
+
+import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, quiet, who } from './common.js';
+
+const PAGE = 50;
+/** Pause in typing after which the search begins. */
+const TYPING_MS = 150;
+
+const line = (...children) => element('p', {}, ...children);
+const small = (text) => element('p', { className: 'quiet small' }, text);
+const date = (ms) => new Date(ms).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'long' });
+const more = (shown, all) => (all > shown ? [small(`and ${number(all - shown)} more`)] : []);
+
+function state(row) {
+  if (row.kind === 'semaphore') return `${number(row.used)} of ${number(row.limit)} used`;
+  if (row.holder_count === 0) return 'No holder';
+  return (row.use === 'in_use' ? 'In use' : 'Held') + (row.mode === 'shared' ? ', shared' : '');
+}
+
+/** Each column has a title, a class, the cell's content, and its order with that order's direction. */
+const LISTS = {
+  locks: {
+    title: 'Locks and semaphores',
+    sort: 'waiting',
+    empty: ['No program holds a lock. Try one:', 'lockctl run demo -- sleep 60'],
+    columns: [
+      { title: 'Name', sort: ['name', 'ascending'], cell: (row) => [
+        nameLink(row), ...(row.kind === 'semaphore' ? [' ', pill('', 'semaphore')] : []), ...(row.value ? [small(row.value)] : [])] },
+      { title: 'State', kind: 'short', cell: (row) => [state(row)] },
+      { title: 'Holder', sort: ['holder', 'ascending'], cell: (row) => [
+        ...row.holders.map((it) => line(who(it))), ...more(row.holders.length, row.holder_count)] },
+      { title: 'Held for', kind: 'number', sort: ['time', 'descending'],
+        cell: (row) => row.holders.map((it) => line(age(it.since_ms))) },
+      { title: 'Waiting', sort: ['waiting', 'descending'], cell: (row) => [
+        ...row.waiters.map((it) => line(who(it), ' ', pill('warn', age(it.since_ms)))), ...more(row.waiters.length, row.waiter_count)] },
+    ],
+  },
+  sessions: {
+    title: 'Sessions',
+    sort: 'waiting',
+    empty: ['There are no sessions.'],
+    columns: [
+      { title: 'Client', sort: ['name', 'ascending'], cell: (row) => [
+        element('a', { href: `#${new URLSearchParams({ text: `session:${row.session}` })}`, title: 'Show its locks' }, who(row))] },
+      { title: 'Session', kind: 'number', cell: (row) => [`${row.session}`] },
+      { title: 'Locks', kind: 'number', sort: ['holder', 'descending'], cell: (row) => [number(row.locks)] },
+      { title: 'Permits', kind: 'number', cell: (row) => [number(row.permits)] },
+      { title: 'Waits for', kind: 'number', sort: ['waiting', 'descending'], cell: (row) => [number(row.waits)] },
+      { title: 'Lease', kind: 'number', cell: (row) => [age(row.lease_ms)] },
+      { title: 'Lease left', kind: 'number', sort: ['time', 'ascending'],
+        cell: (row) => [row.lease_left_ms === null ? pill('bad', 'Dead') : age(row.lease_left_ms)] },
+    ],
+  },
+  marks: {
+    title: 'Marks',
+    sort: 'time',
+    empty: ['No job has run once per period. Try one:', 'lockctl run --once-per 1h report -- date'],
+    columns: [
+      { title: 'Job', sort: ['name', 'ascending'], cell: (row) => [nameLink({ kind: 'lock', name: row.name })] },
+      { title: 'Run by', sort: ['holder', 'ascending'], cell: (row) => [who(row)] },
+      { title: 'Started', sort: ['time', 'descending'], cell: (row) => [date(row.started_ms)] },
+      { title: 'Period', kind: 'number', cell: (row) => [age(row.period.until_ms - row.period.from_ms)] },
+      { title: 'Skipped until', cell: (row) => [(row.period.until_ms > Date.now() ? String : quiet)(date(row.period.until_ms))] },
+    ],
+  },
+};
+
+/** The search that the address of the page asks for. */
+function wanted() {
+  const parts = place();
+  const list = Object.hasOwn(LISTS, parts.get('list')) ? parts.get('list') : 'locks';
+  const [text, sort] = [parts.get('text') ?? '', parts.get('sort') ?? LISTS[list].sort];
+  return { list, text, sort, reverse: parts.has('reverse'), offset: Number(parts.get('offset')) || 0, limit: PAGE };
+}
+
+function heading({ title, kind = '', sort: [sort, direction] = [] }, search) {
+  if (!sort) return element('th', { className: kind, scope: 'col' }, title);
+  const isUsed = sort === search.sort;
+  const href = link({ sort, reverse: isUsed && !search.reverse ? 'true' : '', offset: '' });
+  const ariaSort = (direction === 'ascending') === search.reverse ? 'descending' : 'ascending';
+  return element('th', { className: kind, scope: 'col', ariaSort: isUsed ? ariaSort : null }, element('a', { href }, title));
+}
+
+function row(columns, content) {
+  const cells = columns.map(({ title, kind = '', cell }) => {
+    const made = element('td', { className: kind }, ...cell(content));
+    made.dataset.title = title;
+    return made;
+  });
+  return element('tr', { className: content.waiter_count > 0 ? 'contended' : '' }, ...cells);
+}
+
+function showEmpty([text, command]) {
+  patch($('empty'), command ? [text, element('br'), element('code', {}, command)] : [text]);
+  patch($('rows'), []);
+  patch($('count'), []);
+  [$('table').hidden, $('empty').hidden] = [true, false];
+}
+
+function show(search, { rows, total }) {
+  const { columns, empty } = LISTS[search.list];
+  if (total === 0) return showEmpty(search.text.trim() ? [`Nothing in this list contains “${search.text}”.`] : empty);
+  // The list has become shorter.
+  if (rows.length === 0) return location.replace(link({ offset: Math.floor((total - 1) / PAGE) * PAGE }));
+  patch($('head'), columns.map((column) => heading(column, search)));
+  patch($('rows'), rows.map((content) => row(columns, content)));
+  const end = search.offset + rows.length;
+  const turn = (text, offset) => element('a', { href: link({ offset }) }, text);
+  patch($('count'), [
+    total > rows.length ? `${number(search.offset + 1)} to ${number(end)} of ${number(total)}` : count(total, 'row'),
+    ...(search.offset > 0 ? [turn('Previous', Math.max(0, search.offset - PAGE))] : []),
+    ...(end < total ? [turn('Next', end)] : []),
+  ]);
+  [$('table').hidden, $('empty').hidden] = [false, true];
+}
+
+/** The query whose rows are on the page. */
+let shown = null;
+
+export async function updateList() {
+  const search = wanted();
+  const query = `${new URLSearchParams(search)}`;
+  patch($('tabs'), Object.entries(LISTS).map(([list, { title }]) => element('a', {
+    href: link({ list, sort: '', reverse: '', offset: '' }), ariaCurrent: list === search.list ? 'page' : null }, title)));
+  const [answer, error] = await ask(`v1/search?${query}`).then((found) => [found], (failure) => [null, failure]);
+  if (query !== `${new URLSearchParams(wanted())}`) return;
+  $('window').classList.toggle('stale', answer?.stale ?? true);
+  if (answer) show(search, answer);
+  else if (query !== shown) showEmpty([problemOf(error)]);
+  if (query !== shown) $('window').scrollTop = 0;
+  shown = answer ? query : shown;
+}
+
+let typing = null;
+
+$('search').addEventListener('input', () => {
+  clearTimeout(typing);
+  typing = setTimeout(() => {
+    history.replaceState(null, '', link({ text: $('search').value, offset: '' }));
+    updateList();
+  }, TYPING_MS);
+});
+
+addEventListener('hashchange', () => {
+  $('search').value = wanted().text;
+  updateList();
+});
+
+$('search').value = wanted().text;

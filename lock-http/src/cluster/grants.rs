@@ -1,0 +1,207 @@
+//! Locks, permits and runs that a caller's cluster session acquires.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use lock_client::{
+    AcquireError, LockClient, LockGuard, LockValue, Mode, Once, OnceError, Period, Permit, PermitError, PermitSize,
+    PublishError, QueryError, Retry, Run,
+};
+use parking_lot::Mutex;
+
+use super::{NOT_CONNECTED, SessionLink};
+use crate::sessions::{Grant, Item, Refusal, Skipped, Terms, Wanted};
+
+/// A grant of the cluster. The drop of the last clone gives it back.
+#[derive(Clone)]
+pub(crate) struct Held(Arc<Granted>);
+
+struct Granted {
+    item: Item,
+    terms: Mutex<Terms>,
+    guard: Guard,
+}
+
+enum Guard {
+    Lock(LockGuard),
+    Permit(Permit),
+    Run(Run),
+}
+
+impl Held {
+    fn new(item: Item, terms: &Terms, guard: Guard) -> Self {
+        Held(Arc::new(Granted { item, terms: Mutex::new(terms.clone()), guard }))
+    }
+
+    /// Publishes a value with a lock. Returns false if the lock is lost.
+    pub(crate) async fn publish(&self, new: LockValue) -> Result<bool, Refusal> {
+        let guard = match &self.0.guard {
+            Guard::Lock(guard) => guard,
+            Guard::Run(run) => run.guard(),
+            Guard::Permit(_) => return Err(Refusal::Conflict("a permit has no value".to_owned())),
+        };
+        match guard.publish(new.as_str()).await {
+            Ok(()) => {}
+            Err(PublishError::NotHeld) => return Ok(false),
+            Err(PublishError::Limit(limit)) => return Err(Refusal::Limit(limit)),
+            Err(PublishError::Query(error)) => return Err(error.into()),
+            Err(error) => return Err(Refusal::Conflict(error.to_string())),
+        }
+        if let Terms::Lock { value, .. } = &mut *self.0.terms.lock() {
+            *value = Some(new);
+        }
+        Ok(true)
+    }
+
+    /// Records that a run has succeeded. Returns false if its lock is lost.
+    pub(crate) async fn succeeded(&self) -> Result<bool, Refusal> {
+        let Guard::Run(run) = &self.0.guard else {
+            return Err(Refusal::Conflict(format!("the session holds {} as a plain lock, not for a run", self.0.item)));
+        };
+        match run.succeeded().await.map_err(Failure::from) {
+            Ok(()) => Ok(true),
+            Err(Failure::Again | Failure::SessionLost) => Ok(false),
+            Err(Failure::Refused(refusal)) => Err(refusal),
+        }
+    }
+}
+
+impl Grant for Held {
+    fn item(&self) -> &Item {
+        &self.0.item
+    }
+
+    fn terms(&self) -> Terms {
+        self.0.terms.lock().clone()
+    }
+
+    fn token(&self) -> u64 {
+        match &self.0.guard {
+            Guard::Lock(guard) => guard.token().0,
+            Guard::Permit(permit) => permit.token().0,
+            Guard::Run(run) => run.guard().token().0,
+        }
+    }
+
+    fn slot(&self) -> Option<u32> {
+        if let Guard::Permit(permit) = &self.0.guard { Some(permit.slot()) } else { None }
+    }
+
+    fn valid_for(&self) -> Duration {
+        match &self.0.guard {
+            Guard::Lock(guard) => guard.valid_for(),
+            Guard::Permit(permit) => permit.valid_for(),
+            Guard::Run(run) => run.guard().valid_for(),
+        }
+    }
+}
+
+/// Acquires what a request wants. Waits without a limit, also for the cluster.
+pub(crate) async fn acquire(link: SessionLink, Wanted { items, terms }: Wanted) -> Result<Vec<Held>, Refusal> {
+    loop {
+        let client = link.client().await;
+        let name = items[0].name().as_str();
+        let acquired = match &terms {
+            Terms::Lock { mode, value } => locks(&client, &items, *mode, value.as_ref()).await,
+            Terms::Permit(size) => permit(&client, name, *size).await.map(|guard| vec![guard]),
+            Terms::Run { period, retry } => run(&client, name, *period, *retry).await.map(|guard| vec![guard]),
+        };
+        match acquired {
+            // Both lists are ordered by name.
+            Ok(guards) => {
+                return Ok(items.into_iter().zip(guards).map(|(it, guard)| Held::new(it, &terms, guard)).collect());
+            }
+            Err(Failure::Refused(refusal)) => return Err(refusal),
+            Err(Failure::SessionLost) => link.on_lost(client.session()),
+            Err(Failure::Again) => {}
+        }
+    }
+}
+
+async fn locks(
+    client: &LockClient,
+    items: &[Item],
+    mode: Mode,
+    value: Option<&LockValue>,
+) -> Result<Vec<Guard>, Failure> {
+    let guards = match items {
+        [item] => vec![client.acquire(item.name().as_str(), mode).await?],
+        items => client.acquire_all(items.iter().map(|item| (item.name().as_str(), mode)).collect::<Vec<_>>()).await?,
+    };
+    if let Some(value) = value {
+        try_join_all(guards.iter().map(|guard| guard.publish(value.as_str()))).await.map_err(|error| match error {
+            PublishError::Limit(limit) => Failure::Refused(Refusal::Limit(limit)),
+            PublishError::Query(QueryError::Refused(reason) | QueryError::Denied(reason)) => {
+                Failure::Refused(Refusal::Denied(reason))
+            }
+            // The locks are lost, or no primary answers.
+            _ => Failure::Again,
+        })?;
+    }
+    Ok(guards.into_iter().map(Guard::Lock).collect())
+}
+
+async fn permit(client: &LockClient, name: &str, size: PermitSize) -> Result<Guard, Failure> {
+    Ok(Guard::Permit(client.semaphore(name, size.limit())?.with_weight(size.weight())?.acquire().await?))
+}
+
+async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Guard, Failure> {
+    let skipped = match client.run_once(name, period, if retry { Retry::AfterFailure } else { Retry::Never }).await? {
+        Once::Run(run) => return Ok(Guard::Run(run)),
+        Once::Done(mark) => Skipped::Done { mark },
+        Once::Active(holder) => Skipped::Active { holder },
+    };
+    Err(Failure::Refused(Refusal::Skipped(Box::new(skipped))))
+}
+
+/// Why one attempt has failed.
+enum Failure {
+    Refused(Refusal),
+    /// The next attempt needs a new cluster session.
+    SessionLost,
+    /// The locks were lost during the attempt.
+    Again,
+}
+
+impl From<AcquireError> for Failure {
+    fn from(error: AcquireError) -> Self {
+        match error {
+            AcquireError::SessionLost | AcquireError::Closed => Failure::SessionLost,
+            AcquireError::Denied(reason) => Failure::Refused(Refusal::Denied(reason)),
+            AcquireError::Timeout { .. } => Failure::Refused(Refusal::Unavailable(error.to_string())),
+            error => Failure::Refused(Refusal::Limit(error.to_string())),
+        }
+    }
+}
+
+impl From<PermitError> for Failure {
+    fn from(error: PermitError) -> Self {
+        match error {
+            PermitError::Acquire(error) => error.into(),
+            error => Failure::Refused(Refusal::Unavailable(error.to_string())),
+        }
+    }
+}
+
+impl From<OnceError> for Failure {
+    fn from(error: OnceError) -> Self {
+        match error {
+            OnceError::Acquire(error) => error.into(),
+            OnceError::NotHeld => Failure::Again,
+            OnceError::Limit(limit) => Failure::Refused(Refusal::Limit(limit)),
+            OnceError::Query(error) => Failure::Refused(error.into()),
+            error => Failure::Refused(Refusal::Unavailable(error.to_string())),
+        }
+    }
+}
+
+impl From<QueryError> for Refusal {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Denied(reason) => Refusal::Denied(reason),
+            QueryError::Closed => Refusal::Unavailable(NOT_CONNECTED.to_owned()),
+            error => Refusal::Unavailable(error.to_string()),
+        }
+    }
+}

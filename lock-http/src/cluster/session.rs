@@ -1,0 +1,143 @@
+//! The cluster session of one HTTP session.
+//!
+//! A task opens it in the background, so a caller gets its session also while the cluster is away.
+//! The client library renews it until the task ends it. If the cluster ends it first, the caller's
+//! locks are lost, and its next acquire opens a new one.
+
+use std::sync::Arc;
+
+use lock_client::{ConnectError, LockClient, SessionId};
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+
+use super::{Cluster, NOT_CONNECTED, PAUSE};
+use crate::sessions::{Ending, Grant, NewSession};
+
+/// The open session, or the reason why there is none.
+type State = Result<LockClient, String>;
+
+/// Owns the session. `G` is the type of its grants.
+pub(crate) struct ClusterSession<G> {
+    link: SessionLink,
+    end: oneshot::Sender<(Ending, Vec<G>)>,
+}
+
+impl<G: Grant + Send + 'static> ClusterSession<G> {
+    pub(crate) fn open(cluster: Arc<Cluster>, new: NewSession) -> Self {
+        let (link, (end, ended)) = (SessionLink(watch::Sender::new(Err(NOT_CONNECTED.to_owned()))), oneshot::channel());
+        drop(tokio::spawn(keep(cluster, new, link.clone(), ended)));
+        ClusterSession { link, end }
+    }
+
+    pub(crate) fn link(&self) -> SessionLink {
+        self.link.clone()
+    }
+
+    /// Ends the session, and then drops the grants. An abandoned session has ended when this returns.
+    pub(crate) fn end(self, ending: Ending, grants: Vec<G>) {
+        if ending == Ending::Abandoned {
+            self.link.current().iter().for_each(LockClient::abandon);
+        }
+        drop(self.end.send((ending, grants)));
+    }
+}
+
+/// Access to the session.
+#[derive(Clone)]
+pub(crate) struct SessionLink(watch::Sender<State>);
+
+impl SessionLink {
+    pub(crate) fn current(&self) -> State {
+        self.0.borrow().clone()
+    }
+
+    /// Waits until the session is open.
+    pub(super) async fn client(&self) -> LockClient {
+        let mut changes = self.0.subscribe();
+        loop {
+            if let Ok(client) = self.current() {
+                return client;
+            }
+            // The channel cannot close before, because `self` is its sender.
+            drop(changes.changed().await);
+        }
+    }
+
+    /// Asks for a new session instead of this one.
+    pub(super) fn on_lost(&self, lost: SessionId) {
+        if self.current().is_ok_and(|client| client.session() == lost) {
+            drop(self.0.send_replace(Err(NOT_CONNECTED.to_owned())));
+        }
+    }
+
+    async fn lost(&self) {
+        self.0.subscribe().wait_for(Result::is_err).await.map(drop).unwrap_or_default();
+    }
+}
+
+/// A session that counts among the callers of the service.
+struct Open {
+    cluster: Arc<Cluster>,
+    client: LockClient,
+}
+
+impl Open {
+    async fn connect(cluster: &Arc<Cluster>, reader: &LockClient, new: &NewSession) -> Result<Self, ConnectError> {
+        // Without a cache, each holder gets a greater token, and a held lock is in use.
+        let builder = LockClient::builder([""; 0]).share_connection(reader).no_cache();
+        let client = builder.name(&new.name).lease(new.lease.max(cluster.lease)).connect().await?;
+        cluster.callers.lock().insert(client.session());
+        Ok(Open { cluster: Arc::clone(cluster), client })
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        // The drop of a client whose session has not ended would block the thread of the service.
+        self.client.abandon();
+        self.cluster.callers.lock().remove(&self.client.session());
+    }
+}
+
+async fn keep<G>(
+    cluster: Arc<Cluster>,
+    new: NewSession,
+    link: SessionLink,
+    mut ended: oneshot::Receiver<(Ending, Vec<G>)>,
+) {
+    let (open, end) = loop {
+        let (reader, turn) = tokio::select! {
+            biased;
+            _ = &mut ended => return,
+            ready = async { (cluster.connected().await, cluster.opens.acquire().await) } => ready,
+        };
+        // It is not cancelled, because that would drop a client. Boxed, it takes memory only while it runs.
+        let opened = Box::pin(Open::connect(&cluster, &reader, &new)).await;
+        drop((reader, turn));
+        match opened {
+            Ok(open) => {
+                drop(link.0.send_replace(Ok(open.client.clone())));
+                tokio::select! {
+                    end = &mut ended => break (open, end),
+                    () = link.lost() => {}
+                }
+            }
+            Err(error) => {
+                drop(link.0.send_replace(Err(error.to_string())));
+                sleep(PAUSE).await;
+            }
+        }
+    };
+    // If no primary confirms the end, the session ends with its lease.
+    match end {
+        // The first step of the call invalidates the grants, so that their drop releases nothing.
+        Ok((Ending::Expired, grants)) => {
+            drop(futures::join!(Box::pin(open.client.abandon_now()), async { drop(grants) }))
+        }
+        Ok((Ending::Closed, grants)) => {
+            drop(grants);
+            drop(Box::pin(open.client.close()).await);
+        }
+        Ok((Ending::Abandoned, _)) | Err(_) => open.client.abandon(),
+    }
+}

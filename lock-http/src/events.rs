@@ -1,0 +1,192 @@
+//! Server-sent events about locks or semaphores.
+//!
+//! `state` has all that the observer follows. Then `lock` or `semaphore` has the new state of each one
+//! that changes. An outage begins with `silent` within one lease, and ends with `resumed`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::Stream;
+use futures::stream::unfold;
+use lock_client::{
+    LockClient, LockName, QueryError, SemaphoreEntry, SemaphoreEvent, SemaphoreWatch, Watch, WatchEvent, WatchedLock,
+    WatchedState, lease_margin,
+};
+use serde_json::json;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::answers::event;
+use crate::cluster::Cluster;
+use crate::listed::{self, ListedLock, ListedSemaphore};
+use crate::requests::Names;
+
+/// Pause before the cluster is asked again for changes.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Longest time without data on a connection for events.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Observers at the same time. The service keeps a list of locks for each of them.
+pub(crate) const OBSERVERS_MAX: usize = 100;
+
+/// The events for one observer, which has one of the [`OBSERVERS_MAX`] permits.
+pub(crate) fn follow(
+    cluster: Arc<Cluster>,
+    (names, of_semaphores): (Names, bool),
+    permit: OwnedSemaphorePermit,
+) -> impl Stream<Item = String> + Send + 'static {
+    let contact = Contact::Awaited(Instant::now() + cluster.lease - lease_margin(cluster.lease));
+    let events = Events { cluster, names, of_semaphores, source: None, contact, _permit: permit };
+    unfold(events, async |mut events| Some((events.next().await, events)))
+}
+
+/// What an observer knows of the service's contact with the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contact {
+    /// The observer has no state yet. Without a session, silence is reported at this time.
+    Awaited(Instant),
+    Current,
+    /// The observer has got `silent`.
+    Silent,
+    /// The observer has got a new state after `silent`. `resumed` comes next.
+    Resuming,
+}
+
+struct Events {
+    cluster: Arc<Cluster>,
+    names: Names,
+    of_semaphores: bool,
+    source: Option<Source>,
+    contact: Contact,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Events {
+    async fn next(&mut self) -> String {
+        // Without data for a long time, proxies close the connection.
+        timeout(SILENCE_MAX, self.next_change()).await.unwrap_or_else(|_| match self.contact {
+            Contact::Current => ": no change\n\n".to_owned(),
+            _ => ": no answer from the cluster\n\n".to_owned(),
+        })
+    }
+
+    fn silent(&mut self) -> String {
+        self.contact = Contact::Silent;
+        event("silent", &json!({ "error": "the cluster does not answer, so the locks may have changed" }))
+    }
+
+    async fn next_change(&mut self) -> String {
+        loop {
+            if self.contact == Contact::Resuming {
+                self.contact = Contact::Current;
+                return event("resumed", &json!({}));
+            }
+            let Some(source) = &mut self.source else {
+                let reader = match self.contact {
+                    Contact::Silent => Some(self.cluster.connected().await),
+                    Contact::Awaited(until) => timeout_at(until, self.cluster.connected()).await.ok(),
+                    _ => self.cluster.reader().ok(),
+                };
+                let Some(reader) = reader else { return self.silent() };
+                self.source = Some(Source::new(&reader, &self.names, self.of_semaphores));
+                continue;
+            };
+            match source.next(&self.cluster, &self.names).await {
+                Ok(News::State(state)) => {
+                    self.contact = if self.contact == Contact::Silent { Contact::Resuming } else { Contact::Current };
+                    return state;
+                }
+                Ok(News::Change(change)) => return change,
+                Ok(News::Silent) if self.contact != Contact::Silent => return self.silent(),
+                Ok(News::Resumed) if self.contact == Contact::Silent => self.contact = Contact::Resuming,
+                Ok(_) => {}
+                Err(_) if self.contact == Contact::Current => {
+                    self.source = None;
+                    return self.silent();
+                }
+                Err(error) => {
+                    self.source = None;
+                    sleep(RETRY_PAUSE).await;
+                    if !matches!(error, QueryError::Closed) {
+                        return event("problem", &json!({ "error": error.to_string() }));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A watch with the state that it has reported.
+enum Source {
+    Locks(Watch, WatchedState),
+    Semaphores(SemaphoreWatch, BTreeMap<LockName, SemaphoreEntry>),
+}
+
+/// What a watch reports, with the event for the observer.
+enum News {
+    State(String),
+    Change(String),
+    Silent,
+    Resumed,
+    Other,
+}
+
+impl Source {
+    fn new(reader: &LockClient, names: &Names, of_semaphores: bool) -> Self {
+        if of_semaphores {
+            return Source::Semaphores(reader.watch_semaphores(names.prefix()), BTreeMap::new());
+        }
+        let exact = if let Names::Exact(name) = names { reader.watch_exact(name.as_str()).ok() } else { None };
+        Source::Locks(exact.unwrap_or_else(|| reader.watch(names.prefix())), WatchedState::default())
+    }
+
+    async fn next(&mut self, cluster: &Cluster, names: &Names) -> Result<News, QueryError> {
+        Ok(match self {
+            Source::Locks(watch, state) => of_locks(watch.next().await?, state, cluster),
+            Source::Semaphores(watch, state) => of_semaphores(watch.next().await?, state, names),
+        })
+    }
+}
+
+fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster) -> News {
+    let list = |lock| ListedLock::new(lock, |session| cluster.is_caller(session));
+    match next {
+        WatchEvent::State(current) => {
+            *state = current;
+            let locks: Vec<_> = state.locks.values().cloned().map(list).collect();
+            News::State(event("state", &json!({ "op": state.op, "locks": locks })))
+        }
+        WatchEvent::Change(change) => {
+            state.apply(&change);
+            let lock = list(state.locks.get(&change.name).cloned().unwrap_or_else(|| WatchedLock::free(change.name)));
+            News::Change(event("lock", &json!({ "op": change.op, "lock": lock })))
+        }
+        WatchEvent::Silent => News::Silent,
+        WatchEvent::Resumed => News::Resumed,
+        _ => News::Other,
+    }
+}
+
+fn of_semaphores(next: SemaphoreEvent, state: &mut BTreeMap<LockName, SemaphoreEntry>, names: &Names) -> News {
+    match next {
+        SemaphoreEvent::State { op, semaphores } => {
+            *state =
+                semaphores.into_iter().filter(|it| names.admits(&it.name)).map(|it| (it.name.clone(), it)).collect();
+            let semaphores: Vec<ListedSemaphore> = state.values().cloned().map(Into::into).collect();
+            News::State(event("state", &json!({ "op": op, "semaphores": semaphores })))
+        }
+        SemaphoreEvent::Change(change) if names.admits(&change.permit.name) => {
+            let name = change.permit.name.clone();
+            let mut semaphore = state.remove(&name).unwrap_or_else(|| listed::unused(name.clone()));
+            listed::apply(&mut semaphore, change.permit, change.change.is_end());
+            let data = json!({ "op": change.op, "semaphore": ListedSemaphore::from(semaphore.clone()) });
+            if semaphore.holders.len() + semaphore.waiters.len() > 0 {
+                state.insert(name, semaphore);
+            }
+            News::Change(event("semaphore", &data))
+        }
+        SemaphoreEvent::Silent => News::Silent,
+        SemaphoreEvent::Resumed => News::Resumed,
+        _ => News::Other,
+    }
+}

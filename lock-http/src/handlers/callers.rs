@@ -1,0 +1,93 @@
+//! The requests of sessions.
+
+use std::time::SystemTime;
+
+use hyper::StatusCode;
+use lock_client::Period;
+use serde_json::json;
+
+use super::Api;
+use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
+use crate::cluster::Held;
+use crate::requests::{Acquire, Input, Once};
+use crate::routes::SessionRoute;
+use crate::service::Acquired;
+use crate::sessions::{Changeable, Item, Refusal, Sent, SessionKey, Terms, Wanted};
+
+impl Api {
+    pub(super) fn open_session(&self, input: Input<'_>) -> Result<HttpAnswer, Problem> {
+        let new = input.new_session().map_err(bad)?;
+        let lease_ms = new.lease.as_millis();
+        let key = self.service.decide(|sessions, now| sessions.open(now, SessionKey(rand::random()), new))?;
+        Ok(json_answer(StatusCode::CREATED, &json!({ "session": key.to_string(), "lease_ms": lease_ms })))
+    }
+
+    pub(super) async fn of_session(
+        &self,
+        route: SessionRoute,
+        key: SessionKey,
+        sent: Sent,
+        input: Input<'_>,
+    ) -> Result<HttpAnswer, Problem> {
+        match route {
+            SessionRoute::Renew => {
+                input.nothing().map_err(bad)?;
+                ok(&self.service.decide(|sessions, now| sessions.renew(now, key, sent))?)
+            }
+            SessionRoute::Close => {
+                input.nothing().map_err(bad)?;
+                ok(&json!({ "lost": self.service.decide(|sessions, now| sessions.close(now, key, sent))? }))
+            }
+            SessionRoute::Acquire => self.acquire(key, sent, input.acquire().map_err(bad)?).await,
+            SessionRoute::AcquirePermit => self.acquire(key, sent, input.acquire_permit().map_err(bad)?).await,
+            SessionRoute::RunOnce => self.acquire(key, sent, input.once().and_then(current_run).map_err(bad)?).await,
+            SessionRoute::Release => self.release(key, sent, &input.release().map_err(bad)?),
+            SessionRoute::ReleasePermit => self.release(key, sent, &input.release_permit().map_err(bad)?),
+            SessionRoute::Publish => {
+                let (name, value) = input.publish().map_err(bad)?;
+                let publish = |held: Held| async move { held.publish(value).await };
+                self.change(key, sent, Item::Lock(name), publish).await
+            }
+            SessionRoute::RunSucceeded => {
+                let record = |held: Held| async move { held.succeeded().await };
+                self.change(key, sent, Item::Lock(input.name().map_err(bad)?), record).await
+            }
+        }
+    }
+
+    async fn acquire(&self, key: SessionKey, sent: Sent, request: Acquire) -> Result<HttpAnswer, Problem> {
+        match self.service.acquire(key, sent, &request).await? {
+            Acquired::Held(locks) => ok(&json!({ "locks": locks })),
+            Acquired::InUse(holders) => Ok(json_answer(StatusCode::CONFLICT, &json!({ "holders": holders }))),
+        }
+    }
+
+    fn release(&self, key: SessionKey, sent: Sent, items: &[Item]) -> Result<HttpAnswer, Problem> {
+        let lost = self.service.decide(|sessions, now| sessions.release(now, key, sent, items))?;
+        let status = if lost.is_empty() { StatusCode::OK } else { StatusCode::GONE };
+        Ok(json_answer(status, &json!({ "lost": lost })))
+    }
+
+    /// Changes a held lock, and answers like a renewal. `change` returns false if the lock is lost.
+    async fn change<F: Future<Output = Result<bool, Refusal>>>(
+        &self,
+        key: SessionKey,
+        sent: Sent,
+        item: Item,
+        change: impl FnOnce(Held) -> F,
+    ) -> Result<HttpAnswer, Problem> {
+        let is_held = match self.service.decide(|sessions, now| sessions.change(now, key, sent, &item))? {
+            Changeable::Held(held) => Box::pin(change(held)).await?,
+            Changeable::Overtaken => true,
+            Changeable::Lost => false,
+        };
+        let locks = self.service.decide(|sessions, now| sessions.renew(now, key, sent))?;
+        Ok(json_answer(if is_held { StatusCode::OK } else { StatusCode::GONE }, &locks))
+    }
+}
+
+/// The run of the period that the clock of this host is in.
+fn current_run(Once { name, length, offset, retry }: Once) -> Result<Acquire, String> {
+    let period = Period::containing(SystemTime::now(), length, offset).map_err(|error| error.to_string())?;
+    Ok(Acquire { wanted: Wanted { items: vec![Item::Lock(name)], terms: Terms::Run { period, retry } }, wait: None })
+}

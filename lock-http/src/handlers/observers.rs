@@ -1,0 +1,117 @@
+//! The requests of observers and operators.
+
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use lock_client::{FencingToken, ForceRelease, Listed, Listing, LockClient, QueryError, Resource, SemaphoreEntry};
+use serde_json::json;
+
+use super::Api;
+use crate::answers::{self, HttpAnswer, Problem, bad, ok};
+use crate::listed::{self, ListedLock, ListedSemaphore};
+use crate::requests::{Input, Names, Page};
+use crate::routes::{OperatorRoute, ReadRoute};
+use crate::{blockers, events};
+
+impl Api {
+    pub(super) async fn read(&self, route: ReadRoute, input: Input<'_>) -> Result<HttpAnswer, Problem> {
+        let cluster = &self.service.cluster;
+        match route {
+            ReadRoute::Locks => self.locks(input.page().map_err(bad)?).await,
+            ReadRoute::Semaphores => semaphores(input.page().map_err(bad)?, &cluster.reader()?).await,
+            ReadRoute::Marks => marks(input.page().map_err(bad)?, &cluster.reader()?).await,
+            ReadRoute::Status => ok(&self.feed.status().await.into_answer(self.secrets.warnings())),
+            ReadRoute::Events => {
+                let followed = input.events().map_err(bad)?;
+                let too_many = |_| Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many callers follow events");
+                let permit = Arc::clone(&self.observers).try_acquire_owned().map_err(too_many)?;
+                Ok(answers::events(events::follow(Arc::clone(cluster), followed, permit)))
+            }
+            ReadRoute::Why => {
+                let resource = input.resource().map_err(bad)?;
+                ok(&blockers::chain(&cluster.reader()?.wait_graph("").await?, &resource))
+            }
+            ReadRoute::Deadlocks => {
+                input.nothing().map_err(bad)?;
+                ok(&blockers::deadlocks(&cluster.reader()?.deadlocks("").await?))
+            }
+            ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad)?).await?),
+            ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad)?).await?),
+        }
+    }
+
+    pub(super) async fn operate(&self, route: OperatorRoute, input: Input<'_>) -> Result<HttpAnswer, Problem> {
+        let cluster = &self.service.cluster;
+        match route {
+            OperatorRoute::ForceRelease => {
+                let (resource, token) = input.force().map_err(bad)?;
+                let force = ForceRelease { name: resource.name().clone(), token, now: false };
+                let (ended, what) = match resource {
+                    Resource::Lock(_) => (cluster.reader()?.force_release(force).await?, "this lock"),
+                    Resource::Semaphore(_) => (cluster.reader()?.force_permit(force).await?, "a permit"),
+                };
+                match ended.is_empty() {
+                    true => {
+                        Err(Problem::new(StatusCode::NOT_FOUND, format!("no session holds {what} with this token")))
+                    }
+                    false => ok(&json!({ "ended": ended })),
+                }
+            }
+            OperatorRoute::DeleteMark => {
+                let name = input.name().map_err(bad)?;
+                let deleted = cluster.reader()?.delete_mark(name.as_str()).await?;
+                self.survey.forget_marks().await;
+                let missing = || Problem::new(StatusCode::NOT_FOUND, "there is no mark with this name");
+                ok(&json!({ "deleted": deleted.ok_or_else(missing)? }))
+            }
+        }
+    }
+
+    async fn locks(&self, Page { names, after, limit }: Page) -> Result<HttpAnswer, Problem> {
+        let cluster = &self.service.cluster;
+        // Names are sorted, so the name itself comes before all longer names that start with it.
+        let is_exact = matches!(names, Names::Exact(_));
+        let (locks, more) =
+            cluster.reader()?.values_page(names.prefix(), after, if is_exact { 1 } else { limit }).await?;
+        let locks = locks.into_iter().filter(|lock| names.admits(&lock.name));
+        let locks: Vec<_> = locks.map(|lock| ListedLock::new(lock, |session| cluster.is_caller(session))).collect();
+        ok(&json!({ "locks": locks, "more": more && !is_exact }))
+    }
+}
+
+/// The cluster's pages have a fixed number of permits, so one semaphore can take several.
+async fn semaphores(Page { names, after, limit }: Page, reader: &LockClient) -> Result<HttpAnswer, Problem> {
+    let mut after = after.map(|name| (name, FencingToken(u64::MAX)));
+    let mut found: Vec<SemaphoreEntry> = Vec::new();
+    let more = 'pages: loop {
+        let listing = Listing::Permits { prefix: names.prefix().to_owned(), after: after.take(), watch: false };
+        let Listed::Permits { permits, more, .. } = reader.list(listing).await? else { return Err(other_answer()) };
+        after = permits.last().filter(|_| more).map(|last| (last.name.clone(), last.token));
+        for permit in permits {
+            if found.last().is_none_or(|last| last.name != permit.name) {
+                if found.len() == limit || !names.admits(&permit.name) {
+                    break 'pages names.admits(&permit.name);
+                }
+                found.push(listed::unused(permit.name.clone()));
+            }
+            found.last_mut().into_iter().for_each(|last| listed::apply(last, permit.clone(), false));
+        }
+        if after.is_none() {
+            break false;
+        }
+    };
+    ok(&json!({ "semaphores": found.into_iter().map(ListedSemaphore::from).collect::<Vec<_>>(), "more": more }))
+}
+
+async fn marks(Page { names, after, limit }: Page, reader: &LockClient) -> Result<HttpAnswer, Problem> {
+    let listing = Listing::Marks { prefix: names.prefix().to_owned(), after };
+    let Listed::Marks { mut marks, more } = reader.list(listing).await? else { return Err(other_answer()) };
+    marks.retain(|mark| names.admits(&mark.name));
+    let more = marks.len() > limit || more && matches!(names, Names::Prefix(_));
+    marks.truncate(limit);
+    ok(&json!({ "marks": marks, "more": more }))
+}
+
+fn other_answer() -> Problem {
+    QueryError::Refused("the server answered another question".to_owned()).into()
+}

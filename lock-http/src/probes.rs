@@ -1,0 +1,86 @@
+//! Health, readiness and metrics of the service.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use hyper::StatusCode;
+use parking_lot::Mutex;
+
+use crate::answers::{HttpAnswer, text};
+use crate::cluster::NOT_CONNECTED;
+use crate::routes::Probe;
+use crate::secrets::Secrets;
+use crate::service::Service;
+use crate::sessions::{SESSIONS_MAX, Sessions};
+
+/// Counts answers, and answers probes.
+#[derive(Default)]
+pub(crate) struct Probes {
+    answers: Mutex<BTreeMap<u16, u64>>,
+}
+
+impl Probes {
+    pub(crate) fn count(&self, status: StatusCode) {
+        *self.answers.lock().entry(status.as_u16()).or_default() += 1;
+    }
+
+    pub(crate) fn answer(&self, probe: Probe, service: &Service, secrets: &Secrets) -> HttpAnswer {
+        match probe {
+            // The thread that serves the callers has answered.
+            Probe::Health => text(StatusCode::OK, "ok\n".to_owned()),
+            Probe::Readiness => match obstacle(service, secrets) {
+                Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+                None => text(StatusCode::OK, "ready\n".to_owned()),
+            },
+            Probe::Metrics => text(StatusCode::OK, self.metrics(service, secrets)),
+        }
+    }
+
+    /// In the text format of Prometheus. No label contains text of a user.
+    fn metrics(&self, service: &Service, secrets: &Secrets) -> String {
+        let counts = service.look(Sessions::counts);
+        let one = |value: u64| vec![(String::new(), value)];
+        let is_ready = obstacle(service, secrets).is_none();
+        let version = vec![(format!("{{version=\"{}\"}}", env!("CARGO_PKG_VERSION")), 1)];
+        let answers = self.answers.lock().iter().map(|(code, sum)| (format!("{{code=\"{code}\"}}"), *sum)).collect();
+        let end = secrets.certificate().and_then(|it| it.validity.end().duration_since(UNIX_EPOCH).ok());
+        let families = [
+            ("info", "Always 1. The label has the version.", version),
+            ("ready", "1 if /readyz answers 200.", one(is_ready.into())),
+            ("sessions", "Sessions of callers.", one(counts.sessions as u64)),
+            ("sessions_max", "Limit on sessions.", one(SESSIONS_MAX as u64)),
+            ("held", "Locks and permits that callers hold.", one(counts.held as u64)),
+            ("waiting", "Locks and permits that callers wait for.", one(counts.waiting as u64)),
+            ("sessions_expired_total", "Sessions whose caller did not renew them.", one(counts.expired)),
+            ("answers_total", "Answers by HTTP status.", answers),
+            (
+                "log_lines_dropped_total",
+                "Lines of output that could not be written.",
+                one(daemon::output::dropped_lines()),
+            ),
+            (
+                "certificate_end_seconds",
+                "End of the validity of the HTTPS certificate, seconds since 1970.",
+                end.map(|end| one(end.as_secs())).unwrap_or_default(),
+            ),
+        ];
+        let mut text = String::new();
+        for (name, help, samples) in families.into_iter().filter(|(.., samples)| !samples.is_empty()) {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            text += &format!("# HELP plumeria_http_{name} {help}\n# TYPE plumeria_http_{name} {kind}\n");
+            text.extend(samples.iter().map(|(labels, value)| format!("plumeria_http_{name}{labels} {value}\n")));
+        }
+        text
+    }
+}
+
+/// Why a new caller could not get a lock.
+fn obstacle(service: &Service, secrets: &Secrets) -> Option<&'static str> {
+    if service.look(Sessions::is_stopping) {
+        Some("the service is stopping")
+    } else if secrets.certificate().is_some_and(|it| !it.validity.contains(&SystemTime::now())) {
+        Some("the HTTPS certificate is not valid at this time")
+    } else {
+        (!service.cluster.answers()).then_some(NOT_CONNECTED)
+    }
+}

@@ -1,0 +1,170 @@
+//! The parameters of a request. Callers write them into the query, into a JSON body, or into both.
+//! No parameter is ignored.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde_json::Value;
+
+/// Largest whole number that a JSON number with a fraction represents exactly.
+const EXACT_MAX: f64 = (1u64 << 53) as f64;
+
+/// The parameters of one request. Each appears at most once, except for `name`.
+pub(crate) struct Parameters(Vec<(String, Value)>);
+
+impl Parameters {
+    /// Fails for a parameter that is not among the `known` ones. All errors are for the caller.
+    pub(crate) fn new(query: &str, body: &[u8], known: &[&str]) -> Result<Self, String> {
+        let mut all = Vec::new();
+        for (key, value) in of_query(query)?.into_iter().chain(of_body(body)?) {
+            if !known.contains(&key.as_str()) {
+                let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+                return Err(format!("unknown parameter '{key}'; this request has {known}"));
+            }
+            match value {
+                Value::Null => {}
+                Value::Array(names) if key == "name" => all.extend(names.into_iter().map(|name| (key.clone(), name))),
+                _ if key != "name" && all.iter().any(|(other, _)| *other == key) => return Err(twice(&key)),
+                value => all.push((key, value)),
+            }
+        }
+        Ok(Parameters(all))
+    }
+
+    fn get(&self, key: &str) -> Option<&Value> {
+        self.0.iter().find(|(known, _)| known == key).map(|(_, value)| value)
+    }
+
+    /// All values of a parameter.
+    pub(crate) fn texts(&self, key: &str) -> Result<Vec<&str>, String> {
+        let values = self.0.iter().filter(|(known, _)| known == key);
+        values.map(|(_, value)| value.as_str().ok_or_else(|| format!("{key} must be a text, not {value}"))).collect()
+    }
+
+    /// A text, which can be empty.
+    pub(crate) fn text(&self, key: &str) -> Result<Option<&str>, String> {
+        match self.texts(key)?.as_slice() {
+            [] => Ok(None),
+            [text] => Ok(Some(text)),
+            _ => Err(twice(key)),
+        }
+    }
+
+    /// A text for which empty means absent, as forms and templates send it.
+    pub(crate) fn word(&self, key: &str) -> Result<Option<&str>, String> {
+        Ok(self.text(key)?.filter(|text| !text.is_empty()))
+    }
+
+    /// A whole number, also if it is written as `2500.0` or `"2500"`.
+    pub(crate) fn number(&self, key: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, String> {
+        let Some(value) = self.get(key).filter(|value| *value != "") else { return Ok(None) };
+        let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+        let is_whole = |number: &f64| number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(number);
+        let number = text.parse().ok().or_else(|| text.parse().ok().filter(is_whole).map(|number| number as u64));
+        match number.filter(|number| range.contains(number)) {
+            Some(number) => Ok(Some(number)),
+            None => Err(format!("{key} must be a whole number from {} to {}", range.start(), range.end())),
+        }
+    }
+
+    /// A time with its unit.
+    pub(crate) fn duration(&self, key: &str) -> Result<Option<Duration>, String> {
+        let Some(value) = self.get(key).filter(|value| *value != "") else { return Ok(None) };
+        let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+        let wrong = |_| format!("{key} is not a time with a unit: '{text}'; write 500ms, 30s or 1h");
+        humantime::parse_duration(&text).map(Some).map_err(wrong)
+    }
+
+    /// A truth value. In a query, the name alone means true.
+    pub(crate) fn flag(&self, key: &str) -> Result<Option<bool>, String> {
+        match self.get(key) {
+            None => Ok(None),
+            Some(Value::Bool(flag)) => Ok(Some(*flag)),
+            Some(Value::String(text)) if text.is_empty() || text.eq_ignore_ascii_case("true") => Ok(Some(true)),
+            Some(Value::String(text)) if text.eq_ignore_ascii_case("false") => Ok(Some(false)),
+            Some(other) => Err(format!("{key} must be true or false, not {other}")),
+        }
+    }
+}
+
+/// The value of a parameter that must be present.
+pub(crate) fn required<T>(key: &str, value: Option<T>) -> Result<T, String> {
+    value.ok_or_else(|| format!("the parameter '{key}' is missing"))
+}
+
+fn twice(key: &str) -> String {
+    format!("the parameter '{key}' is given twice")
+}
+
+fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
+    // Some tools of Windows begin UTF-8 with a byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
+    match serde_json::from_slice(body) {
+        Ok(Value::Object(fields)) => Ok(fields.into_iter().collect()),
+        Ok(Value::Null) => Ok(Vec::new()),
+        Ok(_) => Err(r#"the body must be a JSON object, such as {"name": "a"}"#.to_owned()),
+        Err(_) if body.is_empty() => Ok(Vec::new()),
+        Err(error) => Err(format!("the body is not JSON: {error}")),
+    }
+}
+
+fn of_query(query: &str) -> Result<Vec<(String, Value)>, String> {
+    let pairs = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(key, value)| Ok((decode(key)?, Value::String(decode(value)?)))).collect()
+}
+
+/// Decodes a part of a query as the URL Standard does, but refuses bytes that are not UTF-8. The
+/// standard replaces them, so that different names would become the same lock.
+fn decode(text: &str) -> Result<String, String> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    while let [first, after @ ..] = rest {
+        let escaped = after.first().and_then(digit).zip(after.get(1).and_then(digit));
+        let (byte, length) = match (first, escaped) {
+            (b'%', Some((high, low))) => (high * 16 + low, 3),
+            (b'+', _) => (b' ', 1),
+            _ => (*first, 1),
+        };
+        bytes.push(byte);
+        rest = &rest[length..];
+    }
+    String::from_utf8(bytes)
+        .map_err(|_| format!("'{text}' is not UTF-8; encode the text as UTF-8 before you escape it"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn a_whole_number_is_accepted_in_every_form_and_never_rounded() {
+        let number = |json: &str| {
+            let body = format!(r#"{{"n": {json}}}"#);
+            Parameters::new("", body.as_bytes(), &["n"])?.number("n", 0..=u64::MAX)
+        };
+        for json in ["2500", "2500.0", "2.5e3", r#""2500""#] {
+            assert_eq!(number(json), Ok(Some(2500)), "{json}");
+        }
+        assert_eq!((number("18446744073709551615"), number("null")), (Ok(Some(u64::MAX)), Ok(None)));
+        for json in ["2500.5", "-1", "1e19", "true", "[1]", r#""NaN""#] {
+            assert!(number(json).expect_err(json).starts_with("n must be a whole number"), "{json}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_query_is_decoded_as_the_standard_says_unless_that_replaces_bytes(
+            query in "([a=&+%ü]|%[0-9a-fA-Fg]{1,2}|%C3%BC){0,8}",
+        ) {
+            let standard: Vec<(String, String)> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+            let is_replaced = standard.iter().any(|(key, value)| format!("{key}{value}").contains('\u{fffd}'));
+            let standard = standard.into_iter().map(|(key, value)| (key, Value::String(value))).collect();
+            prop_assert_eq!(of_query(&query).ok(), (!is_replaced).then_some(standard));
+        }
+    }
+}

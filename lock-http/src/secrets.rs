@@ -1,0 +1,126 @@
+//! The files with the token and the certificate. The service reads them again when they change.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use daemon::files;
+use lock_client::input;
+use parking_lot::Mutex;
+
+use crate::https::Certificate;
+
+/// Shortest token. A shorter one could be guessed.
+const TOKEN_MIN_BYTES: usize = 16;
+/// Largest token file. A longer token would not fit into the head of a request.
+const TOKEN_FILE_MAX_BYTES: u64 = 128 << 10;
+
+/// The token and the certificate, if the service has them.
+#[derive(Debug)]
+pub(crate) struct Secrets {
+    token: Option<Reloaded<String>>,
+    certificate: Option<Reloaded<Certificate>>,
+}
+
+impl Secrets {
+    /// Reads the files. Creates a random token if its file does not exist.
+    pub(crate) fn read(token: Option<PathBuf>, https: Option<(PathBuf, PathBuf)>) -> Result<Self, String> {
+        token.as_deref().map(create_token).transpose()?;
+        let token = token.map(|file| Reloaded::new(vec![file], |files| read_token(&files[0])));
+        let certificate = https.map(|(certificate, key)| {
+            Reloaded::new(vec![certificate, key], |files| Certificate::read(&files[0], &files[1], SystemTime::now()))
+        });
+        Ok(Secrets { token: token.transpose()?, certificate: certificate.transpose()? })
+    }
+
+    pub(crate) fn token(&self) -> Option<String> {
+        self.token.as_ref().map(|token| token.current(false))
+    }
+
+    pub(crate) fn certificate(&self) -> Option<Certificate> {
+        self.certificate.as_ref().map(|certificate| certificate.current(false))
+    }
+
+    /// Reads the files even if they seem unchanged.
+    pub(crate) fn read_again(&self) {
+        self.token.iter().for_each(|token| drop(token.current(true)));
+        self.certificate.iter().for_each(|certificate| drop(certificate.current(true)));
+    }
+
+    /// Problems that need an operator.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let expiry = self.certificate().and_then(|certificate| certificate.warning(SystemTime::now()));
+        let token = self.token.as_ref().and_then(Reloaded::problem);
+        [token, self.certificate.as_ref().and_then(Reloaded::problem), expiry].into_iter().flatten().collect()
+    }
+}
+
+/// Inode, size and time of the last change of a file. `None` if the file is missing.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+    let stamp = |file| fs::metadata(file).ok().map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()));
+    files.iter().map(stamp).collect()
+}
+
+/// A value from files. Wrong files do not replace a working value.
+#[derive(Debug)]
+struct Reloaded<T> {
+    files: Vec<PathBuf>,
+    read: fn(&[PathBuf]) -> Result<T, String>,
+    last: Mutex<Reading<T>>,
+}
+
+#[derive(Debug)]
+struct Reading<T> {
+    /// Taken before the files were read. So a change during the reading causes another reading.
+    stamps: Vec<Stamp>,
+    value: T,
+    /// Why the files with these stamps are not in use.
+    problem: Option<String>,
+}
+
+impl<T: Clone> Reloaded<T> {
+    fn new(files: Vec<PathBuf>, read: fn(&[PathBuf]) -> Result<T, String>) -> Result<Self, String> {
+        let last = Mutex::new(Reading { stamps: stamps(&files), value: read(&files)?, problem: None });
+        Ok(Reloaded { files, read, last })
+    }
+
+    fn current(&self, is_forced: bool) -> T {
+        let (stamps, mut last) = (stamps(&self.files), self.last.lock());
+        if is_forced || stamps != last.stamps {
+            last.stamps = stamps;
+            last.problem = (self.read)(&self.files).map(|value| last.value = value).err();
+        }
+        last.value.clone()
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.current(false);
+        self.last.lock().problem.as_ref().map(|problem| format!("{problem}; the service keeps what it read before"))
+    }
+}
+
+fn create_token(file: &Path) -> Result<(), String> {
+    if file.exists() {
+        return Ok(());
+    }
+    match files::create(file, format!("{:032x}\n", rand::random::<u128>()).as_bytes(), 0o600) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(format!("{}: {error}", file.display())),
+        // Another service may have created it at the same moment.
+        _ => Ok(()),
+    }
+}
+
+fn read_token(file: &Path) -> Result<String, String> {
+    let wrong = |problem: String| format!("{}: {problem}", file.display());
+    let token = input::read_text(file, TOKEN_FILE_MAX_BYTES).map_err(wrong)?.trim().to_owned();
+    if token.len() < TOKEN_MIN_BYTES {
+        return Err(wrong(format!(
+            "a token has at least {TOKEN_MIN_BYTES} characters; start without the file to get a random one"
+        )));
+    }
+    Ok(token)
+}

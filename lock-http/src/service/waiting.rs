@@ -1,0 +1,140 @@
+//! An HTTP request that waits for locks, and its answer if it does not get them in time.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use lock_client::{LockClient, QueryError, WatchedLock};
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Service, TICK};
+use crate::listed::{HolderOf, ListedLock, ListedPermit};
+use crate::requests::Acquire;
+use crate::sessions::{Asked, HeldLock, Item, Refusal, Sent, SessionKey, Terms, WaitId, Wanted};
+
+/// Time that even a request without `wait` waits. It is enough for another client to release a lock
+/// that it only has cached.
+const TRY_WAIT: Duration = Duration::from_millis(250);
+/// Longest additional time in which the cluster grants the locks or reports them as in use.
+const REPORT_WAIT: Duration = Duration::from_secs(5);
+/// Number of waiters at which the cluster cuts the list of a lock.
+const WAITERS_LISTED_MAX: usize = 1000;
+
+/// The result of a request for locks.
+#[derive(Debug)]
+pub(crate) enum Acquired {
+    Held(Vec<HeldLock>),
+    InUse(Holders),
+}
+
+/// Those who hold what a request wants.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(crate) enum Holders {
+    OfLocks(Vec<HolderOf>),
+    OfPermits(Vec<ListedPermit>),
+}
+
+/// What is known about a request that has no grant yet.
+struct Report {
+    answer: Result<Holders, Refusal>,
+    /// False if the grant may be on its way.
+    is_final: bool,
+}
+
+impl Service {
+    /// Acquires locks for a session, or reports their holders.
+    pub(crate) async fn acquire(&self, key: SessionKey, sent: Sent, request: &Acquire) -> Result<Acquired, Refusal> {
+        // A run whose answer is lost has used up its period, so a repeated request must still find it.
+        let is_run = matches!(request.wanted.terms, Terms::Run { .. });
+        let mut place = Place { service: self, keeps: request.wait.is_some() || is_run, id: None };
+        let mut next_look = Instant::now() + request.wait.unwrap_or(TRY_WAIT);
+        let end = next_look + REPORT_WAIT;
+        let mut report = Report { answer: Err(unanswered()), is_final: false };
+        loop {
+            let id = match self.decide(|sessions, now| sessions.ask(now, key, sent, &request.wanted, place.id))? {
+                Asked::Held(locks) => return Ok(Acquired::Held(locks)),
+                Asked::Waits(id) => id,
+            };
+            place.id = Some(id);
+            // The core still has no grant, so the report that has just arrived is the answer.
+            if report.is_final || Instant::now() >= end {
+                return report.answer.map(Acquired::InUse);
+            }
+            let over = self.acquiring.lock().get(&id).map(|acquiring| acquiring.over.subscribe());
+            let mut over = over.ok_or(Refusal::Gone)?;
+            let look = async {
+                tokio::time::sleep_until(next_look).await;
+                timeout_at(end, self.report(key, &request.wanted)).await
+            };
+            tokio::select! {
+                // The channel never has a message. It closes when the request is over.
+                _ = over.changed() => {}
+                looked = look => {
+                    report = looked.unwrap_or(report);
+                    next_look = end.min(Instant::now() + TICK);
+                }
+            }
+        }
+    }
+
+    /// A lock is in use only if the cluster has put the session into its queue.
+    async fn report(&self, key: SessionKey, wanted: &Wanted) -> Report {
+        let client = match self.link(key).map(|link| link.current()) {
+            Some(Ok(client)) => client,
+            Some(Err(reason)) => {
+                return Report { answer: Err(Refusal::Unavailable(reason)), is_final: self.cluster.reader().is_err() };
+            }
+            None => return Report { answer: Err(Refusal::Gone), is_final: true },
+        };
+        let report = match &wanted.terms {
+            Terms::Lock { .. } => self.report_locks(&client, &wanted.items).await,
+            Terms::Permit(_) => report_permits(&client, &wanted.items[0]).await,
+            // The attempt itself ends when the lock is in use.
+            Terms::Run { .. } => std::future::pending().await,
+        };
+        report.unwrap_or_else(|error| match error {
+            QueryError::Denied(_) => Report { answer: Ok(Holders::OfLocks(Vec::new())), is_final: true },
+            error => Report { answer: Err(error.into()), is_final: false },
+        })
+    }
+
+    async fn report_locks(&self, client: &LockClient, items: &[Item]) -> Result<Report, QueryError> {
+        // Names are sorted, so the name itself comes before all longer names that start with it.
+        let pages = try_join_all(items.iter().map(|item| client.values_page(item.name().as_str(), None, 1))).await?;
+        let locks =
+            items.iter().zip(pages).flat_map(|(item, (page, _))| page.into_iter().filter(|it| it.name == *item.name()));
+        let locks: Vec<WatchedLock> = locks.collect();
+        let is_queued = locks.iter().any(|lock| {
+            lock.waiters.len() >= WAITERS_LISTED_MAX || lock.waiters.iter().any(|it| it.session == client.session())
+        });
+        let listed = locks.into_iter().map(|lock| ListedLock::new(lock, |session| self.cluster.is_caller(session)));
+        let holders: Vec<HolderOf> = listed.flat_map(ListedLock::into_holders).collect();
+        Ok(Report { is_final: is_queued && !holders.is_empty(), answer: Ok(Holders::OfLocks(holders)) })
+    }
+}
+
+async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, QueryError> {
+    let semaphore = client.inspect_semaphore(item.name().as_str()).await?;
+    let is_final = semaphore.waiters.iter().any(|waiter| waiter.session == client.session());
+    Ok(Report { answer: Ok(Holders::OfPermits(semaphore.holders.into_iter().map(Into::into).collect())), is_final })
+}
+
+fn unanswered() -> Refusal {
+    Refusal::Unavailable(format!("no primary answered within {REPORT_WAIT:?}"))
+}
+
+/// A caller that waits. It stops waiting when its connection closes.
+struct Place<'a> {
+    service: &'a Service,
+    keeps: bool,
+    id: Option<WaitId>,
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.service.decide(|sessions, now| sessions.leave(now, id, self.keeps));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! One session: its lease, and its requests that wait.
+
+use std::time::Duration;
+
+use super::holdings::Holdings;
+use super::{Asked, Effect, Grant, Item, LostLock, NewSession, Refusal, Sent, SessionKey, Terms, WaitId, Wanted};
+
+enum Progress<G> {
+    Acquiring,
+    /// Granted, but no caller has heard of it.
+    Granted(Vec<G>),
+    Refused(Refusal),
+}
+
+struct Wait<G> {
+    id: WaitId,
+    wanted: Wanted,
+    /// Greatest sequence number of the requests for these locks.
+    sequence: Option<u64>,
+    /// Number of HTTP requests that wait for these locks.
+    callers: usize,
+    /// Time until which the place in the queue is kept without callers.
+    kept_until: Duration,
+    progress: Progress<G>,
+}
+
+impl<G> Wait<G> {
+    fn end(self, effects: &mut Vec<Effect<G>>) {
+        if let Progress::Granted(grants) = self.progress {
+            effects.extend(grants.into_iter().map(Effect::Release));
+        }
+        effects.push(Effect::Over(self.id));
+    }
+}
+
+pub(super) struct Session<G> {
+    lease: Duration,
+    pub(super) request_id: Option<String>,
+    /// Time at which the session expires. It does not count while a request waits.
+    ends_at: Duration,
+    /// The caller has ended the session. It stays until its last promise is over.
+    pub(super) is_closed: bool,
+    /// Latest result of [`Session::expire`].
+    pub(super) timer: Option<Duration>,
+    pub(super) holdings: Holdings<G>,
+    waits: Vec<Wait<G>>,
+    last_wait: WaitId,
+}
+
+impl<G: Grant> Session<G> {
+    pub(super) fn new(now: Duration, key: SessionKey, new: &NewSession) -> Self {
+        Session {
+            lease: new.lease,
+            request_id: new.request_id.clone(),
+            ends_at: now + new.lease,
+            is_closed: false,
+            timer: None,
+            holdings: Holdings::new(new.lease),
+            waits: Vec::new(),
+            last_wait: WaitId { session: key, number: 0 },
+        }
+    }
+
+    /// End of the lease. `None` while it does not run.
+    fn lease_end(&self) -> Option<Duration> {
+        (!self.is_closed && self.waits.iter().all(|wait| wait.callers == 0)).then_some(self.ends_at)
+    }
+
+    pub(super) fn is_over(&self, now: Duration) -> bool {
+        self.lease_end().is_some_and(|end| now >= end)
+    }
+
+    pub(super) fn renew(&mut self, now: Duration) {
+        self.ends_at = now + self.lease;
+    }
+
+    /// Number of locks that the session waits for.
+    pub(super) fn waited_for(&self) -> usize {
+        self.waits.iter().map(|wait| wait.wanted.items.len()).sum()
+    }
+
+    /// Ends the places and promises that are over. Returns the next time at which something ends.
+    pub(super) fn expire(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) -> Option<Duration> {
+        self.waits
+            .extract_if(.., |wait| wait.callers == 0 && now >= wait.kept_until)
+            .for_each(|wait| wait.end(effects));
+        let places = self.waits.iter().filter(|wait| wait.callers == 0).map(|wait| wait.kept_until);
+        places.chain(self.holdings.expire(now, effects)).chain(self.lease_end()).min()
+    }
+
+    /// Answers a request for locks that the session holds or waits for. `None` if it must begin to wait.
+    pub(super) fn join(
+        &mut self,
+        now: Duration,
+        sent: Sent,
+        wanted: &Wanted,
+        earlier: Option<WaitId>,
+        effects: &mut Vec<Effect<G>>,
+    ) -> Result<Option<Asked>, Refusal> {
+        if let Some(held) = self.holdings.acquire(now, sent, wanted)? {
+            return Ok(Some(Asked::Held(held)));
+        }
+        // A request that waits already was sent before any later report of a loss.
+        if earlier.is_none() {
+            wanted.items.iter().for_each(|item| self.holdings.on_asked_again(sent, item, effects));
+        }
+        let Some(index) = self.waits.iter().position(|wait| wait.wanted == *wanted) else { return Ok(None) };
+        let wait = &mut self.waits[index];
+        wait.sequence = wait.sequence.max(sent.sequence);
+        let sent = Sent { sequence: wait.sequence, ..sent };
+        let result = match std::mem::replace(&mut wait.progress, Progress::Acquiring) {
+            Progress::Acquiring => {
+                wait.callers += usize::from(earlier != Some(wait.id));
+                return Ok(Some(Asked::Waits(wait.id)));
+            }
+            Progress::Granted(grants) => Ok(grants),
+            Progress::Refused(refusal) => Err(refusal),
+        };
+        self.waits.remove(index);
+        result?.into_iter().for_each(|grant| self.holdings.insert(grant, effects));
+        if let Ok(Some(held)) = self.holdings.acquire(now, sent, wanted) {
+            return Ok(Some(Asked::Held(held)));
+        }
+        // A grant was lost before the caller heard of it, so the session asks again.
+        wanted.items.iter().for_each(|item| self.holdings.forget(item, effects));
+        Ok(None)
+    }
+
+    pub(super) fn begin_wait(
+        &mut self,
+        sent: Sent,
+        wanted: &Wanted,
+        effects: &mut Vec<Effect<G>>,
+    ) -> Result<WaitId, Refusal> {
+        if let Some(item) = self.waits.iter().flat_map(|wait| &wait.wanted.items).find(|it| wanted.items.contains(it)) {
+            return Err(Refusal::Conflict(format!("another request of this session waits for {item}")));
+        }
+        self.holdings.make_room(self.waited_for() + wanted.items.len())?;
+        self.last_wait.number += 1;
+        self.waits.push(Wait {
+            id: self.last_wait,
+            wanted: wanted.clone(),
+            sequence: sent.sequence,
+            callers: 1,
+            kept_until: Duration::ZERO,
+            progress: Progress::Acquiring,
+        });
+        effects.push(Effect::Acquire(self.last_wait, wanted.clone()));
+        Ok(self.last_wait)
+    }
+
+    pub(super) fn on_acquired(&mut self, id: WaitId, result: Result<Vec<G>, Refusal>, effects: &mut Vec<Effect<G>>) {
+        match self.waits.iter_mut().find(|wait| wait.id == id) {
+            Some(wait) => {
+                wait.progress = result.map_or_else(Progress::Refused, Progress::Granted);
+                effects.push(Effect::Over(id));
+            }
+            None => effects.extend(result.into_iter().flatten().map(Effect::Release)),
+        }
+    }
+
+    pub(super) fn leave(&mut self, now: Duration, id: WaitId, kept_until: Duration) {
+        if let Some(wait) = self.waits.iter_mut().find(|wait| wait.id == id) {
+            wait.callers = wait.callers.saturating_sub(1);
+            wait.kept_until = wait.kept_until.max(kept_until);
+            self.renew(now);
+        }
+    }
+
+    /// Stops waiting for the locks that `is_named` selects, unless the caller asked for them after it
+    /// sent this request.
+    pub(super) fn end_waits(&mut self, sent: Sent, is_named: impl Fn(&Item) -> bool, effects: &mut Vec<Effect<G>>) {
+        let ends = |wait: &mut Wait<G>| !sent.is_before(wait.sequence) && wait.wanted.items.iter().any(&is_named);
+        self.waits.extract_if(.., ends).for_each(|wait| wait.end(effects));
+    }
+
+    /// Ends the requests that wait for other holders. A run does not, and may have used up its period.
+    pub(super) fn leave_queues(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) {
+        if self.lease_end().is_none() {
+            self.renew(now);
+        }
+        let is_queued = |wait: &mut Wait<G>| !matches!(wait.wanted.terms, Terms::Run { .. });
+        self.waits.extract_if(.., is_queued).for_each(|wait| wait.end(effects));
+    }
+
+    /// See [`Sessions::close`](super::Sessions::close).
+    pub(super) fn close(&mut self, sent: Sent, effects: &mut Vec<Effect<G>>) -> Vec<LostLock> {
+        if self.holdings.has_acquired_after(sent) || self.waits.iter().any(|wait| sent.is_before(wait.sequence)) {
+            return Vec::new();
+        }
+        self.is_closed = true;
+        self.end_waits(sent, |_| true, effects);
+        self.holdings.release_all(sent, effects)
+    }
+}

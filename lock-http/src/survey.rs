@@ -1,0 +1,232 @@
+//! The service's copy of the cluster's lists, in which the web page searches and sorts.
+//!
+//! The cluster lists only by name. So the service watches all locks and semaphores, but only while
+//! the page is in use. It reads sessions and marks on demand. Searches run on threads of their own, so
+//! that they do not delay the callers.
+
+mod history;
+mod index;
+mod search;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_client::{LockClient, Mark, QueryError, Resource, SemaphoreEvent, SessionEntry, WatchEvent};
+use serde_json::{Value, json};
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::index::Index;
+use crate::cluster::Cluster;
+use crate::requests::{List, Search};
+use crate::sessions::Refusal;
+
+/// Time without a request after which the service drops its copy.
+const UNUSED_MAX: Duration = Duration::from_secs(600);
+/// Longest wait of a request for the first reading.
+const LOAD_WAIT: Duration = Duration::from_secs(5);
+/// Interval at which such a request looks for it.
+const LOAD_POLL: Duration = Duration::from_millis(20);
+/// Shortest time between two readings of a whole list.
+const READ_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Further time between two readings, for each row. It limits the load on the primary.
+const READ_PAUSE_PER_ROW: Duration = Duration::from_micros(30);
+/// Most changes that the service follows in one second. Above it, the service reads the whole list
+/// from time to time.
+const CHANGES_PER_SECOND_MAX: u32 = 5000;
+
+pub(crate) struct Survey {
+    cluster: Arc<Cluster>,
+    started: Instant,
+    index: Arc<Mutex<Index>>,
+    /// Why the locks in the index are missing or old.
+    problem: parking_lot::Mutex<Option<Refusal>>,
+    used: Notify,
+    sessions: Cached<SessionEntry>,
+    marks: Cached<Mark>,
+}
+
+impl Survey {
+    pub(crate) fn start(cluster: Arc<Cluster>) -> Arc<Self> {
+        let survey = Arc::new(Survey {
+            cluster,
+            started: Instant::now(),
+            index: Arc::default(),
+            problem: parking_lot::Mutex::default(),
+            used: Notify::new(),
+            sessions: Cached(Mutex::default()),
+            marks: Cached(Mutex::default()),
+        });
+        drop(tokio::spawn(Arc::clone(&survey).follow_while_used()));
+        survey
+    }
+
+    /// Finds rows of a list.
+    pub(crate) async fn search(&self, search: Search) -> Result<Value, Refusal> {
+        self.used.notify_one();
+        let searched = match search.list {
+            List::Locks => {
+                let (index, now_ms, cluster) = (self.loaded().await?, self.now_ms(), Arc::clone(&self.cluster));
+                let is_stale = self.problem.lock().is_some();
+                spawn_blocking(move || {
+                    let mut found = index.search(&search, now_ms, |session| cluster.is_caller(session));
+                    found["stale"] = json!(is_stale);
+                    found
+                })
+            }
+            List::Sessions => {
+                let sessions = self.sessions.get(self.cluster.reader()?.sessions()).await?;
+                spawn_blocking(move || search::sessions(&sessions, &search))
+            }
+            List::Marks => {
+                let marks = self.marks.get(self.cluster.reader()?.marks("")).await?;
+                spawn_blocking(move || search::marks(&marks, &search))
+            }
+        };
+        searched.await.map_err(|error| Refusal::Unavailable(format!("the search has failed: {error}")))
+    }
+
+    /// The recent changes of a lock or semaphore.
+    pub(crate) async fn changes(&self, resource: &Resource) -> Result<Value, Refusal> {
+        self.used.notify_one();
+        Ok(self.loaded().await?.history.of(resource, self.now_ms()))
+    }
+
+    /// Lets the next search read the marks again.
+    pub(crate) async fn forget_marks(&self) {
+        self.marks.0.lock().await.take();
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    async fn loaded(&self) -> Result<OwnedMutexGuard<Index>, Refusal> {
+        let end = Instant::now() + LOAD_WAIT;
+        loop {
+            let index = Arc::clone(&self.index).lock_owned().await;
+            if index.is_loaded() {
+                return Ok(index);
+            }
+            drop(index);
+            self.cluster.reader()?;
+            self.problem.lock().clone().map_or(Ok(()), Err)?;
+            if Instant::now() >= end {
+                return Err(Refusal::Unavailable("the service is still reading the locks".to_owned()));
+            }
+            sleep(LOAD_POLL).await;
+        }
+    }
+
+    async fn follow_while_used(self: Arc<Self>) {
+        loop {
+            self.used.notified().await;
+            tokio::select! {
+                () = self.follow_locks() => {}
+                () = self.follow_semaphores() => {}
+                () = async { while timeout(UNUSED_MAX, self.used.notified()).await.is_ok() {} } => {}
+            }
+            *self.index.lock().await = Index::default();
+            self.problem.lock().take();
+            self.sessions.0.lock().await.take();
+            self.forget_marks().await;
+        }
+    }
+
+    async fn follow_locks(&self) {
+        loop {
+            let reader = self.cluster.connected().await;
+            // Members of the first release have no watches.
+            if self.watch_locks(&reader).await.is_err() {
+                let problem = match reader.locks("").await {
+                    Ok(locks) => {
+                        self.index.lock().await.set_locks(locks.into_iter().map(Into::into), self.now_ms());
+                        None
+                    }
+                    Err(error) => Some(error.into()),
+                };
+                *self.problem.lock() = problem;
+            }
+            let rows = self.index.lock().await.len();
+            sleep(read_pause(rows)).await;
+        }
+    }
+
+    /// Returns when the changes come too fast.
+    async fn watch_locks(&self, reader: &LockClient) -> Result<(), QueryError> {
+        let (mut watch, mut rate) = (reader.watch(""), Rate::new());
+        while rate.allows_one_more() {
+            let event = watch.next().await?;
+            let is_silent = event == WatchEvent::Silent;
+            *self.problem.lock() = is_silent.then(|| Refusal::Unavailable("the cluster does not answer".to_owned()));
+            match event {
+                WatchEvent::State(state) => self.index.lock().await.set_locks(state.locks.into_values(), self.now_ms()),
+                WatchEvent::Change(event) => self.index.lock().await.on_lock(event, self.now_ms()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A cluster that refuses the watch has no semaphores, or does not list its locks either.
+    async fn follow_semaphores(&self) {
+        loop {
+            let (mut watch, mut rate) = (self.cluster.connected().await.watch_semaphores(""), Rate::new());
+            while rate.allows_one_more() {
+                match watch.next().await {
+                    Ok(SemaphoreEvent::State { semaphores, .. }) => {
+                        self.index.lock().await.set_semaphores(semaphores, self.now_ms());
+                    }
+                    Ok(SemaphoreEvent::Change(event)) => self.index.lock().await.on_permit(event, self.now_ms()),
+                    Ok(_) => {}
+                    Err(_) => {
+                        self.index.lock().await.set_semaphores(Vec::new(), self.now_ms());
+                        break;
+                    }
+                }
+            }
+            let rows = self.index.lock().await.len();
+            sleep(read_pause(rows)).await;
+        }
+    }
+}
+
+fn read_pause(rows: usize) -> Duration {
+    READ_PAUSE_MIN + READ_PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX)
+}
+
+/// Counts the changes of the current second.
+struct Rate {
+    since: Instant,
+    changes: u32,
+}
+
+impl Rate {
+    fn new() -> Self {
+        Rate { since: Instant::now(), changes: 0 }
+    }
+
+    fn allows_one_more(&mut self) -> bool {
+        if self.since.elapsed() >= Duration::from_secs(1) {
+            *self = Rate::new();
+        }
+        self.changes += 1;
+        self.changes <= CHANGES_PER_SECOND_MAX
+    }
+}
+
+/// A list with the time until which it is used. One reading serves all requests.
+struct Cached<T>(Mutex<Option<(Instant, Arc<[T]>)>>);
+
+impl<T> Cached<T> {
+    async fn get(&self, read: impl Future<Output = Result<Vec<T>, QueryError>>) -> Result<Arc<[T]>, QueryError> {
+        let mut cached = self.0.lock().await;
+        if let Some((_, rows)) = cached.as_ref().filter(|(until, _)| Instant::now() < *until) {
+            return Ok(Arc::clone(rows));
+        }
+        let rows: Arc<[T]> = read.await?.into();
+        *cached = Some((Instant::now() + read_pause(rows.len()), Arc::clone(&rows)));
+        Ok(rows)
+    }
+}

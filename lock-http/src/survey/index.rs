@@ -1,0 +1,218 @@
+//! All locks and semaphores, as the watches report them.
+//!
+//! The cluster reports ages, which grow. The index stores the age that each holder and waiter will have
+//! at the time [`HORIZON_MS`]. That number stays the same, and has the order of the ages.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeMap;
+
+use lock_client::{
+    LockChange, LockEvent, LockName, PermitChange, PermitEvent, Resource, SemaphoreEntry, SessionId, WatchedLock,
+    WatchedState,
+};
+use serde_json::{Value, json};
+
+use super::history::{History, Who};
+use super::search::{Matcher, Party, page};
+use crate::listed::{self, Usage};
+use crate::requests::{Search, Sort};
+
+/// A time that the service never reaches, in ms since its start.
+const HORIZON_MS: u64 = 1 << 50;
+/// Most holders and most waiters in one row.
+const PARTIES_MAX: usize = 3;
+
+/// Times are in ms since the start of the service.
+#[derive(Default)]
+pub(super) struct Index {
+    locks: Option<WatchedState>,
+    semaphores: Option<BTreeMap<LockName, SemaphoreEntry>>,
+    pub(super) history: History,
+}
+
+fn to_horizon(since_ms: &mut u64, now_ms: u64) {
+    *since_ms = since_ms.saturating_add(HORIZON_MS - now_ms);
+}
+
+impl Index {
+    pub(super) fn is_loaded(&self) -> bool {
+        self.locks.is_some() && self.semaphores.is_some()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.rows().size_hint().0
+    }
+
+    pub(super) fn set_locks(&mut self, locks: impl Iterator<Item = WatchedLock>, now_ms: u64) {
+        let locks = locks.map(|mut lock| {
+            lock.holders.iter_mut().for_each(|held| to_horizon(&mut held.holder.since_ms, now_ms));
+            lock.waiters.iter_mut().for_each(|waiter| to_horizon(&mut waiter.since_ms, now_ms));
+            (lock.name.clone(), lock)
+        });
+        self.locks = Some(WatchedState { op: 0, locks: locks.collect() });
+        self.history.since_ms = now_ms;
+    }
+
+    pub(super) fn set_semaphores(&mut self, mut semaphores: Vec<SemaphoreEntry>, now_ms: u64) {
+        let permits = semaphores.iter_mut().flat_map(|it| it.holders.iter_mut().chain(&mut it.waiters));
+        permits.for_each(|permit| to_horizon(&mut permit.since_ms, now_ms));
+        self.semaphores = Some(semaphores.into_iter().map(|it| (it.name.clone(), it)).collect());
+    }
+
+    pub(super) fn on_lock(&mut self, mut event: LockEvent, now_ms: u64) {
+        let Some(state) = &mut self.locks else { return };
+        let (what, since_ms) = match &mut event.change {
+            LockChange::Granted(holder) => ("granted", Some(&mut holder.since_ms)),
+            LockChange::Waiting(waiter) => ("waiting", Some(&mut waiter.since_ms)),
+            LockChange::Downgraded { .. } => ("downgraded", None),
+            LockChange::Published { .. } => ("published", None),
+            LockChange::Released { .. } => ("released", None),
+            LockChange::Lost { .. } => ("lost", None),
+            LockChange::Left { .. } => ("left", None),
+        };
+        since_ms.into_iter().for_each(|since_ms| to_horizon(since_ms, now_ms));
+        let find = |state: &WatchedState| {
+            let row = Row::Lock(state.locks.get(&event.name)?);
+            row.holders().chain(row.waiters()).find(|party| party.session == event.session()).map(Party::who)
+        };
+        // A session that leaves is only in the state before, and one that comes only in the state after.
+        let before = find(state);
+        state.apply(&event);
+        if let Some(who) = before.or_else(|| find(state)) {
+            self.history.add(Resource::Lock(event.name), what, who, now_ms);
+        }
+    }
+
+    pub(super) fn on_permit(&mut self, PermitEvent { change, mut permit, .. }: PermitEvent, now_ms: u64) {
+        let Some(semaphores) = &mut self.semaphores else { return };
+        let what = match change {
+            PermitChange::Waiting => "waiting",
+            PermitChange::Granted => "granted",
+            PermitChange::Released => "released",
+            PermitChange::Left => "left",
+            _ => "lost",
+        };
+        let name = permit.name.clone();
+        let who =
+            Who { session: permit.session, client: permit.client.clone(), host: permit.host.clone(), pid: permit.pid };
+        self.history.add(Resource::Semaphore(name.clone()), what, who, now_ms);
+        to_horizon(&mut permit.since_ms, now_ms);
+        let semaphore = semaphores.entry(name.clone()).or_insert_with(|| listed::unused(name.clone()));
+        listed::apply(semaphore, permit, change.is_end());
+        if semaphore.holders.is_empty() && semaphore.waiters.is_empty() {
+            semaphores.remove(&name);
+        }
+    }
+
+    fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        let locks = self.locks.as_ref().map(|state| state.locks.values()).unwrap_or_default();
+        let semaphores = self.semaphores.as_ref().map(BTreeMap::values).unwrap_or_default();
+        locks.map(Row::Lock).chain(semaphores.map(Row::Semaphore))
+    }
+
+    /// `is_caller` selects the sessions of this service's callers.
+    pub(super) fn search(&self, search: &Search, now_ms: u64, is_caller: impl Fn(SessionId) -> bool) -> Value {
+        let mut matcher = Matcher::new(&search.text);
+        let found = self.rows().filter(|row| matcher.matches(row.name().as_str(), row.holders().chain(row.waiters())));
+        let found: Vec<Row<'_>> = found.collect();
+        page(
+            found,
+            search,
+            |one, other| one.compare(*other, search.sort),
+            |row| row.listed(&mut matcher, now_ms, &is_caller),
+        )
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Row<'a> {
+    Lock(&'a WatchedLock),
+    Semaphore(&'a SemaphoreEntry),
+}
+
+/// The fields that holders, waiters and permits have in common.
+macro_rules! party {
+    ($it:expr) => {
+        Party { session: $it.session, client: &$it.client, host: &$it.host, pid: $it.pid, since_ms: $it.since_ms }
+    };
+}
+
+impl<'a> Row<'a> {
+    fn name(self) -> &'a LockName {
+        match self {
+            Row::Lock(lock) => &lock.name,
+            Row::Semaphore(semaphore) => &semaphore.name,
+        }
+    }
+
+    /// Numbers of holders and waiters.
+    fn counts(self) -> (usize, usize) {
+        match self {
+            Row::Lock(lock) => (lock.holders.len(), lock.waiters.len()),
+            Row::Semaphore(semaphore) => (semaphore.holders.len(), semaphore.waiters.len()),
+        }
+    }
+
+    fn holders(self) -> impl Iterator<Item = Party<'a>> {
+        (0..self.counts().0).map(move |index| match self {
+            Row::Lock(lock) => party!(lock.holders[index].holder),
+            Row::Semaphore(semaphore) => party!(semaphore.holders[index]),
+        })
+    }
+
+    fn waiters(self) -> impl Iterator<Item = Party<'a>> {
+        (0..self.counts().1).map(move |index| match self {
+            Row::Lock(lock) => party!(lock.waiters[index]),
+            Row::Semaphore(semaphore) => party!(semaphore.waiters[index]),
+        })
+    }
+
+    fn compare(self, other: Self, sort: Sort) -> Ordering {
+        let waiting = |row: Self| Reverse((row.counts().1, row.waiters().next().map(|first| first.since_ms)));
+        let holder = |row: Self| row.holders().next().map(|first| (first.client, first.host));
+        let held = |row: Self| Reverse(row.holders().next().map(|first| first.since_ms));
+        let order = match sort {
+            Sort::Waiting => waiting(self).cmp(&waiting(other)),
+            Sort::Holder => holder(self).cmp(&holder(other)),
+            Sort::Time => held(self).cmp(&held(other)),
+            Sort::Name => Ordering::Equal,
+        };
+        let name = |row: Self| (row.name(), matches!(row, Row::Semaphore(_)));
+        order.then_with(|| name(self).cmp(&name(other)))
+    }
+
+    fn listed(self, matcher: &mut Matcher, now_ms: u64, is_caller: impl Fn(SessionId) -> bool) -> Value {
+        let mut some = |mut parties: Vec<Party<'_>>| {
+            // Those that the search asks for come first.
+            parties.sort_by_cached_key(|party| !matcher.matches("", std::iter::once(*party)));
+            parties.truncate(PARTIES_MAX);
+            parties.iter_mut().for_each(|party| party.since_ms = party.since_ms.saturating_sub(HORIZON_MS - now_ms));
+            json!(parties)
+        };
+        let mut listed = json!({
+            "name": self.name(),
+            "holders": some(self.holders().collect()),
+            "holder_count": self.counts().0,
+            "waiters": some(self.waiters().collect()),
+            "waiter_count": self.counts().1,
+        });
+        match self {
+            Row::Lock(lock) => {
+                listed["kind"] = json!("lock");
+                if let Some(first) = lock.holders.first() {
+                    listed["mode"] = json!(first.holder.mode);
+                    listed["use"] = json!(Usage::of(first, is_caller));
+                    listed["value"] = json!(lock.holders.iter().find_map(|held| held.value.as_ref()));
+                }
+            }
+            Row::Semaphore(semaphore) => {
+                listed["kind"] = json!("semaphore");
+                listed["used"] = json!(semaphore.used());
+                // The first waiter's limit decides who is next.
+                listed["limit"] =
+                    json!(semaphore.waiters.first().or(semaphore.holders.last()).map(|it| it.size.limit()));
+            }
+        }
+        listed
+    }
+}

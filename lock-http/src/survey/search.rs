@@ -1,0 +1,165 @@
+//! Finds, sorts and pages the rows of a list.
+
+use std::cmp::Ordering;
+use std::fmt::Write;
+use std::iter::once;
+
+use lock_client::{Mark, SessionEntry, SessionId};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::history::Who;
+use crate::requests::{Search, Sort};
+
+/// A session in a row.
+#[derive(Clone, Copy, Serialize)]
+pub(super) struct Party<'a> {
+    pub(super) session: SessionId,
+    pub(super) client: &'a str,
+    pub(super) host: &'a str,
+    pub(super) pid: u32,
+    /// Time for which it has held or waited.
+    pub(super) since_ms: u64,
+}
+
+impl Party<'_> {
+    pub(super) fn who(self) -> Who {
+        Who { session: self.session, client: self.client.to_owned(), host: self.host.to_owned(), pid: self.pid }
+    }
+}
+
+/// A row matches if it contains each word of the search: in its name, or in the name, host or process
+/// id of one of its sessions. Case does not matter. The word `session:7` asks for that session.
+pub(super) struct Matcher {
+    words: Vec<String>,
+    sessions: Vec<SessionId>,
+    /// The text of the current row.
+    buffer: String,
+}
+
+impl Matcher {
+    pub(super) fn new(text: &str) -> Self {
+        let mut matcher = Matcher { words: Vec::new(), sessions: Vec::new(), buffer: String::new() };
+        for word in text.split_whitespace() {
+            match word.strip_prefix("session:").and_then(|id| id.parse().ok()) {
+                Some(id) => matcher.sessions.push(SessionId(id)),
+                None => matcher.words.push(word.to_lowercase()),
+            }
+        }
+        matcher
+    }
+
+    pub(super) fn matches<'a>(&mut self, name: &str, parties: impl Iterator<Item = Party<'a>>) -> bool {
+        if self.words.is_empty() && self.sessions.is_empty() {
+            return true;
+        }
+        let mut missing = self.sessions.clone();
+        name.clone_into(&mut self.buffer);
+        for Party { session, client, host, pid, .. } in parties {
+            missing.retain(|wanted| *wanted != session);
+            write!(self.buffer, " {client} {host} {pid}").ok();
+        }
+        // The word for a session can also be a part of a name.
+        missing.retain(|wanted| !name.contains("session:") || !name.contains(&format!("session:{wanted}")));
+        match self.buffer.is_ascii() {
+            true => self.buffer.make_ascii_lowercase(),
+            false => self.buffer = self.buffer.to_lowercase(),
+        }
+        missing.is_empty() && self.words.iter().all(|word| self.buffer.contains(word.as_str()))
+    }
+}
+
+/// The answer to a search. It sorts only the rows that it returns.
+pub(super) fn page<T: Copy>(
+    mut rows: Vec<T>,
+    search: &Search,
+    compare: impl Fn(&T, &T) -> Ordering,
+    list: impl FnMut(T) -> Value,
+) -> Value {
+    let compare = |one: &T, other: &T| if search.reverse { compare(other, one) } else { compare(one, other) };
+    let (total, end) = (rows.len(), search.offset.saturating_add(search.limit));
+    if end < total {
+        rows.select_nth_unstable_by(end, compare);
+        rows.truncate(end);
+    }
+    if search.offset < rows.len() {
+        rows.select_nth_unstable_by(search.offset, compare);
+    }
+    let mut rows = rows.split_off(search.offset.min(rows.len()));
+    rows.sort_unstable_by(compare);
+    json!({ "rows": rows.into_iter().map(list).collect::<Vec<_>>(), "total": total, "stale": false })
+}
+
+pub(super) fn sessions(sessions: &[SessionEntry], search: &Search) -> Value {
+    let mut matcher = Matcher::new(&search.text);
+    let found = sessions.iter().filter(|it| {
+        matcher.matches(
+            "",
+            once(Party { session: it.session, client: &it.client, host: &it.host, pid: it.pid, since_ms: 0 }),
+        )
+    });
+    let compare = |one: &&SessionEntry, other: &&SessionEntry| {
+        let order = match search.sort {
+            Sort::Waiting => other.waits.cmp(&one.waits),
+            Sort::Holder => (other.locks + other.permits).cmp(&(one.locks + one.permits)),
+            Sort::Time => one.lease_left_ms.cmp(&other.lease_left_ms),
+            Sort::Name => Ordering::Equal,
+        };
+        order.then_with(|| (&one.client, one.session).cmp(&(&other.client, other.session)))
+    };
+    page(found.collect(), search, compare, |session| json!(session))
+}
+
+pub(super) fn marks(marks: &[Mark], search: &Search) -> Value {
+    let mut matcher = Matcher::new(&search.text);
+    let found = marks.iter().filter(|it| {
+        let party = Party { session: it.session, client: &it.client, host: &it.host, pid: it.pid, since_ms: 0 };
+        matcher.matches(it.name.as_str(), once(party))
+    });
+    let compare = |one: &&Mark, other: &&Mark| {
+        let order = match search.sort {
+            Sort::Holder => (&one.client, &one.host).cmp(&(&other.client, &other.host)),
+            Sort::Time => other.started_ms.cmp(&one.started_ms),
+            Sort::Name | Sort::Waiting => Ordering::Equal,
+        };
+        order.then_with(|| one.name.cmp(&other.name))
+    };
+    page(found.collect(), search, compare, |mark| json!(mark))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::requests::List;
+
+    #[test]
+    fn a_row_matches_if_its_name_and_its_sessions_contain_all_words() {
+        let party = Party { session: SessionId(7), client: "Müller-Job", host: "db1", pid: 4242, since_ms: 0 };
+        let matches = |text| Matcher::new(text).matches("orders/42", once(party));
+        for text in ["", "DERS/4", "MÜLLER db1", " 4242 ", "session:7 orders"] {
+            assert!(matches(text), "{text}");
+        }
+        for text in ["db2", "orders db2", "session:71", "jobdb1"] {
+            assert!(!matches(text), "{text}");
+        }
+        assert!(Matcher::new("session:9").matches("web/session:9", once(party)));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_page_is_a_part_of_the_sorted_list(
+            mut rows in prop::collection::vec(any::<u8>(), 0..40), offset in 0..50usize, limit in 1..20usize, reverse: bool,
+        ) {
+            let search = Search { list: List::Locks, text: String::new(), sort: Sort::Name, reverse, offset, limit };
+            let found = page(rows.clone(), &search, u8::cmp, |row| json!(row));
+            rows.sort_by_key(|row| if reverse { u8::MAX - row } else { *row });
+            prop_assert_eq!(&found["rows"], &json!(rows.iter().skip(offset).take(limit).collect::<Vec<_>>()));
+            prop_assert_eq!(&found["total"], &json!(rows.len()));
+        }
+    }
+}

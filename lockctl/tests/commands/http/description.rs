@@ -1,0 +1,206 @@
+//! The answers of the API, compared with its description.
+
+use std::collections::BTreeSet;
+
+use jsonschema::Validator;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::caller::Service;
+use crate::program::{NO_SERVER, signal, until};
+use crate::server::Server;
+
+/// Answers with the same body and meaning on every route. Other tests provoke them.
+const COMMON: [&str; 5] = ["401", "403", "408", "413", "429"];
+
+const LOCK: &str = "/v1/locks?name=a";
+const PERMIT: &str = "/v1/semaphores?name=a&limit=1";
+const RUN: &str = "/v1/once?name=job&period=366d";
+
+/// The description, and the answers that were compared with it.
+struct Description {
+    api: Value,
+    seen: BTreeSet<(String, String, String)>,
+}
+
+impl Description {
+    fn of(service: &Service) -> Self {
+        let (status, api) = service.ask("GET", "/openapi.json", &[], "");
+        assert_eq!(status, 200);
+        Description { api, seen: BTreeSet::new() }
+    }
+
+    fn schema(&self, schema: &Value) -> Validator {
+        let schema = json!({ "allOf": [schema], "components": self.api["components"] });
+        jsonschema::validator_for(&schema).expect("a schema")
+    }
+
+    /// Sends a request and compares the answer with the description.
+    fn check(
+        &mut self,
+        service: &Service,
+        (method, path, expected): (&str, &str, u16),
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Value {
+        let (status, answer) = service.ask(&method.to_uppercase(), path, headers, body);
+        assert_eq!(status, expected, "{method} {path}: {answer}");
+        let path = path.split('?').next().expect("a path");
+        let described = &self.api["paths"][path][method]["responses"][status.to_string()];
+        let shared = described["$ref"].as_str().and_then(|path| self.api.pointer(path.trim_start_matches('#')));
+        let schema = &shared.unwrap_or(described)["content"]["application/json"]["schema"];
+        assert!(schema.is_object(), "{method} {path} {status} is not described");
+        let problems: Vec<String> = self.schema(schema).iter_errors(&answer).map(|error| error.to_string()).collect();
+        assert!(problems.is_empty(), "{method} {path} {status}: {answer}: {problems:?}");
+        self.seen.insert((method.to_owned(), path.to_owned(), status.to_string()));
+        answer
+    }
+
+    /// All described answers with JSON that were not seen.
+    fn missing(&self) -> Vec<(String, String, String)> {
+        let mut missing = Vec::new();
+        for (path, methods) in self.api["paths"].as_object().expect("paths") {
+            for (method, operation) in methods.as_object().expect("methods") {
+                for (status, response) in operation["responses"].as_object().expect("responses") {
+                    let answer = (method.clone(), path.clone(), status.clone());
+                    // These need a cluster that fails while a session holds a lock.
+                    let is_tested =
+                        !COMMON.contains(&status.as_str()) && (method.as_str(), status.as_str()) != ("put", "503");
+                    if response["content"].get("text/event-stream").is_none()
+                        && is_tested
+                        && !self.seen.contains(&answer)
+                    {
+                        missing.push(answer);
+                    }
+                }
+            }
+        }
+        missing
+    }
+}
+
+#[test]
+fn every_answer_is_as_its_description_says() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let mut api = Description::of(&service);
+    let (one, other) = (service.open("job-1", 60_000), service.open("job-2", 60_000));
+    let (one, other) = ([("Lock-Session", one.as_str())], [("Lock-Session", other.as_str())]);
+    let none = [("Lock-Session", "00000000000000000000000000000000")];
+    let operator = format!("Bearer {}", service.token);
+    let operator = [("Authorization", operator.as_str())];
+
+    api.check(&service, ("post", "/v1/session", 201), &[], r#"{"name": "x", "lease_ms": 500}"#);
+    api.check(&service, ("post", "/v1/session", 400), &[], r#"{"lease_ms": 1}"#);
+    let held = api.check(&service, ("post", "/v1/locks?name=%3Cb%3E%26%22&value=%3Ci%3E&wait=20s", 200), &one, "");
+    assert_eq!(held["locks"][0]["name"], "<b>&\"");
+    let token = held["locks"][0]["token"].as_u64().expect("a token");
+    let in_use = api.check(&service, ("post", "/v1/locks?name=%3Cb%3E%26%22", 409), &other, "");
+    let holder = &in_use["holders"][0];
+    assert_eq!(
+        (&holder["client"], &holder["value"], &holder["use"]),
+        (&"job-1".into(), &"<i>".into(), &"in_use".into())
+    );
+    let locks = api.check(&service, ("get", "/v1/locks?prefix=%3Cb", 200), &[], "");
+    assert_eq!(locks["locks"][0]["holders"][0]["client"], "job-1");
+    api.check(&service, ("post", "/v1/locks", 400), &one, "");
+    api.check(&service, ("get", "/v1/locks?limit=0", 400), &[], "");
+    api.check(&service, ("get", "/v1/events?x=y", 400), &[], "");
+    let status = api.check(&service, ("get", "/v1/status", 200), &[], "");
+    assert_eq!((&status["serving"], &status["members"][0]["role"]), (&true.into(), &"primary".into()));
+
+    assert!(
+        status["name"].is_string() && status["versions"][&server.endpoint] == env!("CARGO_PKG_VERSION"),
+        "{status}"
+    );
+    api.check(&service, ("put", "/v1/locks?name=%3Cb%3E%26%22&value=x", 200), &one, "");
+    api.check(&service, ("post", "/v1/session", 413), &[], &" ".repeat(17 << 10));
+    check_semaphores_and_runs(&mut api, &service, [&one, &other, &operator]);
+
+    let body = |token| json!({ "name": "<b>&\"", "token": token }).to_string();
+    api.check(&service, ("post", "/v1/force-release", 401), &[], &body(token));
+    api.check(&service, ("post", "/v1/force-release", 400), &operator, "{}");
+    api.check(&service, ("post", "/v1/force-release", 404), &operator, &body(token + 1000));
+    api.check(&service, ("post", "/v1/force-release", 200), &operator, &body(token));
+    until("the caller learns of the loss", || {
+        api.check(&service, ("put", "/v1/session", 200), &one, "")["lost"][0]["token"] == token
+    });
+    api.check(&service, ("put", "/v1/locks?name=%3Cb%3E%26%22&value=y", 410), &one, "");
+    for _ in 0..2 {
+        api.check(&service, ("delete", "/v1/locks?name=%3Cb%3E%26%22", 410), &one, "");
+    }
+    api.check(&service, ("delete", "/v1/locks?name=a", 200), &one, "");
+    api.check(&service, ("delete", "/v1/locks", 400), &one, "");
+    for set in 0..=15 {
+        let names: String = (0..64).map(|number| format!("&name={set}-{number}")).collect();
+        let expected = if set < 15 { 200 } else { 429 };
+        api.check(&service, ("post", &format!("/v1/locks?wait=20s{names}"), expected), &one, "");
+    }
+    for method in ["put", "delete"] {
+        api.check(&service, (method, "/v1/session", 400), &[("Lock-Session", "x")], "");
+        api.check(&service, (method, "/v1/session", 410), &none, "");
+    }
+    for (method, path) in [("post", LOCK), ("post", PERMIT), ("post", RUN), ("put", "/v1/once?name=a")] {
+        api.check(&service, (method, path, 410), &none, "");
+    }
+    api.check(&service, ("delete", "/v1/semaphores?name=a", 410), &none, "");
+    for _ in 0..2 {
+        api.check(&service, ("delete", "/v1/session", 200), &one, "");
+    }
+
+    let alone = Service::start(NO_SERVER);
+    let session = alone.open("x", 60_000);
+    let operator = format!("Bearer {}", alone.token);
+    let operator = [("Authorization", operator.as_str())];
+    for path in [LOCK, PERMIT, RUN] {
+        api.check(&alone, ("post", path, 503), &[("Lock-Session", &session)], "");
+    }
+    for path in ["locks", "semaphores", "marks", "why?name=a", "deadlocks", "search", "changes?name=a"] {
+        api.check(&alone, ("get", &format!("/v1/{path}"), 503), &[], "");
+    }
+    api.check(&alone, ("delete", "/v1/marks?name=a", 503), &operator, "");
+    api.check(&alone, ("post", "/v1/force-release", 503), &operator, &body(1));
+    let status = api.check(&alone, ("get", "/v1/status", 200), &[], "");
+    assert_eq!(
+        (&status["serving"], &status["summary"][0]),
+        (&false.into(), &"no member of the cluster answers".into())
+    );
+    let without_token = Service::start_without_token(NO_SERVER);
+    api.check(&without_token, ("post", "/v1/force-release", 403), &[], &body(1));
+    service.acquire(other[0].1, "a");
+    signal(&service.process.0, Signal::TERM);
+    until("the service stops", || service.ask("POST", "/v1/session", &[], "").0 == 503);
+    api.check(&service, ("post", "/v1/session", 503), &[], "");
+    assert_eq!(api.missing(), []);
+}
+
+fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, other, operator]: [&[(&str, &str)]; 3]) {
+    let mut check = |method, path: &str, status, headers| api.check(service, (method, path, status), headers, "");
+    check("post", PERMIT, 200, one);
+    check("post", PERMIT, 409, other);
+    check("post", RUN, 200, one);
+    assert_eq!(check("post", RUN, 409, other)["skipped"], "active");
+    check("put", "/v1/once?name=job", 200, one);
+    let _waits = service.wait_in_background(other[0].1, PERMIT);
+    until("it waits", || check("get", "/v1/why?name=a&kind=semaphore", 200, &[])["chain"][0].is_object());
+    for path in ["semaphores", "marks", "deadlocks", "search", "search?list=sessions", "search?list=marks"] {
+        check("get", &format!("/v1/{path}"), 200, &[]);
+    }
+    check("delete", "/v1/semaphores?name=a", 200, one);
+    until("it is recorded", || check("get", "/v1/changes?name=a&kind=semaphore", 200, &[])["changes"][0].is_object());
+    check("delete", "/v1/locks?name=job", 200, one);
+    until("it is done", || check("post", RUN, 409, other)["skipped"] == "done");
+    check("delete", "/v1/marks?name=job", 200, operator);
+    check("delete", "/v1/marks?name=job", 404, operator);
+    let headers = [one, operator].concat();
+    for (methods, paths) in [
+        (&["post", "delete", "get"][..], &["semaphores"][..]),
+        (&["post", "put"], &["once", "locks"]),
+        (&["get", "delete"], &["marks"]),
+        (&["get"], &["why", "deadlocks", "search", "changes"]),
+    ] {
+        for (method, path) in methods.iter().flat_map(|method| paths.iter().map(move |path| (method, path))) {
+            api.check(service, (method, &format!("/v1/{path}?x=y"), 400), &headers, "");
+        }
+    }
+}

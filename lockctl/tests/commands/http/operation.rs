@@ -1,0 +1,114 @@
+//! The service under a supervisor and behind a proxy: probes, signals, changed files and limits.
+
+use std::fs;
+use std::io::Read;
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use super::caller::{Service, agent, ask};
+use crate::program::{NO_SERVER, exit_of, signal, until};
+use crate::server::Server;
+
+/// The status and the text of an answer.
+fn probe(url: &str, path: &str) -> (u16, String) {
+    let mut answer = agent().get(format!("{url}{path}")).call().expect("an answer");
+    (answer.status().as_u16(), answer.body_mut().read_to_string().expect("text"))
+}
+
+#[test]
+fn readiness_follows_the_cluster_and_metrics_count_the_callers() {
+    let server = Server::start();
+    let second = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a free port").to_string();
+    let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "1s", "--metrics-listen", &second]);
+    let second = format!("http://{second}");
+    service.acquire(&service.open("job", 60_000), "a");
+    let (_, metrics) = probe(&second, "/metrics");
+    for line in ["plumeria_http_sessions 1", "plumeria_http_held 1", "plumeria_http_answers_total{code=\"201\"} 1"] {
+        assert!(metrics.lines().any(|known| known == line), "{line}: {metrics}");
+    }
+    assert_eq!((probe(&second, "/v1/locks").0, probe(&service.url, "/metrics").0), (404, 200));
+    for (sent, status) in [(Signal::STOP, 503), (Signal::CONT, 200)] {
+        test_cluster::signal(server.cluster.pid(1), sent);
+        until("readiness changes", || probe(&service.url, "/readyz").0 == status);
+        assert_eq!(probe(&second, "/healthz").0, 200);
+    }
+}
+
+#[test]
+fn a_planned_stop_lets_a_holder_finish_and_leaves_no_session_behind() {
+    let server = Server::start();
+    let mut service = Service::start(&server.endpoint);
+    let [holder, waiter] = ["holder", "waiter"].map(|name| service.open(name, 60_000));
+    let token = service.acquire(&holder, "a");
+    let mut waits = service.wait_in_background(&waiter, "/v1/locks?name=a");
+    until("it waits", || service.waiters("locks", "a") == ["waiter"]);
+    signal(&service.process.0, Signal::TERM);
+    let mut answer = String::new();
+    waits.read_to_string(&mut answer).expect("an answer");
+    assert!(answer.starts_with("HTTP/1.0 503") && answer.contains("is stopping"), "{answer}");
+    assert_eq!((probe(&service.url, "/readyz").0, service.ask("POST", "/v1/session", &[], "").0), (503, 503));
+    assert_eq!(service.of(&holder, "PUT", "/v1/session").1["held"][0]["token"], token);
+    service.acquire(&holder, "b");
+    assert_eq!(service.of(&holder, "DELETE", "/v1/session").0, 200);
+    assert_eq!(exit_of(&mut service.process.0), Some(0));
+    assert_eq!(server.connect().sessions().expect("an answer").len(), 1);
+}
+
+#[test]
+fn callers_keep_their_locks_when_the_stop_does_not_wait_for_them() {
+    let server = Server::start();
+    for (timeout, signals) in [("100ms", &[Signal::TERM][..]), ("1h", &[Signal::TERM, Signal::INT])] {
+        let mut service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--stop-timeout", timeout]);
+        for number in 0..20 {
+            service.acquire(&service.open("job", 60_000), &format!("{timeout}/{number}"));
+        }
+        signals.iter().for_each(|sent| signal(&service.process.0, *sent));
+        assert_eq!(exit_of(&mut service.process.0), Some(0));
+        let (locks, _) = server.connect().locks_page(timeout, None, 100).expect("an answer");
+        assert_eq!(locks.len(), 20, "the locks end with their leases");
+    }
+}
+
+#[test]
+fn behind_a_proxy_every_request_needs_the_current_token() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("token").display().to_string();
+    let (old, new) = ("the-first-token-of-this-test", "the-other-token-of-this-test!");
+    fs::write(&file, old).expect("written");
+    let service = Service::start_with(NO_SERVER, "127.0.0.1:0", &["--token-file", &file, "--require-token"]);
+    let open = |token: &str| {
+        service
+            .ask("POST", "/v1/session", &[("Host", "locks.example"), ("Authorization", &format!("bearer {token}"))], "")
+            .0
+    };
+    assert_eq!((open(old), service.ask("POST", "/v1/session", &[], "").0), (201, 401));
+    assert_eq!((probe(&service.url, "/healthz").0, probe(&service.url, "/metrics").0), (200, 401));
+    fs::write(&file, new).expect("written");
+    assert_eq!((open(old), open(new)), (401, 201));
+    fs::write(&file, "").expect("written");
+    signal(&service.process.0, Signal::HUP);
+    let (_, status) = service.ask("GET", "/v1/status", &[("Authorization", &format!("Bearer {new}"))], "");
+    assert!(status["warnings"][0].as_str().is_some_and(|line| line.contains("at least 16 characters")), "{status}");
+    assert_eq!((open(""), open(new)), (401, 201));
+}
+
+#[test]
+fn idle_connections_beyond_the_limit_on_files_keep_no_caller_from_its_locks() {
+    let server = Server::start();
+    let mut limited = Command::new("sh");
+    limited.args(["-c", r#"ulimit -n 200; exec "$0" serve --listen 127.0.0.1:0"#, env!("CARGO_BIN_EXE_lockctl")]);
+    limited.env("LOCK_ENDPOINTS", &server.endpoint).env("LOCK_CONFIG", "/dev/null");
+    let service = Service::spawn(limited);
+    let session = service.open("job", 60_000);
+    let token = service.acquire(&session, "a");
+    let address = service.url.trim_start_matches("http://");
+    let _idle: Vec<_> = (0..220).map(|_| TcpStream::connect(address).expect("it listens")).collect();
+    for path in ["/v1/locks?name=a", "/v1/locks?name=b&wait=20s"] {
+        until("a new connection is served", || {
+            let answer = ask(&agent(), &service.url, "POST", path, &[("Lock-Session", &session)], "");
+            answer.is_ok_and(|(_, answer)| answer["locks"][0]["token"].as_u64() >= Some(token))
+        });
+    }
+}
