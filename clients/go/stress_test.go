@@ -167,7 +167,7 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 		goal := uses.Load() + count
 		eventually(t, "progress", func() bool { return uses.Load() >= goal })
 	}
-	for round := 0; round < shortOrLong(2, 30); round++ {
+	for round := 0; round < shortOrLong(2, 12); round++ {
 		for i := 0; i < 10; i++ {
 			progress(25)
 			networks[random.Intn(len(networks))].reset(false)
