@@ -35,7 +35,7 @@ func main() {
 	if len(os.Args) != 4 {
 		log.Fatal("usage: campaign-driver ENDPOINTS NAME LEASE_MS")
 	}
-	config := plumeria.Config{Endpoints: os.Args[1:2], Name: os.Args[2], Lease: milliseconds(os.Args[3]), Logf: log.Printf}
+	config := plumeria.Config{Endpoints: os.Args[1:2], Name: os.Args[2], Lease: milliseconds(os.Args[3])}
 	var d driver
 	connected := make(chan struct{})
 	go func() {
