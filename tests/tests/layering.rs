@@ -73,13 +73,14 @@ const CORES: &[&str] = &[
 ];
 
 /// Words that must not appear there, except in tests. Each would allow I/O, time or randomness.
-const FORBIDDEN: [&str; 10] = [
+const FORBIDDEN: [&str; 11] = [
     "tokio",
     "std::thread",
     "std::net",
     "std::fs",
     "Instant",
-    "SystemTime",
+    "SystemTime::now",
+    ".elapsed(",
     "HashMap",
     "rand::",
     "crate::api",
