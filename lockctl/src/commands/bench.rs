@@ -357,8 +357,7 @@ impl Figures {
         let Workloads { each_name_once, names_move, names_stay, permits } = &self.workloads;
         let rows = [("each name once", each_name_once), ("names move", names_move), ("names stay", names_stay)];
         let permits = permits.as_ref().map(|permits| ("permits, limit 1000", permits));
-        for (name, Measured { per_s, under_load_us: load, one_at_a_time_us: alone }) in rows.into_iter().chain(permits)
-        {
+        for (name, Measured { per_s, under_load_us: load, alone_us: alone }) in rows.into_iter().chain(permits) {
             let figures = [alone.p50, alone.p99, load.p50, load.p99, *per_s].map(number);
             table.row([name.to_owned()].into_iter().chain(figures));
         }
@@ -379,8 +378,7 @@ mod tests {
     #[test]
     fn the_table_has_a_line_for_each_figure() {
         let latency = |p50, p99| Latency { p50, p99, count: 1 };
-        let measured =
-            |per_s| Measured { per_s, under_load_us: latency(3000.0, 4000.0), one_at_a_time_us: latency(0.12, 2.0) };
+        let measured = |per_s| Measured { per_s, under_load_us: latency(3000.0, 4000.0), alone_us: latency(0.12, 2.0) };
         let mut figures = Figures {
             cached_ns: 81.25,
             uncached_us: Latency { p50: 210.0, p99: 900.0, count: 9000 },

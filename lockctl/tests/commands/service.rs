@@ -108,7 +108,7 @@ fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
     }
     for workload in ["each_name_once", "names_move", "names_stay", "permits"] {
         assert!(figure(&format!("/workloads/{workload}/per_s")) > 0.0, "{workload}: {stdout}");
-        for latency in ["under_load_us", "one_at_a_time_us"] {
+        for latency in ["under_load_us", "alone_us"] {
             let [p50, p99] = ["p50", "p99"].map(|key| figure(&format!("/workloads/{workload}/{latency}/{key}")));
             assert!(0.0 < p50 && p50 <= p99, "{workload}: {stdout}");
         }

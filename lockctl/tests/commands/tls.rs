@@ -112,10 +112,10 @@ fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
         ("why --prefix team/", 0, "no client waits"),
         ("deadlocks team/", 0, "no clients wait"),
         ("why --prefix team/ other", 2, "does not start with"),
-        ("why other", 77, "may not"),
-        ("run --limit 2 other -- echo ran", 77, "may not"),
-        ("run --once-per 1d other -- echo ran", 77, "may not"),
-        ("delete-mark team/job", 77, "may not"),
+        ("why other", 77, "no access rule allows"),
+        ("run --limit 2 other -- echo ran", 77, "no access rule allows"),
+        ("run --once-per 1d other -- echo ran", 77, "no access rule allows"),
+        ("delete-mark team/job", 77, "no access rule allows"),
     ] {
         let (exit, text) = said(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
         assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");

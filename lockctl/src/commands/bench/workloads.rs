@@ -48,7 +48,7 @@ pub(super) struct Measured {
     /// Latency at that rate.
     pub(super) under_load_us: Latency,
     /// Latency while the clients take turns.
-    pub(super) one_at_a_time_us: Latency,
+    pub(super) alone_us: Latency,
 }
 
 impl Workload {
@@ -58,7 +58,7 @@ impl Workload {
         // In this time the clients learn which locks are worth caching.
         run.under_load(options.tasks, options.duration / 2)?;
         let (per_s, under_load_us) = run.under_load(options.tasks, options.duration)?;
-        Ok(Measured { per_s, under_load_us, one_at_a_time_us: run.one_at_a_time(options.duration).await? })
+        Ok(Measured { per_s, under_load_us, alone_us: run.one_at_a_time(options.duration).await? })
     }
 }
 
@@ -76,7 +76,7 @@ impl Run<'_> {
     async fn held_permits(&self) -> Result<Vec<Permit>, PermitError> {
         let count = if self.workload == Workload::Permits { PERMITS_HELD } else { 0 };
         let acquire = async |client| self.semaphore(client)?.acquire().await;
-        try_join_all(self.clients.iter().cycle().take(count).map(|client| acquire(client))).await
+        try_join_all(self.clients.iter().cycle().take(count).map(acquire)).await
     }
 
     /// Returns the acquires per second and their latency.
