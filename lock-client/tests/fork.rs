@@ -13,7 +13,7 @@ use futures::FutureExt;
 use libtest_mimic::{Arguments, Trial};
 use lock_client::Mode::{Exclusive, Shared};
 use lock_client::blocking::{self, LockClient};
-use lock_client::{AcquireError, CloseError, PublishError, QueryError, UpgradeError};
+use lock_client::{AcquireError, CloseError, OnceError, Period, PublishError, QueryError, Retry, UpgradeError};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, fork};
@@ -37,6 +37,7 @@ fn main() -> ExitCode {
     let tests = trials![
         l29_a_child_gets_no_lock_from_the_cache_of_its_parent,
         l29_inherited_guards_are_invalid,
+        l29_a_child_neither_uses_nor_releases_a_permit_of_its_parent,
         l29_every_call_on_an_inherited_client_fails_at_once,
         l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_parent,
         l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone,
@@ -100,6 +101,27 @@ fn l29_inherited_guards_are_invalid() {
         other.release();
     });
     assert!(guards.iter().all(|guard| guard.is_valid()));
+}
+
+fn l29_a_child_neither_uses_nor_releases_a_permit_of_its_parent() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster.addresses());
+    let semaphore = client.semaphore("s", 2).expect("a semaphore");
+    let permits = [(); 2].map(|()| semaphore.acquire().expect("a permit"));
+    let permits = in_child(permits, |[dropped, released]| {
+        assert!(dropped.is_inherited() && !dropped.is_valid() && released.valid_for().is_zero());
+        dropped.wait_lost();
+        drop(dropped);
+        assert_eq!(released.release_blocking(), Err(QueryError::Closed));
+        let acquires =
+            [semaphore.acquire().err(), semaphore.try_acquire().err(), semaphore.acquire_timeout(HOUR).err()];
+        assert!(acquires.iter().all(|error| *error == Some(AcquireError::SessionLost.into())), "{acquires:?}");
+        let once = client.run_once("l", Period::new(0, 1).expect("a period"), Retry::Never);
+        assert_eq!(once.err(), Some(OnceError::Acquire(AcquireError::SessionLost)));
+        assert_eq!(client.deadlocks(""), Err(QueryError::Closed));
+    });
+    assert!(permits.iter().all(|permit| permit.is_valid()));
+    assert!(semaphore.try_acquire().expect("an answer").is_none());
 }
 
 fn l29_every_call_on_an_inherited_client_fails_at_once() {

@@ -5,5 +5,6 @@ use test_cluster::fake;
 mod connecting;
 mod hooks;
 mod over_sockets;
+mod semaphores;
 mod sharing;
 mod watches;

@@ -314,7 +314,8 @@ impl LockService for Server {
     }
 
     async fn enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
-        Err(Refusal::Invalid("this server has no semaphores".into()))
+        assert!(!self.control.is_first_release.load(Ordering::SeqCst), "the first release does not know this call");
+        self.check_primary()
     }
 
     async fn force_permit(self, _: Context, _: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
@@ -339,7 +340,7 @@ impl LockService for Server {
     }
 
     async fn fetch_permit_changes(self, _: Context, _: FetchChanges) -> Result<PermitChanges, Refusal> {
-        Err(Refusal::Invalid("this server has no semaphores".into()))
+        Err(Refusal::Invalid("this server has no watches of semaphores".into()))
     }
 
     async fn about(self, _: Context) -> About {

@@ -50,12 +50,30 @@ impl Entry {
 pub(super) struct Table {
     pub(super) ops: u64,
     pub(super) locks: BTreeMap<LockName, Entry>,
+    /// The permits of all semaphores together. They have no weights, slots or queues.
+    permits: BTreeSet<(SessionId, RequestNumber)>,
     executed: BTreeMap<(SessionId, RequestNumber), Outcome>,
     pub(super) sessions: BTreeMap<u128, (SessionId, u64)>,
     pub(super) gone: BTreeSet<SessionId>,
 }
 
 impl Table {
+    fn execute_for_permit(&mut self, session: SessionId, request: &Request) -> Option<Outcome> {
+        match request.command {
+            Command::AcquirePermit { size, .. } if !size.fits(self.permits.len() as u64) => Some(Outcome::NoPermit),
+            Command::AcquirePermit { .. } => {
+                self.permits.insert((session, request.number));
+                self.ops += 1;
+                Some(Outcome::PermitGranted { token: FencingToken(self.ops), slot: 0 })
+            }
+            Command::ReleasePermit { acquire, .. } => {
+                self.permits.remove(&(session, acquire));
+                Some(Outcome::Cancelled)
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn execute(&mut self, session: SessionId, request: &Request) -> Outcome {
         if self.gone.contains(&session) {
             return Outcome::SessionGone;
@@ -81,12 +99,16 @@ impl Table {
         if let Some(outcome) = known {
             return outcome;
         }
+        if let Some(outcome) = self.execute_for_permit(session, request) {
+            self.executed.insert((session, number), outcome.clone());
+            return outcome;
+        }
         let name = request.command.name().clone();
         let entry = self.locks.entry(name.clone()).or_default();
         let outcome = match &request.command {
             Command::Acquire { .. } => unreachable!("answered above"),
             Command::AcquireAll { .. } => panic!("this server knows no sets"),
-            Command::AcquirePermit { .. } | Command::ReleasePermit { .. } => panic!("this server has no semaphores"),
+            Command::AcquirePermit { .. } | Command::ReleasePermit { .. } => unreachable!("answered above"),
             Command::Cancel { acquire, .. } => {
                 entry.queue.retain(|place| (place.0, place.1) != (session, *acquire));
                 entry.holders.retain(|(place, _)| (place.0, place.1) != (session, *acquire));
