@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rsm::{Message, Record};
 
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 118] = [
+pub const MUST_BE_REACHED: [&str; 124] = [
     "acquires given up",
     "acquires that came after their cancel",
     "answers ok",
@@ -34,8 +34,8 @@ pub const MUST_BE_REACHED: [&str; 118] = [
     "entries lost in a crash",
     "entries on pages",
     "expiries",
-    "fail-overs of slow clusters",
     "fail-overs",
+    "fail-overs of slow clusters",
     "fail-overs that promote",
     "fetches of a reporter's log",
     "flushes repeated",
@@ -50,6 +50,8 @@ pub const MUST_BE_REACHED: [&str; 118] = [
     "hand-overs of locks",
     "healed runs",
     "incarnations lost",
+    "jobs skipped",
+    "jobs started once",
     "joins",
     "learners promoted",
     "leases resumed",
@@ -75,6 +77,10 @@ pub const MUST_BE_REACHED: [&str; 118] = [
     "pauses",
     "pauses of clients",
     "paxos refusals",
+    "permits asked for again",
+    "permits given up",
+    "permits granted to waiters",
+    "permits taken by force",
     "planned stops",
     "power failures",
     "pre-vote agreements",
@@ -95,8 +101,8 @@ pub const MUST_BE_REACHED: [&str; 118] = [
     "rolling restarts",
     "sessions attached again",
     "sessions closed or abandoned",
-    "sessions on a shared connection",
     "sessions lost",
+    "sessions on a shared connection",
     "sets given up",
     "sets granted at once",
     "sets granted to waiters",

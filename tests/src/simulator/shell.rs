@@ -179,6 +179,7 @@ impl World {
             self.edge_after_step(index, out.serving);
             self.check_ended_sessions()?;
             self.check_new_grants()?;
+            self.check_permits()?;
         }
         for (tag, answer) in out.answers {
             if self.plan.workload == Workload::Locks {

@@ -15,6 +15,7 @@ use lock_server::machine::{Effect, Machine, Op, Reply};
 use super::lock_grants::HeldGrants;
 use super::lock_history::LockHistory;
 use super::lock_leases::Leases;
+use super::lock_permits::PermitTruth;
 use super::lock_recovery::HooksEnded;
 use super::lock_retained::Retained;
 use super::lock_watches::WatchTruth;
@@ -88,6 +89,7 @@ pub(crate) struct LockTruth {
     pub(super) hooks_ended: HooksEnded,
     pub(crate) leases: Leases,
     pub(super) watches: WatchTruth,
+    pub(crate) permits: PermitTruth,
 }
 
 impl LockTruth {
@@ -125,6 +127,11 @@ impl Invariants {
                     self.counters.hit("opens repeated");
                 }
             }
+            (Op::Request { session, request, .. }, Reply::Outcome(outcome)) if request.command.is_for_permit() => {
+                self.permit_requested(seen, *session, request, outcome)?;
+            }
+            (Op::ForcePermit(force), Reply::Forced(ended)) => self.permit_forced(seen, force, ended)?,
+            (Op::SetMark(set), Reply::Marked(marked)) => self.mark_set(set, marked)?,
             (Op::Request { session, request, .. }, Reply::Outcome(outcome)) => {
                 self.gives_back(seen, *session, request.number, &request.command, outcome)?;
                 self.note_set(seen, *session, request.number, &request.command, outcome, &mut granted)?;
@@ -143,6 +150,7 @@ impl Invariants {
             }
             (Op::Sweep, Reply::Swept { more }) => {
                 self.swept(seen);
+                self.locks.permits.swept(seen.machine.service_time_us());
                 if !more {
                     self.nothing_of_the_dead(seen)?;
                     self.locks.retained.forget_swept(seen.machine.service_time_us());
@@ -165,6 +173,7 @@ impl Invariants {
         }
         self.note_effects(seen, &op, &mut granted)?;
         self.check_grants(seen, &granted)?;
+        self.permits_granted(seen)?;
         self.revokes_name_grants(seen)
     }
 
@@ -293,6 +302,7 @@ impl Invariants {
             self.turns_end_with(*session);
             self.locks.leases.ended(*session);
             self.locks.held_grants.session_ended(*session);
+            self.locks.permits.session_ended(*session);
             for queue in self.locks.queues.values_mut() {
                 queue.retain(|waiter| waiter.session != *session);
             }

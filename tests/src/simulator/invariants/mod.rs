@@ -54,6 +54,8 @@
 //! - Waiters are served in the order of the log (L14): `lock_order`.
 //! - One op grants all locks of a set, and a waiting session holds none of them (lock sets):
 //!   `lock_sets`.
+//! - Permits are granted in order and within their limit, and count while a job may rely on them. A
+//!   period has at most one start (L33, L34, L35): `lock_permits`.
 //! - Service time is never faster than true time (L1, L5): `lock_time`.
 //! - A protected resource refuses writes of older grants, and only those (fencing): `lock_fencing`.
 
@@ -69,6 +71,7 @@ mod lock_history;
 mod lock_holders;
 mod lock_leases;
 mod lock_order;
+mod lock_permits;
 mod lock_promises;
 mod lock_queries;
 mod lock_recovery;

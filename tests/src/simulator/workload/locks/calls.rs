@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use lock_client::cores::WatchQuestion;
 use lock_protocol::{
-    Changes, ForcedGrant, LocksPage, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal, Submission,
+    Changes, ForcedGrant, LocksPage, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal,
+    Submission,
 };
 use lock_server::machine::Op;
 use lock_server::primary::answers;
@@ -40,7 +41,7 @@ pub(crate) enum Caller {
     Stranger(usize, u64),
     /// A watcher, and the number of its question.
     Watcher(usize, u64),
-    /// A holder that publishes a value.
+    /// A holder that publishes a value or sets a mark.
     Publisher,
 }
 
@@ -62,6 +63,7 @@ pub(crate) enum CallAnswer {
     Forced(Vec<ForcedGrant>),
     Recovery(RecoveryAnswer),
     Published(Published),
+    Marked(Marked),
     Page(LocksPage),
     Changes(Changes),
 }
@@ -75,6 +77,7 @@ pub(crate) enum Kind {
     Force,
     Recovery,
     Publish,
+    Mark,
 }
 
 /// The calls without an answer.
@@ -89,9 +92,10 @@ impl Kind {
         match op {
             Op::Open(_) | Op::OpenWith(_) => Kind::Open,
             Op::Close { .. } | Op::End { .. } => Kind::Close,
-            Op::ForceRelease(_) | Op::ForceKept { .. } => Kind::Force,
+            Op::ForceRelease(_) | Op::ForceKept { .. } | Op::ForcePermit(_) => Kind::Force,
             Op::Recovery(_) => Kind::Recovery,
             Op::Publish(_) => Kind::Publish,
+            Op::SetMark(_) => Kind::Mark,
             _ => Kind::Read,
         }
     }
@@ -106,6 +110,7 @@ impl Kind {
             Kind::Force => answers::forced(&bytes).map(CallAnswer::Forced),
             Kind::Recovery => answers::recovery(&bytes).map(CallAnswer::Recovery),
             Kind::Publish => answers::published(&bytes).map(CallAnswer::Published),
+            Kind::Mark => answers::marked(&bytes).map(CallAnswer::Marked),
         }
     }
 }
@@ -174,6 +179,11 @@ impl World {
             (Caller::Publisher, Ok(CallAnswer::Published(Published::Done))) => {
                 self.invariants.counters.hit("values published");
             }
+            (Caller::Publisher, Ok(CallAnswer::Marked(marked))) => match (marked, asking) {
+                (Marked::Yours, Asking::Op(Op::SetMark(set))) => return self.invariants.job_starts(&set),
+                (Marked::Taken(_), _) => self.invariants.counters.hit("jobs skipped"),
+                _ => {}
+            },
             (Caller::Operator | Caller::Publisher, _) => {}
             (Caller::Stranger(stranger, life), answer) => self.stranger_hears(stranger, life, asking, answer),
         }

@@ -17,6 +17,7 @@ mod companions;
 mod edge;
 mod faults;
 mod handlers;
+mod jobs;
 mod line;
 mod mode_changes;
 mod operators;
@@ -61,6 +62,8 @@ pub(crate) struct LockWorld {
     pub(crate) clients: Vec<LockClient>,
     pub(crate) lines: Lines,
     pub(crate) vaults: BTreeMap<LockName, Vault>,
+    /// The jobs of each client.
+    jobs: Vec<Vec<jobs::Job>>,
     operators: Operators,
     strangers: Vec<Stranger>,
     watchers: Vec<Watcher>,
@@ -93,6 +96,8 @@ pub(crate) enum LockEvent {
     User { client: usize, run: ClientRun, user: usize, attempt: u64 },
     /// A local user gives up waiting.
     GiveUp { client: usize, run: ClientRun, user: usize, attempt: u64 },
+    /// A job takes its next step.
+    Job { client: usize, job: usize },
     /// A revoke hook returns.
     Flushed { client: usize, run: ClientRun, call: HookCall },
     /// A recovery hook returns.
@@ -164,6 +169,7 @@ impl World {
         for watcher in 0..self.locks.watchers.len() {
             self.schedule(wait, Event::Lock(LockEvent::Watcher(watcher)));
         }
+        self.begin_jobs();
     }
 
     pub(crate) fn on_lock(&mut self, event: LockEvent) -> Check {
@@ -183,6 +189,7 @@ impl World {
             }
             LockEvent::User { client, run, user, attempt } => return self.on_user(client, run, user, attempt),
             LockEvent::GiveUp { client, run, user, attempt } => return self.on_give_up(client, run, user, attempt),
+            LockEvent::Job { client, job } => return self.on_job(client, job),
             LockEvent::Flushed { client, run, call } => return self.on_hook_returned(client, run, call),
             LockEvent::Recovered { client, run, dead, token } => {
                 return self.on_recovery_hook_returned(client, run, dead, token);
@@ -224,6 +231,7 @@ impl World {
             | LockEvent::OtherView { client, .. }
             | LockEvent::User { client, .. }
             | LockEvent::GiveUp { client, .. }
+            | LockEvent::Job { client, .. }
             | LockEvent::Flushed { client, .. }
             | LockEvent::Recovered { client, .. }
             | LockEvent::Close(client, _)

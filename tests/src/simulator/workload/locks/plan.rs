@@ -5,6 +5,7 @@ use lock_server::machine::Limits;
 
 use super::faults::ClientFault;
 use super::feature_plan::FeaturePlan;
+use super::jobs::JobPlan;
 use super::watchers::WatchPlan;
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -51,6 +52,7 @@ pub(crate) struct LockPlan {
     pub(crate) others: OthersPlan,
     pub(crate) features: FeaturePlan,
     pub(crate) watches: WatchPlan,
+    pub(crate) jobs: JobPlan,
 }
 
 /// Operators, strangers and limits. They have their own random numbers, so that they do not change
@@ -150,6 +152,7 @@ impl LockPlan {
             others,
             features,
             watches: WatchPlan::draw(seed),
+            jobs: JobPlan::draw(seed, clients),
         }
     }
 

@@ -38,6 +38,9 @@ impl World {
             let still: Vec<_> = world.waiting_users().collect();
             !waiting.iter().any(|waiter| still.contains(waiter))
         })?;
+        self.expect_rest("all jobs get their permit, and leave none behind", |world| {
+            world.are_jobs_idle() && world.invariants.locks.permits.is_empty()
+        })?;
         self.locks.probing = true;
         for client in 0..self.locks.clients.len() {
             let wait = self.dice.below(10_000);

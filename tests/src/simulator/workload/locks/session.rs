@@ -31,7 +31,7 @@ impl World {
     }
 
     /// The client's process reads its clocks.
-    pub(super) fn set_clocks(&mut self, client: usize) {
+    pub(crate) fn set_clocks(&self, client: usize) {
         let now = self.now;
         let it = &self.locks.clients[client];
         if let Some(opened) = it.opened() {
@@ -176,7 +176,7 @@ impl World {
     pub(crate) fn client_goes_on(&mut self, client: usize) -> Check {
         self.set_clocks(client);
         loop {
-            let is_answered = self.poll_users(client)?;
+            let is_answered = self.poll_users(client)? | self.poll_jobs(client)?;
             let now = self.now;
             let it = &mut self.locks.clients[client];
             let clocks = it.clock.read(now);

@@ -244,6 +244,7 @@ impl World {
             }
             self.invariants.counters.hit("guards");
             self.check_guards(&name)?;
+            self.user_marks(client, &name, grant.token);
         }
         self.user_reads_validity(client, user);
         self.check_new_guards(client, user)

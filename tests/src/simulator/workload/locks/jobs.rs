@@ -1,0 +1,196 @@
+//! Jobs: local users that acquire permits of semaphores, and that mark periods as done.
+//!
+//! Each job acts at random times. It uses the session that its client has at that moment.
+
+use lock_client::AcquireError;
+use lock_client::cores::HeldPermit;
+use lock_protocol::{FencingToken, ForceRelease, LockName, Period, PermitSize, SetMark};
+use lock_server::machine::Op;
+
+use super::calls::{Asking, Caller};
+use super::pending::Pending;
+use super::{ClientRun, LockEvent};
+use crate::simulator::dice::Dice;
+use crate::simulator::invariants::{Check, Violation};
+use crate::simulator::world::{Event, World};
+
+/// Length of a period, ms. The clocks of hosts differ by up to two periods.
+const PERIOD_MS: u64 = 400;
+
+/// Drawn once a run, with its own random numbers. Chances are per million, for each act of a job.
+#[derive(Clone, Debug)]
+pub(crate) struct JobPlan {
+    /// Jobs of each client.
+    pub(crate) jobs: usize,
+    every_us: (u64, u64),
+    semaphores: u64,
+    /// Range of the limits of requests.
+    limits: (u64, u64),
+    /// Chance that a job drops its permit, and that it stops waiting.
+    drops: u64,
+    gives_up: u64,
+    /// Chance that an operator takes the job's permit.
+    forces: u64,
+    /// Chance that a user who has just got a lock tries to mark a period with it.
+    pub(crate) marks: u64,
+}
+
+impl JobPlan {
+    pub(crate) fn draw(seed: u64, clients: usize) -> JobPlan {
+        let dice = &mut Dice::new(seed.rotate_left(13));
+        let jobs = if dice.chance(400_000) { dice.between((1, if clients > 5 { 1 } else { 3 })) } else { 0 };
+        let limit = dice.between((1, 4));
+        JobPlan {
+            jobs: jobs as usize,
+            every_us: (3_000, dice.spread((20_000, 150_000))),
+            semaphores: dice.between((1, 2)),
+            limits: (limit, limit + *dice.pick(&[0, 0, 2])),
+            drops: *dice.pick(&[10_000, 200_000, 800_000]),
+            gives_up: *dice.pick(&[0, 10_000, 100_000]),
+            forces: *dice.pick(&[0, 10_000, 100_000]),
+            marks: if jobs > 0 { *dice.pick(&[0, 200_000, 800_000]) } else { 0 },
+        }
+    }
+}
+
+/// What a job is doing in this process of its client.
+#[derive(Debug, Default)]
+pub(crate) struct Job {
+    run: ClientRun,
+    state: JobState,
+}
+
+#[derive(Debug, Default)]
+enum JobState {
+    #[default]
+    Idle,
+    Waits(LockName, Pending<Result<Option<HeldPermit>, AcquireError>>),
+    Has {
+        name: LockName,
+        permit: HeldPermit,
+        /// True time until which the permit has reported to be valid, µs.
+        promised_until: u64,
+    },
+}
+
+impl World {
+    pub(super) fn begin_jobs(&mut self) {
+        let jobs = self.plan.locks.jobs.jobs;
+        self.locks.jobs = self.locks.clients.iter().map(|_| (0..jobs).map(|_| Job::default()).collect()).collect();
+        for client in 0..self.locks.clients.len() {
+            (0..jobs).for_each(|job| self.job_later(client, job));
+        }
+    }
+
+    fn job_later(&mut self, client: usize, job: usize) {
+        let wait = self.feature_dice.spread(self.plan.locks.jobs.every_us);
+        self.schedule(wait, Event::Lock(LockEvent::Job { client, job }));
+    }
+
+    /// The jobs of the running processes, with their clients.
+    fn live_jobs(&self) -> impl Iterator<Item = (usize, &JobState)> {
+        let jobs =
+            self.locks.jobs.iter().enumerate().flat_map(|(client, jobs)| jobs.iter().map(move |job| (client, job)));
+        jobs.filter(|(client, job)| job.run == self.locks.clients[*client].run)
+            .map(|(client, job)| (client, &job.state))
+    }
+
+    /// The permits of all jobs, each with its client and the true time until which it is promised.
+    pub(crate) fn held_permits(&self) -> impl Iterator<Item = (usize, &HeldPermit, u64)> {
+        self.live_jobs().filter_map(|(client, state)| match state {
+            JobState::Has { permit, promised_until, .. } => Some((client, permit, *promised_until)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn are_jobs_idle(&self) -> bool {
+        self.live_jobs().all(|(_, state)| matches!(state, JobState::Idle))
+    }
+
+    /// When the faults have ended, a job waits for its permit, drops it, and stops.
+    pub(super) fn on_job(&mut self, client: usize, job: usize) -> Check {
+        self.set_clocks(client);
+        let (plan, run) = (self.plan.locks.jobs.clone(), self.locks.clients[client].run);
+        let before = std::mem::take(&mut self.locks.jobs[client][job]);
+        // The block drops a permit or future that the job does not keep, before the client goes on.
+        let state = {
+            let state = before.state;
+            match state {
+                _ if before.run != run => JobState::Idle,
+                JobState::Idle if self.unsafe_now => self.job_acquires(client, &plan),
+                JobState::Waits(..) if self.unsafe_now && self.feature_dice.chance(plan.gives_up) => {
+                    self.invariants.counters.hit("permits given up");
+                    JobState::Idle
+                }
+                JobState::Has { .. } if !self.unsafe_now || self.feature_dice.chance(plan.drops) => JobState::Idle,
+                state => state,
+            }
+        };
+        self.job_goes_on(client, job, Job { run, state })
+    }
+
+    fn job_acquires(&mut self, client: usize, plan: &JobPlan) -> JobState {
+        let dice = &mut self.feature_dice;
+        // The names are also those of locks, which must not matter.
+        let name = LockName::new(format!("lock/{}", dice.below(plan.semaphores))).expect("a short text");
+        let limit = dice.between(plan.limits);
+        let weight = if dice.chance(300_000) { dice.between((1, limit)) } else { 1 };
+        let size = PermitSize::new(limit as u32, weight as u32).expect("within the limit");
+        let wait = dice.chance(800_000);
+        self.locks.clients[client].opened().map_or(JobState::Idle, |opened| {
+            JobState::Waits(name.clone(), Pending::new(opened.session.acquire_permit(&name, size, wait)))
+        })
+    }
+
+    /// Every second job asks how long its permit is valid, and relies on the answer.
+    fn job_goes_on(&mut self, client: usize, number: usize, mut job: Job) -> Check {
+        if let JobState::Has { name, permit, promised_until } = &mut job.state {
+            let (now, clock) = (self.now, &self.locks.clients[client].clock);
+            let left_ns = if number.is_multiple_of(2) { permit.valid_for().as_nanos() as u64 } else { 0 };
+            if left_ns > 0 {
+                *promised_until = now + clock.until(now, clock.read(now).boot_ns + left_ns);
+            }
+            if self.feature_dice.chance(self.plan.locks.jobs.forces) {
+                let now = self.feature_dice.chance(self.plan.locks.others.force_now);
+                let force = ForceRelease { name: name.clone(), token: permit.token, now };
+                self.call(Caller::Operator, Asking::Op(Op::ForcePermit(force)));
+            }
+        }
+        if self.unsafe_now || !matches!(job.state, JobState::Idle) {
+            self.job_later(client, number);
+        }
+        self.locks.jobs[client][number] = job;
+        self.client_goes_on(client)
+    }
+
+    /// Polls the futures of the client's jobs. Returns whether one of them was answered.
+    pub(super) fn poll_jobs(&mut self, client: usize) -> Result<bool, Violation> {
+        let (run, mut is_answered) = (self.locks.clients[client].run, false);
+        for job in self.locks.jobs.get_mut(client).into_iter().flatten().filter(|job| job.run == run) {
+            let JobState::Waits(name, pending) = &mut job.state else { continue };
+            let Some(answer) = pending.poll() else { continue };
+            is_answered = true;
+            job.state = match answer {
+                Ok(Some(permit)) => JobState::Has { name: name.clone(), permit, promised_until: 0 },
+                Ok(None) | Err(_) => JobState::Idle,
+            };
+        }
+        if is_answered {
+            self.check_permits()?;
+        }
+        Ok(is_answered)
+    }
+
+    /// A user has got a guard. Sometimes it tries to mark the current period by its host's clock.
+    pub(super) fn user_marks(&mut self, client: usize, name: &LockName, token: FencingToken) {
+        let marks = self.plan.locks.jobs.marks;
+        let is_wanted = marks > 0 && self.unsafe_now && self.feature_dice.chance(marks);
+        let Some(session) = self.locks.clients[client].session().filter(|_| is_wanted) else { return };
+        let started_ms = self.now / 1_000 + self.feature_dice.below(2 * PERIOD_MS);
+        let from_ms = started_ms - started_ms % PERIOD_MS;
+        let period = Period::new(from_ms, from_ms + PERIOD_MS).expect("a short period");
+        let (name, number) = (name.clone(), self.feature_dice.number());
+        let mark = SetMark { session, name, token, number, period, started_ms, only_check: false };
+        self.call(Caller::Publisher, Asking::Op(Op::SetMark(mark)));
+    }
+}
