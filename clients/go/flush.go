@@ -91,7 +91,7 @@ func (s *session) runFlush(f flush) {
 	s.mu.Unlock()
 
 	ctx, cancel := context.WithTimeout(h.Context(), s.config.FlushTimeout)
-	err := s.config.OnRevoke(ctx, revocation)
+	err := s.config.OnRevoke(leaseContext{ctx, s}, revocation)
 	cancel()
 	if err != nil {
 		s.config.Logf("plumeria: the flush hook of %q failed: %v", l.name, err)

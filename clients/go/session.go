@@ -74,7 +74,11 @@ func (s *session) enter() {
 	s.now = s.config.clock()
 	if s.isLive && s.lease.left(s.now) == 0 {
 		s.isLive, s.pace.lastKeepAlive = false, 0
-		s.lose(nil, "the lease ran out before a primary renewed it", everyHold)
+		s.lose(nil, "the lease ran out before a primary renewed it", func(h *hold) bool {
+			// After a step of the time of day, users get the rest of the lease to stop.
+			h.promised = longer(h.promised, s.lease.deadline())
+			return true
+		})
 		s.settle()
 		go s.config.Logf("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
 	}
