@@ -42,6 +42,7 @@ fn main() -> ExitCode {
         l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_parent,
         l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone,
         l29_a_child_can_connect_a_client_of_its_own,
+        l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection,
     ];
     libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, tests).exit_code()
 }
@@ -217,4 +218,17 @@ fn l29_a_child_can_connect_a_client_of_its_own() {
         drop(guard);
         own.close().expect("a clean close");
     });
+}
+
+fn l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster.addresses());
+    for holders in 1..=2 {
+        in_child(&client, |inherited| {
+            let builder = LockClient::builder([""; 0]).share_connection(inherited.as_async());
+            let own = builder.connect_blocking().expect("the cluster runs");
+            std::mem::forget((own.acquire("l", Shared).expect("the lock"), own));
+        });
+        assert_eq!(cluster.control.holders("l"), holders);
+    }
 }

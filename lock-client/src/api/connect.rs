@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use lock_protocol::{
-    ClientIdentity, DeadSession, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, NameError, Open, RecoveryGroup,
+    ClientIdentity, DeadSession, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, NameError, RecoveryGroup,
     SessionOptions,
 };
 use tokio::sync::oneshot;
@@ -216,7 +216,7 @@ impl Builder {
         let connect = async {
             loop {
                 let (answer, connected) = oneshot::channel();
-                let (opening, options) = (Opening::new(self.open_message()), self.options());
+                let (opening, options) = (self.opening(), self.options());
                 let search = Search { opening, options, started, limit: self.connect_timeout };
                 let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
                 match connected.await {
@@ -265,12 +265,11 @@ impl Builder {
         self.recovery.as_ref().and_then(|recovery| recovery.as_ref().ok()).cloned()
     }
 
-    fn open_message(&self) -> Open {
-        Open {
-            nonce: rand::random(),
-            lease_ms: u64::try_from(self.lease.as_millis()).unwrap_or(u64::MAX),
-            identity: ClientIdentity { client: cut(&self.name), host: cut(&host_name()), pid: std::process::id() },
-        }
+    /// The clerk's thread chooses the nonce. This thread's random generator may be a copy from before a
+    /// fork, so two processes could get the same nonce, and with it the same session (L3).
+    fn opening(&self) -> Opening {
+        let identity = ClientIdentity { client: cut(&self.name), host: cut(&host_name()), pid: std::process::id() };
+        Opening::without_nonce(u64::try_from(self.lease.as_millis()).unwrap_or(u64::MAX), identity)
     }
 }
 

@@ -14,7 +14,7 @@
 //!   the last answer was "busy". A busy server has opened no session, and it can stay busy for a
 //!   long time.
 
-use lock_protocol::{Open, Opened, Refusal};
+use lock_protocol::{ClientIdentity, Open, Opened, Refusal};
 
 use crate::core::clock::Clocks;
 use crate::core::session::Session;
@@ -58,6 +58,11 @@ impl Opening {
     /// Starts with the request `open`, which must have a random nonce.
     pub fn new(open: Open) -> Self {
         Opening { open, first_sent: None, last_sent_ns: 0, is_busy: false, is_spent: false }
+    }
+
+    /// Like [`Opening::new`], but the first transmission chooses the nonce.
+    pub(crate) fn without_nonce(lease_ms: u64, identity: ClientIdentity) -> Self {
+        Opening { is_spent: true, ..Opening::new(Open { nonce: 0, lease_ms, identity }) }
     }
 
     /// Returns the message to send now. `fresh_nonce` is random, and replaces a nonce that is too
