@@ -147,6 +147,10 @@ impl Library for LockClient {
     }
 
     async fn run_once(&self, _: u64, name: &str, period: Duration) -> Result<u64, Refused> {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "real processes run in real time; the bans are for the simulator"
+        )]
         let period = Period::containing(SystemTime::now(), period, Duration::ZERO);
         let period = period.map_err(|error| Refused::Wrongly(error.to_string()))?;
         match self.run_once(name, period, Retry::Never).await? {

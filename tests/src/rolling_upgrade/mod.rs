@@ -215,6 +215,7 @@ async fn accepts_features(endpoints: &[String]) -> Checked<bool> {
         Err(PermitError::Unsupported(_)) => false,
         Err(error) => return wrong(format!("a permit was not granted: {error}")),
     };
+    #[expect(clippy::disallowed_methods, reason = "real processes run in real time; the bans are for the simulator")]
     let period = Period::containing(SystemTime::now(), LEASE, Duration::ZERO);
     let period = period.map_err(|error| Failure::Wrong(error.to_string()))?;
     let job = match client.run_once("job", period, Retry::Never).await {
