@@ -26,7 +26,7 @@ use wire::Endpoint;
 use wire::route::Route;
 
 use crate::core::clock::Clocks;
-use crate::core::exchange::{Departure, Exchange, SUBMIT_TIMEOUT};
+use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange, SUBMIT_TIMEOUT};
 use crate::core::line::{CallKey, Line};
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Locks, Stage};
@@ -118,6 +118,10 @@ impl<L: Locks> Clerk<L> {
                 }
                 Err(Departure::elsewhere(failure.answer))
             }
+            ClerkEvent::Attached(Err(Refusal::Busy(_))) => {
+                let again_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE));
+                return self.line.iter_mut().for_each(|line| line.on_attach_postponed(again_ns));
+            }
             ClerkEvent::Attached(answer) => {
                 answer.map_err(Departure::from).and_then(|live| self.on_attached(now, live))
             }
@@ -206,7 +210,7 @@ impl<L: Locks> Clerk<L> {
             let timeout = self.route.dial_timeout(lease) + self.round_trip * DIAL_ROUND_TRIPS + spread;
             now_ns.saturating_add(nanoseconds(if line.is_primary() { timeout.max(SUBMIT_TIMEOUT) } else { timeout }))
         };
-        if let Some(sessions) = line.next_attach(until_ns) {
+        if let Some(sessions) = line.next_attach(now_ns, until_ns) {
             let proof = |&session| self.sessions.get(session).map(|entry| SessionProof { session, nonce: entry.nonce });
             let proofs: Vec<_> = sessions.iter().filter_map(proof).collect();
             *sessions = proofs.iter().map(|proof| proof.session).collect();
@@ -333,12 +337,12 @@ impl<L: Locks> Clerk<L> {
         let Some(Line { view_check, .. }) = &mut self.line else { return };
         let Some(primary) = view_check.on_other_view(view) else { return };
         view_check.own_address().into_iter().for_each(|own| self.route.avoid(own));
-        let answer = "it does not answer, and another member has become the primary".to_owned();
-        self.depart(Departure { answer, hint: Some(primary) }, Duration::ZERO);
+        let answer = "it does not answer, and another member has become the primary";
+        self.depart(Departure { hint: Some(primary), ..Departure::elsewhere(answer) }, Duration::ZERO);
     }
 
     /// Leaves the server. If it was the primary, the next dial waits for up to `spread`.
-    fn depart(&mut self, Departure { answer, hint }: Departure, spread: Duration) {
+    fn depart(&mut self, Departure { answer, hint, is_silence }: Departure, spread: Duration) {
         let line = self.line.take().filter(Line::is_primary);
         let successor = line.as_ref().and_then(|line| line.view_check.successor_of(&self.endpoint));
         self.route.on_failure(&self.endpoint, answer.clone(), hint.as_deref().or(successor));
@@ -347,6 +351,10 @@ impl<L: Locks> Clerk<L> {
         for Entry { locks, exchange, .. } in self.sessions.all() {
             if exchange.take().is_some() {
                 locks.outbox().on_disconnected();
+                // Otherwise each session in turn would make all of them leave a slow server.
+                if is_silence {
+                    locks.session().on_silence();
+                }
             }
             // While the client has no server, each new lock name that a user wants adds an entry to
             // the cache.

@@ -30,7 +30,7 @@ pub(crate) const SUBMISSIONS_IN_FLIGHT: usize = 4;
 /// Least timeout of a submission, see [`Session::growing_timeout`]. After it the client leaves the server.
 pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a server said that it is busy.
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// Pause before a server that did not end the session is asked again.
 const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 /// If the answer to a keep-alive contains a new revoke, a notice must follow within this time.
@@ -45,19 +45,22 @@ pub(crate) struct Departure {
     pub(crate) answer: String,
     /// The address of the primary, as this server knows it.
     pub(crate) hint: Option<String>,
+    /// The server has not answered a keep-alive or a submission in time.
+    pub(crate) is_silence: bool,
 }
 
 impl Departure {
     /// The client leaves a server that has not named another primary.
     pub(crate) fn elsewhere(answer: impl Into<String>) -> Self {
-        Departure { answer: answer.into(), hint: None }
+        Departure { answer: answer.into(), hint: None, is_silence: false }
     }
 }
 
 impl From<Refusal> for Departure {
     fn from(refusal: Refusal) -> Self {
         let answer = refusal.to_string();
-        Departure { answer, hint: if let Refusal::NotPrimary { hint } = refusal { hint } else { None } }
+        let hint = if let Refusal::NotPrimary { hint } = refusal { hint } else { None };
+        Departure { answer, hint, is_silence: false }
     }
 }
 
@@ -114,7 +117,7 @@ impl Exchange {
         spread: Duration,
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
-        self.check_timeouts(&mut locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
+        self.check_timeouts(&locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
         if now_ns >= self.ask_again_ns {
             self.ask_again_ns = next_turn_ns(line, now_ns, ASK_AGAIN);
             locks.ask_queued_again();
@@ -137,7 +140,7 @@ impl Exchange {
         Ok(())
     }
 
-    fn check_timeouts(&self, session: &mut Session, now_ns: u64) -> Result<(), Departure> {
+    fn check_timeouts(&self, session: &Session, now_ns: u64) -> Result<(), Departure> {
         let answer = if session.overdue_ns().is_some_and(|overdue_ns| now_ns > overdue_ns) {
             "it does not answer keep-alives"
         } else if self.submit_timeout_ns(session).is_some_and(|timeout_ns| now_ns >= timeout_ns) {
@@ -145,8 +148,7 @@ impl Exchange {
         } else {
             return Ok(());
         };
-        session.on_silence();
-        Err(Departure::elsewhere(answer))
+        Err(Departure { is_silence: true, ..Departure::elsewhere(answer) })
     }
 
     /// Sends the calls that are due, as far as the connection has room. `is_turn` says that the

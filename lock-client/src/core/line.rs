@@ -48,6 +48,8 @@ pub(crate) struct Line {
     /// Sessions that the server has to be told about.
     unattached: BTreeSet<SessionId>,
     attaching: Option<Attaching>,
+    /// Boot time before which a busy server is not asked to attach sessions, ns.
+    attach_again_ns: Option<u64>,
     /// Whether the server has accepted a request to attach sessions, and so was the primary.
     is_primary: bool,
     /// Whether the server has accepted all sessions that existed when the connection was opened.
@@ -92,6 +94,7 @@ impl Line {
             is_shared: sessions.len() > 1,
             unattached: sessions,
             attaching: None,
+            attach_again_ns: None,
             is_primary: false,
             is_serving: false,
             calls: BTreeMap::new(),
@@ -118,8 +121,13 @@ impl Line {
 
     /// The sessions to attach now. The first request is also made without sessions, because its
     /// answer shows whether the server is the primary.
-    pub(crate) fn next_attach(&mut self, until_ns: impl FnOnce(&Self) -> u64) -> Option<&mut Vec<SessionId>> {
-        if self.attaching.is_some() || self.is_primary && self.unattached.is_empty() {
+    pub(crate) fn next_attach(
+        &mut self,
+        now_ns: u64,
+        until_ns: impl FnOnce(&Self) -> u64,
+    ) -> Option<&mut Vec<SessionId>> {
+        self.attach_again_ns.take_if(|again_ns| now_ns >= *again_ns);
+        if self.attaching.is_some() || self.attach_again_ns.is_some() || self.is_primary && self.unattached.is_empty() {
             return None;
         }
         let sessions = std::iter::from_fn(|| self.unattached.pop_first()).take(SESSIONS_IN_CALL_MAX).collect();
@@ -130,6 +138,12 @@ impl Line {
     /// Whether the server has left the request to attach sessions without an answer.
     pub(crate) fn is_attach_overdue(&self, now_ns: u64) -> bool {
         self.attaching.as_ref().is_some_and(|attaching| now_ns >= attaching.until_ns)
+    }
+
+    /// The server was too busy to attach sessions. It is asked again at this boot time, ns.
+    pub(crate) fn on_attach_postponed(&mut self, again_ns: u64) {
+        self.unattached.extend(self.attaching.take().into_iter().flat_map(|attaching| attaching.sessions));
+        self.attach_again_ns = Some(again_ns);
     }
 
     /// The server has accepted the request to attach sessions. Returns them, and whether they are the
@@ -221,7 +235,7 @@ impl Line {
 
     /// Next boot time at which the connection needs attention, ns. It may be in the past.
     pub(crate) fn next_ns(&self) -> Option<u64> {
-        let attach = self.attaching.as_ref().map(|attaching| attaching.until_ns);
+        let attach = self.attaching.as_ref().map(|attaching| attaching.until_ns).or(self.attach_again_ns);
         let members = self.is_primary.then_some(self.ask_members_ns);
         [attach, members, self.view_check.next_ns(self.waiting_since_ns())].into_iter().flatten().min()
     }

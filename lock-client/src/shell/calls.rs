@@ -26,7 +26,8 @@ const QUESTIONS_MAX: usize = 64;
 /// server for changes.
 const FETCHES_MAX: usize = 128;
 
-/// Most keep-alives that are under way to a member of an earlier release, which takes one in each call.
+/// Most keep-alives that are under way on the connection to a member of an earlier release, which
+/// takes one in each call.
 const KEEP_ALIVES_MAX: usize = 24;
 
 /// What the calls on one connection share.

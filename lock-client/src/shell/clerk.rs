@@ -121,7 +121,9 @@ async fn run(
         };
         core.act(now, visited).into_iter().for_each(|effect| connection.carry_out(effect));
         if !core.is_needed() && opens.is_empty() {
-            return;
+            // The runtime must run once more to close the sockets. Handles can keep it for a long time.
+            drop((connection, joins));
+            return tokio::task::yield_now().await;
         }
         // A timer that ends too early costs one turn. Moving it for each request costs more.
         let next = Instant::now() + until_next(&core, now);

@@ -111,8 +111,8 @@ impl Connection {
                 Ok(ClerkEvent::Submitted { session, batch, answer: service.submit(context(), submission).await? })
             }),
             ClerkEffect::Renew(keep_alives) if self.callbacks.is_some() => {
-                let program = Arc::clone(&self.program);
-                self.run(|service| released_member::renew(service, program, keep_alives).map_ok(Done::Event));
+                let (member, program) = ((self.endpoint.clone(), self.tls.clone()), Arc::clone(&self.program));
+                self.run(|service| released_member::renew(service, member, program, keep_alives).map_ok(Done::Event));
             }
             ClerkEffect::Renew(keep_alives) => {
                 self.call(async move |service| service.renew(context(), keep_alives).await.map(ClerkEvent::Renewed));

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::{pending, try_join_all};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use lock_protocol::{
-    KeepAlive, Load, LockCallback, LockServiceClient, Notice, Refusal, RenewedSessions, RequestNumber, SessionId,
-    SessionNotices, SessionProof,
+    KeepAlive, Load, LockCallback, LockServiceClient, Notice, Refusal, Renewed, RenewedSessions, RequestNumber,
+    SessionId, SessionNotices, SessionProof,
 };
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -18,10 +18,12 @@ use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::clerk::{ClerkEvent, Failure};
 use crate::shell::calls::Calls;
-use crate::shell::dial::{DIAL_TIMEOUT_MAX, Task, broke, context};
+use crate::shell::dial::{DIAL_TIMEOUT_MAX, Task, broke, context, dial_service};
 
 /// Most callback connections that are dialled at the same time.
 const DIALS_AT_ONCE: usize = 32;
+/// Most keep-alives on a connection that carries nothing else. A member accepts 256 calls.
+const CALLS_AT_ONCE: usize = 250;
 /// Most events of callback connections that wait for the clerk.
 const EVENTS_MAX: usize = 16;
 
@@ -96,19 +98,37 @@ pub(crate) async fn dial_callbacks(
     }
 }
 
-/// Sends each keep-alive in a call of its own.
+/// Sends each keep-alive in a call of its own. All must reach the same tick, so many of them get
+/// connections of their own.
 pub(crate) async fn renew(
     service: LockServiceClient,
+    (endpoint, tls): (Endpoint, Option<Tls>),
     calls: Arc<Calls>,
     keep_alives: Vec<KeepAlive>,
 ) -> Result<ClerkEvent, String> {
-    let (service, calls) = (&service, &calls);
-    let renewals = keep_alives.into_iter().map(|keep_alive| async move {
-        let _permit = calls.keep_alives.acquire().await;
-        service.keep_alive(context(), keep_alive).await.map(|answer| (keep_alive.session, answer))
-    });
-    let answers = try_join_all(renewals).await.map_err(broke)?;
+    let on_own_connection = async |keep_alives: &[KeepAlive]| {
+        let dialled = dial_service(&endpoint, tls.as_ref(), DIAL_TIMEOUT_MAX).await;
+        let (service, _ends) = dialled.map_err(|error| error.to_string())?;
+        keep_alive_each(&service, keep_alives).await
+    };
+    let answers = match calls.keep_alives.try_acquire_many(u32::try_from(keep_alives.len()).unwrap_or(u32::MAX)) {
+        Ok(_permits) => keep_alive_each(&service, &keep_alives).await?,
+        Err(_) => {
+            try_join_all(keep_alives.chunks(CALLS_AT_ONCE).map(&on_own_connection).collect::<Vec<_>>()).await?.concat()
+        }
+    };
     Ok(ClerkEvent::Renewed(Ok(RenewedSessions { answers, load: Load::default() })))
+}
+
+async fn keep_alive_each(
+    service: &LockServiceClient,
+    keep_alives: &[KeepAlive],
+) -> Result<Vec<(SessionId, Result<Renewed, Refusal>)>, String> {
+    let mut calls = Vec::new();
+    for &keep_alive in keep_alives {
+        calls.push(service.keep_alive(context(), keep_alive).map_ok(move |answer| (keep_alive.session, answer)));
+    }
+    try_join_all(calls).await.map_err(broke)
 }
 
 /// Passes the notices of one session to the clerk.

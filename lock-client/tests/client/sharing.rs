@@ -1,7 +1,7 @@
 //! The connection of a client, to members of this release and of the first one.
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, Builder, LockClient};
@@ -72,6 +72,22 @@ async fn all_sessions_of_a_connection_get_their_revokes_after_a_fail_over_to_any
         takes(&third, "first").await;
         takes(&third, "second").await;
     }
+}
+
+#[tokio::test]
+async fn a_member_of_the_first_release_renews_more_sessions_of_a_connection_than_it_accepts_calls() {
+    let (cluster, lease) = (Cluster::start(2), Duration::from_secs(10));
+    let first = connect(builder(&cluster, lease)).await;
+    let shared = (0..300).map(|_| connect(builder(&cluster, lease).share_connection(&first)));
+    let clients = futures::future::join_all(shared).await;
+    let last = clients.iter().max_by_key(|client| client.session()).expect("there are some");
+    let guard = last.acquire("l", Exclusive).await.expect("the lock");
+    cluster.control.way_ms.store(500, SeqCst);
+    cluster.control.is_first_release.store(true, SeqCst);
+    cluster.control.set_primary(1);
+    cluster.control.kill(0);
+    let killed = Instant::now();
+    until("a renewal from after the fail-over", || killed.elapsed() + guard.valid_for() > lease * 91 / 100).await;
 }
 
 #[tokio::test]

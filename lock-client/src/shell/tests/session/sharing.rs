@@ -195,3 +195,29 @@ fn an_idle_client_asks_the_successor_for_the_view_when_the_tick_of_its_keep_aliv
         assert!(script.any_clerk(asks));
     });
 }
+
+#[test]
+fn all_sessions_of_a_connection_wait_longer_after_one_has_found_the_server_slow() {
+    script(|mut script| {
+        let _companions = script.companions(5);
+        script.run(2_100);
+        assert!(script.has_left_server());
+        script.effects.clear();
+        script.connect();
+        script.run(3_900);
+        assert!(!script.has_left_server());
+    });
+}
+
+#[test]
+fn a_server_that_is_too_busy_to_attach_a_session_is_asked_again() {
+    script(|mut script| {
+        script.disconnect();
+        script.event(ClerkEvent::Connected);
+        script.effects.clear();
+        script.event(ClerkEvent::Attached(Err(Refusal::Busy("full".into()))));
+        assert!(script.effects.is_empty());
+        script.run(25);
+        assert_eq!(script.attach(), [SESSION]);
+    });
+}
