@@ -27,6 +27,19 @@ def test_a_forked_child_cannot_use_the_lock_of_its_parent(script):
     assert parent == f"parent True {program.process.pid}"
 
 
+def test_two_children_of_one_parent_get_different_sessions(script):
+    program = script("""
+        client = plumeria.Client(lease=3600)
+        client.connect()
+        for _ in range(2):
+            if not (child := os.fork()):
+                print(client.lock(NAME).acquire(blocking=False))
+                os._exit(0)
+            os.waitpid(child, 0)
+    """)
+    assert program.finish() == ["True", "False"]
+
+
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_multiprocessing_children_exclude_each_other_and_give_locks_back(
     script, client, name, method
