@@ -8,7 +8,7 @@ const DEADLOCKS_SHOWN = 3;
 function lease(holder) {
   if (holder.blocked_ms !== null) return pill('bad', `taken by force, blocks at most ${age(holder.blocked_ms)}`);
   if (holder.lease_left_ms === null) return pill('bad', 'dead, its locks are retained');
-  return quiet(`lease left: ${age(holder.lease_left_ms)}`);
+  return quiet(`· lease left: ${age(holder.lease_left_ms)}`);
 }
 
 /** Turns the steps, which come depth first, into a tree. */

@@ -5,6 +5,7 @@ import { $, age, ask, count, element, link, nameLink, number, patch, pill, place
 const PAGE = 50;
 /** Pause in typing after which the search begins. */
 const TYPING_MS = 150;
+const READING = 'The service is reading all locks. Until then, the list has only those with waiters.';
 
 const line = (...children) => element('p', {}, ...children);
 const small = (text) => element('p', { className: 'quiet small' }, text);
@@ -97,8 +98,9 @@ function showEmpty([text, command]) {
   [$('table').hidden, $('empty').hidden] = [true, false];
 }
 
-function show(search, { rows, total }) {
+function show(search, { rows, total, partial }) {
   const { columns, empty } = LISTS[search.list];
+  if (total === 0 && partial) return showEmpty([READING]);
   if (total === 0) return showEmpty(search.text.trim() ? [`Nothing in this list contains “${search.text}”.`] : empty);
   // The list has become shorter.
   if (rows.length === 0) return location.replace(link({ offset: Math.floor((total - 1) / PAGE) * PAGE }));
@@ -107,7 +109,7 @@ function show(search, { rows, total }) {
   const end = search.offset + rows.length;
   const turn = (text, offset) => element('a', { href: link({ offset }) }, text);
   patch($('count'), [
-    total > rows.length ? `${number(search.offset + 1)} to ${number(end)} of ${number(total)}` : count(total, 'row'),
+    partial ? READING : total > rows.length ? `${number(search.offset + 1)} to ${number(end)} of ${number(total)}` : count(total, 'row'),
     ...(search.offset > 0 ? [turn('Previous', Math.max(0, search.offset - PAGE))] : []),
     ...(end < total ? [turn('Next', end)] : []),
   ]);

@@ -11,7 +11,7 @@ mod search;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::{LockClient, Mark, QueryError, Resource, SemaphoreEvent, SessionEntry, WatchEvent};
+use lock_client::{LockClient, Mark, QueryError, Resource, SemaphoreEvent, SessionEntry, WaitGraph, WatchEvent};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
@@ -24,8 +24,8 @@ use crate::sessions::Refusal;
 
 /// Time without a request after which the service drops its copy.
 const UNUSED_MAX: Duration = Duration::from_secs(600);
-/// Longest wait of a request for the first reading.
-const LOAD_WAIT: Duration = Duration::from_secs(5);
+/// Longest wait of a search for the first reading. After it, the search covers only what has waiters.
+const LOAD_WAIT: Duration = Duration::from_millis(500);
 /// Interval at which such a request looks for it.
 const LOAD_POLL: Duration = Duration::from_millis(20);
 /// Shortest time between two readings of a whole list.
@@ -67,11 +67,22 @@ impl Survey {
         self.used.notify_one();
         let searched = match search.list {
             List::Locks => {
-                let (index, now_ms, cluster) = (self.loaded().await?, self.now_ms(), Arc::clone(&self.cluster));
-                let is_stale = self.problem.lock().is_some();
+                let loaded = self.loaded().await?;
+                let (is_partial, is_stale) = (loaded.is_none(), self.problem.lock().is_some());
+                let index = match loaded {
+                    Some(index) => index,
+                    None => {
+                        let graph = match self.cluster.reader()?.wait_graph("").await {
+                            Err(error) if error.is_unsupported() => WaitGraph::default(),
+                            graph => graph?,
+                        };
+                        Arc::new(Mutex::new(Index::of_queues(graph.queues(), self.now_ms()))).lock_owned().await
+                    }
+                };
+                let (now_ms, cluster) = (self.now_ms(), Arc::clone(&self.cluster));
                 spawn_blocking(move || {
                     let mut found = index.search(&search, now_ms, |session| cluster.is_caller(session));
-                    found["stale"] = json!(is_stale);
+                    (found["stale"], found["partial"]) = (json!(is_stale), json!(is_partial));
                     found
                 })
             }
@@ -90,7 +101,9 @@ impl Survey {
     /// The recent changes of a lock or semaphore.
     pub(crate) async fn changes(&self, resource: &Resource) -> Result<Value, Refusal> {
         self.used.notify_one();
-        Ok(self.loaded().await?.history.of(resource, self.now_ms()))
+        let loaded = self.loaded().await?;
+        let index = loaded.ok_or_else(|| Refusal::Unavailable("the service is still reading the locks".to_owned()))?;
+        Ok(index.history.of(resource, self.now_ms()))
     }
 
     /// Lets the next search read the marks again.
@@ -102,18 +115,19 @@ impl Survey {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    async fn loaded(&self) -> Result<OwnedMutexGuard<Index>, Refusal> {
+    /// `None` if the first reading takes longer.
+    async fn loaded(&self) -> Result<Option<OwnedMutexGuard<Index>>, Refusal> {
         let end = Instant::now() + LOAD_WAIT;
         loop {
             let index = Arc::clone(&self.index).lock_owned().await;
             if index.is_loaded() {
-                return Ok(index);
+                return Ok(Some(index));
             }
             drop(index);
             self.cluster.reader()?;
             self.problem.lock().clone().map_or(Ok(()), Err)?;
             if Instant::now() >= end {
-                return Err(Refusal::Unavailable("the service is still reading the locks".to_owned()));
+                return Ok(None);
             }
             sleep(LOAD_POLL).await;
         }

@@ -7,8 +7,8 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
 use lock_client::{
-    LockChange, LockEvent, LockName, PermitChange, PermitEvent, Resource, SemaphoreEntry, SessionId, WatchedLock,
-    WatchedState,
+    FencingToken, Holder, LockChange, LockEvent, LockName, PermitChange, PermitEntry, PermitEvent, Resource,
+    SemaphoreEntry, SessionId, Share, WaitQueue, Waiter, WatchedHolder, WatchedLock, WatchedState,
 };
 use serde_json::{Value, json};
 
@@ -35,6 +35,40 @@ fn to_horizon(since_ms: &mut u64, now_ms: u64) {
 }
 
 impl Index {
+    /// An index of only the locks and semaphores that have waiters. The cluster lists these quickly.
+    pub(super) fn of_queues(queues: &[WaitQueue], now_ms: u64) -> Self {
+        let (mut locks, mut semaphores) = (Vec::new(), Vec::new());
+        for queue in queues {
+            let name = queue.resource.name();
+            let (mut lock, mut semaphore) = (WatchedLock::free(name.clone()), listed::unused(name.clone()));
+            for (index, party) in queue.holders.iter().chain(&queue.waiters).enumerate() {
+                let lock_client::Party { session, client, host, pid, since_ms, blocked_ms, .. } = party.clone();
+                let token = FencingToken(party.number);
+                match party.share {
+                    Share::Lock(mode) if index < queue.holders.len() => {
+                        let holder = Holder { session, client, host, pid, mode, token, since_ms };
+                        lock.holders.push(WatchedHolder { holder, value: None });
+                    }
+                    Share::Lock(mode) => lock.waiters.push(Waiter { session, client, host, pid, mode, since_ms }),
+                    Share::Permit { size, slot } => {
+                        let name = name.clone();
+                        let permit =
+                            PermitEntry { name, token, session, client, host, pid, size, slot, since_ms, blocked_ms };
+                        listed::apply(&mut semaphore, permit, false);
+                    }
+                }
+            }
+            match queue.resource {
+                Resource::Lock(_) => locks.push(lock),
+                Resource::Semaphore(_) => semaphores.push(semaphore),
+            }
+        }
+        let mut index = Index::default();
+        index.set_locks(locks.into_iter(), now_ms);
+        index.set_semaphores(semaphores, now_ms);
+        index
+    }
+
     pub(super) fn is_loaded(&self) -> bool {
         self.locks.is_some() && self.semaphores.is_some()
     }
@@ -214,5 +248,57 @@ impl<'a> Row<'a> {
             }
         }
         listed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_client::{Mode, PermitSize};
+
+    use super::*;
+    use crate::requests::List;
+
+    #[test]
+    fn queues_become_rows_whose_ages_grow_and_the_longest_queue_comes_first() {
+        let party = |number, share| {
+            let (session, client, host) = (SessionId(number), format!("job-{number}"), "db1".to_owned());
+            lock_client::Party {
+                session,
+                client,
+                host,
+                pid: 1,
+                share,
+                number,
+                since_ms: 100,
+                lease_left_ms: None,
+                blocked_ms: None,
+            }
+        };
+        let (name, size) = (LockName::new("a").expect("a name"), PermitSize::new(3, 2).expect("a size"));
+        let (lock, permit) = (Share::Lock(Mode::Exclusive), |slot| Share::Permit { size, slot });
+        let waiters = (4..9).map(|number| party(number, permit(None))).collect();
+        let queues = [
+            WaitQueue {
+                resource: Resource::Lock(name.clone()),
+                holders: vec![party(1, lock)],
+                waiters: vec![party(2, lock)],
+            },
+            WaitQueue { resource: Resource::Semaphore(name), holders: vec![party(3, permit(Some(0)))], waiters },
+        ];
+        let rows = |text: &str| {
+            let search = Search {
+                list: List::Locks,
+                text: text.to_owned(),
+                sort: Sort::Waiting,
+                reverse: false,
+                offset: 0,
+                limit: 9,
+            };
+            Index::of_queues(&queues, 1000).search(&search, 1500, |_| false)["rows"].take()
+        };
+        let all = rows("");
+        assert_eq!([&all[0]["used"], &all[0]["limit"], &all[0]["waiter_count"]], [2, 3, 5]);
+        assert_eq!([&all[1]["holders"][0]["session"], &all[1]["waiters"][0]["since_ms"]], [1, 600]);
+        assert_eq!(rows("job-8")[0]["waiters"][0]["client"], "job-8");
     }
 }

@@ -87,7 +87,7 @@ pub(super) fn page<T: Copy>(
     }
     let mut rows = rows.split_off(search.offset.min(rows.len()));
     rows.sort_unstable_by(compare);
-    json!({ "rows": rows.into_iter().map(list).collect::<Vec<_>>(), "total": total, "stale": false })
+    json!({ "rows": rows.into_iter().map(list).collect::<Vec<_>>(), "total": total, "stale": false, "partial": false })
 }
 
 pub(super) fn sessions(sessions: &[SessionEntry], search: &Search) -> Value {

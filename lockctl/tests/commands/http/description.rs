@@ -186,6 +186,7 @@ fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, oth
     for path in ["semaphores", "marks", "deadlocks", "search", "search?list=sessions", "search?list=marks"] {
         check("get", &format!("/v1/{path}"), 200, &[]);
     }
+    until("changes are recorded", || check("get", "/v1/search", 200, &[])["partial"] == false);
     check("delete", "/v1/semaphores?name=a", 200, one);
     until("it is recorded", || check("get", "/v1/changes?name=a&kind=semaphore", 200, &[])["changes"][0].is_object());
     check("delete", "/v1/locks?name=job", 200, one);

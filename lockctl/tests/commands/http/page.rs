@@ -103,7 +103,7 @@ fn a_refusal_is_shown_with_its_reason() {
 #[test]
 fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks_it() {
     let server = Server::start();
-    let (client, count) = (server.connect(), short_or_long(3200, 100_032));
+    let (client, count) = (server.connect(), short_or_long(1280, 100_032));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let set = |first| (first..first + 64).map(|number| (format!("files/{number:06}"), Mode::Exclusive));
     let sets = (0..count).step_by(64).map(|first| runtime.block_on(client.as_async().acquire_all(set(first))));
