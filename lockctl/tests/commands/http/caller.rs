@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use ureq::Agent;
 use ureq::http::Request;
 
@@ -42,6 +43,8 @@ pub(crate) struct Service {
     pub(crate) token: String,
     pub(crate) process: Process,
     agent: Agent,
+    /// Has the token file, which the service keeps reading.
+    _dir: Option<TempDir>,
 }
 
 /// A child process. It is killed when this value is dropped.
@@ -60,7 +63,7 @@ impl Service {
         let file = dir.path().join("token");
         let service = Service::start_with(endpoint, "127.0.0.1:0", &["--token-file", file.to_str().expect("text")]);
         let token = std::fs::read_to_string(file).expect("it has created the token").trim().to_owned();
-        Service { token, ..service }
+        Service { token, _dir: Some(dir), ..service }
     }
 
     pub(crate) fn start_without_token(endpoint: &str) -> Service {
@@ -75,7 +78,7 @@ impl Service {
         let mut process = process.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
         let line = Lines::of(process.stdout.take()).next().expect("it serves");
         let url = line.strip_prefix("serving at ").expect("the address").to_owned();
-        Service { url, token: String::new(), process: Process(process), agent: agent() }
+        Service { url, token: String::new(), process: Process(process), agent: agent(), _dir: None }
     }
 
     /// Sends a request with these headers. Returns the status and the JSON.
