@@ -70,7 +70,6 @@ pub(super) struct Model {
     pub(super) granted: Vec<ModelEntry>,
     /// Values by session, lock and token, with their numbers. Also those of grants that have ended.
     pub(super) values: BTreeMap<(u64, LockName, u64), (u64, LockValue)>,
-    /// By token.
     pub(super) permits: Vec<ModelPermit>,
     /// Notices about permits that the current op has caused.
     pub(super) permit_notices: Vec<(SessionId, Notice)>,
