@@ -1,6 +1,7 @@
 //! Measures what requests cost while a service has 100 and 10,000 sessions, each with one lock.
 //!
-//! Usage: `request_cost [HOST:PORT]`, with a running `lockctl serve` that has no other sessions.
+//! Usage: `request_cost [HOST:PORT [LEASE_MS]]`, with a running `lockctl serve` that has no other
+//! sessions. The default lease is 15 s. A slow host needs a longer one.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -17,26 +18,39 @@ const SIZES: [usize; 3] = [100, 10_000, 100];
 const ROUND: Duration = Duration::from_secs(1);
 
 /// One connection to the service.
-struct Caller(BufReader<TcpStream>);
+struct Caller {
+    connection: BufReader<TcpStream>,
+    lease: Duration,
+    renewed_at: Instant,
+}
 
 impl Caller {
     fn ask(&mut self, method: &str, path: &str, session: &str) -> Result<Value> {
         let request = format!("{method} /v1/{path} HTTP/1.1\r\nHost: localhost\r\nLock-Session: {session}\r\n\r\n");
-        self.0.get_mut().write_all(request.as_bytes())?;
+        self.connection.get_mut().write_all(request.as_bytes())?;
         let mut head = String::new();
-        while self.0.read_line(&mut head)? > "\r\n".len() {}
+        while self.connection.read_line(&mut head)? > "\r\n".len() {}
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).ok_or("no answer")?;
         let mut body = vec![0; length.parse()?];
-        self.0.read_exact(&mut body)?;
+        self.connection.read_exact(&mut body)?;
         match head.starts_with("HTTP/1.1 2") {
             true => Ok(serde_json::from_slice(&body)?),
             false => Err(format!("{method} {path}: {}", String::from_utf8_lossy(&body)).into()),
         }
     }
 
+    /// Renews all sessions if that is due.
+    fn keep_alive(&mut self, sessions: &[String]) -> Result<()> {
+        if self.renewed_at.elapsed() < self.lease / 3 {
+            return Ok(());
+        }
+        self.renewed_at = Instant::now();
+        sessions.iter().try_for_each(|session| self.ask("PUT", "session", session).map(drop))
+    }
+
     /// Opens a session that holds one lock.
     fn open(&mut self) -> Result<String> {
-        let opened = self.ask("POST", "session?name=request-cost&lease_ms=120000", "")?;
+        let opened = self.ask("POST", &format!("session?name=request-cost&lease_ms={}", self.lease.as_millis()), "")?;
         let session = opened["session"].as_str().ok_or("no session")?;
         self.ask("POST", &format!("locks?name=request-cost/{}&wait=30s", rand::random::<u64>()), session)?;
         Ok(session.to_owned())
@@ -59,18 +73,22 @@ fn measure(mut step: impl FnMut(usize) -> Result<()>) -> Result<()> {
 fn main() -> Result<()> {
     let connection = TcpStream::connect(std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7180".to_owned()))?;
     connection.set_nodelay(true)?;
-    let (mut caller, mut sessions) = (Caller(BufReader::new(connection)), Vec::<String>::new());
+    let lease = Duration::from_millis(std::env::args().nth(2).map_or(Ok(15_000), |lease| lease.parse())?);
+    let mut caller = Caller { connection: BufReader::new(connection), lease, renewed_at: Instant::now() };
+    let mut sessions: Vec<String> = Vec::new();
     println!("median / 99th percentile in µs");
     println!("sessions{:>26}{:>26}{:>26}", "renew", "acquire, release", "close, open, acquire");
     for size in SIZES {
         while sessions.len() < size {
             sessions.push(caller.open()?);
+            caller.keep_alive(&sessions)?;
         }
         for session in sessions.split_off(size) {
             caller.ask("DELETE", "session", &session)?;
         }
         // The service ends cluster sessions in the background.
         std::thread::sleep(ROUND);
+        caller.keep_alive(&sessions)?;
         print!("{size:>8}");
         measure(|run| caller.ask("PUT", "session", &sessions[run % size]).map(drop))?;
         measure(|run| {
