@@ -17,12 +17,14 @@ const BACKLOG_PART: u64 = 3;
 /// The number of a message with keep-alives, and the session of one of them.
 pub(super) type Renewer = (u64, SessionId);
 
+type Answers = Vec<(SessionId, Result<Renewal, Refusal>)>;
+
 /// The messages with keep-alives that are not answered.
 #[derive(Debug, Default)]
 pub(super) struct Renewing {
     last: u64,
     /// The connection, the number of keep-alives, and the answers so far.
-    messages: BTreeMap<u64, (LineId, usize, Vec<(SessionId, Result<Renewal, Refusal>)>)>,
+    messages: BTreeMap<u64, (LineId, usize, Answers)>,
 }
 
 impl World {

@@ -240,7 +240,8 @@ impl World {
         match &mut it.state {
             State::Opening(opener) if opener.attempt == attempt => self.opening_failed(client, "no answer", None),
             State::Open(opened) => {
-                if opened.connection(attempt).is_some_and(|connection| !connection.is_open) {
+                let waits = opened.connection(attempt).is_some_and(|connection| !connection.is_open);
+                if waits {
                     return self.connection_ended(client, Failure { answer: "no answer".to_owned(), is_timeout: true });
                 }
             }
