@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 const ALLOWED: &[(&str, &[&str])] = &[
     ("test-size", &[]),
     ("test-cluster", &["lock-protocol", "wire"]),
+    ("test-bucket", &["test-cluster"]),
     ("bug-switch", &[]),
     ("wire", &[]),
     ("daemon", &["wire"]),
@@ -19,6 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lock-client", &["bug-switch", "lock-protocol", "wire"]),
     ("lock-server", &["bug-switch", "rsm", "rsm-service", "lock-protocol", "wire"]),
     ("lock-http", &["daemon", "lock-client", "wire"]),
+    ("lock-journal", &["bug-switch", "lock-client"]),
     ("lockctl", &["daemon", "lock-client", "lock-http", "wire"]),
     ("lock-binding", &["lock-client"]),
     ("plumeria-node", &["lock-binding", "lock-client"]),

@@ -1,0 +1,211 @@
+//! A client's cached objects, and the order of its writes: log entry, objects, lock.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use lock_client::{FencingToken, LockClient, LockGuard, Mode};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::error::Error;
+use crate::format::{Changes, Entry, Object, encode};
+use crate::log::{Log, TRANSACTION_MAX_BYTES};
+use crate::objects;
+use crate::storage::in_parallel;
+
+/// Entries and bytes of a log from which on the client writes its objects in the background.
+const LOG_LONG: (usize, usize) = (128, 16 << 20);
+/// Entries and bytes of a log from which on a commit waits for that. This limits the work of a replay.
+const LOG_FULL: (usize, usize) = (1024, 64 << 20);
+/// Longest delay of an error by the request to end the session.
+const ABANDON_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct Cache {
+    pub(crate) client: LockClient,
+    pub(crate) log: Log,
+    /// Wakes the task that calls [`Cache::flush_if_long`].
+    pub(crate) log_is_long: Notify,
+    /// Locked during an append.
+    tail: tokio::sync::Mutex<Tail>,
+    state: Mutex<State>,
+}
+
+/// The end of the client's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tail {
+    /// Number of the next entry.
+    Open(u64),
+    /// An append has begun and not succeeded. Only a replay may free the exclusive locks (J2).
+    Broken,
+    Closed,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Objects, with the grant in which they were read. The revoke hook removes them, so the lock
+    /// client's cache limits their number.
+    objects: HashMap<String, (FencingToken, Object)>,
+    /// Versions that are only in the log.
+    unwritten: Changes,
+    /// Size of each entry that is not trimmed, in bytes.
+    entries: BTreeMap<u64, usize>,
+    /// Sum of `entries`.
+    log_bytes: usize,
+}
+
+impl State {
+    fn object(&self, name: &str, guard: &LockGuard) -> Option<&Object> {
+        self.objects.get(name).filter(|(token, _)| *token == guard.token()).map(|(_, object)| object)
+    }
+
+    fn log_reaches(&self, (entries, bytes): (usize, usize)) -> bool {
+        self.entries.len() >= entries || self.log_bytes >= bytes
+    }
+}
+
+/// A locked object, as it was when it was locked.
+#[derive(Debug)]
+pub(crate) struct Locked {
+    pub(crate) guard: LockGuard,
+    pub(crate) object: Object,
+}
+
+/// Checks that no lock of a transaction is lost.
+pub(crate) fn check(locked: &BTreeMap<String, Locked>) -> Result<(), Error> {
+    if locked.values().all(|locked| locked.guard.is_valid()) { Ok(()) } else { Err(Error::LockLost) }
+}
+
+impl Cache {
+    pub(crate) fn new(client: LockClient, log: Log) -> Self {
+        Cache { client, log, log_is_long: Notify::new(), tail: Tail::Open(1).into(), state: Mutex::default() }
+    }
+
+    /// Returns an object from the cache or the storage. The result counts only if the guard is still
+    /// valid afterwards (J7).
+    pub(crate) async fn get(&self, name: &str, guard: &LockGuard) -> Result<Object, Error> {
+        if let Some(object) = self.state.lock().object(name, guard) {
+            return Ok(object.clone());
+        }
+        // An earlier grant has left a version if an operator ended it by force.
+        self.write_object(name).await?;
+        let loaded = objects::load(&self.log.storage, name).await?;
+        let mut state = self.state.lock();
+        if guard.is_valid() && state.object(name, guard).is_none() {
+            state.objects.insert(name.to_owned(), (guard.token(), loaded.clone()));
+        }
+        Ok(loaded)
+    }
+
+    /// Appends a transaction to the log, and then changes the cache (J1).
+    pub(crate) async fn commit(&self, locked: &BTreeMap<String, Locked>, changes: Changes) -> Result<(), Error> {
+        let mut tail = self.tail.lock().await;
+        let Tail::Open(number) = *tail else { return Err(Error::Ended) };
+        let entry = Entry { number, changes };
+        let file = encode(&entry);
+        if file.len() > TRANSACTION_MAX_BYTES {
+            return Err(Error::TooLarge(file.len()));
+        }
+        if self.state.lock().log_reaches(LOG_FULL) {
+            self.flush().await?;
+        }
+        // If a guard becomes invalid after this check, the revoke hook waits for the append.
+        check(locked)?;
+        *tail = Tail::Broken;
+        if let Err(error) = self.log.append(number, file.clone()).await {
+            return Err(self.abandon(error).await);
+        }
+        let mut state = self.state.lock();
+        for (name, object) in entry.changes {
+            state.objects.insert(name.clone(), (locked[&name].guard.token(), object.clone()));
+            state.unwritten.insert(name, object);
+        }
+        state.entries.insert(number, file.len());
+        state.log_bytes += file.len();
+        if state.log_reaches(LOG_LONG) {
+            self.log_is_long.notify_one();
+        }
+        *tail = Tail::Open(number + 1);
+        Ok(())
+    }
+
+    /// Prepares the release or downgrade of an object's lock (J2).
+    pub(crate) async fn before_revoke(&self, name: &str, from: Mode) -> Result<(), Error> {
+        // The lock client does not wait for a commit whose guard has become invalid.
+        if from == Mode::Exclusive && *self.tail.lock().await == Tail::Broken {
+            return Err(Error::Ended);
+        }
+        self.write_object(name).await
+    }
+
+    pub(crate) fn forget(&self, name: &str) {
+        self.state.lock().objects.remove(name);
+    }
+
+    async fn write_object(&self, name: &str) -> Result<(), Error> {
+        let Some(object) = self.state.lock().unwritten.get(name).cloned() else { return Ok(()) };
+        let written = object.version;
+        objects::store(&self.log.storage, name, object).await?;
+        let mut state = self.state.lock();
+        if state.unwritten.get(name).is_some_and(|newest| newest.version == written) {
+            state.unwritten.remove(name);
+        }
+        Ok(())
+    }
+
+    /// Writes the objects of all entries. Returns the numbers of the first and the last of these entries.
+    async fn write_objects(&self) -> Result<Option<(u64, u64)>, Error> {
+        let (names, numbers) = {
+            let state = self.state.lock();
+            let (first, last) = (state.entries.keys().next().copied(), state.entries.keys().next_back().copied());
+            (state.unwritten.keys().cloned().collect::<Vec<_>>(), first.zip(last))
+        };
+        in_parallel(names.iter().map(|name| self.write_object(name)).collect()).await?;
+        Ok(numbers)
+    }
+
+    /// Writes all objects, and trims the log to its newest entry (J5).
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
+        let Some((first, last)) = self.write_objects().await? else { return Ok(()) };
+        if !self.log.trim(first..last).await? {
+            return Err(self.abandon(Error::Ended).await);
+        }
+        let mut state = self.state.lock();
+        state.entries = state.entries.split_off(&last);
+        state.log_bytes = state.entries.values().sum();
+        Ok(())
+    }
+
+    pub(crate) async fn flush_if_long(&self) -> Result<(), Error> {
+        if self.state.lock().log_reaches(LOG_LONG) { self.flush().await } else { Ok(()) }
+    }
+
+    /// Writes all objects, ends the session, and deletes the log. In this order, a session that needs a
+    /// recovery always has a log.
+    pub(crate) async fn close(&self) -> Result<(), Error> {
+        {
+            let mut tail = self.tail.lock().await;
+            let Tail::Open(_) = *tail else { return Err(Error::Ended) };
+            *tail = Tail::Closed;
+        }
+        let closed = async {
+            let numbers = self.write_objects().await?;
+            self.client.close().await?;
+            Ok(numbers)
+        };
+        match closed.await {
+            Ok(Some((first, last))) => self.log.delete(first..=last).await?,
+            Ok(None) => {}
+            Err(error) => return Err(self.abandon(error).await),
+        }
+        self.log.unregister().await
+    }
+
+    /// Ends the session like a crash, so that another client replays the log. Returns the cause.
+    async fn abandon(&self, cause: Error) -> Error {
+        // Without an answer, the session ends with its lease.
+        drop(tokio::time::timeout(ABANDON_WAIT, self.client.abandon_now()).await);
+        self.client.abandon();
+        cause
+    }
+}

@@ -1,0 +1,178 @@
+//! One client of a journal: its start, its hooks and its end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use lock_client::{AcquireError, Builder, FlushError, LockGuard, LockName, Mode, RecoveryError, Revocation};
+use object_store::ObjectStore;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::cache::{Cache, Locked};
+use crate::error::Error;
+use crate::format::escape;
+use crate::log::Log;
+use crate::replay::{recover, replay};
+use crate::storage::{Storage, in_parallel};
+use crate::transaction::Transaction;
+
+/// A client of a journal, with its own session, log and cache. Clones are cheap and share them.
+///
+/// The journal must be opened in a Tokio runtime, and writes on that one. While it is blocked,
+/// other clients wait for this client's locks.
+///
+/// Dropping the last clone closes the journal in the background. If the program ends before that, the
+/// effect is that of a crash: the changed objects stay locked until the lease ends.
+#[derive(Clone, Debug)]
+pub struct Journal {
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) runtime: Handle,
+    /// Start of the names of the objects' locks.
+    prefix: Arc<str>,
+    /// Its drop lets the background task close the journal.
+    _in_use: Arc<oneshot::Sender<()>>,
+}
+
+impl Journal {
+    /// Opens the journal with this name, or creates it. Replays the logs that dead clients have left.
+    ///
+    /// The name is also the journal's folder in the storage, its recovery group, and the prefix of its
+    /// locks. All clients of a cluster that use one name must use the same storage. `locks` has the
+    /// settings of the session. A recovery group in these settings is replaced.
+    pub async fn open(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
+        let runtime = Handle::current();
+        let storage = Storage::probe(store, name).await?;
+        // The hooks move their work to one runtime, because the connections to a bucket belong to it.
+        let (of_hook, on) = (storage.clone(), runtime.clone());
+        let locks = locks.recovery_group(name, move |dead| {
+            let recovery = on.spawn(recover(of_hook.clone(), dead.session));
+            async { recovery.await.map_err(RecoveryError::new)? }
+        });
+        let client = locks.connect().await?;
+        let log = Log::new(&storage, client.session());
+        let cache = Arc::new(Cache::new(client, log));
+        let prefix: Arc<str> = format!("{name}/objects/").into();
+        let (weak, of_hook, on) = (Arc::downgrade(&cache), Arc::clone(&prefix), runtime.clone());
+        cache.client.on_revoke(move |revocation| revoke(weak.clone(), Arc::clone(&of_hook), on.clone(), revocation));
+
+        let presence = join(&cache, &format!("{name}/logs/")).await?;
+        let (in_use, dropped) = oneshot::channel();
+        drop(runtime.spawn(maintain(Arc::clone(&cache), presence, dropped)));
+        Ok(Journal { cache, runtime, prefix, _in_use: Arc::new(in_use) })
+    }
+
+    /// Locks these objects exclusively, and reads them. They need not exist.
+    ///
+    /// This waits for the locks without a limit, and dropping the future is safe. Locks are acquired in
+    /// the order of their names, so transactions cause no deadlock. But a task that has a transaction
+    /// must not start another one or call [`Journal::read`].
+    pub async fn transaction(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Transaction, Error> {
+        let names = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+        Ok(Transaction::new(self.clone(), self.lock(&names, Mode::Exclusive).await?))
+    }
+
+    /// Returns the value of an object, or `None` if it does not exist. This makes no request if the
+    /// object is cached. Many clients can cache an object while none changes it.
+    pub async fn read(&self, name: impl AsRef<str>) -> Result<Option<Bytes>, Error> {
+        Ok(self.read_all([name]).await?.pop().flatten())
+    }
+
+    /// Like [`Journal::read`] for several objects. Returns the values that they all had at one moment,
+    /// in the order of `names`.
+    pub async fn read_all(
+        &self,
+        names: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        let names: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+        let locked = self.lock(&names.iter().cloned().collect(), Mode::Shared).await?;
+        Ok(names.iter().map(|name| locked[name].object.value.clone()).collect())
+    }
+
+    /// Acquires the locks one by one. A lock set would first release the cached ones, with their objects.
+    async fn lock(&self, names: &BTreeSet<String>, mode: Mode) -> Result<BTreeMap<String, Locked>, Error> {
+        let lock_name = |name: &String| {
+            escape(name)?;
+            Ok(LockName::new(format!("{}{name}", self.prefix)).map_err(AcquireError::from)?)
+        };
+        let locks = names.iter().map(lock_name).collect::<Result<Vec<_>, Error>>()?;
+        // A further round follows only if a lock was lost, and waits until the lease is renewed.
+        loop {
+            let mut guards = Vec::new();
+            for lock in &locks {
+                guards.push(self.cache.client.acquire(lock.as_str(), mode).await?);
+            }
+            let reads = names.iter().zip(&guards).map(|(name, guard)| self.cache.get(name, guard)).collect();
+            let objects = in_parallel(reads).await;
+            if guards.iter().all(LockGuard::is_valid) {
+                let locked = guards.into_iter().zip(objects?).map(|(guard, object)| Locked { guard, object });
+                return Ok(names.iter().cloned().zip(locked).collect());
+            }
+        }
+    }
+
+    /// Writes all changed objects and trims the log. The objects stay cached. A commit is durable
+    /// without this call.
+    pub async fn flush(&self) -> Result<(), Error> {
+        self.cache.flush().await
+    }
+
+    /// Writes all changed objects, releases the locks and deletes the log. This ends all clones,
+    /// also after an error. Another client then replays the log.
+    pub async fn close(&self) -> Result<(), Error> {
+        let cache = Arc::clone(&self.cache);
+        self.runtime.spawn(async move { cache.close().await }).await.unwrap_or(Err(Error::Ended))
+    }
+}
+
+/// Registers the client's log, and replays the unknown logs (J6). Returns the guard of the lock that
+/// shows other clients that the log has an owner. It is a shared lock, so it ends with the session.
+async fn join(cache: &Cache, prefix: &str) -> Result<LockGuard, Error> {
+    let presence = cache.client.acquire(format!("{prefix}{}", cache.log.name), Mode::Shared).await?;
+    cache.log.register().await?;
+    // In this order, the owner of each listed log has acquired its lock before the query.
+    let logs = Log::registered(&cache.log.storage).await?;
+    let locks = cache.client.locks(prefix).await?;
+    let known: BTreeSet<&str> = locks.iter().filter_map(|lock| lock.name.as_str().strip_prefix(prefix)).collect();
+    for log in logs.iter().filter(|log| !known.contains(log.name.as_str())) {
+        replay(log).await?;
+    }
+    Ok(presence)
+}
+
+/// The revoke hook.
+async fn revoke(cache: Weak<Cache>, prefix: Arc<str>, runtime: Handle, lock: Revocation) -> Result<(), FlushError> {
+    let Some(name) = lock.name.as_str().strip_prefix(&*prefix) else { return Ok(()) };
+    let cache = cache.upgrade().ok_or_else(|| FlushError::new(Error::Ended))?;
+    let (of_task, object, from) = (Arc::clone(&cache), name.to_owned(), lock.from);
+    let written = runtime.spawn(async move { of_task.before_revoke(&object, from).await });
+    written.await.map_err(FlushError::new)?.map_err(FlushError::new)?;
+    if lock.to.is_none() {
+        cache.forget(name);
+    }
+    Ok(())
+}
+
+/// The background task: keeps the log short and the presence lock in use, and closes a dropped journal.
+async fn maintain(cache: Arc<Cache>, mut presence: LockGuard, mut dropped: oneshot::Receiver<()>) {
+    loop {
+        tokio::select! {
+            _ = &mut dropped => break,
+            () = cache.log_is_long.notified() => {
+                if let Err(error) = cache.flush_if_long().await {
+                    tracing::warn!(%error, "the log was not trimmed, the next commit tries again");
+                }
+            }
+            () = presence.lost() => {
+                let name = presence.name().clone();
+                drop(presence);
+                let Ok(guard) = cache.client.acquire(name.as_str(), Mode::Shared).await else { return };
+                presence = guard;
+            }
+        }
+    }
+    match cache.close().await {
+        Ok(()) | Err(Error::Ended) => {}
+        Err(error) => tracing::warn!(%error, "a dropped journal was not closed, another client replays its log"),
+    }
+}

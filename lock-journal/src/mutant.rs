@@ -1,0 +1,11 @@
+//! Known bugs that tests put back one at a time.
+
+bug_switch::known_bugs! {
+    /// A known bug.
+    pub enum Mutant {
+        /// A logged change replaces the stored object, whatever their versions are (J3).
+        IgnoresVersions = "ignores-versions",
+        /// The owner trims its log while another client looks for its end (J5).
+        TrimsWhileClosing = "trims-while-closing",
+    }
+}

@@ -1,0 +1,40 @@
+//! The objects in the storage: one file `objects/NAME/VERSION` for each version (J3).
+
+use object_store::path::Path;
+
+use crate::error::Error;
+use crate::format::{Object, decode, encode, escape};
+use crate::mutant::{self, Mutant};
+use crate::storage::{Storage, numbered};
+
+fn folder(storage: &Storage, name: &str) -> Result<Path, Error> {
+    Ok(storage.path(["objects", &escape(name)?]))
+}
+
+/// Reads the greatest version. The caller must hold the object's lock, so that this version neither
+/// appears nor disappears during the listing.
+pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error> {
+    let folder = folder(storage, name)?;
+    let Some(version) = storage.numbers(&folder).await?.pop() else { return Ok(Object::default()) };
+    let path = numbered(&folder, version);
+    let object = storage.read(&path).await?.and_then(|file| decode::<Object>(&file));
+    object.filter(|object| object.version == version).ok_or(Error::Damaged(path))
+}
+
+/// Writes a logged version, unless the object has this version or a later one. Then deletes the older
+/// versions. This needs no lock: if a greater version appears meanwhile, it hides the new file, and
+/// the next write deletes it.
+pub(crate) async fn store(storage: &Storage, name: &str, mut object: Object) -> Result<(), Error> {
+    let folder = folder(storage, name)?;
+    let mut versions = storage.numbers(&folder).await?;
+    let stored = versions.last().copied().unwrap_or(0);
+    if mutant::is(Mutant::IgnoresVersions) {
+        object.version = object.version.max(stored + 1);
+    }
+    if stored < object.version {
+        storage.create(&numbered(&folder, object.version), encode(&object)).await?;
+    } else {
+        versions.pop();
+    }
+    storage.delete(versions.into_iter().map(|version| numbered(&folder, version)).collect()).await
+}

@@ -1,0 +1,75 @@
+//! Seals and replays the log of another client. Every step can be repeated, and none needs a lock.
+
+use bytes::Bytes;
+use lock_client::{RecoveryError, SessionId};
+
+use crate::error::Error;
+use crate::format::{Changes, Entry, SEAL, decode};
+use crate::log::Log;
+use crate::objects;
+use crate::storage::{Storage, in_parallel};
+
+/// The recovery hook.
+pub(crate) async fn recover(storage: Storage, dead: SessionId) -> Result<(), RecoveryError> {
+    let mut logs = Log::registered(&storage).await.map_err(RecoveryError::new)?;
+    logs.retain(|log| log.name.starts_with(&format!("{dead}-")));
+    // A session registers its log before it locks an object, and a replay leaves a seal. Without both,
+    // the session has used another storage, and its locks must wait for a client of that storage.
+    let folder = storage.path(["logs", &dead.to_string()]);
+    if logs.is_empty() && storage.list(&folder).await.map_err(RecoveryError::new)?.is_empty() {
+        return Err(RecoveryError(format!("there is no log {folder}: journals with one name must use one storage")));
+    }
+    for log in &logs {
+        replay(log).await.map_err(RecoveryError::new)?;
+    }
+    Ok(())
+}
+
+/// Ends a log, writes its changes to the objects, and deletes all of it but the seal.
+pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
+    let storage = &log.storage;
+    let end = seal(log).await?;
+    // The listing of `seal` may have missed entries that the owner was appending.
+    let mut numbers = storage.numbers(&log.folder).await?;
+    numbers.retain(|number| *number < end);
+    let changes = read(log, &numbers).await?;
+    in_parallel(changes.iter().map(|(name, object)| objects::store(storage, name, object.clone())).collect()).await?;
+    log.delete(numbers).await?;
+    storage.delete(vec![log.closing()]).await?;
+    tracing::info!(log = log.name, objects = changes.len(), "replayed a log");
+    log.unregister().await
+}
+
+/// Takes the owner's next number, and returns it (J4). An owner that still appends cannot trim, so
+/// the loop ends when its log is full at the latest.
+async fn seal(log: &Log) -> Result<u64, Error> {
+    log.storage.create(&log.closing(), Bytes::new()).await?;
+    let mut number = log.storage.numbers(&log.folder).await?.pop().unwrap_or(1);
+    while log.storage.create(&log.entry(number), SEAL).await? != SEAL {
+        number += 1;
+    }
+    Ok(number)
+}
+
+/// Returns the last version of each object in the entries before the first incomplete one.
+async fn read(log: &Log, numbers: &[u64]) -> Result<Changes, Error> {
+    let paths: Vec<_> = numbers.iter().map(|number| log.entry(*number)).collect();
+    let files = in_parallel(paths.iter().map(|path| log.storage.read(path)).collect()).await?;
+    let (mut changes, mut incomplete) = (Changes::new(), None);
+    for (&number, file) in numbers.iter().zip(files) {
+        // The entry's objects are written, so it was deleted. A slow replay may have put a seal there.
+        let Some(file) = file.filter(|file| *file != SEAL) else { continue };
+        // The owner has appended after that entry, so it has confirmed it.
+        if let Some(damaged) = incomplete {
+            return Err(Error::Damaged(log.entry(damaged)));
+        }
+        match decode::<Entry>(&file).filter(|entry| entry.number == number) {
+            Some(entry) => changes.extend(entry.changes),
+            None => incomplete = Some(number),
+        }
+    }
+    if let Some(number) = incomplete {
+        tracing::warn!(entry = %log.entry(number), "ignored the incomplete last entry of a log");
+    }
+    Ok(changes)
+}

@@ -1,0 +1,70 @@
+//! A change of several objects.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::cache::{Locked, check};
+use crate::error::Error;
+use crate::format::{Changes, Object};
+use crate::journal::Journal;
+
+/// Locked objects, and changes that [`Transaction::commit`] makes all at once. Dropping the transaction
+/// discards the changes and frees the objects. Access to any other object returns [`Error::NotLocked`].
+#[derive(Debug)]
+#[must_use = "a transaction changes nothing until it is committed"]
+pub struct Transaction {
+    locked: BTreeMap<String, Locked>,
+    changes: Changes,
+    journal: Journal,
+}
+
+impl Transaction {
+    pub(crate) fn new(journal: Journal, locked: BTreeMap<String, Locked>) -> Self {
+        Transaction { locked, changes: Changes::new(), journal }
+    }
+
+    /// Returns the value of an object with this transaction's changes, or `None` if it does not exist.
+    pub fn get(&self, name: impl AsRef<str>) -> Result<Option<Bytes>, Error> {
+        let name = name.as_ref();
+        Ok(self.changes.get(name).unwrap_or(self.original(name)?).value.clone())
+    }
+
+    /// Creates an object or replaces its value.
+    pub fn put(&mut self, name: impl AsRef<str>, value: impl Into<Bytes>) -> Result<(), Error> {
+        self.change(name.as_ref(), Some(value.into()))
+    }
+
+    /// Deletes an object if it exists.
+    pub fn delete(&mut self, name: impl AsRef<str>) -> Result<(), Error> {
+        self.change(name.as_ref(), None)
+    }
+
+    fn change(&mut self, name: &str, value: Option<Bytes>) -> Result<(), Error> {
+        let original = self.original(name)?;
+        if value == original.value {
+            self.changes.remove(name);
+        } else {
+            let version = original.version + 1;
+            self.changes.insert(name.to_owned(), Object { version, value });
+        }
+        Ok(())
+    }
+
+    fn original(&self, name: &str) -> Result<&Object, Error> {
+        self.locked.get(name).map(|locked| &locked.object).ok_or_else(|| Error::NotLocked(name.to_owned()))
+    }
+
+    /// Makes all changes, and returns when they are durable. This takes one write to the storage. The
+    /// commits of one client are written one after the other. Dropping the future does not stop a commit
+    /// that has begun. An error other than [`Error::Uncertain`] means that nothing was changed.
+    pub async fn commit(self) -> Result<(), Error> {
+        let Transaction { locked, changes, journal } = self;
+        if changes.is_empty() {
+            return check(&locked);
+        }
+        let runtime = journal.runtime.clone();
+        let commit = runtime.spawn(async move { journal.cache.commit(&locked, changes).await });
+        commit.await.unwrap_or_else(|_| Err(Error::Uncertain(Box::new(Error::Ended))))
+    }
+}

@@ -1,0 +1,198 @@
+//! A client in a process of its own. It reads commands from stdin, and prints one line for each.
+//!
+//! | command | answer |
+//! |---|---|
+//! | `open`, `flush` | `ok` |
+//! | `commit a=1 b=` | `ok`, after it has set `a` and deleted `b` |
+//! | `begin a=1`, later `end` | `ok` for each; a commit in two steps |
+//! | `read a b` | `a=1 b=` |
+//! | `break POINT`, `bug NAME` | `ok` |
+//! | `resume` | none |
+//! | `teller` | the output of the example |
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use lock_client::{Builder, LockClient};
+use lock_journal::{Error, Journal, Transaction, mutant};
+use parking_lot::Mutex;
+use rustix::process::Signal;
+use test_cluster::DEADLINE;
+
+use crate::bank;
+use crate::break_points::BreakPoints;
+use crate::setup::{Setup, open_store, runtime};
+
+/// The process, as a test sees it. Dropping it sends SIGKILL.
+pub(crate) struct Client {
+    process: Child,
+    pub(crate) lines: Receiver<String>,
+}
+
+impl Client {
+    /// Starts a process that has not opened the journal.
+    pub(crate) fn start(setup: &Setup, name: &str, lease: Duration) -> Self {
+        let mut command = Command::new(std::env::current_exe().expect("it runs"));
+        let (server, lease) = (setup.servers.endpoints[0].to_string(), lease.as_millis().to_string());
+        command.args(["--as-client", &server, &setup.storage, name, &lease]);
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
+        let (output, (sender, lines)) = (BufReader::new(process.stdout.take().expect("a pipe")), mpsc::channel());
+        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Client { process, lines }
+    }
+
+    /// The servers give a recovery to the living client that has opened the journal first.
+    pub(crate) fn open(setup: &Setup, lease: Duration) -> Self {
+        let client = Client::start(setup, &setup.name, lease);
+        client.run("open");
+        client
+    }
+
+    pub(crate) fn send(&self, command: &str) {
+        self.process.stdin.as_ref().expect("a pipe").write_all(format!("{command}\n").as_bytes()).expect("it reads");
+    }
+
+    #[track_caller]
+    pub(crate) fn line(&self) -> String {
+        self.lines.recv_timeout(DEADLINE).expect("an answer")
+    }
+
+    #[track_caller]
+    pub(crate) fn ask(&self, command: &str) -> String {
+        self.send(command);
+        self.line()
+    }
+
+    #[track_caller]
+    pub(crate) fn run(&self, command: &str) {
+        assert_eq!(self.ask(command), "ok", "{command}");
+    }
+
+    /// Runs a command until it stops at a break point.
+    #[track_caller]
+    pub(crate) fn stop(&self, point: &str, command: &str) {
+        self.run(&format!("break stop {point}"));
+        assert_eq!(self.ask(command), "stopped");
+    }
+
+    /// Checks that the last command waits.
+    #[track_caller]
+    pub(crate) fn assert_waits(&self) {
+        assert_eq!(self.lines.recv_timeout(Duration::from_millis(500)), Err(mpsc::RecvTimeoutError::Timeout));
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        test_cluster::signal(self.process.id(), signal);
+    }
+
+    /// Kills the process, and returns the rest of its output.
+    pub(crate) fn kill(mut self) -> Vec<String> {
+        assert_eq!(self.process.try_wait().expect("its parent may ask"), None, "the client has ended by itself");
+        self.signal(Signal::KILL);
+        self.lines.iter().collect()
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        // It may have ended already.
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+/// The state inside the process.
+struct Process {
+    locks: Builder,
+    store: BreakPoints,
+    name: String,
+    journal: OnceLock<Journal>,
+    begun: Mutex<Option<Transaction>>,
+}
+
+pub(crate) fn main(arguments: &[String]) -> ExitCode {
+    let [server, storage, name, lease_ms] = arguments else { panic!("wrong arguments: {arguments:?}") };
+    let lease = Duration::from_millis(lease_ms.parse().expect("a number"));
+    let process = Arc::new(Process {
+        locks: LockClient::builder([server]).lease(lease).connect_timeout(DEADLINE),
+        store: BreakPoints::new(open_store(storage)),
+        name: name.clone(),
+        journal: OnceLock::new(),
+        begun: Mutex::default(),
+    });
+    let (sender, mut commands) = tokio::sync::mpsc::unbounded_channel();
+    std::thread::spawn(move || {
+        drop(std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        // The test has ended.
+        std::process::exit(0)
+    });
+    runtime().block_on(async {
+        while let Some(command) = commands.recv().await {
+            let process = Arc::clone(&process);
+            match command.as_str() {
+                "resume" => process.store.resume(),
+                "teller" => {
+                    let ended = bank::teller(process.locks.clone(), Arc::new(process.store.clone()), name).await;
+                    panic!("the teller has ended: {ended:?}");
+                }
+                _ => drop(tokio::spawn(async move {
+                    println!("{}", process.execute(&command).await.unwrap_or_else(|error| format!("{error:?}")));
+                })),
+            }
+        }
+    });
+    ExitCode::SUCCESS
+}
+
+impl Process {
+    async fn execute(&self, command: &str) -> Result<String, Error> {
+        let (verb, rest) = command.split_once(' ').unwrap_or((command, ""));
+        match verb {
+            "open" => {
+                let journal = Journal::open(self.locks.clone(), Arc::new(self.store.clone()), &self.name).await?;
+                self.journal.set(journal).expect("opened once");
+            }
+            "flush" => self.journal().flush().await?,
+            "commit" => begin(self.journal(), rest).await?.commit().await?,
+            "begin" => {
+                let transaction = begin(self.journal(), rest).await?;
+                *self.begun.lock() = Some(transaction);
+            }
+            "end" => {
+                let transaction = self.begun.lock().take().expect("a transaction has begun");
+                transaction.commit().await?;
+            }
+            "read" => return read(self.journal(), rest).await,
+            "break" => self.store.arm(rest),
+            "bug" => mutant::switch_on(mutant::MUTANTS.iter().find(|(name, _)| *name == rest).map(|(_, bug)| *bug)),
+            _ => panic!("unknown command {command}"),
+        }
+        Ok("ok".to_owned())
+    }
+
+    fn journal(&self) -> &Journal {
+        self.journal.get().expect("the journal is open")
+    }
+}
+
+/// Starts a transaction with changes like "a=1 b=".
+pub(crate) async fn begin(journal: &Journal, changes: &str) -> Result<Transaction, Error> {
+    let changes: Vec<_> = changes.split(' ').filter_map(|change| change.split_once('=')).collect();
+    let names: Vec<&str> = changes.iter().map(|(name, _)| *name).collect();
+    let mut transaction = journal.transaction(names).await?;
+    for (name, value) in changes {
+        if value.is_empty() { transaction.delete(name) } else { transaction.put(name, value.to_owned()) }?;
+    }
+    Ok(transaction)
+}
+
+/// Reads objects like "a b", and returns "a=1 b=".
+pub(crate) async fn read(journal: &Journal, names: &str) -> Result<String, Error> {
+    let names: Vec<&str> = names.split(' ').collect();
+    let values = journal.read_all(names.clone()).await?.into_iter().map(Option::unwrap_or_default);
+    let pairs = names.iter().zip(values).map(|(name, value)| format!("{name}={}", String::from_utf8_lossy(&value)));
+    Ok(pairs.collect::<Vec<_>>().join(" "))
+}

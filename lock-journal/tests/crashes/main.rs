@@ -1,0 +1,94 @@
+//! Tests with real lock servers, and with clients that are processes and stop at break points.
+//!
+//! Each test runs on a folder, and on an S3 server with the feature `s3-tests`.
+
+#[allow(dead_code, reason = "the tests have their own main function")]
+#[path = "../../examples/bank.rs"]
+mod bank;
+mod break_points;
+mod client;
+mod faults;
+mod late_writes;
+mod recovery;
+mod setup;
+mod usage;
+
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+
+use libtest_mimic::{Arguments, Trial};
+
+use crate::setup::Setup;
+
+/// Tests that run at a time. They mostly wait for the end of a lease.
+const THREADS: usize = 8;
+
+macro_rules! tests {
+    ($($module:ident::$test:ident,)*) => {
+        [$((stringify!($test), $module::$test as fn(Setup)),)*]
+    };
+}
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().collect();
+    match arguments.get(1).map(String::as_str) {
+        Some("--as-server") => return lock_server::command_line_with(arguments[1..].iter().map(Into::into).collect()),
+        Some("--as-client") => return client::main(&arguments[2..]),
+        _ => {}
+    }
+    let tests = tests![
+        faults::kills_and_pauses_keep_the_sum_and_every_confirmed_transfer,
+        recovery::a_crash_before_the_write_of_the_log_changes_nothing,
+        recovery::a_crash_during_the_write_of_the_log_changes_nothing,
+        recovery::a_crash_after_the_write_of_the_log_changes_all_objects,
+        recovery::a_crash_between_the_writes_of_two_objects_changes_both,
+        recovery::a_crash_of_the_recovering_client_before_the_seal_loses_nothing,
+        recovery::a_crash_of_the_recovering_client_between_two_objects_loses_nothing,
+        recovery::a_crash_of_the_recovering_client_during_its_cleanup_loses_nothing,
+        recovery::a_replay_does_not_delete_a_file_that_was_created_again,
+        recovery::a_replay_that_ignores_versions_deletes_that_file,
+        recovery::a_log_is_replayed_after_all_clients_have_died,
+        recovery::a_log_is_replayed_after_the_servers_have_lost_their_state,
+        recovery::a_damaged_entry_in_the_middle_of_a_log_is_reported,
+        recovery::a_client_of_another_storage_does_not_free_the_locks,
+        late_writes::a_paused_client_cannot_extend_its_log,
+        late_writes::a_paused_client_cannot_overwrite_a_newer_version_or_a_tombstone,
+        late_writes::the_slower_of_two_recovering_clients_changes_nothing,
+        late_writes::a_log_that_grows_while_it_is_sealed_is_replayed_completely,
+        late_writes::trimming_while_the_log_is_sealed_loses_a_commit,
+        late_writes::a_lock_is_kept_while_an_append_outlasts_the_lease,
+        late_writes::a_transaction_that_outlasts_the_lease_is_refused_and_can_be_repeated,
+        late_writes::a_commit_whose_answer_is_lost_is_confirmed,
+        late_writes::a_replayed_commit_that_finds_a_late_seal_is_not_reported_as_failed,
+        late_writes::a_commit_that_keeps_failing_is_decided_by_the_replay,
+        usage::a_cached_read_makes_no_request_and_a_cached_transaction_makes_one,
+        usage::logs_and_old_versions_are_deleted,
+        usage::a_full_log_refuses_commits_until_the_objects_can_be_written,
+        usage::a_transaction_sees_its_changes_and_a_dropped_one_makes_none,
+        usage::any_name_works_and_limits_are_reported,
+        usage::a_dropped_journal_closes_itself,
+        usage::a_storage_without_create_if_absent_is_refused,
+        usage::a_lock_taken_by_force_hides_unwritten_changes,
+    ];
+    // The first test on S3 starts the server, and the end of this function stops it.
+    let s3 = Arc::new(OnceLock::new());
+    let mut trials = Vec::new();
+    for (name, test) in tests {
+        let s3 = Arc::clone(&s3);
+        trials.push(Trial::test(format!("folder::{name}"), move || {
+            test(Setup::in_folder());
+            Ok(())
+        }));
+        let on_s3 = Trial::test(format!("s3::{name}"), move || {
+            test(Setup::on_s3(s3.get_or_init(|| test_bucket::S3Server::start(setup::files()))));
+            Ok(())
+        });
+        trials.push(on_s3.with_ignored_flag(!cfg!(feature = "s3-tests")));
+    }
+    if !cfg!(feature = "s3-tests") {
+        eprintln!("SKIPPED: the tests s3::* (they need the feature s3-tests and SeaweedFS)");
+    }
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads.get_or_insert(THREADS);
+    libtest_mimic::run(&arguments, trials).exit_code()
+}

@@ -1,0 +1,126 @@
+//! A lock server and a storage for one test.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::TryStreamExt;
+use lock_client::{Builder, LockClient};
+use lock_journal::Journal;
+use lock_journal::object_store::ObjectStore;
+use tempfile::TempDir;
+use test_bucket::S3Server;
+use test_cluster::{DEADLINE, Launcher, Program};
+use tokio::runtime::Runtime;
+
+/// Lease of a client that the test kills or pauses.
+pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(2);
+/// Lease of a client that must survive.
+pub(crate) const LONG_LEASE: Duration = Duration::from_secs(60);
+
+pub(crate) fn files() -> &'static Path {
+    Path::new(env!("CARGO_TARGET_TMPDIR"))
+}
+
+/// This test program as a lock server.
+#[derive(Default)]
+pub(crate) struct ThisProgram;
+
+impl Program for ThisProgram {
+    fn command(&self, _: usize, arguments: &[String]) -> Command {
+        let mut command = Command::new(std::env::current_exe().expect("it runs"));
+        command.arg("--as-server").args(arguments);
+        command
+    }
+
+    fn files(&self) -> &Path {
+        files()
+    }
+}
+
+pub(crate) struct Setup {
+    pub(crate) servers: Launcher<ThisProgram>,
+    /// A folder, or the URL of an S3 server.
+    pub(crate) storage: String,
+    /// Name of the journal. The tests on S3 share one bucket.
+    pub(crate) name: String,
+    pub(crate) store: Arc<dyn ObjectStore>,
+    runtime: Runtime,
+    _folder: Option<TempDir>,
+}
+
+impl Setup {
+    pub(crate) fn in_folder() -> Self {
+        let folder = TempDir::with_prefix_in("journal-", files()).expect("a folder");
+        Setup::new(folder.path().display().to_string(), Some(folder))
+    }
+
+    pub(crate) fn on_s3(server: &S3Server) -> Self {
+        Setup::new(server.endpoint(), None)
+    }
+
+    fn new(storage: String, folder: Option<TempDir>) -> Self {
+        let (runtime, name) = (runtime(), format!("j{:08x}", rand::random::<u32>()));
+        let servers = runtime.block_on(Launcher::start(1));
+        Setup { servers, store: open_store(&storage), storage, name, runtime, _folder: folder }
+    }
+
+    /// Gives later clients a new cluster that knows nothing. Returns the old one, which still runs.
+    pub(crate) fn replace_servers(&mut self) -> Launcher<ThisProgram> {
+        std::mem::replace(&mut self.servers, self.runtime.block_on(Launcher::start(1)))
+    }
+
+    pub(crate) fn locks(&self) -> Builder {
+        LockClient::builder([self.servers.endpoints[0].to_string()]).lease(LONG_LEASE).connect_timeout(DEADLINE)
+    }
+
+    /// Opens the journal in this process. It works only during [`Setup::run`].
+    pub(crate) async fn open(&self) -> Journal {
+        Journal::open(self.locks(), Arc::clone(&self.store), &self.name).await.expect("it opens")
+    }
+
+    pub(crate) fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(async { tokio::time::timeout(4 * DEADLINE, work).await.expect("it ends in time") })
+    }
+
+    /// Returns the sorted paths of the journal's files in a folder.
+    pub(crate) fn list(&self, folder: &str) -> Vec<String> {
+        let folder = format!("{}/{folder}", self.name).into();
+        let files: Vec<_> = self.run(self.store.list(Some(&folder)).try_collect()).expect("a listing");
+        let mut paths: Vec<_> = files.iter().map(|file| file.location.to_string()).collect();
+        paths.sort();
+        paths
+    }
+
+    pub(crate) fn wait_until(&self, what: &str, mut is_true: impl FnMut() -> bool) {
+        let started = Instant::now();
+        while !is_true() {
+            assert!(started.elapsed() < DEADLINE, "not in time: {what}");
+            self.run(async { tokio::time::sleep(Duration::from_millis(20)).await });
+        }
+    }
+}
+
+/// Has one thread, because a known bug is switched on for one thread.
+pub(crate) fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+}
+
+pub(crate) fn open_store(storage: &str) -> Arc<dyn ObjectStore> {
+    #[cfg(feature = "s3-tests")]
+    if storage.starts_with("http://") {
+        // This fails if an earlier call has installed it.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let options = lock_journal::object_store::ClientOptions::new().with_no_system_certificates(true);
+        let bucket = lock_journal::object_store::aws::AmazonS3Builder::new()
+            .with_client_options(options.with_allow_http(true))
+            .with_endpoint(storage)
+            .with_region(test_bucket::REGION)
+            .with_bucket_name(test_bucket::BUCKET)
+            .with_access_key_id(test_bucket::ACCESS_KEY)
+            .with_secret_access_key(test_bucket::SECRET_KEY);
+        return Arc::new(bucket.build().expect("valid settings"));
+    }
+    lock_journal::folder(storage).expect("a folder, or the feature s3-tests")
+}
