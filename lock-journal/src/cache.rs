@@ -180,8 +180,7 @@ impl Cache {
         if self.state.lock().log_reaches(LOG_LONG) { self.flush().await } else { Ok(()) }
     }
 
-    /// Writes all objects, ends the session, and deletes the log. In this order, a session that needs a
-    /// recovery always has a log.
+    /// Writes all objects, deletes the log, and ends the session.
     pub(crate) async fn close(&self) -> Result<(), Error> {
         {
             let mut tail = self.tail.lock().await;
@@ -189,16 +188,14 @@ impl Cache {
             *tail = Tail::Closed;
         }
         let closed = async {
-            let numbers = self.write_objects().await?;
-            self.client.close().await?;
-            Ok(numbers)
+            if let Some((first, last)) = self.write_objects().await? {
+                self.log.delete(first..=last).await?;
+            }
+            self.log.unregister().await?;
+            Ok(self.client.close().await?)
         };
-        match closed.await {
-            Ok(Some((first, last))) => self.log.delete(first..=last).await?,
-            Ok(None) => {}
-            Err(error) => return Err(self.abandon(error).await),
-        }
-        self.log.unregister().await
+        let Err(error) = closed.await else { return Ok(()) };
+        Err(self.abandon(error).await)
     }
 
     /// Ends the session like a crash, so that another client replays the log. Returns the cause.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Content of the file `format`.
-pub(crate) const FORMAT: Bytes = Bytes::from_static(b"lock-journal 1\n");
+/// Start of the file `format`. The id of the journal follows, in 8 hexadecimal digits.
+pub(crate) const FORMAT: &str = "lock-journal 1 ";
 /// Content of a seal. It is not a valid entry.
 pub(crate) const SEAL: Bytes = Bytes::from_static(b"sealed\n");
 /// Longest file name of the common file systems.

@@ -37,17 +37,17 @@ pub struct Journal {
 impl Journal {
     /// Opens the journal with this name, or creates it. Replays the logs that dead clients have left.
     ///
-    /// The name is also the journal's folder in the storage, its recovery group, and the prefix of its
-    /// locks. All clients of a cluster that use one name must use the same storage. `locks` has the
-    /// settings of the session. A recovery group in these settings is replaced.
+    /// The name is the journal's folder in the storage, and the start of the names of its locks and its
+    /// recovery group. `locks` has the settings of the session. A recovery group in them is replaced.
     pub async fn open(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
         let runtime = Handle::current();
-        let storage = Storage::probe(store, name).await?;
+        let (storage, id) = Storage::probe(store, name).await?;
+        let name = format!("{name}/{id:08x}");
         // The hooks move their work to one runtime, because the connections to a bucket belong to it.
         let (of_hook, on) = (storage.clone(), runtime.clone());
-        let locks = locks.recovery_group(name, move |dead| {
+        let locks = locks.recovery_group(&name, move |dead| {
             let recovery = on.spawn(recover(of_hook.clone(), dead.session));
-            async { recovery.await.map_err(RecoveryError::new)? }
+            async { recovery.await.map_err(RecoveryError::new)?.map_err(RecoveryError::new) }
         });
         let client = locks.connect().await?;
         let log = Log::new(&storage, client.session());

@@ -2,7 +2,7 @@
 //!
 //! A log is named `SESSION-RANDOM`. Clusters use the same session ids, so the random part tells their
 //! logs apart. The file `open/SESSION-RANDOM` registers the log until it is closed or replayed. The
-//! entries and the seal are `logs/SESSION/RANDOM/NUMBER`.
+//! entries and the seal are `logs/SESSION-RANDOM/NUMBER`.
 
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ impl Log {
     }
 
     fn named(storage: &Storage, name: String) -> Self {
-        let folder = storage.path(["logs"].into_iter().chain(name.split('-')));
+        let folder = storage.path(["logs", &name]);
         Log { storage: storage.clone(), name, folder }
     }
 

@@ -1,7 +1,7 @@
 //! Seals and replays the log of another client. Every step can be repeated, and none needs a lock.
 
 use bytes::Bytes;
-use lock_client::{RecoveryError, SessionId};
+use lock_client::SessionId;
 
 use crate::error::Error;
 use crate::format::{Changes, Entry, SEAL, decode};
@@ -9,18 +9,12 @@ use crate::log::Log;
 use crate::objects;
 use crate::storage::{Storage, in_parallel};
 
-/// The recovery hook.
-pub(crate) async fn recover(storage: Storage, dead: SessionId) -> Result<(), RecoveryError> {
-    let mut logs = Log::registered(&storage).await.map_err(RecoveryError::new)?;
-    logs.retain(|log| log.name.starts_with(&format!("{dead}-")));
-    // A session registers its log before it locks an object, and a replay leaves a seal. Without both,
-    // the session has used another storage, and its locks must wait for a client of that storage.
-    let folder = storage.path(["logs", &dead.to_string()]);
-    if logs.is_empty() && storage.list(&folder).await.map_err(RecoveryError::new)?.is_empty() {
-        return Err(RecoveryError(format!("there is no log {folder}: journals with one name must use one storage")));
-    }
-    for log in &logs {
-        replay(log).await.map_err(RecoveryError::new)?;
+/// The recovery hook. A session has no registered log if it was closing, or if its log is replayed.
+pub(crate) async fn recover(storage: Storage, dead: SessionId) -> Result<(), Error> {
+    for log in Log::registered(&storage).await? {
+        if log.name.starts_with(&format!("{dead}-")) {
+            replay(&log).await?;
+        }
     }
     Ok(())
 }

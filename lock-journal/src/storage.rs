@@ -33,30 +33,31 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Checks the format of the journal, and that the storage has create-if-absent.
-    pub(crate) async fn probe(store: Arc<dyn ObjectStore>, journal: &str) -> Result<Self, Error> {
+    /// Checks the format of the journal, and that the storage has create-if-absent. Also returns the
+    /// journal's random id, which tells it apart from journals with the same name in other storages.
+    pub(crate) async fn probe(store: Arc<dyn ObjectStore>, journal: &str) -> Result<(Self, u32), Error> {
         let storage = Storage { store, root: Path::from(escape(journal)?) };
-        match storage.refuses_second_create().await {
-            Ok(true) => Ok(storage),
-            Ok(false) | Err(Error::Storage(StoreError::NotImplemented { .. } | StoreError::NotSupported { .. })) => {
+        match storage.create_twice().await {
+            Ok(Some(id)) => Ok((storage, id)),
+            Ok(None) | Err(Error::Storage(StoreError::NotImplemented { .. } | StoreError::NotSupported { .. })) => {
                 Err(Error::Unsupported(storage.store.to_string()))
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn refuses_second_create(&self) -> Result<bool, Error> {
+    /// Returns the journal's id if the storage refuses to create the file `format` again.
+    async fn create_twice(&self) -> Result<Option<u32>, Error> {
         let path = self.path(["format"]);
         let format = match self.read(&path).await? {
             Some(format) => format,
-            None => self.create(&path, FORMAT).await?,
+            None => self.create(&path, format!("{FORMAT}{:08x}", rand::random::<u32>()).into()).await?,
         };
-        if format != FORMAT {
-            return Err(Error::Damaged(path));
-        }
-        match self.store.put_opts(&path, FORMAT.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(false),
-            Err(StoreError::AlreadyExists { .. }) => Ok(true),
+        let id = str::from_utf8(&format).ok().and_then(|text| u32::from_str_radix(text.strip_prefix(FORMAT)?, 16).ok());
+        let Some(id) = id else { return Err(Error::Damaged(path)) };
+        match self.store.put_opts(&path, format.into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(None),
+            Err(StoreError::AlreadyExists { .. }) => Ok(Some(id)),
             Err(error) => Err(error.into()),
         }
     }

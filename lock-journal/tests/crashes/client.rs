@@ -2,7 +2,7 @@
 //!
 //! | command | answer |
 //! |---|---|
-//! | `open`, `flush` | `ok` |
+//! | `open`, `flush`, `close` | `ok` |
 //! | `commit a=1 b=` | `ok`, after it has set `a` and deleted `b` |
 //! | `begin a=1`, later `end` | `ok` for each; a commit in two steps |
 //! | `read a b` | `a=1 b=` |
@@ -156,6 +156,7 @@ impl Process {
                 self.journal.set(journal).expect("opened once");
             }
             "flush" => self.journal().flush().await?,
+            "close" => self.journal().close().await?,
             "commit" => begin(self.journal(), rest).await?.commit().await?,
             "begin" => {
                 let transaction = begin(self.journal(), rest).await?;

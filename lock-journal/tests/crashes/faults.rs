@@ -1,10 +1,11 @@
 //! Kills and pauses the tellers of the example at random moments.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lock_journal::Journal;
 use rustix::process::Signal;
+use test_cluster::DEADLINE;
 use test_size::short_or_long;
 
 use crate::bank::{ACCOUNTS, OPENING_BALANCE, balances};
@@ -42,11 +43,12 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
             sleep_up_to(2 * LEASE);
         } else {
             output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
-            setup.wait_until("a transfer is confirmed", || {
-                let known = output.len();
+            let (known, started) = (output.len(), Instant::now());
+            while !output[known..].iter().any(|line| line.starts_with("confirmed")) {
+                assert!(started.elapsed() < DEADLINE, "no transfer is confirmed: {}", setup.run(locks(setup, bank)));
+                std::thread::sleep(Duration::from_millis(20));
                 output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
-                output[known..].iter().any(|line| line.starts_with("confirmed"))
-            });
+            }
             sleep_up_to(Duration::from_millis(100));
         }
         let victim = rand::random_range(0..TELLERS);
@@ -61,6 +63,14 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
     }
     output.extend(tellers.into_iter().flat_map(Client::kill));
     output
+}
+
+/// Describes what the tellers wait for.
+async fn locks(setup: &Setup, bank: &str) -> String {
+    let client = setup.locks().connect().await.expect("a session");
+    let mut locks = client.locks(bank).await.expect("an answer");
+    locks.retain(|lock| !lock.waiters.is_empty());
+    format!("{locks:?}, retained: {:?}", client.kept_page(None).await)
 }
 
 /// Checks that the balances follow from the receipts that exist. Returns the number of confirmed transfers.

@@ -144,17 +144,28 @@ pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setu
     });
 }
 
-pub(crate) fn a_client_of_another_storage_does_not_free_the_locks(setup: Setup) {
+pub(crate) fn a_crash_of_a_closing_client_frees_its_locks(setup: Setup) {
+    let (survivor, victim) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    victim.run("commit a=1");
+    victim.stop("after delete open/", "close");
+    assert_eq!(setup.list("logs"), [""; 0]);
+    victim.kill();
+    assert_eq!(survivor.ask("read a"), "a=1");
+}
+
+pub(crate) fn a_journal_with_the_same_name_in_another_storage_is_independent(setup: Setup) {
     let stranger = setup.run(Journal::open(setup.locks(), Arc::new(InMemory::new()), &setup.name)).expect("it opens");
     let (survivor, victim) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
     victim.run("commit a=1");
+    victim.run("begin a=2");
+    assert_eq!(setup.run(read(&stranger, "a")).expect("read"), "a=");
     victim.kill();
     survivor.send("read a");
+    // The stranger runs meanwhile. It would find no log, and free the lock at once.
     let mut answer = None;
     setup.wait_until("the survivor has the lock", || {
         answer = survivor.lines.try_recv().ok();
         answer.is_some()
     });
     assert_eq!(answer.as_deref(), Some("a=1"));
-    setup.run(stranger.close()).expect("closed");
 }

@@ -150,7 +150,11 @@ pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
         let opened = Journal::open(setup.locks(), Arc::new(store), &setup.name).await;
         assert!(matches!(opened, Err(Error::Unsupported(_))), "{opened:?}");
 
-        setup.store.put(&format!("{}/format", setup.name).into(), "lock-journal 2\n".into()).await.expect("written");
+        setup
+            .store
+            .put(&format!("{}/format", setup.name).into(), "lock-journal 2 0badcafe".into())
+            .await
+            .expect("written");
         let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
         assert!(matches!(opened, Err(Error::Damaged(_))), "{opened:?}");
     });
@@ -161,7 +165,8 @@ pub(crate) fn a_lock_taken_by_force_hides_unwritten_changes(setup: Setup) {
         let (holder, other) = (setup.open().await, setup.open().await);
         commit(&holder, "a=1 b=1").await;
         let operator = setup.locks().connect().await.expect("a session");
-        let lock = operator.inspect(format!("{}/objects/a", setup.name)).await.expect("an answer");
+        let mut locks = operator.locks(&setup.name).await.expect("an answer").into_iter();
+        let lock = locks.find(|lock| lock.name.as_str().ends_with("/objects/a")).expect("it is held");
         let force = ForceRelease { token: lock.holders[0].token, name: lock.name, now: false };
         operator.force_release(force).await.expect("an answer");
         assert_eq!(read(&other, "a b").await.expect("read"), "a= b=1");
