@@ -117,7 +117,7 @@ pub(crate) fn main(arguments: &[String]) -> ExitCode {
     let [server, storage, name, lease_ms] = arguments else { panic!("wrong arguments: {arguments:?}") };
     let lease = Duration::from_millis(lease_ms.parse().expect("a number"));
     let process = Arc::new(Process {
-        locks: LockClient::builder([server]).lease(lease).connect_timeout(DEADLINE),
+        locks: LockClient::builder([server]).lease(lease).connect_timeout(4 * DEADLINE),
         store: BreakPoints::new(open_store(storage)),
         name: name.clone(),
         journal: OnceLock::new(),

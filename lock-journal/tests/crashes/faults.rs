@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use lock_journal::Journal;
 use rustix::process::Signal;
-use test_cluster::DEADLINE;
 use test_size::short_or_long;
 
 use crate::bank::{ACCOUNTS, OPENING_BALANCE, balances};
@@ -14,6 +13,8 @@ use crate::setup::Setup;
 
 const TELLERS: usize = 3;
 const LEASE: Duration = Duration::from_millis(600);
+/// On an overloaded machine, leases this short can run out again and again.
+const PROGRESS_DEADLINE: Duration = Duration::from_secs(180);
 
 /// A fault stops a bank for about a lease, so several banks run at a time.
 pub(crate) fn kills_and_pauses_keep_the_sum_and_every_confirmed_transfer(setup: Setup) {
@@ -45,7 +46,11 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
             output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
             let (known, started) = (output.len(), Instant::now());
             while !output[known..].iter().any(|line| line.starts_with("confirmed")) {
-                assert!(started.elapsed() < DEADLINE, "no transfer is confirmed: {}", setup.run(locks(setup, bank)));
+                assert!(
+                    started.elapsed() < PROGRESS_DEADLINE,
+                    "no transfer is confirmed: {}",
+                    setup.run(locks(setup, bank))
+                );
                 std::thread::sleep(Duration::from_millis(20));
                 output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
             }

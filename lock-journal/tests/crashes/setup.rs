@@ -30,7 +30,7 @@ pub(crate) struct ThisProgram;
 impl Program for ThisProgram {
     fn command(&self, _: usize, arguments: &[String]) -> Command {
         let mut command = Command::new(std::env::current_exe().expect("it runs"));
-        command.arg("--as-server").args(arguments);
+        command.arg("--as-server").args(arguments).env("LOCK_SERVER_PARENT", std::process::id().to_string());
         command
     }
 
