@@ -9,16 +9,20 @@ use test_size::short_or_long;
 
 use crate::bank::{ACCOUNTS, OPENING_BALANCE, balances};
 use crate::client::Client;
-use crate::setup::Setup;
+use crate::setup::{SHORT_LEASE, Setup};
 
 const TELLERS: usize = 3;
-const LEASE: Duration = Duration::from_millis(600);
-/// On an overloaded machine, leases this short can run out again and again.
+/// Lease in the long run. It needs a machine that is not overloaded: a transfer starts again each time
+/// that the lease runs out.
+const SHORTEST_LEASE: Duration = Duration::from_millis(600);
+/// Longest pause beyond the lease.
+const PAUSE_BEYOND_LEASE: Duration = Duration::from_millis(1200);
+/// Longest time without a confirmed transfer.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(180);
 
 /// A fault stops a bank for about a lease, so several banks run at a time.
 pub(crate) fn kills_and_pauses_keep_the_sum_and_every_confirmed_transfer(setup: Setup) {
-    let (banks, faults) = short_or_long((2, 6), (5, 200));
+    let (banks, faults) = short_or_long((3, 4), (5, 200));
     let names: Vec<_> = (0..banks).map(|bank| format!("{}-{bank}", setup.name)).collect();
     let outputs: Vec<_> = std::thread::scope(|threads| {
         let runs: Vec<_> = names.iter().map(|name| threads.spawn(|| disturb(&setup, name, faults))).collect();
@@ -31,8 +35,9 @@ pub(crate) fn kills_and_pauses_keep_the_sum_and_every_confirmed_transfer(setup: 
 
 /// Returns the output of all tellers.
 fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
+    let lease = short_or_long(SHORT_LEASE, SHORTEST_LEASE);
     let start = || {
-        let teller = Client::start(setup, bank, LEASE);
+        let teller = Client::start(setup, bank, lease);
         teller.send("teller");
         teller
     };
@@ -41,7 +46,7 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
     for fault in 0..faults {
         // Every third fault does not wait for progress, so that it can hit a start or a replay.
         if fault % 3 == 2 {
-            sleep_up_to(2 * LEASE);
+            sleep_up_to(2 * lease);
         } else {
             output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
             let (known, started) = (output.len(), Instant::now());
@@ -62,7 +67,7 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
             tellers.push(start());
         } else {
             tellers[victim].signal(Signal::STOP);
-            sleep_up_to(3 * LEASE);
+            sleep_up_to(lease + PAUSE_BEYOND_LEASE);
             tellers[victim].signal(Signal::CONT);
         }
     }
