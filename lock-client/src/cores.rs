@@ -1,4 +1,4 @@
-//! The parts of the client that a simulator needs. **Not the API of programs**: it may change with
+//! The parts of the client that a simulator or a load generator needs. **Not the API of programs**: it may change with
 //! any version.
 //!
 //! [`Opening`] and [`Route`] open a session. [`SimulatedClient`] then runs the client on one
@@ -14,6 +14,14 @@ pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
+pub use crate::shell::clerk::ClerkThread;
 pub use crate::shell::permits::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use wire::route::Route;
+
+/// Lets the client's clerk run on this thread. The client still has a connection of its own.
+#[must_use]
+pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Builder {
+    builder.thread = Some(thread.clone());
+    builder
+}

@@ -17,7 +17,7 @@ use crate::core::opening::Opening;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
-use crate::shell::clerk::{Join, Link, Start};
+use crate::shell::clerk::{ClerkThread, Join, Link, Start};
 use crate::shell::clock::Clock;
 use crate::shell::platform::host_name;
 use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
@@ -45,6 +45,7 @@ pub struct Builder {
     limits: CacheLimits,
     tls: Option<Tls>,
     link: Option<Arc<Link>>,
+    pub(crate) thread: Option<ClerkThread>,
 }
 
 impl Builder {
@@ -65,6 +66,7 @@ impl Builder {
             },
             tls: None,
             link: None,
+            thread: None,
         }
     }
 
@@ -236,7 +238,7 @@ impl Builder {
             return Ok(link.in_this_process()?);
         }
         let endpoints = self.endpoints.iter().map(|endpoint| endpoint.trim().parse()).collect::<Result<_, _>>()?;
-        Ok(Arc::new(Link::new(endpoints, self.tls.clone())?))
+        Ok(Arc::new(Link::new(endpoints, self.tls.clone(), self.thread.clone())?))
     }
 
     /// What the clerk's thread does when the session is open or has failed.

@@ -45,19 +45,46 @@ pub(crate) struct Link {
     endpoints: Vec<Endpoint>,
     pub(crate) tls: Option<Tls>,
     pub(crate) origin: Origin,
+    /// The thread that runs the clerk. Without it, the clerk has one of its own.
+    thread: Option<ClerkThread>,
     /// The queue needs no limit, because a caller waits for each request.
     joins: Mutex<Option<mpsc::UnboundedSender<Join>>>,
 }
 
+/// A thread for the clerks of many connections. With it, a benchmark can stand in for thousands of
+/// client hosts. It runs until the process ends.
+#[derive(Clone, Debug)]
+pub struct ClerkThread(Arc<Background>);
+
+impl ClerkThread {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// The system refuses a thread or a runtime.
+    pub fn start() -> io::Result<Self> {
+        spawn(|_| std::future::pending()).map(ClerkThread)
+    }
+}
+
+fn spawn<F: Future<Output = ()>>(
+    work: impl FnOnce(Arc<Background>) -> F + Send + 'static,
+) -> io::Result<Arc<Background>> {
+    let runtime = Arc::new(Background::new()?);
+    let own = Arc::clone(&runtime);
+    let run = move || own.runtime().block_on(work(Arc::clone(&own)));
+    std::thread::Builder::new().name("plumeria-clerk".to_owned()).spawn(run)?;
+    Ok(runtime)
+}
+
 impl Link {
-    pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>) -> io::Result<Self> {
-        Ok(Link { endpoints, tls, origin: Origin::current()?, joins: Mutex::new(None) })
+    pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, thread: Option<ClerkThread>) -> io::Result<Self> {
+        Ok(Link { endpoints, tls, origin: Origin::current()?, thread, joins: Mutex::new(None) })
     }
 
     /// This link, or a new one to the same cluster if a fork has copied this one.
     pub(crate) fn in_this_process(self: &Arc<Self>) -> io::Result<Arc<Self>> {
         match self.origin.is_forked() {
-            true => Link::new(self.endpoints.clone(), self.tls.clone()).map(Arc::new),
+            true => Link::new(self.endpoints.clone(), self.tls.clone(), None).map(Arc::new),
             false => Ok(Arc::clone(self)),
         }
     }
@@ -81,9 +108,12 @@ impl Link {
     /// Starts a thread for this session. It also serves the requests of `later`.
     fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
         let route = Route::new(self.endpoints.clone()).ok_or(ConnectError::NoEndpoint)?;
-        let (runtime, link) = (Arc::new(Background::new()?), Arc::clone(self));
-        let work = move || runtime.runtime().block_on(run(route, link, Arc::clone(&runtime), first, later));
-        std::thread::Builder::new().name("plumeria-clerk".to_owned()).spawn(work)?;
+        let link = Arc::clone(self);
+        let work = move |runtime| run(route, link, runtime, first, later);
+        match &self.thread {
+            Some(ClerkThread(runtime)) => drop(runtime.runtime().spawn(work(Arc::clone(runtime)))),
+            None => drop(spawn(work)?),
+        }
         Ok(())
     }
 }

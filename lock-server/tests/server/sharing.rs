@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    ClientIdentity, KeepAlive, LockServiceClient, Notice, Open, Outcome, Refusal, RequestNumber,
-    SESSIONS_IN_CALL_MAX, SessionId, SessionProof,
+    ClientIdentity, KeepAlive, LockServiceClient, Notice, Open, Outcome, Refusal, RequestNumber, SESSIONS_IN_CALL_MAX,
+    SessionId, SessionProof,
 };
 
 use crate::cluster::{Client, Cluster, call, context, dial, run, token};

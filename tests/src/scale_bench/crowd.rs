@@ -9,9 +9,9 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use super::crowd_process::{Order, Tally};
 use crate::lab::{Checked, Failure, wrong};
 
-/// Connections of one process. A client needs about five descriptors, and a process may have 20,000
-/// on small systems.
-const CONNECTIONS_EACH: u64 = 1500;
+/// Connections of one process. A client needs two descriptors while it asks another member, and a
+/// process may have 20,000 on small systems.
+const CONNECTIONS_EACH: u64 = 5000;
 /// New connections per second, of all processes together.
 const CONNECTS_PER_S: u64 = 1500;
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
+use lock_client::cores::{ClerkThread, on_thread};
 use lock_client::{Builder, LockClient, LockGuard, Mode};
 use rustix::process::setpriority_process;
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,7 @@ struct Holder {
 }
 
 /// The work of the process. Its threads have a low priority, because real clients run on other
-/// machines.
+/// machines. For the same reason, one thread runs the clerks of all connections.
 ///
 /// # Errors
 /// The system refuses a runtime, or the input is not an order.
@@ -103,7 +104,9 @@ pub fn run_crowd_process(flags: &CrowdFlags) -> Result<(), String> {
         eprintln!("the sessions' threads do not give way: {error}");
     }
     let runtime = program::runtime()?;
-    let opened = runtime.block_on(join_all((0..flags.connections).map(|number| open_connection(flags, number))));
+    let clerks = ClerkThread::start().map_err(|error| error.to_string())?;
+    let opened = (0..flags.connections).map(|number| open_connection(flags, &clerks, number));
+    let opened = runtime.block_on(join_all(opened));
     let (holders, tallies): (Vec<_>, Vec<_>) = opened.into_iter().flatten().unzip();
     let holders: Vec<Holder> = holders.into_iter().flatten().collect();
     print(tallies)?;
@@ -122,9 +125,9 @@ fn print(tallies: Vec<Tally>) -> Result<(), String> {
 }
 
 /// Opens the sessions of one connection.
-async fn open_connection(flags: &CrowdFlags, number: u32) -> Vec<(Option<Holder>, Tally)> {
+async fn open_connection(flags: &CrowdFlags, clerks: &ClerkThread, number: u32) -> Vec<(Option<Holder>, Tally)> {
     sleep(Duration::from_micros(flags.spacing_us) * number).await;
-    let builder = LockClient::builder(&flags.endpoints).name("crowd");
+    let builder = on_thread(LockClient::builder(&flags.endpoints).name("crowd"), clerks);
     let builder = builder.lease(Duration::from_millis(flags.lease_ms)).connect_timeout(ANSWER_MAX);
     let first = Holder::open(builder.clone()).await;
     let mut opened = Vec::new();

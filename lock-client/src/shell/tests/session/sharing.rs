@@ -44,13 +44,13 @@ impl Script {
     }
 
     fn last_dial(&self) -> (String, Duration, Duration) {
-        let dials = self.effects.iter().filter_map(|effect| match effect {
+        let dial = self.effects.iter().rev().find_map(|effect| match effect {
             ClientEffect::Clerk(ClerkEffect::Dial { endpoint, pause, timeout }) => {
                 Some((endpoint.to_string(), pause.most, *timeout))
             }
             _ => None,
         });
-        dials.last().expect("it dials")
+        dial.expect("it dials")
     }
 }
 
