@@ -13,7 +13,7 @@ use lock_protocol::Refusal;
 /// Time for which a new primary keeps seats free for the sessions that existed before.
 pub(super) const RETURN_TIME: Duration = Duration::from_secs(5);
 /// Connections that a new primary takes over in a millisecond, with time left for other work.
-const CONNECTIONS_PER_MS: usize = 5;
+const CONNECTIONS_PER_MS: usize = 6;
 
 /// The seats of this member.
 #[derive(Debug)]
