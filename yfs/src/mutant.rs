@@ -15,5 +15,9 @@ bug_switch::known_bugs! {
         AcceptsRemoved,
         /// Y4: an inode is removed with its last name although a mount has it open.
         RemovesOpen,
+        /// Y8: a marker is stored before the database includes its op.
+        MarksEarly,
+        /// Y9: ops that the database includes are executed again.
+        RepeatsOps,
     }
 }

@@ -44,6 +44,25 @@ pub trait StateMachine {
 
     /// A hash over everything that was executed. It must be equal on all members after the same op.
     fn hash(&self) -> u64;
+
+    /// For a state that is kept outside of the snapshots, for example in a database: the last op
+    /// that it includes. The default is `None`.
+    ///
+    /// A snapshot of such a state only names an op. Its parts are empty until the state durably
+    /// includes that op. After [`StateMachine::restore`], the state may include later committed ops.
+    /// [`StateMachine::apply`] is still called for them, and must skip them. Their answers are not
+    /// used, and no hash is compared before the last of them.
+    fn external_op(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether [`StateMachine::restore`] can use a snapshot of another member without waiting.
+    /// `start` is its first part. If not, the state machine fetches what it lacks in the background,
+    /// and is asked again with each tick. The member keeps its state and its vote meanwhile.
+    fn prepare_restore(&mut self, start: &[u8]) -> bool {
+        let _ = start;
+        true
+    }
 }
 
 /// A part of a snapshot.

@@ -58,4 +58,12 @@ impl StateMachine for AnyApplication {
     fn hash(&self) -> u64 {
         self.0.hash()
     }
+
+    fn external_op(&self) -> Option<u64> {
+        self.0.external_op()
+    }
+
+    fn prepare_restore(&mut self, start: &[u8]) -> bool {
+        self.0.prepare_restore(start)
+    }
 }

@@ -12,10 +12,9 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
-use super::member::{Member, context, status_of};
+use super::member::{Member, Report, context, status_of};
 use crate::model::change::{CopyId, ExtentId};
 use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
-use crate::model::service::StoreStatus;
 
 /// Longest wait for a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,10 +63,10 @@ impl Copies {
 
     /// Asks all members for their state, and notes their free space. Returns an error if none
     /// answers.
-    pub(crate) async fn refresh(&self) -> Result<Vec<StoreStatus>, String> {
+    pub(crate) async fn refresh(&self) -> Result<Vec<Report>, String> {
         let asked = self.members.iter().map(async |slot| {
             let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
-            *slot.free_bytes.lock() = status.as_ref().ok().map(|status| status.free_bytes);
+            *slot.free_bytes.lock() = status.as_ref().ok().map(|(status, _)| status.free_bytes);
             status.map_err(|problem| format!("{}: {problem}", slot.endpoint))
         });
         let answers = join_all(asked).await;

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::task::AbortHandle;
 use wire::{DialError, Endpoint, Expected, Hello, Role, Tls};
 
-use crate::model::service::{StoreServiceClient, StoreStatus};
+use crate::model::limits::OPERATION_TIMEOUT;
+use crate::model::service::{DATABASE_REVISION, Details, StoreServiceClient, StoreStatus};
 
 /// Deadline that tarpc gets. It must never expire: each request has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
@@ -20,6 +22,8 @@ pub(crate) struct Member {
     pub(super) endpoint: Endpoint,
     /// The id of the store's cluster, or 0 if the member does not know it yet.
     pub(super) cluster: u128,
+    /// Whether its release knows databases, and the requests that came with them.
+    pub(super) is_recent: bool,
     pub(super) client: StoreServiceClient,
     dispatch: AbortHandle,
 }
@@ -34,9 +38,22 @@ impl Member {
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         let tls = tls.map(|tls| (tls, Expected::AnyMember));
         let (connection, cluster, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
+        let is_recent = connection.revision() >= DATABASE_REVISION;
         let new = StoreServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
         let dispatch = tokio::spawn(new.dispatch).abort_handle();
-        Ok(Arc::new(Member { endpoint: endpoint.clone(), cluster, client: new.client, dispatch }))
+        Ok(Arc::new(Member { endpoint: endpoint.clone(), cluster, is_recent, client: new.client, dispatch }))
+    }
+
+    /// Sends a request that older releases do not know, once.
+    pub(crate) async fn ask<'a, T, F>(&'a self, request: impl FnOnce(&'a StoreServiceClient) -> F) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, RpcError>>,
+    {
+        if !self.is_recent {
+            return Err("it has an older release of yfs".into());
+        }
+        let answer = tokio::time::timeout(OPERATION_TIMEOUT, request(&self.client)).await;
+        answer.map_err(|_| format!("no answer within {OPERATION_TIMEOUT:?}"))?.map_err(|error| error.to_string())
     }
 }
 
@@ -46,15 +63,22 @@ impl Drop for Member {
     }
 }
 
-pub(super) fn context() -> Context {
+pub(crate) fn context() -> Context {
     let mut context = tarpc::context::current();
     context.deadline = Instant::now() + TARPC_DEADLINE;
     context
 }
 
+/// The state of a member. One of an older release has no details.
+pub(crate) type Report = (StoreStatus, Option<Details>);
+
 /// Asks one member for its state.
-pub(crate) async fn status_of(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<StoreStatus, String> {
+pub(crate) async fn status_of(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Report, String> {
     let member = Member::dial(endpoint, tls, STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
-    let answer = tokio::time::timeout(STATUS_TIMEOUT, member.client.status(context())).await;
-    answer.map_err(|_| format!("no answer within {STATUS_TIMEOUT:?}"))?.map_err(|error| error.to_string())
+    let ask = async {
+        let details = if member.is_recent { member.client.details(context()).await? } else { None };
+        Ok((member.client.status(context()).await?, details))
+    };
+    let answer = tokio::time::timeout(STATUS_TIMEOUT, ask).await;
+    answer.map_err(|_| format!("no answer within {STATUS_TIMEOUT:?}"))?.map_err(|error: RpcError| error.to_string())
 }

@@ -3,3 +3,4 @@
 pub(crate) mod copies;
 pub(crate) mod member;
 pub(crate) mod primary;
+pub(crate) mod reader;

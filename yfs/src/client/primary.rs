@@ -16,7 +16,7 @@ use wire::route::Route;
 use wire::{DialError, Endpoint, Tls};
 
 use super::member::{Member, context};
-
+use super::reader::Reader;
 use crate::model::change::{Command, Denial, Done};
 use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::service::{Fetch, Refusal, StoreAnswer, StoreServiceClient};
@@ -34,6 +34,8 @@ pub(crate) enum StoreError {
     /// The store refused the request itself.
     #[error("{0}")]
     Refused(Refusal),
+    #[error("the primary of the store has an older release of yfs; upgrade all members first")]
+    OldRelease,
 }
 
 /// Finds the primary, and sends requests to it.
@@ -53,6 +55,13 @@ struct Search {
 
 /// The answer to a request that was sent once.
 type Sent<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
+
+/// The releases that know a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Needs {
+    AnyRelease,
+    Recent,
+}
 
 impl StoreClient {
     /// Returns `None` if there are no endpoints.
@@ -106,29 +115,61 @@ impl StoreClient {
 
     /// Checks the whole file system. Returns one line for each problem.
     pub(crate) async fn check(&self) -> Result<Vec<String>, StoreError> {
-        self.call_for(OPERATION_TIMEOUT, |client, context| async move { client.check(context).await }.boxed()).await
+        let check = |client: StoreServiceClient, context| async move { client.check(context).await }.boxed();
+        Ok(self.call_for(OPERATION_TIMEOUT, Needs::AnyRelease, check).await?.0)
+    }
+
+    /// Gives the store a database. The inner error says why this is not possible.
+    pub(crate) async fn upgrade(&self) -> Result<Result<(), String>, StoreError> {
+        let upgrade = |client: StoreServiceClient, context| async move { client.upgrade(context).await }.boxed();
+        Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, upgrade).await?.0)
+    }
+
+    /// Begins to read a state that includes all changes that were executed before the request.
+    pub(crate) async fn read_state(&self) -> Result<Reader, StoreError> {
+        let begin = |client: StoreServiceClient, context| async move { client.read_state(context).await }.boxed();
+        let (id, member) = self.call_for(ANSWER_TIMEOUT, Needs::Recent, begin).await?;
+        Ok(Reader { member, id })
     }
 
     /// Sends a request until it is answered.
-    async fn call<T>(&self, request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send) -> Result<T, StoreError> {
-        self.call_for(ANSWER_TIMEOUT, request).await
-    }
-
-    /// Sends a request until it is answered. `answer_timeout` is for the first attempt.
-    async fn call_for<T>(
+    async fn call<T: Send + 'static>(
         &self,
-        mut answer_timeout: Duration,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
     ) -> Result<T, StoreError> {
+        Ok(self.call_for(ANSWER_TIMEOUT, Needs::AnyRelease, request).await?.0)
+    }
+
+    /// Sends a request until it is answered. `answer_timeout` is for the first attempt. Also returns the
+    /// member that has answered.
+    async fn call_for<T: Send + 'static>(
+        &self,
+        mut answer_timeout: Duration,
+        needs: Needs,
+        request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
+    ) -> Result<(T, Arc<Member>), StoreError> {
         let began = Instant::now();
         loop {
             let member = self.member(began).await?;
-            let sent = request(member.client.clone(), context());
+            let sent = if needs == Needs::AnyRelease || member.is_recent {
+                request(member.client.clone(), context())
+            } else {
+                // Only a primary accepts this command, which removes no mount.
+                let nothing = postcard::to_stdvec(&Command::NOTHING).expect("a command can be encoded");
+                let asked =
+                    tokio::time::timeout(answer_timeout, member.client.execute(context(), vec![nothing.into()]));
+                let refusal = match asked.await {
+                    Ok(Ok(Ok(_))) => return Err(StoreError::OldRelease),
+                    Ok(Ok(Err(refusal))) => refusal,
+                    Ok(Err(_)) | Err(_) => Refusal::Unavailable,
+                };
+                async move { Ok(Err(refusal)) }.boxed()
+            };
             let (answer, hint) = match tokio::time::timeout(answer_timeout, sent).await {
                 Ok(Ok(Ok(answer))) => {
                     *self.silent_since.lock() = None;
                     self.search.lock().await.route.on_success();
-                    return Ok(answer);
+                    return Ok((answer, member));
                 }
                 Ok(Ok(Err(refusal @ (Refusal::Denied(_) | Refusal::TooLarge)))) => {
                     *self.silent_since.lock() = None;

@@ -2,6 +2,8 @@
 //!
 //! The enums are stored in logs, so variants are only added at the end.
 
+use std::fmt;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +25,12 @@ pub(crate) struct ExtentId {
     pub(crate) mount: MountId,
     /// Number among the extents of that mount. Later ones are greater.
     pub(crate) number: u64,
+}
+
+impl fmt::Display for ExtentId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.mount.0, self.number)
+    }
 }
 
 /// Id of a member's directory for extents. A new directory gets a new id.
@@ -154,6 +162,19 @@ pub(crate) enum Command {
         locks: u128,
         session: u64,
     },
+    /// Moves the state into a database on each member. It has no effect if the store has one. The
+    /// following commands exist only in such a store.
+    Upgrade {
+        /// Random id of the file system.
+        id: u128,
+    },
+    /// Removes further objects of a removed file.
+    Reap,
+}
+
+impl Command {
+    /// Changes nothing, because no session has this number. All releases know it.
+    pub(crate) const NOTHING: Command = Command::Remove { locks: 0, session: 0 };
 }
 
 /// A new mount.
@@ -183,7 +204,7 @@ pub(crate) struct Place {
 pub(crate) struct Used {
     /// In the memory of each member.
     pub(crate) memory: u64,
-    /// In extents on the disk of each member.
+    /// In extents, and in the database if the store has one.
     pub(crate) disk: u64,
 }
 
@@ -198,7 +219,7 @@ pub(crate) enum Done {
     Claimed,
     /// The first of the reserved numbers.
     Reserved(Ino),
-    /// The directory is registered.
+    /// The command has no other result.
     Known,
     /// The session has no mounts.
     Removed,

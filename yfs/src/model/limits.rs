@@ -21,7 +21,7 @@ pub(crate) const ATTRIBUTES_MAX_BYTES: usize = 64 << 10;
 /// Size of a data block in bytes. Three blocks fit into a record.
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
 /// Memory for the file system in each store member, in bytes. It contains everything except
-/// extents.
+/// extents. A store with a database does not have this limit.
 pub(crate) const SPACE_BYTES: u64 = 256 << 20;
 /// Largest size of a file in bytes: 16 TiB. Only its data takes space, not its holes.
 pub(crate) const FILE_MAX_BYTES: u64 = 1 << 44;

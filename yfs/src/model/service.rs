@@ -9,8 +9,11 @@ use super::change::{CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used}
 use super::inode::{Entry, Ino, Inode, Name};
 use super::ranges::Ranges;
 
-/// Requests to a member of the store. Only the primary answers `execute`, `fetch` and `check`.
-/// Every member answers the others.
+/// [`wire::REVISION`] of the members that know the requests after `status`.
+pub(crate) const DATABASE_REVISION: u32 = 4;
+
+/// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`].
+/// New requests are added at the end.
 #[tarpc::service]
 pub(crate) trait StoreService {
     /// Executes encoded commands in order. Each has its own result.
@@ -28,6 +31,61 @@ pub(crate) trait StoreService {
     async fn check() -> Result<Vec<String>, Refusal>;
     /// The state of the member.
     async fn status() -> StoreStatus;
+    /// More about the state of the member. `None` if it has ended.
+    async fn details() -> Option<Details>;
+    /// Gives the store a database. The inner error says why this is not possible.
+    async fn upgrade() -> Result<Result<(), String>, Refusal>;
+    /// Begins to read a state that includes everything that was changed before the request.
+    async fn read_state() -> Result<ReaderId, Refusal>;
+    /// Begins to read the last checkpoint. After its last page, further rounds of pages return the rows
+    /// that later checkpoints have changed. `None` if the checkpoint does not include the marker.
+    async fn read_checkpoints(marker: Marker) -> Option<ReaderId>;
+    /// The next rows. `None` if the reader has ended.
+    async fn next_page(reader: ReaderId) -> Option<Page>;
+    async fn end_reading(reader: ReaderId);
+}
+
+/// Random number of a reader at a member.
+pub(crate) type ReaderId = u128;
+
+/// Names the state of a file system after an op.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    pub(crate) id: u128,
+    pub(crate) op: u64,
+}
+
+/// Rows of the database, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Page {
+    /// Keys and values. A row without a value was removed.
+    pub(crate) rows: Vec<(Bytes, Option<Bytes>)>,
+    /// With these rows, the reader has the state after one op.
+    pub(crate) is_last: bool,
+}
+
+/// The size of a file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub(crate) inodes: u64,
+    /// Estimated size of names, attributes and the data outside of extents.
+    pub(crate) object_bytes: u64,
+    /// Size of the extents that files refer to.
+    pub(crate) extent_bytes: u64,
+    /// The part of these extents that files use.
+    pub(crate) used_bytes: u64,
+}
+
+/// What a member knows beyond its [`StoreStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// Id of the file system. `None` if the store has no database.
+    pub(crate) id: Option<u128>,
+    pub(crate) totals: Totals,
+    /// Space that the member's database takes on its disk.
+    pub(crate) database_bytes: u64,
+    /// Bytes that the member has copied of another member's database. `None` if it needs no copy.
+    pub(crate) copied_bytes: Option<u64>,
 }
 
 /// Questions of a mount.

@@ -117,7 +117,7 @@ impl Mount {
         let store = StoreClient::new(settings.store.clone(), settings.store_tls.clone()).ok_or(OpenError::NoStore)?;
         let copies = Arc::new(Copies::new(&settings.store, settings.store_tls.clone()));
         let found = copies.refresh().await.map_err(OpenError::NoMember)?;
-        let members = found.iter().map(|status| status.members).max().unwrap_or_default();
+        let members = found.iter().map(|(status, _)| status.members).max().unwrap_or_default();
         if members > copies.len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
@@ -202,7 +202,7 @@ impl Mount {
                 sign = session.locks.acquire_timeout(name.as_str(), Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
             }
             let found = self.copies.refresh().await.unwrap_or_default();
-            if let Some(primary) = found.into_iter().find(|status| status.is_primary) {
+            if let Some((primary, _)) = found.into_iter().find(|(status, _)| status.is_primary) {
                 session.log.set_used(primary.used);
             }
         }

@@ -255,7 +255,7 @@ impl Log {
                 match store.execute_all(encoded.clone()).await {
                     Ok(results) => break results,
                     Err(StoreError::Refused(refusal)) => return self.fail(refusal.to_string()),
-                    Err(error @ StoreError::NoPrimary(_)) => tracing::warn!("changes wait: {error}"),
+                    Err(error) => tracing::warn!("changes wait: {error}"),
                 }
             };
             for ((_, records), result) in commits.iter().zip(results) {

@@ -18,6 +18,9 @@ use super::mount::is_mounted;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two looks at the mounts.
 const LOOK: Duration = Duration::from_millis(20);
+/// Sizes of the logs in MiB. A member writes its whole log at its first start.
+const LOCKS_LOG_MIB: u64 = 16;
+const STORE_LOG_MIB: u64 = 40;
 
 /// The servers, and where the file system is.
 struct Dev {
@@ -103,7 +106,11 @@ impl Dev {
             let members = (1..).zip(list.split(',')).map(|(id, endpoint): (u16, _)| format!("{id}={endpoint}"));
             members.collect::<Vec<_>>().join(",")
         };
-        for (program, kind, list) in [(&lock_server::PROGRAM, "locks", &self.locks), (&PROGRAM, "store", &self.store)] {
+        let servers = [
+            (&lock_server::PROGRAM, "locks", &self.locks, LOCKS_LOG_MIB),
+            (&PROGRAM, "store", &self.store, STORE_LOG_MIB),
+        ];
+        for (program, kind, list, log_mib) in servers {
             for id in 1..=flags.replicas {
                 let name = format!("{kind} {id}");
                 let mut arguments = vec![
@@ -112,6 +119,9 @@ impl Dev {
                     format!("--data-dir={}", self.dir.join(format!("{kind}-{id}")).display()),
                     format!("--allow-volatile={}", is_in_memory(&self.dir)),
                 ];
+                if ["LOG_MIB", "CONFIG"].iter().all(|name| std::env::var_os(program.variable(name)).is_none()) {
+                    arguments.push(format!("--log-mib={log_mib}"));
+                }
                 if program == &PROGRAM {
                     arguments.insert(0, "store".into());
                 }

@@ -8,6 +8,7 @@ use wire::input::{self, Endpoints, or_variable};
 use wire::{Endpoint, Tls, TlsFiles};
 
 use super::PROGRAM;
+use crate::client::primary::StoreClient;
 
 /// Options of mount(8) that change how the file system behaves.
 pub(super) const MOUNT_OPTIONS: [&str; 6] = ["ro", "nosuid", "nodev", "noexec", "sync", "dirsync"];
@@ -40,6 +41,11 @@ pub(super) enum Command {
     /// Stop all mounts before. Changes that they have not written are lost. Afterwards, the file
     /// system can be mounted with other lock servers.
     RemoveMounts(AccessFlags),
+    /// Move names and small files of an older store from memory into a database
+    ///
+    /// All members must run this release. Mounts can keep running. Afterwards, older releases cannot
+    /// run a member of this store. A new store needs no upgrade.
+    Upgrade(AccessFlags),
 }
 
 #[derive(Debug, Args)]
@@ -141,6 +147,12 @@ impl AccessFlags {
     /// Returns the addresses of the store's members, and the certificates to connect to them.
     pub(super) fn store(&self) -> Result<(Vec<Endpoint>, Option<Tls>), String> {
         Ok((addresses(self.store.as_ref(), "--store", "YFS_STORE")?, self.tls.read(&self.store_name)?))
+    }
+
+    /// Returns a client of the store's primary.
+    pub(super) fn client(&self) -> Result<StoreClient, String> {
+        let (endpoints, tls) = self.store()?;
+        StoreClient::new(endpoints, tls).ok_or_else(|| "no store was given".into())
     }
 }
 

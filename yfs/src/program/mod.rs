@@ -5,10 +5,12 @@ mod dev;
 mod flags;
 mod mount;
 mod mount_helper;
+mod progress;
 mod remove_mounts;
 mod status;
 mod store;
 mod umount_helper;
+mod upgrade;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -26,7 +28,8 @@ pub(crate) const PROGRAM: Program = Program {
     metrics: "yfs_store",
     cluster: "yfs",
     contents: "files",
-    // The log must be large enough for snapshots of a full file system.
+    // The log must be large enough for snapshots of a full file system without a database. With one,
+    // it decides how long a member can be away before it has to copy the database.
     log_mib: 512,
     access_actions: None,
 };
@@ -58,6 +61,7 @@ pub fn command_line() -> ExitCode {
         Command::Mount(flags) => mount::run(flags),
         Command::Status(flags) => PROGRAM.run(status::run(flags)),
         Command::RemoveMounts(flags) => PROGRAM.run(remove_mounts::run(flags)),
+        Command::Upgrade(flags) => PROGRAM.run(upgrade::run(flags)),
         Command::Check(flags) => PROGRAM.run(check::run(flags)),
     }
 }

@@ -15,7 +15,8 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
 async fn remove(flags: AccessFlags) -> Result<ExitCode, String> {
     let (endpoints, tls) = flags.store()?;
     let members = Copies::new(&endpoints, tls.clone()).refresh().await?;
-    let primary = members.into_iter().find(|member| member.is_primary).ok_or("no primary of the store answered")?;
+    let (primary, _) =
+        members.into_iter().find(|(member, _)| member.is_primary).ok_or("no primary of the store answered")?;
     let store = StoreClient::new(endpoints, tls).ok_or("no store was given")?;
     for mount in &primary.mounts {
         let remove = Command::Remove { locks: primary.locks, session: mount.session };

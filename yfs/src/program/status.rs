@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::PROGRAM;
 use super::flags::StatusFlags;
-use crate::client::member::status_of;
+use crate::client::member::{Report, status_of};
 use crate::model::limits::SPACE_BYTES;
-use crate::model::service::{MountStatus, StoreStatus};
+use crate::model::service::MountStatus;
 
 pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     let (endpoints, tls) = match flags.access.store() {
@@ -25,16 +25,22 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
         }
     }
     // The primary knows everything that the others know.
-    let Some((_, newest)) = members.iter().max_by_key(|(_, status)| (status.is_primary, status.is_serving)) else {
+    let Some((_, (newest, details))) =
+        members.iter().max_by_key(|(_, (status, _))| (status.is_primary, status.is_serving))
+    else {
         if !flags.json {
             PROGRAM.print(&silent.concat());
         }
         return PROGRAM.complain("no member of the store answered");
     };
+    let upgraded = details.as_ref().filter(|details| details.id.is_some());
+    let totals = details.as_ref().map(|details| details.totals);
     if flags.json {
-        let member = |(endpoint, status): &(String, StoreStatus)| {
+        let member = |(endpoint, (status, details)): &(String, Report)| {
             json!({ "id": status.member, "endpoint": endpoint, "primary": status.is_primary, "serving": status.is_serving,
-                    "missing_extents": status.missing_extents, "free_bytes": status.free_bytes })
+                    "missing_extents": status.missing_extents, "free_bytes": status.free_bytes,
+                    "database_bytes": details.as_ref().map(|details| details.database_bytes),
+                    "database_copied_bytes": details.as_ref().and_then(|details| details.copied_bytes) })
         };
         let mount = |mount: &MountStatus| {
             let place = &mount.place;
@@ -43,22 +49,29 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
         let status = json!({
             "members": members.iter().map(member).collect::<Vec<_>>(),
             "mounts": newest.mounts.iter().map(mount).collect::<Vec<_>>(),
+            "format": if upgraded.is_some() { 2 } else { 1 },
             "space": {
                 "memory_used_bytes": newest.used.memory,
                 "memory_total_bytes": SPACE_BYTES,
                 "disk_used_bytes": newest.used.disk,
+                "files": totals.map(|totals| totals.inodes),
+                "extent_bytes": totals.map(|totals| totals.extent_bytes),
+                "extent_used_bytes": totals.map(|totals| totals.used_bytes),
             },
         });
         PROGRAM.print(&format!("{status}\n"));
         return ExitCode::SUCCESS;
     }
-    for (endpoint, status) in &members {
+    for (endpoint, (status, details)) in &members {
         let role = match (status.is_primary, status.is_serving) {
             (true, _) => "primary",
             (false, true) => "backup",
             (false, false) => "not serving",
         };
         let missing = match status.missing_extents {
+            _ if let Some(bytes) = details.as_ref().and_then(|details| details.copied_bytes) => {
+                format!(", copies the database and then extents from the others ({} MiB so far)", bytes >> 20)
+            }
             Some(0) => String::new(),
             Some(missing) => format!(", copies {missing} extents from the others"),
             None => ", has not compared its extents yet".into(),
@@ -73,10 +86,23 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     for mount in &newest.mounts {
         PROGRAM.print(&format!("mounted at {}\n", mount.place));
     }
+    if let Some(details) = upgraded {
+        let totals = details.totals;
+        PROGRAM.print(&format!(
+            "{} files; names and small files: {} MiB in a database of {} MiB; large files: {} MiB in extents of {} MiB\n",
+            totals.inodes,
+            totals.object_bytes >> 20,
+            details.database_bytes >> 20,
+            totals.used_bytes >> 20,
+            totals.extent_bytes >> 20
+        ));
+        return ExitCode::SUCCESS;
+    }
     let (memory, disk) = (newest.used.memory >> 20, newest.used.disk >> 20);
     PROGRAM.print(&format!(
         "names and small files: {memory} of {} MiB in memory; large files: {disk} MiB on disk\n",
         SPACE_BYTES >> 20
     ));
+    PROGRAM.print("'yfs upgrade' removes the limit of the memory\n");
     ExitCode::SUCCESS
 }

@@ -1,6 +1,12 @@
-//! The members of the store: their state machine, their connections, and large files on their disks.
+//! The members of the store: their state machine, their connections, their database, and large files on
+//! their disks.
 
+mod catch_up;
+mod chores;
 mod copier;
-mod extents;
+pub(crate) mod database;
+mod disk;
+pub(crate) mod extents;
+mod readers;
 pub(crate) mod server;
-mod state;
+pub(crate) mod state;

@@ -2,28 +2,52 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rsm::limits::COMMAND_MAX_BYTES;
-use rsm::{Handle, NodeSettings, Rejection, StartError};
+use rsm::{Handle, Kind, NodeSettings, Rejection, StartError};
 use rsm_service::{Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls};
 use tarpc::context::Context;
 use tarpc::server::InFlightRequest;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
 use wire::{Connection, Hello};
 
+use super::catch_up::CatchUp;
+use super::chores;
 use super::copier::Copier;
+use super::disk::{Files, MemberDisk};
 use super::extents::ExtentDir;
-use super::state::image::Image;
-use super::state::machine::{Head, Mount, Store};
-use super::state::{answers, check};
+use super::readers::Readers;
+use super::state::check::Checker;
+use super::state::machine::{Mount, Store};
+use super::state::rows::{Order, Rows};
+use super::state::{answers, keys};
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX};
-use crate::model::service::{Fetch, MountStatus, Refusal, StoreAnswer, StoreService, StoreStatus};
+use crate::model::service::{
+    self, DATABASE_REVISION, Details, Fetch, Marker, MountStatus, ReaderId, Refusal, StoreAnswer, StoreService,
+    StoreStatus,
+};
 use crate::program::PROGRAM;
+
+/// Commits wait while a checkpoint has been running for longer, so that the recent changes stay small.
+const CHECKPOINT_SLOW: Duration = Duration::from_secs(2);
+/// Longest wait of a request for a checkpoint or for other members. Mounts wait for three seconds.
+const WAIT_MAX: Duration = Duration::from_millis(1500);
+/// Pause between two looks during such a wait.
+const LOOK: Duration = Duration::from_millis(10);
 
 /// Starts a member of the store.
 pub(crate) async fn start(settings: MemberSettings) -> Result<Member, ServeError> {
     let NodeSettings { members, data_dir, tls, .. } = settings.node.clone();
+    let files = Files::new(&data_dir);
+    let disk = MemberDisk::start(Arc::clone(&files), members.len() > 1).map_err(ServeError::Thread)?;
+    // The replica may need a copy of the database to start.
+    let (catch_up, mut copying) = (Arc::new(CatchUp::new(Arc::clone(&files), &settings.node)), JoinSet::new());
+    copying.spawn(Arc::clone(&catch_up).run());
     let mounts = |member: &mut Member| {
         // The replica has already checked the data directory.
         let dir = data_dir.join("extents");
@@ -32,15 +56,21 @@ pub(crate) async fn start(settings: MemberSettings) -> Result<Member, ServeError
         let endpoints = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
         let copier = Arc::new(Copier::new(handle.clone(), Arc::clone(&extents), endpoints, tls));
         member.spawn(Arc::clone(&copier).run());
-        Ok(Mounts { service: Service { handle, extents, copier }, connections: Arc::clone(member.counters()) })
+        catch_up.handle.get_or_init(|| handle.clone());
+        member.spawn(async move { drop(copying.join_all().await) });
+        let readers = Arc::<Readers>::default();
+        member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
+        member.spawn(chores::reap(handle.clone()));
+        let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
+        Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
-    Member::start(&PROGRAM, settings, Store::default(), StoreFamilies, mounts).await
+    Member::start(&PROGRAM, settings, Store::new(Box::new(disk)), StoreFamilies, mounts).await
 }
 
 rsm_service::families! {
     MOUNTS: Gauge "mounts" "Mounts of the file system.";
-    MEMORY: Gauge "memory_used_bytes" "Space that the file system uses in the memory of the member.";
-    DISK: Gauge "disk_used_bytes" "Data of large files on the disk of the member.";
+    MEMORY: Gauge "memory_used_bytes" "Space that the file system uses in the memory of the member. 0 if the store has a database.";
+    DISK: Gauge "disk_used_bytes" "Data of large files, and of everything else if the store has a database.";
 }
 
 /// The metrics of the store.
@@ -49,7 +79,7 @@ struct StoreFamilies;
 impl Families for StoreFamilies {
     async fn report(&self, page: &mut Page, handle: Option<&Handle>) {
         let Some(handle) = handle else { return };
-        let look = |store: &mut Store| (store.head().mounts.len(), store.image().used());
+        let look = |store: &mut Store| (store.head().mounts.len(), store.used());
         if let Some((mounts, used)) = handle.visit(look).await {
             page.value(&MOUNTS, mounts);
             page.value(&MEMORY, used.memory);
@@ -77,6 +107,11 @@ struct Service {
     handle: Handle,
     extents: Arc<ExtentDir>,
     copier: Arc<Copier>,
+    files: Arc<Files>,
+    catch_up: Arc<CatchUp>,
+    readers: Arc<Readers>,
+    /// The store is known to have had a mount.
+    was_used: Arc<AtomicBool>,
 }
 
 impl StoreService for Service {
@@ -84,6 +119,11 @@ impl StoreService for Service {
         // `rsm` would answer a large command as if it were busy, and the mount would repeat it for ever.
         if commands.len() > COMMANDS_MAX || commands.iter().any(|command| command.len() > COMMAND_MAX_BYTES) {
             return Err(Refusal::TooLarge);
+        }
+        self.upgrade_if_new().await;
+        let began = Instant::now();
+        while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
+            sleep(LOOK).await;
         }
         let commands = commands.into_iter().map(Vec::from).collect();
         self.handle.submit_all(commands).await.into_iter().map(done).collect()
@@ -94,8 +134,10 @@ impl StoreService for Service {
             return Err(Refusal::TooLarge);
         }
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
-        let (head, image) = self.state_after(&claim).await?;
-        answers::answer(&head, &image, fetch.asks).ok_or(Refusal::TooLarge)
+        let (head, image) = self.look_after(&claim, |store| (store.head().clone(), store.image().clone())).await?;
+        // The answers may need the disk, and this thread serves all connections.
+        let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.asks)).await;
+        answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)
     }
 
     async fn put_extent(self, _: Context, extent: ExtentId, data: Bytes) -> Result<(CopyId, u64), String> {
@@ -103,26 +145,28 @@ impl StoreService for Service {
             self.extents.put(extent, &data).map_err(|error| error.to_string())?;
             Ok((self.extents.id(), self.extents.free_bytes()))
         };
-        tokio::task::spawn_blocking(put).await.unwrap_or_else(|bug| Err(bug.to_string()))
+        spawn_blocking(put).await.unwrap_or_else(|bug| Err(bug.to_string()))
     }
 
     async fn get_extent(self, _: Context, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
-        tokio::task::spawn_blocking(move || self.extents.get(extent, first, count)).await.unwrap_or(None)
+        spawn_blocking(move || self.extents.get(extent, first, count)).await.unwrap_or(None)
     }
 
     async fn check(self, _: Context) -> Result<Vec<String>, Refusal> {
-        // Removes no mount, because no session has this number.
-        let nothing = Command::Remove { locks: 0, session: 0 };
-        let (_, image) = self.state_after(&nothing).await?;
-        // The check takes seconds for a full file system, and this thread serves all connections.
-        tokio::task::spawn_blocking(move || check::check(&image)).await.map_err(|_| Refusal::Unavailable)
+        let rows = self.look_after(&Command::NOTHING, |store| store.all_rows()).await?;
+        let check = move || {
+            let mut checker = Checker::default();
+            rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|(key, value)| checker.add(&key, &value));
+            checker.finish()
+        };
+        spawn_blocking(check).await.map_err(|_| Refusal::Unavailable)
     }
 
     async fn status(self, _: Context) -> StoreStatus {
         let status = self.handle.status();
         let look = |store: &mut Store| {
             let status = |mount: &Mount| MountStatus { session: mount.session, place: mount.place.clone() };
-            (store.image().used(), store.head().locks, store.head().mounts.values().map(status).collect())
+            (store.used(), store.head().locks, store.head().mounts.values().map(status).collect())
         };
         let (used, locks, mounts) = self.handle.visit(look).await.unwrap_or_default();
         StoreStatus {
@@ -137,17 +181,92 @@ impl StoreService for Service {
             mounts,
         }
     }
+
+    async fn details(self, _: Context) -> Option<Details> {
+        let (database_bytes, copied_bytes) = (self.files.size_bytes(), self.catch_up.copied_bytes());
+        let look = move |store: &mut Store| {
+            let id = store.head().upgraded.as_ref().map(|upgraded| upgraded.id);
+            Details { id, totals: store.image().totals, database_bytes, copied_bytes }
+        };
+        self.handle.visit(look).await
+    }
+
+    async fn upgrade(self, _: Context) -> Result<Result<(), String>, Refusal> {
+        if self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
+            return Ok(Ok(()));
+        }
+        self.try_upgrade().await
+    }
+
+    async fn read_state(self, _: Context) -> Result<ReaderId, Refusal> {
+        let rows = self.look_after(&Command::NOTHING, |store| store.all_rows()).await?;
+        self.readers.begin(rows, None).ok_or(Refusal::Unavailable)
+    }
+
+    async fn read_checkpoints(self, _: Context, marker: Marker) -> Option<ReaderId> {
+        let (checkpoint, follower) = self.files.follow(marker)?;
+        self.readers.begin(Rows::on(checkpoint), Some(follower))
+    }
+
+    async fn next_page(self, _: Context, reader: ReaderId) -> Option<service::Page> {
+        spawn_blocking(move || self.readers.next_page(reader)).await.ok()?
+    }
+
+    async fn end_reading(self, _: Context, reader: ReaderId) {
+        self.readers.end(reader);
+    }
 }
 
 impl Service {
-    /// Executes a command and returns the state after it. Only the present primary can execute a
+    /// Executes a command and looks at the state after it. Only the present primary can execute a
     /// command, so the state includes everything that was executed before the request.
-    async fn state_after(&self, command: &Command) -> Result<(Head, Image), Refusal> {
-        let command = postcard::to_stdvec(command).map_err(|_| Refusal::TooLarge)?;
-        done(self.handle.submit(command, false).await)?.map_err(Refusal::Denied)?;
-        let look = |store: &mut Store| (store.head().clone(), store.image().clone());
+    async fn look_after<T: Send + 'static>(&self, command: &Command, look: fn(&mut Store) -> T) -> Result<T, Refusal> {
+        submit(&self.handle, command).await?;
         self.handle.visit(look).await.ok_or(Refusal::Unavailable)
     }
+
+    /// Gives the store a database before its first mount, if that is possible.
+    async fn upgrade_if_new(&self) {
+        if self.was_used.load(Ordering::Relaxed) {
+            return;
+        }
+        let look = |store: &mut Store| store.head().last_mount > 0 || store.head().upgraded.is_some();
+        match self.look_after(&Command::NOTHING, look).await {
+            Ok(true) => self.was_used.store(true, Ordering::Relaxed),
+            Ok(false) => {
+                if let Ok(Err(reason)) = self.try_upgrade().await {
+                    tracing::warn!("the store keeps names and small files in memory: {reason}");
+                }
+            }
+            Err(_) => {}
+        }
+    }
+
+    async fn try_upgrade(&self) -> Result<Result<(), String>, Refusal> {
+        let slots = self.handle.status().view.as_ref().ok_or(Refusal::Unavailable)?.slots.clone();
+        // A witness may have to pass a snapshot on to a replica, and a marker has no data.
+        if let Some(witness) = slots.iter().find(|slot| slot.kind == Kind::Witness) {
+            return Ok(Err(format!(
+                "member {} is a witness, and a store with a database can have none",
+                witness.member
+            )));
+        }
+        let (began, own) = (Instant::now(), self.handle.member());
+        let is_old = |member: &_| *member != own && self.handle.revision_of(*member) < DATABASE_REVISION;
+        while let Some(member) = slots.iter().map(|slot| slot.member).find(is_old) {
+            if began.elapsed() >= WAIT_MAX {
+                return Ok(Err(format!("member {member} is not connected, or has an older release of yfs")));
+            }
+            sleep(LOOK).await;
+        }
+        submit(&self.handle, &Command::Upgrade { id: rand::random() }).await.map(|_| Ok(()))
+    }
+}
+
+/// Executes a command if this member is the primary.
+pub(super) async fn submit(handle: &Handle, command: &Command) -> Result<Done, Refusal> {
+    let command = postcard::to_stdvec(command).map_err(|_| Refusal::TooLarge)?;
+    done(handle.submit(command, false).await)?.map_err(Refusal::Denied)
 }
 
 /// The result of an executed command.

@@ -57,7 +57,11 @@ impl Cluster {
 
     /// Starts `yfs dev` with these arguments.
     pub(crate) fn start(arguments: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
+        Cluster::start_in(tempfile::tempdir().expect("a directory"), arguments)
+    }
+
+    /// Starts `yfs dev` in a directory that may have the data of members.
+    pub(crate) fn start_in(dir: tempfile::TempDir, arguments: &[&str]) -> Self {
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let (child, instructions) = start(dir.path(), &arguments);
         Cluster { child, dir, arguments, instructions }
@@ -67,7 +71,11 @@ impl Cluster {
     /// directory in between.
     pub(crate) fn crash_and_restart(&mut self, change: impl FnOnce(&Path)) {
         let names = self.instructions.iter().filter_map(|line| line.strip_prefix("# ")?.split_once(": kill -9 "));
-        names.for_each(|(name, _)| self.signal(name, Signal::KILL));
+        // A process that the test has killed before is not a child of `yfs dev` any more.
+        let parent = format!("PPid:\t{}\n", self.child.id());
+        let runs =
+            |id: &str| std::fs::read_to_string(format!("/proc/{id}/status")).is_ok_and(|it| it.contains(&parent));
+        names.filter(|(_, id)| runs(id)).for_each(|(name, _)| self.signal(name, Signal::KILL));
         self.stop();
         change(self.dir.path());
         (self.child, self.instructions) = start(self.dir.path(), &self.arguments);
@@ -97,6 +105,13 @@ impl Cluster {
         kill_process(id, signal).expect("the process exists");
     }
 
+    /// Kills a member that `yfs dev` has started, and waits until its address is free.
+    pub(crate) fn kill_member(&self, id: usize) {
+        self.signal(&format!("store {id}"), Signal::KILL);
+        let address = self.addresses().0.split(',').nth(id - 1).expect("a member");
+        wait_until("the member has ended", || std::net::TcpListener::bind(address).is_ok());
+    }
+
     /// Addresses of the store's members and of the lock servers.
     pub(crate) fn addresses(&self) -> (&str, &str) {
         let line = self.instructions.iter().find_map(|line| line.strip_prefix("export YFS_STORE="));
@@ -110,10 +125,30 @@ impl Cluster {
     }
 
     /// What `yfs` prints if it is run on this store with these arguments.
-    fn ask(&self, arguments: &[&str]) -> String {
+    pub(crate) fn ask(&self, arguments: &[&str]) -> String {
         let mut yfs = Command::new(program());
         let answer = yfs.args(arguments).args(["--store", self.addresses().0]).output().expect("yfs runs");
         String::from_utf8_lossy(&[answer.stdout, answer.stderr].concat()).into_owned()
+    }
+
+    /// What `yfs status --json` prints.
+    pub(crate) fn status(&self) -> serde_json::Value {
+        serde_json::from_str(&self.ask(&["status", "--json"])).unwrap_or_default()
+    }
+
+    /// Starts a member of the store again, after the test has killed it.
+    pub(crate) fn start_member(&self, id: usize) -> Process {
+        let members = (1..).zip(self.addresses().0.split(',')).map(|(id, address): (u8, _)| format!("{id}={address}"));
+        self.start_member_of(id, &members.collect::<Vec<_>>().join(","))
+    }
+
+    /// Starts a member of the store with this list of members.
+    pub(crate) fn start_member_of(&self, id: usize, members: &str) -> Process {
+        let dir = self.dir().join(format!("store-{id}"));
+        let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log")).expect("opened");
+        let mut command = Command::new(program());
+        command.args(["store", "--log-mib=32", "--allow-volatile=true", "--id", &id.to_string(), "--cluster", members]);
+        Process(command.arg("--data-dir").arg(dir).stderr(log).spawn().expect("yfs starts"))
     }
 
     /// What `yfs check` prints.
@@ -142,6 +177,25 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// A process that is killed when this value is dropped.
+pub(crate) struct Process(pub(crate) Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Like [`can_mount`], for a test that runs only in the long form.
+pub(crate) fn can_run_long(test: &str) -> bool {
+    let is_long = test_size::short_or_long(false, true);
+    if !is_long {
+        eprintln!("SKIPPED {test}: it needs PLUMERIA_LONG_TESTS=1");
+    }
+    is_long && can_mount(test)
 }
 
 /// A further mount of a cluster, which a test can kill or cut off from the store. Drop it before the
@@ -187,8 +241,7 @@ impl Drop for Mount {
 fn start(dir: &Path, arguments: &[String]) -> (Child, Vec<String>) {
     let mut command = Command::new(program());
     command.arg("dev").arg("--dir").arg(dir).args(arguments).stdout(Stdio::piped());
-    // A member writes its whole log when it starts for the first time. With the default size, that is
-    // 1.5 GiB for each cluster, and a busy disk takes longer than `yfs dev` waits.
+    // A member writes its whole log when it starts for the first time.
     command.envs([("YFS_STORE_LOG_MIB", "32"), ("LOCK_SERVER_LOG_MIB", "4")]);
     let mut child = command.spawn().expect("yfs starts");
     let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);

@@ -98,7 +98,7 @@ fn the_file_system_survives_the_crash_of_any_server() {
     if !can_mount("the crash of any server") {
         return;
     }
-    for server in ["locks 1", "store 1", "store 2"] {
+    for server in ["locks 1", "store 1", "store 2"].into_iter().take(test_size::short_or_long(2, 3)) {
         let cluster = Cluster::start(&[]);
         let mounts = [1, 2].map(|number| cluster.mount(number));
         let write = |round: usize| {

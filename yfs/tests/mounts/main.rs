@@ -8,6 +8,7 @@ mod coherence;
 mod command_line;
 mod conventions;
 mod crashes;
+mod database;
 mod durability;
 mod link;
 mod open_files;

@@ -22,6 +22,7 @@
 use std::sync::Arc;
 
 use super::Replica;
+use super::execution::State;
 use super::pace::Backoff;
 use super::roles::{Phase, Role};
 use crate::core::limits::{CHUNK_MAX_BYTES, SNAPSHOT_MAX_BYTES};
@@ -49,6 +50,8 @@ pub(super) struct Transfer {
     asked_at: Micros,
     /// Interval after which a request is repeated.
     backoff: Backoff,
+    /// The snapshot is complete, but the state machine cannot restore it yet.
+    is_postponed: bool,
 }
 
 impl Transfer {
@@ -92,7 +95,9 @@ impl<M: StateMachine> Replica<M> {
         progress.outstanding.clear();
         progress.moved_at = now;
         match shared {
-            Some(shared) if shared < refused && !is_shorter(self.snapshots.newest(), &self.log, shared) => {
+            Some(shared)
+                if shared < refused && !is_shorter(self.snapshots.newest(), &self.state, &self.log, shared) =>
+            {
                 progress.probe = Some(shared);
                 progress.sent = shared;
                 self.send_appends(now, out);
@@ -176,8 +181,17 @@ impl<M: StateMachine> Replica<M> {
                 let reserved = self.persist(Record::Reserve { viewstamp, bytes: size_bytes }, out);
                 let image = SnapshotImage::new(viewstamp);
                 let backoff = Backoff::default();
-                self.transfer =
-                    Some(Transfer { from, view, size_bytes, hash, reserved, image, asked_at: now, backoff });
+                self.transfer = Some(Transfer {
+                    from,
+                    view,
+                    size_bytes,
+                    hash,
+                    reserved,
+                    image,
+                    asked_at: now,
+                    backoff,
+                    is_postponed: false,
+                });
             }
         }
         if !self.install_if_complete(now, out) {
@@ -206,6 +220,9 @@ impl<M: StateMachine> Replica<M> {
         let retransmit = self.settings.timing.retransmit;
         let (view, executed) = (self.view_number(), self.state.executed());
         self.transfer.take_if(|transfer| transfer.image.viewstamp.op <= executed.op);
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.is_postponed) {
+            self.install_if_complete(now, out);
+        }
         if let Some(transfer) = &mut self.transfer
             && transfer.view == view
             && now >= transfer.asked_at + transfer.backoff.interval(retransmit)
@@ -279,10 +296,16 @@ impl<M: StateMachine> Replica<M> {
                 && transfer.view == view
                 && self.records.is_durable(transfer.reserved)
         };
-        let Some(Transfer { from, hash, image, .. }) = self.transfer.take_if(complete) else { return false };
-        if image.digest() != hash || image.viewstamp.op <= self.state.executed().op {
+        let Some(transfer) = self.transfer.take_if(complete) else { return false };
+        if transfer.image.digest() != transfer.hash || transfer.viewstamp().op <= self.state.executed().op {
             return true; // The snapshot is damaged, or the log has overtaken it.
         }
+        let start = transfer.image.from(0).next().unwrap_or_default();
+        if !self.is_witness() && !self.state.machine_mut().prepare_restore(start) {
+            self.transfer = Some(Transfer { is_postponed: true, ..transfer });
+            return false;
+        }
+        let Transfer { from, image, .. } = transfer;
         self.install(image, out);
         if out.fault.is_none() {
             match &self.role {
@@ -313,6 +336,13 @@ impl<M: StateMachine> Replica<M> {
 }
 
 /// Whether the snapshot is smaller than the part of the log from this viewstamp to the snapshot's end.
-pub(super) fn is_shorter(snapshot: Option<&Arc<SnapshotImage>>, log: &Log, viewstamp: Viewstamp) -> bool {
-    snapshot.is_some_and(|image| log.bytes_between(viewstamp.op, image.viewstamp.op) > image.size_bytes())
+/// A marker of an external state never is, because it stands for the whole state.
+pub(super) fn is_shorter<M: StateMachine>(
+    snapshot: Option<&Arc<SnapshotImage>>,
+    state: &State<M>,
+    log: &Log,
+    viewstamp: Viewstamp,
+) -> bool {
+    !state.is_external()
+        && snapshot.is_some_and(|image| log.bytes_between(viewstamp.op, image.viewstamp.op) > image.size_bytes())
 }

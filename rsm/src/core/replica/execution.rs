@@ -54,6 +54,17 @@ impl<M: StateMachine> State<M> {
         self.machine.hash()
     }
 
+    /// Whether the state is kept outside of the snapshots, which are then only markers.
+    pub(super) fn is_external(&self) -> bool {
+        self.machine.external_op().is_some()
+    }
+
+    /// The last executed op and the hash after it. `None` if the state already includes later ops.
+    pub(super) fn last_hash(&self) -> Option<(u64, u64)> {
+        let is_ahead = self.machine.external_op().is_some_and(|op| op > self.executed.op);
+        (!is_ahead).then(|| (self.executed.op, self.machine.hash()))
+    }
+
     /// The state's hash after an op, if that is the last one of a recent entry.
     fn hash_at(&self, op: u64) -> Option<u64> {
         self.hashes.binary_search_by_key(&op, |(op, _)| *op).ok().map(|at| self.hashes[at].1)
@@ -62,7 +73,7 @@ impl<M: StateMachine> State<M> {
     /// Notes that this entry was executed.
     fn advance(&mut self, entry: &Entry) {
         self.executed = entry.viewstamp;
-        self.hashes.push_back((self.executed.op, self.machine.hash()));
+        self.hashes.extend(self.last_hash());
         if self.hashes.len() > HASHES_KEPT {
             self.hashes.pop_front();
         }
@@ -77,7 +88,7 @@ impl<M: StateMachine> State<M> {
     pub(super) fn install(&mut self, snapshot: Viewstamp) {
         self.machine.abandon_snapshot();
         self.executed = snapshot;
-        self.hashes = VecDeque::from([(snapshot.op, self.machine.hash())]);
+        self.hashes = self.last_hash().into_iter().collect();
     }
 
     /// Notes how far a witness has dropped its log.
@@ -181,7 +192,8 @@ impl<M: StateMachine> Replica<M> {
     /// Stops this member if its state at an op differs from the majority's.
     pub(super) fn on_diverged(&mut self, from: MemberId, op: u64, hash: u64, out: &mut Output) {
         let is_primary = self.view().is_some_and(|view| view.primary == from);
-        let own = if op == self.state.executed.op { Some(self.state.hash()) } else { self.state.hash_at(op) };
+        let last = self.state.last_hash().filter(|(last, _)| *last == op);
+        let own = last.map(|(_, hash)| hash).or_else(|| self.state.hash_at(op));
         if is_primary && own.is_some_and(|own| own != hash) {
             self.fail(format!("its state at op {op} differs from the majority's, so it stops"), out);
         }

@@ -189,7 +189,9 @@ impl<M: StateMachine> Replica<M> {
             } else {
                 progress.sent = progress.start;
             }
-            if !self.log.contains(progress.sent) || is_shorter(self.snapshots.newest(), &self.log, progress.sent) {
+            if !self.log.contains(progress.sent)
+                || is_shorter(self.snapshots.newest(), &self.state, &self.log, progress.sent)
+            {
                 laggards.push(*member);
             }
         }
@@ -299,7 +301,7 @@ impl<M: StateMachine> Replica<M> {
         if let Role::Backup(backup) = &mut self.role {
             backup.acknowledged = backup.acknowledged.max(verified);
         }
-        let executed = if self.is_witness() { (0, 0) } else { (self.state.executed().op, self.state.hash()) };
+        let executed = if self.is_witness() { (0, 0) } else { self.state.last_hash().unwrap_or_default() };
         self.send(to, Message::Ack { view, verified, executed }, out);
     }
 

@@ -253,6 +253,8 @@ impl<M: StateMachine> Replica<M> {
         let Snapshots { newest, wanted, grown_bytes, .. } = &self.snapshots;
         let covered = self.snapshots.covered();
         let size = newest.as_ref().map_or(0, |image| usize::try_from(image.size_bytes()).unwrap_or(usize::MAX));
+        // A marker stands for a state of any size, so the log is kept as long as possible.
+        let size = if self.state.is_external() { usize::MAX } else { size };
         let interval =
             size.max(self.settings.snapshot_every_bytes).min(self.settings.log_capacity_bytes / INTERVAL_SHARE);
         !self.is_witness()
@@ -286,6 +288,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn take_part(&mut self, part: SnapshotPart, out: &mut Output) {
+        if part.bytes.is_empty() && !part.is_last {
+            return; // An external state is not durable yet.
+        }
         let Some(UnderWay::Making { mut image, .. }) = self.snapshots.under_way.take() else { return };
         let SnapshotPart { bytes, is_last } = part;
         let (offset, bytes) = image.push(bytes);

@@ -1,8 +1,7 @@
 //! Answers the questions of mounts from an image of the store.
 
-use std::ops::Bound;
-
-use super::image::{Image, Key, Object, Part};
+use super::image::{Image, Object};
+use super::keys::{self, Key, Part};
 use super::machine::Head;
 use crate::model::inode::{Ino, Name};
 use crate::model::limits::{BLOCKS_MAX, ENTRIES_MAX};
@@ -37,14 +36,11 @@ pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<S
 
 fn inode(image: &Image, ino: Ino) -> StoreAnswer {
     let found = image.inode(ino).map(|inode| {
-        let mut found = FoundInode { inode: inode.clone(), attributes: Vec::new(), ranges: Ranges::default() };
-        let first_entry = Key::new(ino, Part::Entry(Name::new()));
-        for (key, object) in image.range(Key::new(ino, Part::Ranges)..first_entry) {
-            match (&key.part, object) {
-                (Part::Attribute(name), Object::Attribute(value)) => {
-                    found.attributes.push((name.clone(), value.clone()))
-                }
-                (_, Object::Ranges(ranges)) => found.ranges = ranges.clone(),
+        let mut found = FoundInode { inode, attributes: Vec::new(), ranges: Ranges::default() };
+        for (key, object) in image.parts(ino, Part::Ranges, Part::Entry(Name::new())) {
+            match (key.part, object) {
+                (Part::Attribute(name), Object::Attribute(value)) => found.attributes.push((name, value)),
+                (_, Object::Ranges(ranges)) => found.ranges = ranges,
                 _ => {}
             }
         }
@@ -54,12 +50,12 @@ fn inode(image: &Image, ino: Ino) -> StoreAnswer {
 }
 
 fn entries(image: &Image, dir: Ino, after: Name) -> StoreAnswer {
-    let keys = (Bound::Excluded(Key::new(dir, Part::Entry(after))), Bound::Excluded(Key::new(dir, Part::Block(0))));
-    let entry = |(key, object): (&Key, &Object)| match (&key.part, object) {
-        (Part::Entry(name), Object::Entry(entry)) => Some((name.clone(), *entry)),
+    let entry = |(key, object): (Key, Object)| match (key.part, object) {
+        (Part::Entry(name), Object::Entry(entry)) => Some((name, entry)),
         _ => None,
     };
-    let mut found = image.range(keys).filter_map(entry);
+    let from = keys::after(&Key::new(dir, Part::Entry(after)).to_bytes());
+    let mut found = image.range(from, Key::new(dir, Part::Block(0)).to_bytes()).filter_map(entry);
     let entries: Vec<_> = found.by_ref().take(ENTRIES_MAX).collect();
     StoreAnswer::Entries { entries, is_last: found.next().is_none() }
 }

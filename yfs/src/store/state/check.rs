@@ -2,87 +2,149 @@
 
 use std::collections::BTreeMap;
 
-use super::image::{Image, Object, Part};
-use crate::model::inode::{Extra, Ino, Inode};
+use bytes::Bytes;
+use rustix::fs::FileType;
+
+use super::checkpoints::Saved;
+use super::image::{ExtentUse, Object};
+use super::keys::{self, Key, Part};
+use crate::model::change::ExtentId;
+use crate::model::inode::{Extra, Ino};
 
 /// Most problems that are reported.
 const PROBLEMS_MAX: usize = 1000;
 
-/// What all directory entries together say about an inode.
+/// Checks the rows of a file system. It keeps about 100 bytes for each inode.
 #[derive(Debug, Default)]
-struct Found {
-    /// Number of names.
-    names: u32,
-    /// For a directory: its entries, and the directories among them.
+pub(crate) struct Checker {
+    /// Removed inodes of which objects are left.
+    dying: imbl::OrdSet<Ino>,
+    /// The inodes, in order.
+    inodes: Vec<Seen>,
+    /// What the entries say about each inode.
+    named: BTreeMap<Ino, Named>,
+    /// The extents that files refer to, with the used blocks that no row has confirmed yet.
+    extents: BTreeMap<ExtentId, (Ino, u32)>,
+    problems: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Seen {
+    ino: Ino,
+    kind: u32,
+    links: u32,
+    directory: Option<Box<Directory>>,
+}
+
+#[derive(Debug)]
+struct Directory {
+    parent: Ino,
+    /// Number of entries that the inode states.
+    counted: u64,
+    /// Its entries, and the directories among them.
     entries: u64,
     directories: u32,
-    /// The directory that contains the name of the inode that was found last.
-    parent: Option<Ino>,
 }
 
-/// Returns one line for each problem.
-pub(crate) fn check(image: &Image) -> Vec<String> {
-    let mut inodes: BTreeMap<Ino, &Inode> = BTreeMap::new();
-    let mut found: BTreeMap<Ino, Found> = BTreeMap::new();
-    let mut problems = Vec::new();
-    for (key, object) in image.range(..) {
-        match (&key.part, object) {
-            (Part::Inode, Object::Inode(known)) => drop(inodes.insert(key.ino, &known.inode)),
-            (Part::Entry(name), Object::Entry(entry)) => {
-                let kind = image.inode(entry.ino).map(|inode| inode.kind().as_raw_mode());
-                if kind != Some(entry.kind) {
-                    let name = String::from_utf8_lossy(name);
-                    problems.push(format!("directory {}: '{name}' has no inode {} of its type", key.ino, entry.ino));
-                }
-                let child = found.entry(entry.ino).or_default();
-                child.names += 1;
-                child.parent = Some(key.ino);
-                let is_directory = image.inode(entry.ino).is_some_and(Inode::is_directory);
-                let dir = found.entry(key.ino).or_default();
-                dir.entries += 1;
-                dir.directories += u32::from(is_directory);
-            }
-            (Part::Attribute(_), Object::Attribute(_))
-            | (Part::Ranges, Object::Ranges(_))
-            | (Part::Block(_), Object::Block(_) | Object::Run(_)) => {
-                if !inodes.contains_key(&key.ino) {
-                    problems.push(format!("inode {} does not exist, but a part of it does", key.ino));
-                }
-            }
-            _ => problems.push(format!("inode {}: a part has the wrong type", key.ino)),
-        }
-        if problems.len() >= PROBLEMS_MAX {
-            return problems;
-        }
-    }
-    let nothing = Found::default();
-    for (ino, inode) in inodes {
-        let found = found.get(&ino).unwrap_or(&nothing);
-        problems.extend(problem_of(ino, inode, found));
-    }
-    problems.truncate(PROBLEMS_MAX);
-    problems
+#[derive(Clone, Copy, Debug)]
+struct Named {
+    names: u32,
+    /// Type in the entries, or 0 if they disagree.
+    kind: u32,
+    /// The directory that contains the name that was found last.
+    parent: Ino,
 }
 
-fn problem_of(ino: Ino, inode: &Inode, found: &Found) -> Option<String> {
-    let Extra::Directory { parent, entries, .. } = inode.extra else {
-        let differs = inode.links != found.names;
-        return differs.then(|| format!("inode {ino} has {} names, but counts {}", found.names, inode.links));
+impl Checker {
+    /// Takes the next row, in the order of the keys.
+    pub(crate) fn add(&mut self, key: &Bytes, value: &[u8]) {
+        let problem = if *key == keys::HEAD {
+            let head = Saved::decode(value).map(|saved| saved.head());
+            head.map(|head| self.dying = head.upgraded.unwrap_or_default().dying).err()
+        } else if let Some(extent) = keys::extent(key) {
+            let found = self.extents.get_mut(&extent).map_or(0, |(_, blocks)| std::mem::take(blocks));
+            let is_right = postcard::from_bytes::<ExtentUse>(value).is_ok_and(|counted| counted.used == found);
+            (!is_right).then(|| format!("extent {extent} has {found} used blocks, but counts another number"))
+        } else {
+            Key::from_bytes(key).and_then(|key| self.add_object(key, postcard::from_bytes(value).ok()))
+        };
+        self.problems.extend(problem.filter(|_| self.problems.len() < PROBLEMS_MAX));
+    }
+
+    fn add_object(&mut self, Key { ino, part }: Key, object: Option<Object>) -> Option<String> {
+        match (part, object) {
+            (Part::Inode, Some(Object::Inode(known))) => {
+                let directory = match known.inode.extra {
+                    Extra::Directory { parent, entries: counted, .. } => {
+                        Some(Box::new(Directory { parent, counted, entries: 0, directories: 0 }))
+                    }
+                    Extra::None | Extra::Link(_) => None,
+                };
+                let (kind, links) = (known.inode.kind().as_raw_mode(), known.inode.links);
+                self.inodes.push(Seen { ino, kind, links, directory });
+            }
+            (Part::Entry(_), Some(Object::Entry(entry))) => {
+                let named = self.named.entry(entry.ino).or_insert(Named { names: 0, kind: entry.kind, parent: ino });
+                let kind = if named.kind == entry.kind { entry.kind } else { 0 };
+                *named = Named { names: named.names + 1, kind, parent: ino };
+                let seen = self.inodes.last_mut().filter(|seen| seen.ino == ino);
+                let Some(directory) = seen.and_then(|seen| seen.directory.as_mut()) else {
+                    return Some(format!("inode {ino} has an entry, but is not a directory"));
+                };
+                directory.entries += 1;
+                directory.directories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
+            }
+            (Part::Block(_), Some(Object::Run(run))) => {
+                self.extents.entry(run.extent).or_insert((ino, 0)).1 += run.count
+            }
+            (Part::Attribute(_), Some(Object::Attribute(_)))
+            | (Part::Ranges, Some(Object::Ranges(_)))
+            | (Part::Block(_), Some(Object::Block(_))) => {}
+            _ => return Some(format!("inode {ino}: a part has the wrong type")),
+        }
+        let exists = self.inodes.last().is_some_and(|seen| seen.ino == ino) || self.dying.contains(&ino);
+        (!exists).then(|| format!("inode {ino} does not exist, but a part of it does"))
+    }
+
+    /// Returns one line for each problem.
+    pub(crate) fn finish(self) -> Vec<String> {
+        let Checker { inodes, mut named, extents, mut problems, .. } = self;
+        let wrong = inodes.iter().filter_map(|seen| problem_of(seen, named.remove(&seen.ino)));
+        problems.extend(wrong.take(PROBLEMS_MAX));
+        let absent = |(ino, named): (&Ino, &Named)| format!("directory {}: an entry has no inode {ino}", named.parent);
+        problems.extend(named.iter().map(absent).take(PROBLEMS_MAX));
+        let uncounted = extents.iter().filter(|(_, (_, blocks))| *blocks > 0);
+        let uncounted =
+            uncounted.map(|(extent, (ino, _))| format!("inode {ino} uses extent {extent}, which counts as unused"));
+        problems.extend(uncounted.take(PROBLEMS_MAX));
+        problems.truncate(PROBLEMS_MAX);
+        problems
+    }
+}
+
+fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
+    let Seen { ino, kind, links, .. } = *seen;
+    if let Some(named) = named.filter(|named| named.kind != kind) {
+        return Some(format!("directory {}: an entry has no inode {ino} of its type", named.parent));
+    }
+    let names = named.map_or(0, |named| named.names);
+    let Some(&Directory { parent, counted, entries, directories }) = seen.directory.as_deref() else {
+        return (links != names).then(|| format!("inode {ino} has {names} names, but counts {links}"));
     };
-    let names = if ino == Ino::ROOT { 1 } else { found.names };
-    if inode.links == 0 && found.entries == 0 && names == 0 {
+    let names = if ino == Ino::ROOT { 1 } else { names };
+    if links == 0 && entries == 0 && names == 0 {
         // Removed, but a program still uses it.
         return None;
     }
     if names != 1 {
         return Some(format!("directory {ino} has {names} names"));
     }
-    if ino != Ino::ROOT && found.parent != Some(parent) {
+    if ino != Ino::ROOT && named.map(|named| named.parent) != Some(parent) {
         return Some(format!("directory {ino} names {parent} as its parent, which does not contain it"));
     }
-    if entries != found.entries {
-        return Some(format!("directory {ino} has {} entries, but counts {entries}", found.entries));
+    if entries != counted {
+        return Some(format!("directory {ino} has {entries} entries, but counts {counted}"));
     }
-    let links = 2 + found.directories;
-    (inode.links != links).then(|| format!("directory {ino} has {links} links, but counts {}", inode.links))
+    let found = 2 + directories;
+    (links != found).then(|| format!("directory {ino} has {found} links, but counts {links}"))
 }

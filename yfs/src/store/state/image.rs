@@ -1,40 +1,21 @@
 //! The objects of the file system at one moment.
 //!
-//! A copy takes constant time and shares its memory with the original. So the store can answer
-//! questions and write snapshots from copies while it executes further commands.
-
-use std::ops::RangeBounds;
+//! A copy takes constant time and never changes, as that of [`Rows`].
 
 use bytes::Bytes;
-use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::keys::{self, Key, Part, decode, encode};
+use super::rows::{Order, Rows};
 use crate::model::blocks::{block_of, cleared, start_of};
-use crate::model::change::{ExtentId, Token, Used};
+use crate::model::change::{ExtentId, Token};
 use crate::model::inode::{Entry, Extra, Ino, Inode, Name};
-use crate::model::limits::BLOCK_BYTES;
+use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS};
 use crate::model::ranges::{RangeLock, Ranges};
-use crate::model::service::Block;
+use crate::model::service::{Block, Totals};
 
 /// Space that each object takes beside its text and data, in bytes. It covers keys and map nodes.
 const OBJECT_BYTES: u64 = 100;
-
-/// Identifies an object. All objects of an inode are neighbours.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Key {
-    pub(crate) ino: Ino,
-    pub(crate) part: Part,
-}
-
-/// Parts of an inode.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Part {
-    Inode,
-    Ranges,
-    Attribute(Name),
-    Entry(Name),
-    Block(u32),
-}
 
 /// The value of a part. The variant is the same as that of the key's [`Part`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,52 +51,60 @@ pub(crate) struct Known {
 /// Tells which of two locks is newer: the number of the lock service, then the fencing token.
 pub(crate) type LockAge = (u32, Token);
 
+/// How much of an extent files use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ExtentUse {
+    /// Blocks that are in use.
+    pub(crate) used: u32,
+    /// All its blocks. A snapshot of format 1 lacks this number, so it may be too small, and may differ
+    /// between members. No answer to a command depends on it.
+    pub(crate) blocks: u32,
+}
+
 /// All objects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
-    objects: OrdMap<Key, Object>,
-    /// The extents that files refer to, each with the number of blocks that are in use.
-    extents: OrdMap<ExtentId, u32>,
-    used: Used,
-}
-
-impl Key {
-    pub(crate) fn new(ino: Ino, part: Part) -> Self {
-        Key { ino, part }
-    }
+    pub(crate) rows: Rows,
+    pub(crate) totals: Totals,
 }
 
 impl Image {
-    pub(crate) fn used(&self) -> Used {
-        self.used
+    /// The objects of the rows from `from` up to `to`, in order.
+    pub(crate) fn range(&self, from: Bytes, to: Bytes) -> impl Iterator<Item = (Key, Object)> {
+        let rows = self.rows.range(from, to, Order::Ascending);
+        rows.filter_map(|(key, value)| Some((Key::from_bytes(&key)?, decode(&value))))
     }
 
-    /// The objects of these keys, in order.
-    pub(crate) fn range(&self, keys: impl RangeBounds<Key>) -> impl Iterator<Item = (&Key, &Object)> {
-        self.objects.range(keys)
+    /// The parts of an inode from `from` up to `to`.
+    pub(crate) fn parts(&self, ino: Ino, from: Part, to: Part) -> impl Iterator<Item = (Key, Object)> {
+        self.range(Key::new(ino, from).to_bytes(), Key::new(ino, to).to_bytes())
     }
 
-    /// All parts of an inode.
-    pub(crate) fn parts(&self, ino: Ino) -> impl Iterator<Item = (&Key, &Object)> {
-        self.range(Key::new(ino, Part::Inode)..=Key::new(ino, Part::Block(u32::MAX)))
+    fn get(&self, ino: Ino, part: Part) -> Option<Object> {
+        self.rows.get(&Key::new(ino, part).to_bytes()).map(|value| decode(&value))
     }
 
-    pub(crate) fn known(&self, ino: Ino) -> Option<&Known> {
-        match self.objects.get(&Key::new(ino, Part::Inode)) {
-            Some(Object::Inode(known)) => Some(known),
+    pub(crate) fn known(&self, ino: Ino) -> Option<Known> {
+        match self.get(ino, Part::Inode) {
+            Some(Object::Inode(known)) => Some(*known),
             _ => None,
         }
     }
 
-    pub(crate) fn inode(&self, ino: Ino) -> Option<&Inode> {
-        self.known(ino).map(|known| &known.inode)
+    pub(crate) fn inode(&self, ino: Ino) -> Option<Inode> {
+        self.known(ino).map(|known| known.inode)
     }
 
     pub(crate) fn entry(&self, dir: Ino, name: &Name) -> Option<Entry> {
-        match self.objects.get(&Key::new(dir, Part::Entry(name.clone()))) {
-            Some(Object::Entry(entry)) => Some(*entry),
+        match self.get(dir, Part::Entry(name.clone())) {
+            Some(Object::Entry(entry)) => Some(entry),
             _ => None,
         }
+    }
+
+    /// Number of the blocks of a file that are not holes.
+    pub(crate) fn block_count(&self, ino: Ino) -> u32 {
+        self.rows.get(&keys::block_count(ino)).map_or(0, |value| decode(&value))
     }
 
     /// The blocks from `first` up to `end` that are not zeros.
@@ -136,66 +125,83 @@ impl Image {
 
     /// The run that begins before a block and contains it.
     fn run_over(&self, ino: Ino, block: u32) -> Option<(u32, Object)> {
-        let before = Key::new(ino, Part::Block(0))..Key::new(ino, Part::Block(block));
-        let (key, object) = self.objects.range(before).next_back()?;
-        match (&key.part, object) {
-            (Part::Block(start), Object::Run(run)) if start + run.count > block => Some((*start, object.clone())),
+        let [from, to] = [block.saturating_sub(EXTENT_MAX_BLOCKS), block].map(|at| Key::new(ino, Part::Block(at)));
+        let (key, value) = self.rows.range(from.to_bytes(), to.to_bytes(), Order::Descending).next()?;
+        match (Key::from_bytes(&key)?.part, decode(&value)) {
+            (Part::Block(start), Object::Run(run)) if start + run.count > block => Some((start, Object::Run(run))),
             _ => None,
         }
     }
 
     /// The blocks and runs that begin from `first` up to `end`.
-    fn objects_in(&self, ino: Ino, first: u32, end: u32) -> Vec<(u32, Object)> {
-        let keys = Key::new(ino, Part::Block(first))..Key::new(ino, Part::Block(end.max(first)));
-        let number = |(key, object): (&Key, &Object)| match key.part {
-            Part::Block(block) => Some((block, object.clone())),
+    fn objects_in(&self, ino: Ino, first: u32, end: u32) -> impl Iterator<Item = (u32, Object)> {
+        self.parts(ino, Part::Block(first), Part::Block(end)).filter_map(|(key, object)| match key.part {
+            Part::Block(block) => Some((block, object)),
             _ => None,
-        };
-        self.range(keys).filter_map(number).collect()
+        })
     }
 
-    /// All extents that the file system needs.
+    /// All extents that the file system needs, in order.
     pub(crate) fn extents(&self) -> impl Iterator<Item = ExtentId> {
-        self.extents.keys().copied()
+        self.rows.range(keys::EXTENTS, keys::END, Order::Ascending).filter_map(|(key, _)| keys::extent(&key))
+    }
+
+    /// `None` if no file refers to the extent.
+    pub(crate) fn extent_use(&self, extent: ExtentId) -> Option<ExtentUse> {
+        self.rows.get(&keys::of_extent(extent)).map(|value| decode(&value))
     }
 
     pub(crate) fn has_extent(&self, extent: ExtentId) -> bool {
-        self.extents.contains_key(&extent)
+        self.extent_use(extent).is_some()
     }
 
     /// Sets or removes an object.
     pub(crate) fn set(&mut self, key: Key, object: Option<Object>) {
-        let added = object.as_ref().map_or(0, |object| space(&key, object));
-        if let Some(Object::Run(run)) = &object {
-            *self.extents.entry(run.extent).or_insert(0) += run.count;
-            self.used.disk += u64::from(run.count) * BLOCK_BYTES as u64;
-        }
-        let before = match object {
-            Some(object) => self.objects.insert(key.clone(), object),
-            None => self.objects.remove(&key),
+        let row = key.to_bytes();
+        let before: Option<Object> = self.rows.get(&row).map(|value| decode(&value));
+        self.rows.set(row, object.as_ref().map(encode));
+        let change = |count: &dyn Fn(&Object) -> u64, total: u64| {
+            total + object.as_ref().map_or(0, count) - before.as_ref().map_or(0, count)
         };
-        if let Some(Object::Run(run)) = &before
-            && let Some(blocks) = self.extents.get_mut(&run.extent)
-        {
-            *blocks -= run.count;
-            self.used.disk -= u64::from(run.count) * BLOCK_BYTES as u64;
-            if *blocks == 0 {
-                self.extents.remove(&run.extent);
-            }
+        self.totals.object_bytes = change(&|object| space(&key, object), self.totals.object_bytes);
+        self.totals.inodes = change(&|object| matches!(object, Object::Inode(_)).into(), self.totals.inodes);
+        if object.as_ref().map_or(0, blocks_of) != before.as_ref().map_or(0, blocks_of) {
+            let count = change(&blocks_of, self.block_count(key.ino).into());
+            self.rows.set(keys::block_count(key.ino), (count > 0).then(|| encode(&count)));
         }
-        self.used.memory = self.used.memory + added - before.map_or(0, |before| space(&key, &before));
+        if let Some(Object::Run(run)) = object {
+            self.change_use(run.extent, |was| ExtentUse {
+                used: was.used + run.count,
+                blocks: was.blocks.max(run.first + run.count),
+            });
+        }
+        if let Some(Object::Run(run)) = before {
+            self.change_use(run.extent, |was| ExtentUse { used: was.used - run.count, ..was });
+        }
     }
 
-    /// Removes an inode with everything that belongs to it.
-    pub(crate) fn remove_inode(&mut self, ino: Ino) {
-        let keys: Vec<Key> = self.parts(ino).map(|(key, _)| key.clone()).collect();
-        keys.into_iter().for_each(|key| self.set(key, None));
+    fn change_use(&mut self, extent: ExtentId, change: impl FnOnce(ExtentUse) -> ExtentUse) {
+        let was = self.extent_use(extent).unwrap_or_default();
+        let is = Some(change(was)).filter(|is| is.used > 0);
+        self.rows.set(keys::of_extent(extent), is.as_ref().map(encode));
+        let (is, totals) = (is.unwrap_or_default(), &mut self.totals);
+        totals.used_bytes = totals.used_bytes + start_of(is.used) - start_of(was.used);
+        totals.extent_bytes = totals.extent_bytes + start_of(is.blocks) - start_of(was.blocks);
+    }
+
+    /// Removes at most `limit` objects of an inode, the inode itself first. Returns whether none is left.
+    pub(crate) fn remove_inode(&mut self, ino: Ino, limit: usize) -> bool {
+        let parts = self.range(Key::new(ino, Part::Inode).to_bytes(), keys::block_count(ino));
+        let keys: Vec<Key> = parts.map(|(key, _)| key).take(limit.saturating_add(1)).collect();
+        let is_all = keys.len() <= limit;
+        keys.into_iter().take(limit).for_each(|key| self.set(key, None));
+        is_all
     }
 
     /// Overwrites a part of a block, which is not in an extent.
     pub(crate) fn write(&mut self, ino: Ino, block: u32, offset: usize, bytes: &Bytes) {
-        let mut whole = match self.objects.get(&Key::new(ino, Part::Block(block))) {
-            Some(Object::Block(before)) => before.to_vec(),
+        let mut whole = match self.get(ino, Part::Block(block)) {
+            Some(Object::Block(before)) => before.into(),
             _ => Vec::new(),
         };
         whole.resize(whole.len().max(offset + bytes.len()), 0);
@@ -218,18 +224,18 @@ impl Image {
     /// Removes the blocks from `first` up to `end`. A run that is only partly in this range keeps its
     /// other blocks.
     fn remove_blocks(&mut self, ino: Ino, first: u32, end: u32) {
-        for (start, object) in self.run_over(ino, first).into_iter().chain(self.objects_in(ino, first, end)) {
-            self.set(Key::new(ino, Part::Block(start)), None);
-            let Object::Run(run) = object else { continue };
-            if start < first {
-                let run = Run { count: first - start, ..run };
-                self.set(Key::new(ino, Part::Block(start)), Some(Object::Run(run)));
-            }
-            if start + run.count > end {
+        let objects = self.run_over(ino, first).into_iter().chain(self.objects_in(ino, first, end));
+        let run_of = |object| if let Object::Run(run) = object { Some(run) } else { None };
+        let found: Vec<(u32, Option<Run>)> = objects.map(|(start, object)| (start, run_of(object))).collect();
+        for (start, run) in found {
+            // The rest comes first, so that the extent stays in use all the time.
+            if let Some(run) = run.filter(|run| start + run.count > end) {
                 let removed = end - start;
-                let run = Run { first: run.first + removed, count: run.count - removed, ..run };
-                self.set(Key::new(ino, Part::Block(end)), Some(Object::Run(run)));
+                let rest = Run { first: run.first + removed, count: run.count - removed, ..run };
+                self.set(Key::new(ino, Part::Block(end)), Some(Object::Run(rest)));
             }
+            let kept = run.filter(|_| start < first).map(|run| Object::Run(Run { count: first - start, ..run }));
+            self.set(Key::new(ino, Part::Block(start)), kept);
         }
     }
 
@@ -237,13 +243,21 @@ impl Image {
     /// it is covered only partly.
     pub(crate) fn clear(&mut self, ino: Ino, from: u64, to: u64) {
         let (first, end) = (block_of(from), block_of(to.saturating_add(BLOCK_BYTES as u64 - 1)));
-        let edges =
-            [first, end.saturating_sub(1)].map(|edge| match self.objects.get(&Key::new(ino, Part::Block(edge))) {
-                Some(Object::Block(bytes)) => cleared(bytes, start_of(edge), from, to).map(|left| (edge, left)),
-                _ => None,
-            });
+        let edges = [first, end.saturating_sub(1)].map(|edge| match self.get(ino, Part::Block(edge)) {
+            Some(Object::Block(bytes)) => cleared(&bytes, start_of(edge), from, to).map(|left| (edge, left)),
+            _ => None,
+        });
         self.remove_blocks(ino, first, end);
         edges.into_iter().flatten().for_each(|(edge, left)| self.set_block(ino, edge, left));
+    }
+}
+
+/// Number of data blocks in an object.
+fn blocks_of(object: &Object) -> u64 {
+    match object {
+        Object::Block(_) => 1,
+        Object::Run(run) => run.count.into(),
+        Object::Inode(_) | Object::Ranges(_) | Object::Attribute(_) | Object::Entry(_) => 0,
     }
 }
 

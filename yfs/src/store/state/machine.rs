@@ -18,6 +18,8 @@
 //! - **Y4.** An inode exists as long as it has a name or a mount has it open.
 //! - **Y5.** Numbers of inodes, mounts and extents are never used again.
 //! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably.
+//!
+//! `checkpoints.rs` has the rules for the database.
 
 use std::collections::BTreeMap;
 
@@ -26,20 +28,38 @@ use rsm::{Application, RunningHash, SnapshotPart, StateMachine};
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 
-use super::image::{Image, Key, Known, LockAge, Object, Part};
+use super::checkpoints::{Disk, Progress};
+use super::image::{Image, Known, LockAge, Object};
+use super::keys::{Key, Part};
 use super::records;
 use super::snapshot::Snapshot;
-use crate::model::change::{Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token};
+use crate::model::change::{
+    Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token, Used,
+};
 use crate::model::inode::{Extra, Ino, Inode, Time};
+use crate::model::service::{Marker, Totals};
 use crate::mutant::{self, Mutant};
 
+/// Objects that are removed together with their inode. [`Command::Reap`] removes further ones.
+const REMOVED_AT_ONCE: usize = 64;
+/// Objects that one [`Command::Reap`] removes.
+const REAPED_AT_ONCE: usize = 1000;
+
 /// The state of the store.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Store {
     pub(super) head: Head,
     pub(super) image: Image,
     /// The snapshot that is being written.
-    snapshot: Option<Snapshot>,
+    snapshot: Option<UnderWay>,
+    pub(super) disk: Box<dyn Disk>,
+    pub(super) progress: Progress,
+}
+
+#[derive(Debug)]
+enum UnderWay {
+    Whole(Box<Snapshot>),
+    Marker(Marker),
 }
 
 /// The small part of the state.
@@ -58,6 +78,18 @@ pub(crate) struct Head {
     /// Number of the last mount.
     pub(crate) last_mount: u64,
     next_ino: u64,
+    /// `None` while the store has no database. Snapshots of format 1 do not contain it.
+    #[serde(skip)]
+    pub(crate) upgraded: Option<Upgraded>,
+}
+
+/// The part of the head that only a store with a database has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Upgraded {
+    /// Random id of the file system.
+    pub(crate) id: u128,
+    /// Removed inodes of which objects are left.
+    pub(crate) dying: OrdSet<Ino>,
 }
 
 /// A mount.
@@ -74,6 +106,19 @@ pub(crate) struct Mount {
 }
 
 impl Store {
+    pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
+        Store { head: Head::default(), image: Image::default(), snapshot: None, disk, progress: Progress::default() }
+    }
+
+    /// The used space as mounts count it. A store with a database has no limit in memory.
+    pub(crate) fn used(&self) -> Used {
+        let Totals { object_bytes, used_bytes, .. } = self.image.totals;
+        match self.head.upgraded {
+            Some(_) => Used { memory: 0, disk: object_bytes + used_bytes },
+            None => Used { memory: object_bytes, disk: used_bytes },
+        }
+    }
+
     pub(crate) fn head(&self) -> &Head {
         &self.head
     }
@@ -99,6 +144,19 @@ impl Store {
                     ended.into_iter().for_each(|mount| self.remove(mount));
                 }
                 Ok(Done::Removed)
+            }
+            Command::Upgrade { id } => {
+                self.head.upgraded.get_or_insert_with(|| Upgraded { id, ..Upgraded::default() });
+                Ok(Done::Known)
+            }
+            Command::Reap => {
+                if let Some(Upgraded { dying, .. }) = &mut self.head.upgraded
+                    && let Some(ino) = dying.get_min().copied()
+                    && self.image.remove_inode(ino, REAPED_AT_ONCE)
+                {
+                    dying.remove(&ino);
+                }
+                Ok(Done::Known)
             }
         }
     }
@@ -169,7 +227,7 @@ impl Store {
                 mount.last_record += 1;
             }
         }
-        Ok(Done::Committed(self.image.used()))
+        Ok(Done::Committed(self.used()))
     }
 
     /// Returns the extent of a change if no majority of the members has it (Y6).
@@ -230,7 +288,12 @@ impl Store {
             if (!is_open || mutant::is(Mutant::RemovesOpen))
                 && self.image.inode(ino).is_some_and(|inode| inode.links == 0)
             {
-                self.image.remove_inode(ino);
+                let limit = if self.head.upgraded.is_some() { REMOVED_AT_ONCE } else { usize::MAX };
+                if !self.image.remove_inode(ino, limit)
+                    && let Some(upgraded) = &mut self.head.upgraded
+                {
+                    upgraded.dying.insert(ino);
+                }
             }
         }
     }
@@ -238,6 +301,11 @@ impl Store {
 
 impl StateMachine for Store {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
+        self.progress.applied = op;
+        if op <= self.progress.included && !mutant::is(Mutant::RepeatsOps) {
+            return Vec::new();
+        }
+        self.progress.included = op;
         let decoded = postcard::from_bytes::<Command>(command);
         let result = decoded
             .map_err(|_| Denial::Invalid("the command is unknown or malformed".into()))
@@ -246,20 +314,26 @@ impl StateMachine for Store {
         let mut hash = RunningHash(self.head.hash);
         hash.absorb(op, command, &answer);
         self.head.hash = hash.0;
+        self.after_command(command.len());
         answer
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        Snapshot::new(self.head.clone(), self.image.clone()).next_part(usize::MAX).bytes
+        let whole = || Snapshot::new(self.head.clone(), self.image.clone()).next_part(usize::MAX).bytes;
+        self.marker().map_or_else(whole, Marker::to_snapshot)
     }
 
     fn begin_snapshot(&mut self, budget_bytes: usize) -> SnapshotPart {
-        self.snapshot = Some(Snapshot::new(self.head.clone(), self.image.clone()));
+        let whole = || UnderWay::Whole(Box::new(Snapshot::new(self.head.clone(), self.image.clone())));
+        self.snapshot = Some(self.marker().map_or_else(whole, UnderWay::Marker));
         self.next_snapshot_part(budget_bytes)
     }
 
     fn next_snapshot_part(&mut self, budget_bytes: usize) -> SnapshotPart {
-        let part = self.snapshot.as_mut().expect("a snapshot was begun").next_part(budget_bytes);
+        let part = match self.snapshot.as_mut().expect("a snapshot was begun") {
+            UnderWay::Whole(snapshot) => snapshot.next_part(budget_bytes),
+            &mut UnderWay::Marker(marker) => self.marker_part(marker),
+        };
         if part.is_last {
             self.snapshot = None;
         }
@@ -271,9 +345,21 @@ impl StateMachine for Store {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let (head, image) = super::snapshot::read(snapshot)?;
-        *self = Store { head, image, snapshot: None };
+        self.snapshot = None;
+        if let Some(marker) = Marker::from_snapshot(snapshot) {
+            return self.restore_marker(marker);
+        }
+        (self.head, self.image) = super::snapshot::read(snapshot)?;
+        self.progress = Progress::default();
         Ok(())
+    }
+
+    fn prepare_restore(&mut self, start: &[u8]) -> bool {
+        Marker::from_snapshot(start).is_none_or(|marker| self.disk.prepare(marker))
+    }
+
+    fn external_op(&self) -> Option<u64> {
+        self.head.upgraded.is_some().then_some(self.progress.included)
     }
 
     fn hash(&self) -> u64 {

@@ -1,10 +1,14 @@
-//! The replicated state machine of the store, with names, attributes and small files. It has no I/O.
+//! The replicated state machine of the store, with names, attributes and small files. It reaches its
+//! database only through the traits [`rows::Base`] and [`checkpoints::Disk`].
 
 pub(crate) mod answers;
 pub(crate) mod check;
+pub(crate) mod checkpoints;
 pub(crate) mod image;
+pub(crate) mod keys;
 pub(crate) mod machine;
 mod records;
+pub(crate) mod rows;
 mod snapshot;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::image::{Image, Key, Known, Object, Part, Run};
+use super::image::{Image, Known, Object, Run};
+use super::keys::{Key, Part};
 use crate::model::change::{Change, Denial, Record, Token};
 use crate::model::inode::Ino;
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, NAME_MAX_BYTES};
@@ -89,7 +90,7 @@ pub(super) fn register(image: &mut Image, locks: &[(Ino, Token)], lock_service: 
     for (ino, token) in locks {
         let lock = (lock_service, *token);
         if let Some(known) = image.known(*ino).filter(|known| known.lock < lock) {
-            let known = Known { lock, ..known.clone() };
+            let known = Known { lock, ..known };
             image.set(Key::new(*ino, Part::Inode), Some(Object::Inode(Box::new(known))));
         }
     }

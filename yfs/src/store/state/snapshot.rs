@@ -1,4 +1,4 @@
-//! Snapshots of the store, written in parts while it executes further commands.
+//! Snapshots of a store without a database, written in parts while it executes further commands.
 //!
 //! ```text
 //! "YFS" | format, 1 | head | key, object | key, object | ...
@@ -6,11 +6,11 @@
 //!
 //! Head, keys and objects are in the format of postcard. The keys are in ascending order.
 
-use std::ops::Bound;
-
+use bytes::Bytes;
 use rsm::SnapshotPart;
 
-use super::image::{Image, Key, Object};
+use super::image::{Image, Object};
+use super::keys::{self, Key};
 use super::machine::Head;
 
 const START: &[u8; 4] = b"YFS\x01";
@@ -20,13 +20,13 @@ const START: &[u8; 4] = b"YFS\x01";
 pub(super) struct Snapshot {
     head: Option<Head>,
     image: Image,
-    /// The last key that was written.
-    written: Option<Key>,
+    /// Key at which the next part begins.
+    next: Bytes,
 }
 
 impl Snapshot {
     pub(super) fn new(head: Head, image: Image) -> Self {
-        Snapshot { head: Some(head), image, written: None }
+        Snapshot { head: Some(head), image, next: keys::OBJECTS }
     }
 
     pub(super) fn next_part(&mut self, budget_bytes: usize) -> SnapshotPart {
@@ -35,12 +35,11 @@ impl Snapshot {
             bytes.extend_from_slice(START);
             bytes = encode(&head, bytes);
         }
-        let start = self.written.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rest = self.image.range((start, Bound::Unbounded));
+        let mut rest = self.image.range(self.next.clone(), keys::EXTENTS);
         while bytes.len() < budget_bytes {
             let Some(object) = rest.next() else { return SnapshotPart { bytes, is_last: true } };
             bytes = encode(&object, bytes);
-            self.written = Some(object.0.clone());
+            self.next = keys::after(&object.0.to_bytes());
         }
         SnapshotPart { bytes, is_last: false }
     }

@@ -8,6 +8,7 @@
 mod bootstrap;
 mod commit;
 mod damage;
+mod external_state;
 mod forged;
 mod full_disk;
 mod input;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::external_state::External;
 use crate::core::view::Fnv;
 use crate::mutant::{self, Mutant};
 use crate::{
@@ -12,9 +13,9 @@ use crate::{
 };
 
 /// A state machine that remembers each command with its op. Its snapshots have several parts. The
-/// last field is the rest of an unfinished one.
+/// third field is the rest of an unfinished one.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Journal(pub(super) Vec<(u64, Vec<u8>)>, u64, Vec<u8>);
+pub(super) struct Journal(pub(super) Vec<(u64, Vec<u8>)>, u64, Vec<u8>, pub(super) Option<External>);
 
 impl PartialEq for Journal {
     fn eq(&self, other: &Self) -> bool {
@@ -24,7 +25,9 @@ impl PartialEq for Journal {
 
 impl StateMachine for Journal {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
-        self.push(op, command);
+        if self.external_op().is_none_or(|included| included < op) {
+            self.push(op, command);
+        }
         command.to_vec()
     }
 
@@ -38,13 +41,16 @@ impl StateMachine for Journal {
     }
 
     fn next_snapshot_part(&mut self, budget_bytes: usize) -> SnapshotPart {
+        if self.3.is_some_and(|external| external.is_slow) {
+            return SnapshotPart { bytes: Vec::new(), is_last: false };
+        }
         let later = self.2.split_off(self.2.len().min(budget_bytes));
         let bytes = std::mem::replace(&mut self.2, later);
         SnapshotPart { bytes, is_last: self.2.is_empty() }
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        *self = Journal::default();
+        *self = Journal(Vec::new(), 0, Vec::new(), self.3);
         let commands: Vec<(u64, Vec<u8>)> = postcard::from_bytes(snapshot).map_err(|error| error.to_string())?;
         for (op, command) in commands {
             self.push(op, &command);
@@ -54,6 +60,14 @@ impl StateMachine for Journal {
 
     fn hash(&self) -> u64 {
         self.1
+    }
+
+    fn external_op(&self) -> Option<u64> {
+        self.3.map(|_| self.0.last().map_or(0, |(op, _)| *op))
+    }
+
+    fn prepare_restore(&mut self, _: &[u8]) -> bool {
+        self.3.is_none_or(|external| !external.is_slow)
     }
 }
 

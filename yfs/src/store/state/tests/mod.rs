@@ -1,5 +1,7 @@
 //! Tests of the replicated state machine.
 
+mod checkpoints;
+mod memory_disk;
 mod races;
 mod scripts;
 
@@ -7,6 +9,7 @@ use bytes::Bytes;
 use rsm::StateMachine;
 use rustix::fs::FileType;
 
+use self::memory_disk::MemoryDisk;
 use super::machine::Store;
 use crate::model::change::{Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token};
 use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
@@ -15,10 +18,15 @@ use crate::model::service::Block;
 const LOCKS: u128 = 7;
 
 /// A store with the number of its last op.
-#[derive(Default)]
 struct Script {
     store: Store,
     op: u64,
+}
+
+impl Default for Script {
+    fn default() -> Self {
+        Script { store: MemoryDisk::default().store(), op: 0 }
+    }
 }
 
 impl Script {

@@ -11,10 +11,10 @@ use crate::model::blocks::start_of;
 use crate::model::limits::BLOCK_BYTES;
 use crate::mutant::{self, Mutant};
 
-const FILE: Ino = Ino(2);
+pub(super) const FILE: Ino = Ino(2);
 
 /// A store with one mount and an empty file.
-fn with_file() -> (Script, MountId) {
+pub(super) fn with_file() -> (Script, MountId) {
     let mut script = Script::default();
     let mount = script.join(1);
     let created = record(&[(FILE, 5)], vec![Change::Create(FILE, file(1))]);
@@ -140,7 +140,7 @@ fn a_snapshot_in_parts_shows_the_state_at_its_begin() {
         bytes.extend(part.bytes);
     }
     assert_eq!(bytes, before);
-    let mut restored = Store::default();
+    let mut restored = MemoryDisk::default().store();
     restored.restore(&bytes).expect("a snapshot");
     assert_eq!(restored.snapshot(), before);
     assert!(restored.restore(b"something else").is_err() && restored.restore(&bytes[..bytes.len() - 1]).is_err());
@@ -206,7 +206,8 @@ proptest! {
             prop_assert_eq!(image.blocks(FILE, 0, 30), table(0, 30));
             prop_assert_eq!(image.blocks(FILE, 7, 15), table(7, 15));
             let in_extents = expected.iter().flatten().filter(|block| matches!(block, Block::In(..))).count();
-            prop_assert_eq!(image.used().disk, (in_extents * BLOCK_BYTES) as u64);
+            prop_assert_eq!(image.totals.used_bytes, (in_extents * BLOCK_BYTES) as u64);
+            prop_assert_eq!(image.block_count(FILE) as usize, expected.iter().flatten().count());
             let extents: BTreeSet<ExtentId> = expected.iter().flatten().filter_map(|block| match block {
                 Block::In(extent, _) => Some(*extent),
                 Block::Here(_) => None,

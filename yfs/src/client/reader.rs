@@ -1,0 +1,61 @@
+//! Reads the rows of the file system from one member.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+
+use super::member::{Member, context};
+use crate::model::limits::OPERATION_TIMEOUT;
+use crate::model::service::{Marker, Page, ReaderId};
+use crate::store::database::Database;
+
+/// Size of the rows that [`Reader::copy_to`] writes in one transaction, in bytes.
+const TRANSACTION_BYTES: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Reader {
+    pub(super) member: Arc<Member>,
+    pub(super) id: ReaderId,
+}
+
+impl Reader {
+    /// Begins to read the checkpoints of a member.
+    pub(crate) async fn of_checkpoints(member: Arc<Member>, marker: Marker) -> Result<Self, String> {
+        let id = member.ask(|client| client.read_checkpoints(context(), marker)).await?;
+        Ok(Reader { id: id.ok_or("its database is not recent enough, or it has too many readers")?, member })
+    }
+
+    pub(crate) async fn next_page(&self) -> Result<Page, String> {
+        let page = self.member.ask(|client| client.next_page(context(), self.id)).await;
+        let page = page.and_then(|page| page.ok_or_else(|| "it has ended the reading".into()));
+        page.map_err(|problem| format!("the member at {}: {problem}", self.member.endpoint))
+    }
+
+    /// Writes the pages of one round to a database. `on_page` gets the size of each in bytes.
+    pub(crate) async fn copy_to(&self, database: &Database, mut on_page: impl FnMut(u64)) -> Result<(), String> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        loop {
+            let page = self.next_page().await?;
+            let size = page.rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len()));
+            let size: usize = size.sum();
+            on_page(size as u64);
+            rows.extend(page.rows);
+            bytes += size;
+            if page.is_last || bytes >= TRANSACTION_BYTES {
+                let (target, rows) = (database.clone(), std::mem::take(&mut rows));
+                let write = move || target.write(rows.iter().map(|(key, value)| (key, value)));
+                let written = tokio::task::spawn_blocking(write).await.map_err(|bug| bug.to_string())?;
+                written.map_err(|error| format!("{database:?}: {error}"))?;
+                bytes = 0;
+            }
+            if page.is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Without this call, the member ends the reader after a minute.
+    pub(crate) async fn end(self) {
+        drop(timeout(OPERATION_TIMEOUT, self.member.client.end_reading(context(), self.id)).await);
+    }
+}

@@ -1,0 +1,131 @@
+//! Copies the database of another member, when this member is behind the log or has lost its own.
+//!
+//! The first round copies one checkpoint. Each further round copies the rows that have changed
+//! meanwhile, so the rounds get shorter. The copy is offered to the replica only between two rounds,
+//! when it holds the state after one op (Y7). Until then, the member keeps its old state and its vote.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rsm::{Handle, MemberId, NodeSettings};
+use tokio::time::sleep;
+use wire::{Endpoint, Tls};
+
+use super::database::{self, Database};
+use super::disk::{COPY, Files, Opened};
+use super::readers::READER_IDLE_MAX;
+use crate::client::member::Member;
+use crate::client::reader::Reader;
+use crate::model::service::Marker;
+
+/// Pause between two looks at what the replica needs.
+const LOOK: Duration = Duration::from_millis(100);
+/// Pause after no member could be copied.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A round that takes longer is followed by another one, as long as the rounds get shorter.
+const SHORT_ROUND: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    files: Arc<Files>,
+    own: MemberId,
+    /// The other members in the configuration.
+    configured: Vec<Endpoint>,
+    tls: Option<Tls>,
+    /// Set when the replica has started.
+    pub(super) handle: OnceLock<Handle>,
+    copied_bytes: Mutex<u64>,
+}
+
+impl CatchUp {
+    pub(super) fn new(files: Arc<Files>, settings: &NodeSettings) -> Self {
+        let others = settings.members.iter().filter(|(member, ..)| *member != settings.member);
+        let configured = others.map(|(_, endpoint, _)| endpoint.clone()).collect();
+        let (own, tls) = (settings.member, settings.tls.clone());
+        CatchUp { files, own, configured, tls, handle: OnceLock::new(), copied_bytes: Mutex::default() }
+    }
+
+    /// `None` if the member needs no copy.
+    pub(super) fn copied_bytes(&self) -> Option<u64> {
+        self.files.wanted().map(|_| *self.copied_bytes.lock())
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        loop {
+            sleep(LOOK).await;
+            let Some(marker) = self.files.wanted() else { continue };
+            let mut is_copied = false;
+            for source in self.sources() {
+                let copied = self.copy_from(&source, marker).await;
+                drop(self.files.set_copy(None));
+                if let Err(error) = database::remove(&self.files.path(COPY)) {
+                    tracing::warn!(%error, "an unused copy of the database cannot be removed");
+                }
+                is_copied = copied
+                    .inspect_err(|line| tracing::warn!("the database of {source} cannot be copied: {line}"))
+                    .is_ok();
+                if is_copied {
+                    break;
+                }
+            }
+            if !is_copied {
+                sleep(RETRY_PAUSE).await;
+            }
+            self.files.forget_wanted();
+        }
+    }
+
+    /// The other members. The primary is the last one, because it has the most work.
+    fn sources(&self) -> Vec<Endpoint> {
+        let Some(view) = self.handle.get().and_then(|handle| handle.status().view.clone()) else {
+            return self.configured.clone();
+        };
+        let mut others: Vec<_> = view.slots.iter().filter(|slot| slot.member != self.own).collect();
+        others.sort_by_key(|slot| slot.member == view.primary);
+        others.iter().filter_map(|slot| slot.address.parse().ok()).collect()
+    }
+
+    async fn copy_from(&self, source: &Endpoint, marker: Marker) -> Result<(), String> {
+        let member = Member::dial(source, self.tls.as_ref(), DIAL_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let reader = Reader::of_checkpoints(member, marker).await?;
+        tracing::warn!("copying the database of {source}, because this member lacks older changes");
+        *self.copied_bytes.lock() = 0;
+        let copied = self.copy_rounds(&reader).await;
+        reader.end().await;
+        copied.inspect(|()| tracing::warn!(bytes = *self.copied_bytes.lock(), "the copy of the database has ended"))
+    }
+
+    async fn copy_rounds(&self, reader: &Reader) -> Result<(), String> {
+        let path = self.files.path(COPY);
+        let problem = |error| format!("{}: {error}", path.display());
+        let database = Database::create(&path).map_err(problem)?;
+        let (mut last_round, mut last_op, mut moved_at) = (Duration::MAX, 0, Instant::now());
+        loop {
+            let began = Instant::now();
+            reader.copy_to(&database, |bytes| *self.copied_bytes.lock() += bytes).await?;
+            let round = began.elapsed();
+            if round > SHORT_ROUND && round < std::mem::replace(&mut last_round, round) {
+                continue;
+            }
+            let copy = Opened::new(database.clone()).map_err(problem)?;
+            let copied = copy.marker;
+            if std::mem::replace(&mut last_op, copied.op) < copied.op {
+                moved_at = Instant::now();
+            }
+            self.files.set_copy(Some(copy));
+            loop {
+                sleep(LOOK).await;
+                let is_late = moved_at.elapsed() > READER_IDLE_MAX / 2;
+                match self.files.wanted() {
+                    None => return Ok(()),
+                    Some(_) if is_late => return Err("the replica has not used the copy".into()),
+                    // A copy that the replica has taken is its database, and must not get further rows.
+                    Some(wanted) if !copied.includes(wanted) && self.files.set_copy(None).is_some() => break,
+                    Some(_) => {}
+                }
+            }
+        }
+    }
+}

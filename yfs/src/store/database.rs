@@ -1,0 +1,172 @@
+//! A database file with the rows of a file system, in the format of redb.
+//!
+//! It has one table. Each value ends with the CRC-32C of key and value, because redb does not verify
+//! what it reads.
+
+use std::fmt::{self, Display};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use redb::{Builder, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
+
+use super::state::rows::{Base, Order, RowIterator};
+use crate::program::PROGRAM;
+
+/// Name of the file in a data directory.
+pub(crate) const FILE: &str = "state.redb";
+
+const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+/// Memory for pages of the file, in bytes.
+const CACHE_BYTES: usize = 256 << 20;
+
+#[derive(Clone)]
+pub(crate) struct Database {
+    file: Arc<redb::Database>,
+    path: PathBuf,
+}
+
+/// The rows after one transaction.
+pub(crate) struct Checkpoint {
+    table: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    /// Keeps the file open.
+    database: Database,
+}
+
+impl Database {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let file = Builder::new().set_cache_size(CACHE_BYTES).open(path).map_err(io::Error::other)?;
+        Ok(Database { file: Arc::new(file), path: path.to_owned() })
+    }
+
+    /// Creates an empty database. It replaces the file, which must not be in use.
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+        remove(path)?;
+        daemon::files::create(path, &[], 0o600)?;
+        let file = Builder::new().set_cache_size(CACHE_BYTES).create(path).map_err(io::Error::other)?;
+        Ok(Database { file: Arc::new(file), path: path.to_owned() })
+    }
+
+    /// Sets and removes rows in one durable transaction.
+    pub(crate) fn write<'a>(&self, rows: impl IntoIterator<Item = (&'a Bytes, &'a Option<Bytes>)>) -> io::Result<()> {
+        let write = || -> Result<(), redb::Error> {
+            let mut transaction = self.file.begin_write()?;
+            // Otherwise redb reads the whole file after a crash.
+            transaction.set_quick_repair(true);
+            let mut table = transaction.open_table(ROWS)?;
+            for (key, value) in rows {
+                match value {
+                    Some(value) => drop(table.insert(&**key, &*[value, &checksum(key, value)[..]].concat())?),
+                    None => drop(table.remove(&**key)?),
+                }
+            }
+            drop(table);
+            Ok(transaction.commit()?)
+        };
+        write().map_err(io::Error::other)
+    }
+
+    /// The rows after the last transaction.
+    pub(crate) fn read(&self) -> io::Result<Arc<Checkpoint>> {
+        let table = self.file.begin_read().map_err(io::Error::other)?.open_table(ROWS).map_err(io::Error::other)?;
+        Ok(Arc::new(Checkpoint { table, database: self.clone() }))
+    }
+
+    /// Moves the file within its directory, durably. It replaces a file of that name.
+    pub(crate) fn rename(&mut self, name: &str) -> io::Result<()> {
+        let path = self.path.with_file_name(name);
+        fs::rename(&self.path, &path)?;
+        self.path = path;
+        File::open(self.path.with_file_name("."))?.sync_all()
+    }
+}
+
+impl Checkpoint {
+    fn verified(&self, key: &[u8], stored: &[u8]) -> Bytes {
+        match stored.split_last_chunk() {
+            Some((value, found)) if *found == checksum(key, value) => Bytes::copy_from_slice(value),
+            _ => self.fail("a row has a wrong checksum"),
+        }
+    }
+
+    fn fail(&self, problem: impl Display) -> ! {
+        stop(&unreadable(&self.database.path, problem))
+    }
+}
+
+impl Base for Checkpoint {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        let found = self.table.get(key).unwrap_or_else(|error| self.fail(error))?;
+        Some(self.verified(key, found.value()))
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], order: Order) -> RowIterator<'_> {
+        let rows = self.table.range(from..to).unwrap_or_else(|error| self.fail(error)).map(|row| {
+            let (key, value) = row.unwrap_or_else(|error| self.fail(error));
+            (Bytes::copy_from_slice(key.value()), self.verified(key.value(), value.value()))
+        });
+        match order {
+            Order::Ascending => Box::new(rows),
+            Order::Descending => Box::new(rows.rev()),
+        }
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.fmt(f)
+    }
+}
+
+impl fmt::Debug for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.database.fmt(f)
+    }
+}
+
+fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
+    crc32c::crc32c_append(crc32c::crc32c(key), value).to_le_bytes()
+}
+
+/// Removes a file if it exists.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
+    format!(
+        "the database {} cannot be read: {problem}; if it is damaged, move it away and start the member, which then \
+         copies it from another member",
+        path.display()
+    )
+}
+
+/// Ends the process like a crash, because its database has failed (Y10).
+pub(super) fn stop(line: &str) -> ! {
+    assert!(cfg!(not(test)), "{line}");
+    PROGRAM.warn(line);
+    daemon::output::flush();
+    std::process::exit(rsm_service::EXIT_FAULT.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "a row has a wrong checksum")]
+    fn y10_a_damaged_row_is_never_returned() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(FILE);
+        let (key, value) = (Bytes::from("key"), Bytes::from("the only value"));
+        Database::create(&path).expect("created").write([(&key, &Some(value.clone()))]).expect("written");
+        assert_eq!(Database::open(&path).and_then(|file| file.read()).expect("opened").get(&key), Some(value.clone()));
+        let mut bytes = fs::read(&path).expect("read");
+        let offset = bytes.windows(value.len()).position(|window| window == value).expect("the value is stored");
+        bytes[offset] ^= 1;
+        fs::write(&path, bytes).expect("damaged");
+        Database::open(&path).and_then(|file| file.read()).expect("opened").get(&key);
+    }
+}

@@ -1,0 +1,287 @@
+//! The database of a member, and the thread that writes its checkpoints.
+//!
+//! The first checkpoint and a copy from another member are written under other names. They get the
+//! name of the database when they are complete and durable (Y7).
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::database::{self, Checkpoint, Database, FILE, stop, unreadable};
+use super::state::checkpoints::{Disk, Saved};
+use super::state::rows::{Base, Changes};
+use crate::model::service::Marker;
+
+/// Name of the database during its first checkpoint.
+const FIRST: &str = "state.first";
+/// Name of a copy of another member's database.
+pub(super) const COPY: &str = "state.copy";
+
+/// Pause between two looks for a copy.
+const COPY_PAUSE: Duration = Duration::from_millis(50);
+/// Time without a checkpoint after which the file gives free space back.
+const IDLE: Duration = Duration::from_secs(2);
+/// Empty transactions for that. redb frees pages one transaction later, and shrinks the file in steps.
+const TRIMS: u32 = 12;
+/// Most changed keys that are kept for a member that copies the database. They take about 250 MiB.
+const FOLLOWED_KEYS_MAX: usize = 4_000_000;
+
+/// The files of a member's database.
+#[derive(Debug)]
+pub(super) struct Files {
+    dir: PathBuf,
+    inner: Mutex<Inner>,
+    /// A complete copy of another member's database. It stays locked while it becomes the member's own.
+    copy: Mutex<Option<Opened>>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// The file is opened at its first use, when `rsm` has locked the directory.
+    is_loaded: bool,
+    own: Option<Opened>,
+    /// The marker for which the member needs a copy.
+    wanted: Option<Marker>,
+    followers: Vec<Weak<Follower>>,
+    /// Start of the checkpoint that is being written.
+    writing_since: Option<Instant>,
+}
+
+/// A database with its last checkpoint.
+#[derive(Clone, Debug)]
+pub(super) struct Opened {
+    database: Database,
+    checkpoint: Arc<Checkpoint>,
+    pub(super) marker: Marker,
+}
+
+/// The last checkpoint, and the keys that have changed since a reader last looked. `None` if the reader
+/// cannot follow any more.
+pub(super) type Follower = Mutex<Option<(Arc<Checkpoint>, BTreeSet<Bytes>)>>;
+
+impl Opened {
+    pub(super) fn new(database: Database) -> io::Result<Self> {
+        let checkpoint = database.read()?;
+        let marker = Saved::read(&*checkpoint).map_err(io::Error::other)?.marker();
+        Ok(Opened { database, checkpoint, marker })
+    }
+}
+
+impl Files {
+    pub(super) fn new(dir: &Path) -> Arc<Self> {
+        Arc::new(Files { dir: dir.to_owned(), inner: Mutex::default(), copy: Mutex::default() })
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    /// Space that the database takes on the disk.
+    pub(super) fn size_bytes(&self) -> u64 {
+        fs::metadata(self.path(FILE)).map_or(0, |found| found.blocks() * 512)
+    }
+
+    /// Time for which the present checkpoint has been running.
+    pub(super) fn writing_for(&self) -> Duration {
+        self.inner.lock().writing_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// The marker for which the member needs a copy.
+    pub(super) fn wanted(&self) -> Option<Marker> {
+        self.inner.lock().wanted
+    }
+
+    /// Forgets that a copy is needed. The replica asks again if it still needs one.
+    pub(super) fn forget_wanted(&self) {
+        self.inner.lock().wanted = None;
+    }
+
+    /// Offers a complete copy to the replica, or withdraws it. Returns the one that was not used.
+    pub(super) fn set_copy(&self, copy: Option<Opened>) -> Option<Opened> {
+        std::mem::replace(&mut self.copy.lock(), copy)
+    }
+
+    /// Returns the last checkpoint if it includes the marker, and notes the changes of later ones.
+    pub(super) fn follow(&self, marker: Marker) -> Option<(Arc<Checkpoint>, Arc<Follower>)> {
+        let mut inner = self.loaded();
+        let checkpoint = Arc::clone(&inner.own.as_ref().filter(|own| own.marker.includes(marker))?.checkpoint);
+        let follower = Arc::new(Mutex::new(Some((Arc::clone(&checkpoint), BTreeSet::new()))));
+        inner.followers.push(Arc::downgrade(&follower));
+        Some((checkpoint, follower))
+    }
+
+    fn loaded(&self) -> MutexGuard<'_, Inner> {
+        let mut inner = self.inner.lock();
+        if !std::mem::replace(&mut inner.is_loaded, true) {
+            let path = self.path(FILE);
+            let load = || {
+                [FIRST, COPY].into_iter().try_for_each(|name| database::remove(&self.path(name)))?;
+                fs::exists(&path)?.then(|| Opened::new(Database::open(&path)?)).transpose()
+            };
+            inner.own = load().unwrap_or_else(|error| stop(&unreadable(&path, error)));
+        }
+        inner
+    }
+
+    /// Makes a complete database the member's own.
+    fn install(&self, mut new: Opened) -> io::Result<Arc<Checkpoint>> {
+        let own = self.loaded().own.as_ref().map(|own| own.marker.id);
+        if let Some(id) = own.filter(|id| *id != new.marker.id) {
+            let kept = self.path(&format!("state.{id:032x}"));
+            tracing::warn!("the database belongs to another file system; it is moved to {}", kept.display());
+            fs::rename(self.path(FILE), kept)?;
+        }
+        new.database.rename(FILE)?;
+        let new = Opened::new(new.database)?;
+        let checkpoint = Arc::clone(&new.checkpoint);
+        let mut inner = self.inner.lock();
+        inner
+            .followers
+            .drain(..)
+            .filter_map(|follower| follower.upgrade())
+            .for_each(|follower| *follower.lock() = None);
+        inner.own = Some(new);
+        Ok(checkpoint)
+    }
+
+    fn write(&self, changes: &Changes, is_first: bool) -> io::Result<Arc<Checkpoint>> {
+        let own = self.loaded().own.as_ref().filter(|_| !is_first).map(|own| own.database.clone());
+        let Some(database) = own else {
+            let database = Database::create(&self.path(FIRST))?;
+            database.write(changes)?;
+            return self.install(Opened::new(database)?);
+        };
+        database.write(changes)?;
+        let own = Opened::new(database)?;
+        let checkpoint = Arc::clone(&own.checkpoint);
+        let followers = {
+            let mut inner = self.inner.lock();
+            inner.own = Some(own);
+            inner.followers.retain(|follower| follower.strong_count() > 0);
+            inner.followers.clone()
+        };
+        for follower in followers.iter().filter_map(Weak::upgrade) {
+            let mut follower = follower.lock();
+            *follower = follower.take().filter(|(_, keys)| keys.len() < FOLLOWED_KEYS_MAX).map(|(_, mut keys)| {
+                keys.extend(changes.keys().cloned());
+                (Arc::clone(&checkpoint), keys)
+            });
+        }
+        Ok(checkpoint)
+    }
+
+    /// Writes checkpoints until the replica has ended.
+    fn write_all(&self, jobs: &Receiver<(Changes, bool)>, done: &Sender<Arc<Checkpoint>>) -> io::Result<()> {
+        let mut is_trimmed = true;
+        loop {
+            match jobs.recv_timeout(IDLE) {
+                Ok((changes, is_first)) => {
+                    self.inner.lock().writing_since = Some(Instant::now());
+                    drop(done.send(self.write(&changes, is_first)?));
+                    self.inner.lock().writing_since = None;
+                    is_trimmed = false;
+                }
+                Err(RecvTimeoutError::Timeout) if !std::mem::replace(&mut is_trimmed, true) => self.trim()?,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+        }
+    }
+
+    /// Gives the free end of the file back to the file system.
+    fn trim(&self) -> io::Result<()> {
+        let Some(database) = self.inner.lock().own.as_ref().map(|own| own.database.clone()) else { return Ok(()) };
+        for round in 0..TRIMS {
+            let before = self.size_bytes();
+            database.write([])?;
+            if round > 0 && self.size_bytes() >= before {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The database as the state machine uses it.
+#[derive(Debug)]
+pub(super) struct MemberDisk {
+    files: Arc<Files>,
+    /// Whether there are members to copy from.
+    has_others: bool,
+    jobs: Sender<(Changes, bool)>,
+    done: Receiver<Arc<Checkpoint>>,
+}
+
+impl MemberDisk {
+    pub(super) fn start(files: Arc<Files>, has_others: bool) -> io::Result<Self> {
+        let ((jobs, waiting), (finished, done)) = (channel(), channel());
+        let writer = Arc::clone(&files);
+        std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
+            let write = std::panic::AssertUnwindSafe(|| writer.write_all(&waiting, &finished));
+            // redb can panic in a damaged file.
+            let written =
+                std::panic::catch_unwind(write).unwrap_or_else(|_| Err(io::Error::other("it may be damaged")));
+            if let Err(error) = written {
+                stop(&format!("the database {} cannot be written: {error}", writer.path(FILE).display()));
+            }
+        })?;
+        Ok(MemberDisk { files, has_others, jobs, done })
+    }
+}
+
+impl Disk for MemberDisk {
+    fn open(&mut self, marker: Marker) -> Option<Arc<dyn Base>> {
+        let inner = self.files.loaded();
+        Some(inner.own.as_ref().filter(|own| own.marker.includes(marker))?.checkpoint.clone())
+    }
+
+    fn prepare(&mut self, marker: Marker) -> bool {
+        let has_copy = self.files.copy.lock().as_ref().is_some_and(|copy| copy.marker.includes(marker));
+        let is_ready = has_copy || self.open(marker).is_some();
+        if !is_ready {
+            self.files.inner.lock().wanted = Some(marker);
+        }
+        is_ready
+    }
+
+    fn fetch(&mut self, marker: Marker) -> Result<Arc<dyn Base>, String> {
+        loop {
+            if let Some(base) = self.open(marker) {
+                return Ok(base);
+            }
+            let mut offered = self.files.copy.lock();
+            if let Some(copy) = offered.take_if(|copy| copy.marker.includes(marker)) {
+                let installed = self.files.install(copy);
+                self.files.forget_wanted();
+                return Ok(installed.map_err(|error| format!("{}: {error}", self.files.path(COPY).display()))?);
+            }
+            drop(offered);
+            if !self.has_others {
+                return Err(format!(
+                    "{} is missing, too old or from another file system, and there is no other member; put the \
+                     right file back, or restore a backup",
+                    self.files.path(FILE).display()
+                ));
+            }
+            if !self.prepare(marker) {
+                std::thread::sleep(COPY_PAUSE);
+            }
+        }
+    }
+
+    fn write(&mut self, changes: Changes, is_first: bool) {
+        self.jobs.send((changes, is_first)).expect("the thread ends only with the process");
+    }
+
+    fn written(&mut self, waits: bool) -> Option<Arc<dyn Base>> {
+        Some(if waits { self.done.recv().ok()? } else { self.done.try_recv().ok()? })
+    }
+}

@@ -1,0 +1,105 @@
+//! Hands out the rows of the file system in pages, for checks, backups and other members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::disk::Follower;
+use super::state::keys;
+use super::state::rows::{Order, Rows};
+use crate::model::service::{Page, ReaderId};
+
+/// Size of a page in bytes, without its last row.
+const PAGE_BYTES: usize = 1 << 20;
+/// Size of a row on the wire beside its key and value, in bytes.
+const ROW_BYTES: usize = 8;
+/// A reader ends after this time without a request. The database reuses no space while one exists.
+pub(super) const READER_IDLE_MAX: Duration = Duration::from_secs(60);
+/// Most readers at a time.
+const READERS_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Readers(Mutex<BTreeMap<ReaderId, (Arc<Mutex<Reader>>, Instant)>>);
+
+#[derive(Debug)]
+struct Reader {
+    rows: Rows,
+    left: Left,
+    follower: Option<Arc<Follower>>,
+}
+
+/// The rest of a round.
+#[derive(Debug)]
+enum Left {
+    From(Bytes),
+    Keys(BTreeSet<Bytes>),
+    Nothing,
+}
+
+impl Readers {
+    /// Adds a reader of these rows. With a follower, later rounds return the changes. Returns `None` if
+    /// there are too many readers.
+    pub(super) fn begin(&self, rows: Rows, follower: Option<Arc<Follower>>) -> Option<ReaderId> {
+        let (id, reader) = (rand::random(), Reader { rows, left: Left::From(keys::HEAD), follower });
+        let mut all = self.0.lock();
+        (all.len() < READERS_MAX).then(|| all.insert(id, (Arc::new(Mutex::new(reader)), Instant::now()))).map(|_| id)
+    }
+
+    /// Reads from the disk. Returns `None` if the reader has ended.
+    pub(super) fn next_page(&self, id: ReaderId) -> Option<Page> {
+        let reader = self.0.lock().get_mut(&id).map(|(reader, used_at)| {
+            *used_at = Instant::now();
+            Arc::clone(reader)
+        })?;
+        reader.lock().next_page()
+    }
+
+    pub(super) fn end(&self, id: ReaderId) {
+        self.0.lock().remove(&id);
+    }
+
+    pub(super) fn expire(&self) {
+        self.0.lock().retain(|_, (_, used_at)| used_at.elapsed() < READER_IDLE_MAX);
+    }
+}
+
+impl Reader {
+    fn next_page(&mut self) -> Option<Page> {
+        if let (Left::Nothing, Some(follower)) = (&self.left, &self.follower) {
+            let mut follower = follower.lock();
+            let (checkpoint, changed) = follower.as_mut()?;
+            (self.rows, self.left) = (Rows::on(checkpoint.clone()), Left::Keys(std::mem::take(changed)));
+        }
+        let page = match &mut self.left {
+            Left::From(from) => {
+                let rows = self.rows.range(from.clone(), keys::END, Order::Ascending);
+                let page = fill(rows.map(|(key, value)| (key, Some(value))));
+                *from = page.rows.last().map_or(keys::END, |(key, _)| keys::after(key));
+                page
+            }
+            Left::Keys(keys) => {
+                fill(std::iter::from_fn(|| keys.pop_first()).map(|key| (key.clone(), self.rows.get(&key))))
+            }
+            Left::Nothing => Page { rows: Vec::new(), is_last: true },
+        };
+        if page.is_last {
+            (self.rows, self.left) = (Rows::default(), Left::Nothing);
+        }
+        Some(page)
+    }
+}
+
+fn fill(rows: impl Iterator<Item = (Bytes, Option<Bytes>)>) -> Page {
+    let (mut page, mut bytes) = (Page::default(), 0);
+    for (key, value) in rows {
+        bytes += ROW_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
+        page.rows.push((key, value));
+        if bytes >= PAGE_BYTES {
+            return page;
+        }
+    }
+    Page { is_last: true, ..page }
+}

@@ -1,0 +1,207 @@
+//! Keeps the state of an upgraded store in a database.
+//!
+//! From time to time, the recent changes are written in one transaction: a *checkpoint*. The
+//! snapshot in `rsm` is only a *marker*, which names the file system and an op.
+//!
+//! ```text
+//! "YFS" | format, 2 | id of the file system | op
+//! ```
+//!
+//! # Rules
+//!
+//! - **Y7.** The database holds exactly the state after one committed op. A checkpoint is atomic, and so
+//!   is the switch to a copy of another member's database.
+//! - **Y8.** A member stores or installs a marker only if its database durably includes that op. So
+//!   `rsm` releases only log entries that the database has.
+//! - **Y9.** A member skips the ops that its database includes. It uses a database only after a marker or
+//!   the command `Upgrade` has named its id.
+//! - **Y10.** Answers and hashes do not depend on when checkpoints happen. A failed read stops the member
+//!   and never becomes an answer.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use rsm::SnapshotPart;
+use serde::{Deserialize, Serialize};
+
+use super::image::Image;
+use super::keys;
+use super::machine::{Head, Store, Upgraded};
+use super::rows::{Base, Changes, Rows};
+use crate::model::service::{Marker, Totals};
+use crate::mutant::{self, Mutant};
+
+const MARKER_START: &[u8; 4] = b"YFS\x02";
+/// First byte of [`Saved`].
+const FORMAT: u8 = 2;
+
+/// A checkpoint begins when the recent changes take this much memory, in bytes.
+const CHANGES_BYTES: usize = 32 << 20;
+/// A checkpoint begins after commands of this size, in bytes. It limits the time of a restart.
+const COMMANDS_BYTES: usize = 8 << 20;
+/// Execution waits for the running checkpoint when the recent changes take this much memory, in bytes.
+const CHANGES_MAX_BYTES: usize = 512 << 20;
+
+/// The database of a member.
+pub(crate) trait Disk: Debug + Send {
+    /// The last checkpoint, if it belongs to this file system and includes the op.
+    fn open(&mut self, marker: Marker) -> Option<Arc<dyn Base>>;
+
+    /// Whether [`Disk::fetch`] would return at once. If not, a copy from another member begins.
+    fn prepare(&mut self, marker: Marker) -> bool;
+
+    /// Like [`Disk::open`], but waits for a copy from another member if necessary.
+    fn fetch(&mut self, marker: Marker) -> Result<Arc<dyn Base>, String>;
+
+    /// Begins a checkpoint. The first one of a file system starts from an empty database.
+    fn write(&mut self, changes: Changes, is_first: bool);
+
+    /// The checkpoint that was begun, if it is durable.
+    fn written(&mut self, waits: bool) -> Option<Arc<dyn Base>>;
+}
+
+/// How far the state and the database are.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Last op that `rsm` has passed.
+    pub(super) applied: u64,
+    /// Last op that the state includes.
+    pub(super) included: u64,
+    /// Op of the last durable checkpoint, or 0.
+    durable: u64,
+    /// Op of the checkpoint that is being written.
+    writing: Option<u64>,
+    /// Size of the commands since the last checkpoint began, in bytes.
+    command_bytes: usize,
+}
+
+/// The row with everything except for the objects.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    format: u8,
+    pub(crate) op: u64,
+    head: Head,
+    upgraded: Option<Upgraded>,
+    pub(crate) totals: Totals,
+}
+
+impl Saved {
+    pub(crate) fn new(op: u64, head: &Head, image: &Image) -> Self {
+        Saved { format: FORMAT, op, head: head.clone(), upgraded: head.upgraded.clone(), totals: image.totals }
+    }
+
+    pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
+        if row.first() != Some(&FORMAT) {
+            return Err("a newer version of yfs has written it".into());
+        }
+        postcard::from_bytes(row).map_err(|error| format!("its head is malformed: {error}"))
+    }
+
+    pub(crate) fn read(base: &dyn Base) -> Result<Self, String> {
+        Saved::decode(&base.get(&keys::HEAD).ok_or("it has no head")?)
+    }
+
+    pub(crate) fn head(&self) -> Head {
+        let mut head = self.head.clone();
+        head.upgraded.clone_from(&self.upgraded);
+        head
+    }
+
+    pub(crate) fn marker(&self) -> Marker {
+        Marker { id: self.upgraded.as_ref().map_or(0, |upgraded| upgraded.id), op: self.op }
+    }
+}
+
+impl Marker {
+    /// Whether a state at this marker includes the other one.
+    pub(crate) fn includes(self, other: Marker) -> bool {
+        self.id == other.id && self.op >= other.op
+    }
+
+    pub(crate) fn to_snapshot(self) -> Vec<u8> {
+        [&MARKER_START[..], &keys::encode(&self)].concat()
+    }
+
+    /// `None` if the snapshot is not a marker.
+    pub(super) fn from_snapshot(snapshot: &[u8]) -> Option<Self> {
+        postcard::from_bytes(snapshot.strip_prefix(MARKER_START)?).ok()
+    }
+}
+
+impl Store {
+    /// The marker for the ops that `rsm` has passed. `None` without a database.
+    pub(super) fn marker(&self) -> Option<Marker> {
+        self.head.upgraded.as_ref().map(|upgraded| Marker { id: upgraded.id, op: self.progress.applied })
+    }
+
+    /// All rows of the present state, as a checkpoint would have them.
+    pub(crate) fn all_rows(&self) -> Rows {
+        let mut rows = self.image.rows.clone();
+        rows.set(keys::HEAD, Some(keys::encode(&Saved::new(self.progress.included, &self.head, &self.image))));
+        rows
+    }
+
+    /// Starts and ends checkpoints after a command of this size.
+    pub(super) fn after_command(&mut self, bytes: usize) {
+        let Some(marker) = self.marker() else { return };
+        let is_new = self.progress.durable == 0 && self.progress.writing.is_none();
+        // The member may have executed the upgrade before its restart (Y9).
+        if is_new && let Some(base) = self.disk.open(marker) {
+            return self.adopt(base).expect("the disk has read the head");
+        }
+        self.progress.command_bytes += bytes;
+        let recent_bytes = self.image.rows.recent_bytes();
+        self.finish_checkpoint(recent_bytes >= CHANGES_MAX_BYTES);
+        if is_new || recent_bytes >= CHANGES_BYTES || self.progress.command_bytes >= COMMANDS_BYTES {
+            self.checkpoint();
+        }
+    }
+
+    /// Begins a checkpoint, unless one is running or the database has everything.
+    pub(crate) fn checkpoint(&mut self) {
+        self.finish_checkpoint(false);
+        let Progress { included, durable, writing, .. } = self.progress;
+        if self.head.upgraded.is_some() && writing.is_none() && durable < included {
+            self.image.rows = self.all_rows();
+            self.disk.write(self.image.rows.freeze(), durable == 0);
+            (self.progress.writing, self.progress.command_bytes) = (Some(included), 0);
+        }
+    }
+
+    /// Switches to the running checkpoint if it is durable.
+    pub(crate) fn finish_checkpoint(&mut self, waits: bool) {
+        if let Some(op) = self.progress.writing
+            && let Some(base) = self.disk.written(waits)
+        {
+            self.image.rows.rebase(base);
+            (self.progress.durable, self.progress.writing) = (op, None);
+        }
+    }
+
+    /// The next part of a marker. It is empty until the database includes the op (Y8).
+    pub(super) fn marker_part(&mut self, marker: Marker) -> SnapshotPart {
+        self.finish_checkpoint(false);
+        if self.progress.durable >= marker.op || mutant::is(Mutant::MarksEarly) {
+            return SnapshotPart { bytes: marker.to_snapshot(), is_last: true };
+        }
+        self.checkpoint();
+        SnapshotPart { bytes: Vec::new(), is_last: false }
+    }
+
+    pub(super) fn restore_marker(&mut self, marker: Marker) -> Result<(), String> {
+        self.finish_checkpoint(true);
+        let base = self.disk.fetch(marker)?;
+        self.progress.applied = marker.op;
+        self.adopt(base)
+    }
+
+    /// Replaces the state by that of a checkpoint.
+    fn adopt(&mut self, base: Arc<dyn Base>) -> Result<(), String> {
+        let saved = Saved::read(&*base)?;
+        self.head = saved.head();
+        self.image = Image { rows: Rows::on(base), totals: saved.totals };
+        let applied = self.progress.applied;
+        self.progress = Progress { applied, included: saved.op, durable: saved.op, ..Progress::default() };
+        Ok(())
+    }
+}

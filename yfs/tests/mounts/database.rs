@@ -1,0 +1,170 @@
+//! The databases of the members: the upgrade of an older store, and members that have to copy.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::cluster::{Cluster, Process, can_mount, can_run_long, program, wait_until};
+
+/// A store that commit 51de296 has written: a snapshot, and log entries after it.
+pub(crate) fn old_store(test: &str) -> Option<Cluster> {
+    can_mount(test).then(|| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/store-51de296.tar.xz");
+        let unpacked = Command::new("tar").args(["-xf", fixture, "-C"]).arg(dir.path()).status();
+        assert!(unpacked.expect("tar runs").success());
+        Cluster::start_in(dir, &["--replicas", "1", "--mounts", "1", "--lease", "1"])
+    })
+}
+
+/// What `yes` prints.
+fn repeated(line: &str, length: usize) -> Vec<u8> {
+    format!("{line}\n").bytes().cycle().take(length).collect()
+}
+
+fn assert_has_old_files(cluster: &Cluster) {
+    let root = cluster.mount(1);
+    let read = |name: &str| fs::read(root.join(name)).expect(name);
+    (1..=100)
+        .for_each(|number| assert!(read(&format!("d/f{number}")) == repeated(&format!("file {number}"), 70 * number)));
+    assert!(read("numbers") == (1..=60_000).flat_map(|number| format!("{number}\n").into_bytes()).collect::<Vec<_>>());
+    let mut large = repeated("large", 2 << 20);
+    large[100_000] = b'X';
+    assert!(read("large") == large);
+    let mut end = [1; 4];
+    File::open(root.join("sparse")).and_then(|file| file.read_exact_at(&mut end, (1 << 30) - 1)).expect("read");
+    assert_eq!((&end, &*read("last")), (b"\0end", &b"last\n"[..]));
+    assert_eq!(fs::read_link(root.join("link")).expect("a link"), Path::new("d/f1"));
+    assert_eq!(fs::metadata(root.join("d/e/hard")).expect("it exists").nlink(), 2);
+    let mut colour = [0; 4];
+    rustix::fs::getxattr(root.join("d/f3"), "user.colour", &mut colour).expect("it exists");
+    assert_eq!((&colour, &*cluster.check()), (b"blue", "no errors\n"));
+}
+
+fn upgrade(cluster: &Cluster) {
+    assert_eq!(cluster.ask(&["upgrade"]), "the store keeps names and small files in a database\n");
+    wait_until("the database exists", || cluster.dir().join("store-1/state.redb").exists());
+}
+
+/// Writes and stores this many files of 12 KiB. They all go through the log.
+fn write_files(dir: &Path, count: usize) {
+    fs::create_dir(dir).expect("created");
+    for number in 0..count {
+        fs::write(dir.join(number.to_string()), repeated(&number.to_string(), 12 << 10)).expect("written");
+    }
+    File::open(dir).and_then(|dir| dir.sync_all()).expect("stored");
+}
+
+fn assert_has_files(dir: &Path, count: usize) {
+    assert_eq!(fs::read_dir(dir).expect("listed").count(), count);
+    for number in 0..count {
+        assert!(fs::read(dir.join(number.to_string())).expect("read") == repeated(&number.to_string(), 12 << 10));
+    }
+}
+
+#[test]
+fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
+    let Some(mut cluster) = old_store("the upgrade of a store of 51de296") else { return };
+    assert_has_old_files(&cluster);
+    assert_eq!(cluster.status()["format"], 1);
+    let database = cluster.dir().join("store-1/state.redb");
+    upgrade(&cluster);
+    cluster.signal("mount 1", Signal::KILL);
+    cluster.kill_member(1);
+    let [dir, saved] = ["store-1", "saved"].map(|name| cluster.dir().join(name));
+    fs::rename(&dir, &saved).expect("moved");
+    // The command is only in the log. The first checkpoint is half written. It is complete, but has no marker.
+    let steps: [&dyn Fn(); 3] = [
+        &|| fs::remove_file(&database).expect("removed"),
+        &|| {
+            File::options().write(true).open(&database).and_then(|file| file.set_len(9000)).expect("cut");
+            fs::rename(&database, database.with_extension("first")).expect("renamed");
+        },
+        &|| {},
+    ];
+    for step in steps {
+        drop(fs::remove_dir_all(&dir));
+        assert!(Command::new("cp").arg("-a").args([&saved, &dir]).status().expect("cp runs").success());
+        step();
+        let _member = cluster.start_member(1);
+        wait_until("the member has a database", || cluster.status()["format"] == 2 && database.exists());
+        assert_eq!((&cluster.status()["space"]["files"], &*cluster.check()), (&108.into(), "no errors\n"));
+    }
+    cluster.crash_and_restart(|_| {});
+    // After these files, the member releases the log with the upgrade.
+    write_files(&cluster.mount(1).join("new"), 150);
+    cluster.crash_and_restart(|_| {});
+    assert_has_old_files(&cluster);
+    assert_has_files(&cluster.mount(1).join("new"), 150);
+
+    cluster.kill_member(1);
+    fs::remove_file(&database).expect("removed");
+    let mut member = cluster.start_member(1);
+    assert_eq!(member.0.wait().expect("it ends").code(), Some(2));
+    let log = fs::read_to_string(cluster.dir().join("store-1.log")).expect("read");
+    assert!(log.contains("state.redb is missing"), "{log}");
+    cluster.signal("mount 1", Signal::KILL);
+}
+
+#[test]
+fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
+    for delay_ms in (0..60).step_by(6).take_while(|_| can_run_long("an upgrade that is killed at any time")) {
+        let Some(mut cluster) = old_store("an upgrade that is killed at any time") else { return };
+        let mut yfs = Command::new(program());
+        let upgrading = Process(
+            yfs.args(["upgrade", "--store", cluster.addresses().0]).stdout(Stdio::null()).spawn().expect("started"),
+        );
+        std::thread::sleep(Duration::from_millis(delay_ms));
+        cluster.crash_and_restart(|_| drop(upgrading));
+        upgrade(&cluster);
+        assert_has_old_files(&cluster);
+    }
+}
+
+#[test]
+fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
+    if !can_run_long("members that copy the database") {
+        return;
+    }
+    let cluster = Cluster::start(&[]);
+    let (one, other) = (cluster.mount(1), cluster.mount(2));
+    write_files(&one.join("removed"), 100);
+    cluster.kill_member(3);
+    fs::remove_dir_all(one.join("removed")).expect("removed");
+    write_files(&one.join("missed"), 1500);
+    let log = |id: u8| fs::read_to_string(cluster.dir().join(format!("store-{id}.log"))).expect("read");
+    let copies = |id: u8| log(id).matches("the copy of the database has ended").count();
+    let (is_over, mut members) = (AtomicBool::new(false), Vec::new());
+    let rounds = std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let rounds = (0..2000).take_while(|_| !is_over.load(Ordering::Relaxed));
+            rounds.map(|round| write_files(&one.join(format!("load-{round}")), 5)).count()
+        });
+        let killed = cluster.start_member(3);
+        wait_until("member 3 begins a copy", || log(3).contains("copying the database"));
+        drop(killed);
+        members.push(cluster.start_member(3));
+        wait_until("member 3 has a copy", || copies(3) > 0);
+        is_over.store(true, Ordering::Relaxed);
+        load.join().expect("no write fails")
+    });
+    // The other members lose their databases, one after the other. In the end, all data has come from member 3.
+    for id in [2, 1] {
+        cluster.kill_member(id.into());
+        write_files(&one.join(format!("without-{id}")), 5);
+        fs::remove_file(cluster.dir().join(format!("store-{id}/state.redb"))).expect("removed");
+        members.push(cluster.start_member(id.into()));
+        wait_until("the member has a copy", || copies(id) > 0);
+    }
+    drop(members.remove(1));
+    assert_has_files(&other.join("missed"), 1500);
+    (0..rounds).for_each(|round| assert_has_files(&other.join(format!("load-{round}")), 5));
+    assert!(!other.join("removed").exists());
+    assert_eq!(cluster.check(), "no errors\n");
+    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+}
