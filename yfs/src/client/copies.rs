@@ -15,6 +15,7 @@ use wire::{Endpoint, Tls};
 use super::member::{Member, Report, context, status_of};
 use crate::model::change::{CopyId, ExtentId};
 use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
+use crate::model::service::Details;
 
 /// Longest wait for a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,6 +34,8 @@ pub(crate) struct Copies {
     members: Vec<Slot>,
     /// The member that has answered the last read.
     reads_from: AtomicUsize,
+    /// What the primary has last reported.
+    details: parking_lot::Mutex<Details>,
 }
 
 #[derive(Debug)]
@@ -50,7 +53,22 @@ impl Copies {
             member: Mutex::default(),
             free_bytes: None.into(),
         };
-        Copies { tls, members: endpoints.iter().map(slot).collect(), reads_from: AtomicUsize::new(0) }
+        Copies {
+            tls,
+            members: endpoints.iter().map(slot).collect(),
+            reads_from: AtomicUsize::new(0),
+            details: Default::default(),
+        }
+    }
+
+    /// What the primary has last reported.
+    pub(crate) fn details(&self) -> Details {
+        self.details.lock().clone()
+    }
+
+    /// Whether the store is known to have a database.
+    pub(crate) fn has_database(&self) -> bool {
+        self.details.lock().id.is_some()
     }
 
     /// Free space for extents that a majority of the members has, in bytes. So a full member counts like
@@ -70,6 +88,9 @@ impl Copies {
             status.map_err(|problem| format!("{}: {problem}", slot.endpoint))
         });
         let answers = join_all(asked).await;
+        if let Some((_, Some(details))) = answers.iter().flatten().find(|(status, _)| status.is_primary) {
+            self.details.lock().clone_from(details);
+        }
         match answers.iter().find_map(|answer| answer.as_ref().err()) {
             Some(problem) if answers.iter().all(Result::is_err) => {
                 Err(format!("no member of the store answers; {problem}"))
@@ -143,6 +164,19 @@ impl Copies {
             }
         }
         None
+    }
+
+    /// Lets all members read these extents. Returns for each member which of them it has without damage.
+    pub(crate) async fn verify(&self, extents: &[ExtentId]) -> Vec<Result<Vec<bool>, String>> {
+        let verify = async |slot: &Slot| {
+            let member = self.member(slot).await?;
+            let answer = member.ask(|client| client.verify(context(), extents.to_vec())).await;
+            if answer.is_err() {
+                slot.forget(&member).await;
+            }
+            answer.map_err(|problem| format!("{}: {problem}", slot.endpoint))
+        };
+        join_all(self.members.iter().map(verify)).await
     }
 
     async fn member(&self, slot: &Slot) -> Result<Arc<Member>, String> {

@@ -17,7 +17,7 @@ use wire::{DialError, Endpoint, Tls};
 
 use super::member::{Member, context};
 use super::reader::Reader;
-use crate::model::change::{Command, Denial, Done};
+use crate::model::change::{Command, Denial, Done, ExtentId};
 use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::service::{Fetch, Refusal, StoreAnswer, StoreServiceClient};
 
@@ -123,6 +123,15 @@ impl StoreClient {
     pub(crate) async fn upgrade(&self) -> Result<Result<(), String>, StoreError> {
         let upgrade = |client: StoreServiceClient, context| async move { client.upgrade(context).await }.boxed();
         Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, upgrade).await?.0)
+    }
+
+    /// Those of the extents that will never be needed again.
+    pub(crate) async fn unneeded(&self, extents: &[ExtentId]) -> Result<Vec<ExtentId>, StoreError> {
+        let ask = |client: StoreServiceClient, context| {
+            let extents = extents.to_vec();
+            async move { client.unneeded(context, extents).await }.boxed()
+        };
+        Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, ask).await?.0)
     }
 
     /// Begins to read a state that includes all changes that were executed before the request.

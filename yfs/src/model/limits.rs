@@ -14,7 +14,8 @@ pub(crate) const DISK_RESERVE_BYTES: u64 = 1 << 30;
 /// Number of whole blocks from which a write goes to an extent at once. Shorter writes usually go
 /// to the memory of the members first.
 pub(crate) const EXTENT_MIN_BLOCKS: u32 = 4;
-/// Largest extent in blocks. It fits into a frame on the wire.
+/// Largest extent in blocks. It fits into a frame on the wire. A *window* of a file has this many
+/// blocks, and begins at a multiple of it.
 pub(crate) const EXTENT_MAX_BLOCKS: u32 = 64;
 /// Largest size of all extended attributes of an inode in bytes. They are loaded together.
 pub(crate) const ATTRIBUTES_MAX_BYTES: usize = 64 << 10;
@@ -45,7 +46,9 @@ pub(crate) const NUMBERS: u64 = 4096;
 pub(crate) const ENTRIES_MAX: usize = 4096;
 /// Blocks in one answer.
 pub(crate) const BLOCKS_MAX: u32 = 64;
-/// Questions in one request.
+/// Inodes in one request. A mount asks at most two questions about each.
 pub(crate) const ASKS_MAX: usize = 256;
+/// Extents in one request that reads them.
+pub(crate) const VERIFIED_MAX: usize = 16;
 /// Longest wait of an operation for a lock or the store. After it, the operation fails with EIO.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);

@@ -43,6 +43,10 @@ pub(crate) trait StoreService {
     /// The next rows. `None` if the reader has ended.
     async fn next_page(reader: ReaderId) -> Option<Page>;
     async fn end_reading(reader: ReaderId);
+    /// Those of the extents that will never be needed again.
+    async fn unneeded(extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal>;
+    /// Reads extents. Returns for each whether this member has it without damage.
+    async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;
 }
 
 /// Random number of a reader at a member.
@@ -109,6 +113,13 @@ pub(crate) enum Ask {
     Mount(MountId),
     /// `count` data blocks from `first` on.
     Blocks { ino: Ino, first: u32, count: u32 },
+    /// The number of blocks that are not holes. Only a store with a database gets this question and
+    /// the following ones.
+    BlockCount(Ino),
+    /// The first block from `from` on that has data, or that is a hole.
+    Seek { ino: Ino, from: u32, wants_data: bool },
+    /// The blocks of a window that should move to new extents.
+    Untidy { ino: Ino, window: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +134,13 @@ pub(crate) enum StoreAnswer {
     Mount(bool),
     /// Missing blocks are zeros.
     Blocks(Vec<(u32, Block)>),
+    BlockCount(u32),
+    /// `None` if no data follows.
+    Sought(Option<u32>),
+    /// The search has to continue at this block.
+    NotBefore(u32),
+    /// First block and number of blocks of each new extent.
+    Untidy(Vec<(u32, u32)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -53,10 +53,10 @@ impl Session {
     pub(crate) async fn lend(&self, ino: Ino, refers: bool) -> Result<Attributes, Errno> {
         self.pages.dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
-        let inode = held.inode();
+        let (inode, filled_bytes) = (held.inode(), self.filled_bytes(&held).await?);
         held.check()?;
         self.open_files.look_up(&held, refers)?;
-        Ok(Attributes { ino, inode, valid_for: self.kernel.lend(ino) })
+        Ok(Attributes { ino, inode, filled_bytes, valid_for: self.kernel.lend(ino) })
     }
 
     /// Changes attributes. Returns the new state.
@@ -73,6 +73,9 @@ impl Session {
         }
         held.check()?;
         let mut edit = Edit::new(self, [&held]);
+        if let Some(size) = new.size {
+            held.cache().on_data_change(size);
+        }
         if let Some(size) = new.size.filter(|size| *size < held.cache().inode.size) {
             edit.clear(&held, size, u64::MAX);
         }

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use rustix::fs::FileType;
 
+use super::holes::Filled;
 use crate::model::blocks::{block_of, cleared, start_of};
 use crate::model::change::Token;
 use crate::model::inode::{Entry, Ino, Inode, Name};
@@ -31,6 +33,7 @@ pub(crate) struct Cache {
     pub(crate) ranges: Ranges,
     pub(crate) entries: Entries,
     pub(crate) blocks: Blocks,
+    pub(super) filled: Filled,
 }
 
 /// The cached entries of a directory.
@@ -93,15 +96,20 @@ impl Cache {
     pub(crate) fn created(token: Token, inode: Inode) -> Self {
         let entries = Entries { is_complete: true, ..Entries::default() };
         let (attributes, ranges, blocks) = (BTreeMap::new(), Ranges::default(), Blocks::default());
-        Cache { token, inode, attributes, ranges, entries, blocks }
+        Cache { token, inode, attributes, ranges, entries, blocks, filled: Filled::All }
     }
 
-    /// The state of an inode that the store has returned.
-    pub(crate) fn loaded(token: Token, found: FoundInode) -> Self {
+    /// The state of an inode that the store has returned, and the number of its blocks if that is known.
+    pub(crate) fn loaded(token: Token, found: FoundInode, block_count: Option<u32>) -> Self {
         let FoundInode { inode, attributes, ranges } = found;
         let blocks = Blocks { unknown_below: inode.size, ..Blocks::default() };
+        let filled = match block_count {
+            _ if inode.kind() != FileType::RegularFile => Filled::All,
+            Some(count) => Filled::of(count, inode.size),
+            None => Filled::Unknown,
+        };
         let attributes = attributes.into_iter().collect();
-        Cache { token, inode, attributes, ranges, entries: Entries::default(), blocks }
+        Cache { token, inode, attributes, ranges, entries: Entries::default(), blocks, filled }
     }
 }
 

@@ -84,6 +84,9 @@ impl Session {
             }
         }
         held.check()?;
+        let size = held.cache().inode.size;
+        held.cache().on_data_change(start_of(block_of(offset)));
+        self.note_overwrite(ino, offset, end, size);
         let pieces: Vec<Piece<'_>> = pieces(offset, data).collect();
         let mut rest = &pieces[..];
         while !rest.is_empty() {
@@ -103,6 +106,7 @@ impl Session {
                 edit.write_extent(&held, first, data.slice(start..start + count * BLOCK_BYTES));
             } else {
                 some.iter().for_each(|piece| edit.write(&held, piece.block, piece.offset, piece.data));
+                self.note_small_write(ino, some[0].end() - 1, some[count - 1].end() - 1, size.max(end));
             }
             // The size never covers data that is not in the log yet.
             let end = some.last().map_or(0, Piece::end);
@@ -144,11 +148,7 @@ impl Session {
             return;
         }
         let runs = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
-        if !runs.is_empty() {
-            let mut edit = Edit::new(self, [held]);
-            runs.into_iter().for_each(|(first, data)| edit.write_extent(held, first, data));
-            edit.finish();
-        }
+        self.write_extents(held, runs);
     }
 
     /// Prepares a change of a file's size. If the file becomes shorter, loads the block that is cut.
@@ -160,8 +160,8 @@ impl Session {
         if is_cut { self.load_blocks(held, block_of(size), block_of(size), false).await } else { Ok(()) }
     }
 
-    /// Reserves or clears a part of a file. Reserving only makes the file longer, because the store has
-    /// no separate space for files.
+    /// Reserves or clears a part of a file. Reserving only checks the free space and makes the file
+    /// longer, because the store has no separate space for files.
     pub(crate) async fn allocate(&self, ino: Ino, from: u64, length: u64, how: Allocate) -> Result<(), Errno> {
         self.log.room().await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
@@ -171,11 +171,15 @@ impl Session {
         let end = from.checked_add(length).filter(|end| *end <= FILE_MAX_BYTES).ok_or(Errno::FBIG)?;
         let size = held.cache().inode.size;
         let cleared = end.min(size);
+        if !how.clears && length.saturating_sub(self.filled_bytes(&held).await?) > self.free_bytes() {
+            return Err(Errno::NOSPC);
+        }
         if how.clears && from < cleared {
             self.load_blocks(&held, block_of(from), block_of(from), false).await?;
             self.load_blocks(&held, block_of(cleared - 1), block_of(cleared - 1), false).await?;
         }
         held.check()?;
+        held.cache().on_data_change(if how.clears { u64::MAX } else { end });
         let mut edit = Edit::new(self, [&held]);
         if how.clears && from < cleared {
             edit.clear(&held, from, cleared);
@@ -192,7 +196,7 @@ impl Session {
     }
 
     /// Loads the blocks from `first` to `last` that are not known.
-    async fn load_blocks(&self, held: &Held, first: u32, last: u32, reads_ahead: bool) -> Result<(), Errno> {
+    pub(super) async fn load_blocks(&self, held: &Held, first: u32, last: u32, reads_ahead: bool) -> Result<(), Errno> {
         let mut block = first;
         while block <= last {
             let (is_known, is_in_order, size, forgotten) = {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::cache::Written;
 use super::held::Held;
+use super::holes::Filled;
 use super::privileges::CAPABILITIES;
 use super::session::Session;
 use crate::model::change::{Change, ExtentId, Record};
@@ -41,6 +42,9 @@ impl<'a> Edit<'a> {
         let mut cache = held.cache();
         cache.inode.changed = Time::after(cache.inode.changed);
         change(&mut cache.inode);
+        if cache.inode.size == 0 {
+            cache.filled = Filled::All;
+        }
         self.changes.push(Change::Update(held.ino(), cache.inode.clone()));
     }
 
@@ -135,6 +139,7 @@ impl<'a> Edit<'a> {
     /// Replaces data by zeros. The blocks at both ends must be known.
     pub(crate) fn clear(&mut self, held: &Held, from: u64, to: u64) {
         let ino = held.ino();
+        self.session.note_overwrite(ino, from, to, held.cache().inode.size);
         let to_replace = held.cache().blocks.clear(from, to);
         self.changes.push(Change::Clear { ino, from, to });
         self.changes.extend(to_replace.into_iter().map(|(block, bytes)| Change::Block { ino, block, bytes }));

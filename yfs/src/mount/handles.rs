@@ -57,6 +57,10 @@ enum Loss {
 }
 
 impl Handles {
+    pub(crate) fn has_writer(&self, ino: Ino) -> bool {
+        self.0.lock().open.values().any(|opened| opened.ino == ino && opened.can_write)
+    }
+
     pub(crate) fn open(&self, ino: Ino, can_write: bool) -> HandleId {
         let mut table = self.0.lock();
         table.last += 1;

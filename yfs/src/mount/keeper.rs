@@ -40,6 +40,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the store when a mount removes itself at its end. After it, another mount does this.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time for which a mount tidies files at its end.
+const TIDYING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings of a mount.
 #[derive(Clone, Debug)]
@@ -145,6 +147,7 @@ impl Mount {
         let Some(session) = self.current.send_replace(None) else { return Ok(()) };
         self.open_files.set_log(None);
         let flushed = session.log.flush_all().await;
+        drop(timeout(TIDYING_TIMEOUT, session.tidy_all().boxed()).await);
         self.keeper.get().inspect(|keeper| keeper.abort());
         // A closed session is not recovered. So it is closed only if the store has removed the mount.
         let is_removed = matches!(timeout(REMOVAL_TIMEOUT, self.store.execute(&session.removal())).await, Ok(Ok(_)));
@@ -165,6 +168,7 @@ impl Mount {
             self.kernel.resume();
             let reason = tokio::select! {
                 never = self.refresh(&session, sign) => match never {},
+                never = session.keep_tidy().boxed() => match never {},
                 never = self.expire_uses() => match never {},
                 never = isolation::show_waits(&session, &self.settings).boxed() => match never {},
                 () = isolation::blocks_others(&session, &self.settings).boxed() => {
@@ -246,6 +250,10 @@ impl Mount {
                 return Err(other.err().unwrap_or_else(unknown).into());
             }
         };
+        if !self.copies.has_database() {
+            // A new store gets its database with the first command.
+            drop(self.copies.refresh().await);
+        }
         let session = Arc::new(Session::new(self, client, mount, prefix, lock_cluster));
         set_hooks(&session);
         Ok(Opened { session, sign, lost })

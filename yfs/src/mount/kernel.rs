@@ -9,8 +9,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs,
-    ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use lock_client::Mode;
 use rustix::fs::FileType;
@@ -26,7 +26,6 @@ use super::rename::Existing;
 use super::replies::{AttributeData, DOTS, Listed, OpenDirectory, OpenFile, Space};
 use super::serving::{Changes, FileSystem, caller, ino, text};
 use crate::model::inode::Extra;
-use crate::model::limits::DISK_RESERVE_BYTES;
 use crate::model::ranges::Kind;
 
 /// Largest write of the kernel in bytes.
@@ -302,9 +301,21 @@ impl Filesystem for FileSystem {
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         self.serve(reply, (), async |session, ()| {
-            let free_disk = session.copies.free_bytes().saturating_sub(DISK_RESERVE_BYTES);
-            Ok(Space { used: session.log.used(), free_disk })
+            Ok(Space { used: session.log.used(), free_disk: session.free_bytes(), details: session.copies.details() })
         });
+    }
+
+    fn lseek(&self, _: &Request, number: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let offset = match (u64::try_from(offset), whence) {
+            (Ok(offset), libc::SEEK_DATA | libc::SEEK_HOLE) => offset,
+            (Err(_), _) => return reply.error(fuser::Errno::ENXIO),
+            _ => return reply.error(fuser::Errno::EINVAL),
+        };
+        self.serve(
+            reply,
+            (ino(number), offset, whence == libc::SEEK_DATA),
+            async |session, (ino, offset, wants_data)| session.seek(ino, offset, wants_data).await,
+        );
     }
 
     fn setxattr(

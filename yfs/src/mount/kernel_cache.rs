@@ -62,6 +62,8 @@ struct Lent {
 pub(crate) struct Attributes {
     pub(crate) ino: Ino,
     pub(crate) inode: Inode,
+    /// Size without holes.
+    pub(crate) filled_bytes: u64,
     /// How long the kernel may keep it.
     pub(crate) valid_for: Duration,
 }

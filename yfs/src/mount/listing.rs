@@ -1,4 +1,8 @@
 //! Listing directories.
+//!
+//! If another mount changes a large directory during a listing, the rest of the listing shows the entries
+//! as they were at its start. POSIX allows this. Loading the directory again for each part would take
+//! quadratic time.
 
 use std::sync::Arc;
 
@@ -34,14 +38,31 @@ impl Session {
         handle: HandleId,
         after: Option<u64>,
     ) -> Result<Listing, Errno> {
+        let is_cached = || self.hold_cached(dir, Mode::Shared).is_some_and(|held| held.cache().entries.is_complete);
+        let at_start = self.listings.lock().get(&handle).cloned();
+        if let (Some(after), Some(all)) = (after, at_start)
+            && !is_cached()
+        {
+            let rest = &all.entries[all.entries.partition_point(|(_, entry)| entry.place <= after)..];
+            return Ok(Listing { parent: all.parent, entries: rest.iter().take(LISTED_MAX).cloned().collect() });
+        }
         let held = self.hold_directory(dir, Mode::Shared).await?;
         while !held.cache().entries.is_complete {
             self.load_more_entries(&held).await?;
         }
         let (listing, inodes) = {
             let cache = held.cache();
-            let Extra::Directory { parent, next_place, .. } = cache.inode.extra else { return Err(Errno::NOTDIR) };
+            let Extra::Directory { parent, next_place, entries: count } = cache.inode.extra else {
+                return Err(Errno::NOTDIR);
+            };
             let end = self.handles.listing_end(handle, after.is_none(), next_place);
+            if after.is_none() {
+                self.listings.lock().remove(&handle);
+                if count > LISTED_MAX as u64 {
+                    let entries = cache.entries.after(0).map(|(name, entry)| (name.clone(), entry)).collect();
+                    self.listings.lock().insert(handle, Arc::new(Listing { parent, entries }));
+                }
+            }
             let after = after.unwrap_or(0);
             let entries = cache.entries.after(after).take_while(|(_, entry)| entry.place < end).take(LISTED_MAX);
             let entries = entries.map(|(name, entry)| (name.clone(), entry)).collect();

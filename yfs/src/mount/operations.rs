@@ -81,7 +81,11 @@ impl Mount {
         self.handles.release(handle);
         // The inode must stay in use until its locks are removed, because it may have no name.
         let unlocked = match self.present() {
-            Some(session) => session.unlock_handle(ino, handle).await,
+            Some(session) => {
+                session.listings.lock().remove(&handle);
+                session.tidy_closed(ino);
+                session.unlock_handle(ino, handle).await
+            }
             None => Ok(()),
         };
         self.open_files.close(ino);

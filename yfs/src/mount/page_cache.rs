@@ -100,7 +100,7 @@ impl PageCache {
         }
     }
 
-    fn is_filled(&self, ino: Ino) -> bool {
+    pub(super) fn is_filled(&self, ino: Ino) -> bool {
         self.files.borrow().get(&ino).is_some_and(|pages| pages.is_filled)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fuser::{
     FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 use rustix::io::Errno;
 
@@ -20,6 +20,7 @@ use crate::model::change::Used;
 use crate::model::inode::{Ino, Inode};
 use crate::model::limits::{BLOCK_BYTES, NAME_MAX_BYTES, SPACE_BYTES};
 use crate::model::ranges::RangeLock;
+use crate::model::service::Details;
 
 /// The kernel must not keep an answer.
 const NO_TIME: Duration = Duration::ZERO;
@@ -55,6 +56,7 @@ pub(super) struct Space {
     pub(super) used: Used,
     /// Free space on the disks in bytes.
     pub(super) free_disk: u64,
+    pub(super) details: Details,
 }
 
 /// Implements [`Reply`] for types of fuser. Each line says how a result is sent. Errors are sent in
@@ -80,12 +82,11 @@ reply! {
     ReplyData(Vec<u8>): |reply, data| reply.data(&data);
     ReplyWrite(u32): |reply, written| reply.written(written);
     ReplyEntry((Ino, Inode)): |reply, (ino, inode)| reply.entry(&NO_TIME, &attributes(ino, &inode), GENERATION);
-    ReplyEntry(Attributes): |reply, Attributes { ino, inode, valid_for }| {
-        reply.entry_with_ttls(&valid_for, &NO_TIME, &attributes(ino, &inode), GENERATION);
+    ReplyEntry(Attributes): |reply, lent| {
+        reply.entry_with_ttls(&lent.valid_for, &NO_TIME, &lent_attributes(&lent), GENERATION);
     };
-    ReplyAttr(Attributes): |reply, Attributes { ino, inode, valid_for }| {
-        reply.attr(&valid_for, &attributes(ino, &inode));
-    };
+    ReplyAttr(Attributes): |reply, lent| reply.attr(&lent.valid_for, &lent_attributes(&lent));
+    ReplyLseek(u64): |reply, offset| reply.offset(offset.cast_signed());
     ReplyAttr((Ino, Inode)): |reply, (ino, inode)| reply.attr(&NO_TIME, &attributes(ino, &inode));
     ReplyCreate((Ino, Inode, HandleId)): |reply, (ino, inode, HandleId(handle))| {
         reply.created(&NO_TIME, &attributes(ino, &inode), GENERATION, FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
@@ -105,13 +106,20 @@ reply! {
         _ => reply.data(&data),
     };
     ReplyDirectory(Listed): |reply, listed| add_entries(reply, listed);
-    ReplyStatfs(Space): |reply, Space { used, free_disk }| {
-        let block = BLOCK_BYTES as u64;
-        let (all, free) = (used.disk.saturating_add(free_disk) / block, free_disk / block);
-        // Inodes and small files are in memory. An inode with its entry takes about half a KiB.
-        let (inodes, free_inodes) = (SPACE_BYTES / 512, SPACE_BYTES.saturating_sub(used.memory) / 512);
-        reply.statfs(all, free, free, inodes, free_inodes, BLOCK_BYTES as u32, NAME_MAX_BYTES as u32, BLOCK_BYTES as u32);
+    ReplyStatfs(Space): |reply, space| add_space(reply, space);
+}
+
+fn add_space(reply: ReplyStatfs, Space { used, free_disk, details }: Space) {
+    /// An inode with its entry takes about half a KiB.
+    const INODE_BYTES: u64 = 512;
+    let (block, totals) = (BLOCK_BYTES as u64, details.totals);
+    let unused = totals.extent_bytes.saturating_sub(totals.used_bytes);
+    let (all, free) = ((used.disk + unused).saturating_add(free_disk) / block, free_disk / block);
+    let (inodes, free_inodes) = match details.id {
+        Some(_) => (totals.inodes + free_disk / INODE_BYTES, free_disk / INODE_BYTES),
+        None => (SPACE_BYTES / INODE_BYTES, SPACE_BYTES.saturating_sub(used.memory) / INODE_BYTES),
     };
+    reply.statfs(all, free, free, inodes, free_inodes, BLOCK_BYTES as u32, NAME_MAX_BYTES as u32, BLOCK_BYTES as u32);
 }
 
 fn add_entries(mut reply: ReplyDirectory, listed: Listed) {
@@ -132,6 +140,11 @@ fn errno(errno: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(errno.raw_os_error())
 }
 
+fn lent_attributes(lent: &Attributes) -> FileAttr {
+    FileAttr { blocks: lent.filled_bytes.div_ceil(512), ..attributes(lent.ino, &lent.inode) }
+}
+
+/// Attributes that the kernel does not keep. They count holes as blocks.
 fn attributes(ino: Ino, inode: &Inode) -> FileAttr {
     FileAttr {
         ino: INodeNo(ino.0),

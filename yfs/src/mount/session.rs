@@ -24,11 +24,12 @@ use super::handles::{HandleId, Handles};
 use super::held::{Held, INTERRUPTED, Locked, Node};
 use super::keeper::Mount;
 use super::kernel_cache::KernelCache;
-use super::listing::PREFETCHES_MAX;
+use super::listing::{Listing, PREFETCHES_MAX};
 use super::log::{Log, RecordNumber};
 use super::numbers::Numbers;
 use super::open_files::OpenFiles;
 use super::page_cache::PageCache;
+use super::tidying::Untidy;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Command, Denial, MountId, Token};
@@ -67,6 +68,9 @@ pub(crate) struct Session {
     pub(super) unlocked: Notify,
     /// Permits for the prefetches of listings.
     pub(super) prefetches: Arc<Semaphore>,
+    /// The entries that large directories had when their listings began.
+    pub(super) listings: Mutex<HashMap<HandleId, Arc<Listing>>>,
+    pub(super) untidy: Untidy,
     /// The lease has ended and may still be renewed.
     pub(super) is_suspended: Arc<AtomicBool>,
     /// Each operation that has waited long for a lock has a clone.
@@ -94,6 +98,8 @@ impl Session {
             lock_owners: Mutex::default(),
             unlocked: Notify::new(),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
+            listings: Mutex::default(),
+            untidy: Untidy::default(),
             is_suspended: Arc::default(),
             long_waits: Arc::default(),
             nodes: Mutex::default(),
@@ -110,6 +116,11 @@ impl Session {
     pub(crate) fn check_space(&self) -> Result<(), Errno> {
         let has_disk = self.copies.free_bytes() > PENDING_MAX_BYTES as u64 + DISK_RESERVE_BYTES;
         if has_disk && self.log.used().memory < SPACE_BYTES { Ok(()) } else { Err(Errno::NOSPC) }
+    }
+
+    /// Free space for files.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.copies.free_bytes().saturating_sub(DISK_RESERVE_BYTES)
     }
 
     /// Whether single blocks should go to the disk, because the memory of the store is half full.
@@ -188,7 +199,12 @@ impl Session {
 
     /// Whether an inode can be used without a request.
     pub(crate) fn is_cached(&self, ino: Ino, mode: Mode) -> bool {
-        self.lock_cached(ino, mode).is_some_and(|locked| locked.with_cache().is_ok())
+        self.hold_cached(ino, mode).is_some()
+    }
+
+    /// Returns an inode if that needs no wait.
+    pub(super) fn hold_cached(&self, ino: Ino, mode: Mode) -> Option<Held> {
+        self.lock_cached(ino, mode)?.with_cache().ok()
     }
 
     fn lock_cached(&self, ino: Ino, mode: Mode) -> Option<Locked> {
@@ -260,13 +276,19 @@ impl Session {
     /// Reads inodes from the store. Those that do not exist stay without a cache.
     async fn load(&self, locked: &[Locked]) -> Result<(), Errno> {
         let locks = locked.iter().map(|locked| (locked.node.ino, locked.token())).collect();
-        let answers = self.ask(locks, locked.iter().map(|locked| Ask::Inode(locked.node.ino)).collect()).await?;
+        let mut asks: Vec<Ask> = locked.iter().map(|locked| Ask::Inode(locked.node.ino)).collect();
+        if self.copies.has_database() {
+            asks.extend(locked.iter().map(|locked| Ask::BlockCount(locked.node.ino)));
+        }
+        let mut answers = self.ask(locks, asks).await?;
+        let mut counts = answers.split_off(locked.len().min(answers.len())).into_iter();
         for (locked, answer) in locked.iter().zip(answers) {
+            let count = if let Some(StoreAnswer::BlockCount(count)) = counts.next() { Some(count) } else { None };
             let is_loaded = locked.node.cache.lock().as_ref().is_some_and(|cache| cache.lock().token >= locked.token());
             if let StoreAnswer::Inode(Some(found)) = answer
                 && !is_loaded
             {
-                locked.set_cache(Cache::loaded(locked.token(), *found));
+                locked.set_cache(Cache::loaded(locked.token(), *found, count));
             }
         }
         Ok(())

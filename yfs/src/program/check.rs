@@ -1,15 +1,20 @@
 //! `yfs check`: checks the whole file system.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use super::PROGRAM;
-use super::flags::AccessFlags;
+use super::flags::CheckFlags;
 use super::progress::Progress;
-use crate::client::primary::StoreError;
+use crate::client::copies::Copies;
+use crate::client::primary::{StoreClient, StoreError};
 use crate::client::reader::Reader;
-use crate::store::state::check::Checker;
+use crate::model::change::ExtentId;
+use crate::model::inode::Ino;
+use crate::model::limits::VERIFIED_MAX;
+use crate::store::state::check::{Checker, PROBLEMS_MAX};
 
-pub(super) async fn run(flags: AccessFlags) -> ExitCode {
+pub(super) async fn run(flags: CheckFlags) -> ExitCode {
     match check(flags).await {
         Ok(problems) if problems.is_empty() => {
             PROGRAM.print("no errors\n");
@@ -24,15 +29,57 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
 }
 
 /// Returns one line for each problem.
-async fn check(flags: AccessFlags) -> Result<Vec<String>, String> {
-    let store = flags.client()?;
+async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
+    let store = flags.access.client()?;
     let reader = match store.read_state().await {
-        Err(StoreError::OldRelease) => return store.check().await.map_err(|error| error.to_string()),
+        Err(StoreError::OldRelease) if !flags.data => return store.check().await.map_err(|error| error.to_string()),
         reader => reader.map_err(|error| error.to_string())?,
     };
     let checked = check_rows(&reader).await;
     reader.end().await;
-    Ok(checked?.finish())
+    let checker = checked?;
+    let mut lost = Vec::new();
+    if flags.data {
+        let (endpoints, tls) = flags.access.store()?;
+        lost = check_data(&store, &Copies::new(&endpoints, tls), &checker.extents()).await?;
+    }
+    Ok([checker.finish(), lost].concat())
+}
+
+/// Returns one line for each extent without a good copy.
+async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, Ino)]) -> Result<Vec<String>, String> {
+    copies.refresh().await?;
+    let mut progress = Progress::new("extents checked", Some(extents.len() as u64));
+    let (mut problems, mut silent, mut bad_copies) = (Vec::new(), BTreeSet::new(), 0);
+    for some in extents.chunks(VERIFIED_MAX) {
+        let ids: Vec<ExtentId> = some.iter().map(|(extent, _)| *extent).collect();
+        let answers = copies.verify(&ids).await;
+        silent.extend(answers.iter().filter_map(|answer| answer.clone().err()));
+        let answers: Vec<Vec<bool>> = answers.into_iter().flatten().collect();
+        if answers.is_empty() {
+            return Err(format!("no member checks the data; {}", Vec::from_iter(silent).join("; ")));
+        }
+        // Files may have changed since the rows were read.
+        let is_fine = answers.iter().flatten().all(|is_good| *is_good);
+        let unneeded =
+            if is_fine { Vec::new() } else { store.unneeded(&ids).await.map_err(|error| error.to_string())? };
+        for (index, (extent, ino)) in some.iter().enumerate().filter(|(_, (extent, _))| !unneeded.contains(extent)) {
+            match answers.iter().filter(|answer| answer.get(index) == Some(&true)).count() {
+                0 if problems.len() < PROBLEMS_MAX => {
+                    problems.push(format!("inode {ino}: no good copy of extent {extent} was found"))
+                }
+                0 => {}
+                good => bad_copies += answers.len() - good,
+            }
+        }
+        progress.add(some.len() as u64);
+    }
+    drop(progress);
+    silent.iter().for_each(|problem| PROGRAM.warn(&format!("a member was not checked: {problem}")));
+    if bad_copies > 0 {
+        PROGRAM.warn(&format!("{bad_copies} copies of extents were missing or damaged; the members replace them"));
+    }
+    Ok(problems)
 }
 
 async fn check_rows(reader: &Reader) -> Result<Checker, String> {

@@ -35,7 +35,7 @@ pub(super) enum Command {
     /// Show the store's members and all mounts
     Status(StatusFlags),
     /// Check the whole file system
-    Check(AccessFlags),
+    Check(CheckFlags),
     /// Remove all mounts from the store, after their lock service was lost for good
     ///
     /// Stop all mounts before. Changes that they have not written are lost. Afterwards, the file
@@ -107,6 +107,15 @@ pub(super) struct StatusFlags {
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CheckFlags {
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+    /// Also read all copies of all file data. Members replace the damaged copies that they find
+    #[arg(long)]
+    pub(super) data: bool,
 }
 
 // How to reach the store.

@@ -1,16 +1,12 @@
 //! Keeps the extents of a member complete: copies those that it lacks, and removes those that no
-//! file refers to.
-//!
-//! If no file refers to an extent, the record that will refer to it may still be on its way to the
-//! store. So the extent is removed only if its mount has ended, or if the store has already
-//! executed a record with a later extent.
+//! file refers to (Y11).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rsm::Handle;
+use rsm::{Handle, Kind};
 use wire::{Endpoint, Tls};
 
 use super::extents::ExtentDir;
@@ -20,8 +16,12 @@ use crate::client::copies::Copies;
 use crate::client::primary::StoreClient;
 use crate::model::change::{Command, ExtentId};
 
-/// Pause between two comparisons with the state.
+/// Shortest pause between two comparisons with the state.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause is at least this many times as long as the comparison.
+const PAUSE_FACTOR: u32 = 30;
+/// Extents about which a witness asks the primary at once.
+const ASKED_MAX: usize = 10_000;
 
 /// The task and what it reports.
 pub(super) struct Copier {
@@ -53,47 +53,71 @@ impl Copier {
     }
 
     pub(super) async fn run(self: Arc<Self>) {
-        let mut done_op = None;
+        let (mut done, mut is_registered) = (None, false);
         loop {
-            let status = self.handle.status();
-            if status.serving && done_op != Some(status.executed_op) {
+            let (status, mut pause) = (self.handle.status(), INTERVAL);
+            let now = Some((status.last.op, status.executed_op, self.dir.losses()));
+            let slot = status.view.as_ref().and_then(|view| view.slot(self.handle.member()));
+            if status.serving && done != now {
                 let look = |store: &mut Store| (store.head().clone(), store.image().clone());
-                if let Some((head, image)) = self.handle.visit(look).await
-                    && self.compare(&head, &image).await
-                {
-                    done_op = Some(status.executed_op);
-                }
+                let is_done = if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
+                    is_registered = is_registered || self.register().await;
+                    is_registered && self.ask_and_remove(&mut pause).await
+                } else if let Some((head, image)) = self.handle.visit(look).await {
+                    self.compare(head, image, &mut pause).await
+                } else {
+                    false
+                };
+                done = now.filter(|_| is_done);
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn register(&self) -> bool {
+        let command = Command::Extents { member: self.handle.member().0, copy: self.dir.id() };
+        let warn = |error: &_| tracing::warn!("the directory for extents cannot be registered: {error}");
+        self.primary.execute(&command).await.inspect_err(warn).is_ok()
+    }
+
+    /// Removes the unused extents of a witness, which has no state. It copies none.
+    async fn ask_and_remove(&self, pause: &mut Duration) -> bool {
+        *self.missing.lock() = Some(0);
+        for some in self.dir.present().chunks(ASKED_MAX) {
+            let began = Instant::now();
+            let Ok(unused) = self.primary.unneeded(some).await else { return false };
+            *pause += began.elapsed().min(INTERVAL) * PAUSE_FACTOR;
+            self.remove(unused).await;
+        }
+        true
+    }
+
+    async fn remove(&self, unused: Vec<ExtentId>) {
+        let dir = Arc::clone(&self.dir);
+        let remove = move || unused.into_iter().try_for_each(|extent| dir.remove(extent));
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+            tracing::warn!(%error, "an unused extent cannot be removed");
         }
     }
 
     /// Removes unused extents and copies missing ones. Returns whether the directory has all extents
     /// that files refer to.
-    async fn compare(&self, head: &Head, image: &Image) -> bool {
-        let (member, copy) = (self.handle.member().0, self.dir.id());
-        if head.copies.get(&member) != Some(&copy) {
-            if let Err(error) = self.primary.execute(&Command::Extents { member, copy }).await {
-                tracing::warn!("the directory for extents cannot be registered: {error}");
-            }
+    async fn compare(&self, head: Head, image: Image, pause: &mut Duration) -> bool {
+        if head.copies.get(&self.handle.member().0) != Some(&self.dir.id()) {
+            self.register().await;
             return false;
         }
-        // Removing comes first, because the copies may need the space.
-        let (dir, head, all) = (Arc::clone(&self.dir), head.clone(), image.clone());
-        let remove = move || {
-            let is_needed = |extent: &ExtentId| {
-                let may_come = head.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
-                all.has_extent(*extent) || may_come || extent.mount.0 > head.last_mount
-            };
-            let mut unused = dir.present().into_iter().filter(|extent| !is_needed(extent));
-            unused.try_for_each(|extent| dir.remove(extent))
+        let dir = Arc::clone(&self.dir);
+        let compare = move || {
+            let (began, mut unused) = (Instant::now(), dir.present());
+            unused.retain(|extent| !head.needs(&image, *extent));
+            let missing: Vec<ExtentId> = image.extents().filter(|extent| !dir.has(*extent)).collect();
+            (unused, missing, began.elapsed())
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
-            tracing::warn!(%error, "an unused extent cannot be removed");
-        }
-        let (dir, all) = (Arc::clone(&self.dir), image.clone());
-        let compare = move || all.extents().filter(|extent| !dir.has(*extent)).collect::<Vec<ExtentId>>();
-        let Ok(missing) = tokio::task::spawn_blocking(compare).await else { return false };
+        let Ok((unused, missing, time)) = tokio::task::spawn_blocking(compare).await else { return false };
+        *pause = INTERVAL.max(time * PAUSE_FACTOR);
+        // Removing comes first, because the copies may need the space.
+        self.remove(unused).await;
         *self.missing.lock() = Some(missing.len() as u64);
         for extent in &missing {
             if let Err(error) = self.dir.check_room() {

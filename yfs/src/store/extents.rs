@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -35,6 +36,8 @@ pub(crate) struct ExtentDir {
     dir: PathBuf,
     id: CopyId,
     present: Mutex<BTreeSet<ExtentId>>,
+    /// Number of extents that were found damaged or missing.
+    losses: AtomicU64,
 }
 
 impl ExtentDir {
@@ -59,7 +62,7 @@ impl ExtentDir {
             }
             present.extend(parse(&name));
         }
-        Ok(ExtentDir { dir: dir.to_owned(), id, present: Mutex::new(present) })
+        Ok(ExtentDir { dir: dir.to_owned(), id, present: Mutex::new(present), losses: AtomicU64::new(0) })
     }
 
     pub(crate) fn id(&self) -> CopyId {
@@ -104,17 +107,29 @@ impl ExtentDir {
 
     /// Reads blocks of an extent, at most up to its end. `None` if it is not here or damaged.
     pub(crate) fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
-        match self.read(extent, first as usize, count as usize) {
-            Ok(found) => found,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => {
-                tracing::warn!(?extent, %error, "an extent cannot be read");
-                None
-            }
+        let was_present = self.has(extent);
+        let error = match self.read(extent, first as usize, count as usize) {
+            Ok(data) => return Some(data),
+            Err(error) => error,
+        };
+        // The file stays until a copy replaces it, because its other blocks may be needed.
+        if was_present && self.present.lock().remove(&extent) {
+            tracing::error!(%extent, %error, "an extent cannot be read; it is copied from another member");
+            self.losses.fetch_add(1, Ordering::Relaxed);
         }
+        None
     }
 
-    fn read(&self, extent: ExtentId, first: usize, count: usize) -> io::Result<Option<Bytes>> {
+    /// Reads a whole extent, and returns whether it is here without damage.
+    pub(crate) fn verify(&self, extent: ExtentId) -> bool {
+        self.get(extent, 0, u32::MAX).is_some()
+    }
+
+    pub(crate) fn losses(&self) -> u64 {
+        self.losses.load(Ordering::Relaxed)
+    }
+
+    fn read(&self, extent: ExtentId, first: usize, count: usize) -> io::Result<Bytes> {
         let file = File::open(self.dir.join(name(extent)))?;
         let blocks =
             usize::try_from(file.metadata()?.len()).map_err(io::Error::other)? / (BLOCK_BYTES + CHECKSUM_BYTES);
@@ -123,13 +138,10 @@ impl ExtentDir {
         file.read_exact_at(&mut data, (first * BLOCK_BYTES) as u64)?;
         file.read_exact_at(&mut checksums, (blocks * BLOCK_BYTES + first * CHECKSUM_BYTES) as u64)?;
         let is_whole = |(block, checksum): (&[u8], &[u8])| crc32c::crc32c(block).to_le_bytes() == checksum;
-        if data.chunks(BLOCK_BYTES).zip(checksums.chunks(CHECKSUM_BYTES)).all(is_whole) {
-            return Ok(Some(data.into()));
+        if blocks > 0 && data.chunks(BLOCK_BYTES).zip(checksums.chunks(CHECKSUM_BYTES)).all(is_whole) {
+            return Ok(data.into());
         }
-        tracing::error!(?extent, "an extent is damaged; it is copied from another member");
-        // The file stays until a copy replaces it, because its other blocks may be needed.
-        self.present.lock().remove(&extent);
-        Ok(None)
+        Err(io::Error::other("it is damaged"))
     }
 
     pub(crate) fn remove(&self, extent: ExtentId) -> io::Result<()> {
@@ -139,7 +151,7 @@ impl ExtentDir {
 }
 
 fn name(extent: ExtentId) -> String {
-    format!("{}-{}", extent.mount.0, extent.number)
+    extent.to_string()
 }
 
 fn parse(name: &str) -> Option<ExtentId> {

@@ -8,5 +8,6 @@ pub(crate) mod database;
 mod disk;
 pub(crate) mod extents;
 mod readers;
+mod scrub;
 pub(crate) mod server;
 pub(crate) mod state;

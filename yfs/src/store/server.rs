@@ -16,7 +16,6 @@ use tokio::time::sleep;
 use wire::{Connection, Hello};
 
 use super::catch_up::CatchUp;
-use super::chores;
 use super::copier::Copier;
 use super::disk::{Files, MemberDisk};
 use super::extents::ExtentDir;
@@ -25,8 +24,9 @@ use super::state::check::Checker;
 use super::state::machine::{Mount, Store};
 use super::state::rows::{Order, Rows};
 use super::state::{answers, keys};
+use super::{chores, scrub};
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
-use crate::model::limits::{ASKS_MAX, COMMANDS_MAX};
+use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
 use crate::model::service::{
     self, DATABASE_REVISION, Details, Fetch, Marker, MountStatus, ReaderId, Refusal, StoreAnswer, StoreService,
     StoreStatus,
@@ -61,6 +61,7 @@ pub(crate) async fn start(settings: MemberSettings) -> Result<Member, ServeError
         let readers = Arc::<Readers>::default();
         member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
         member.spawn(chores::reap(handle.clone()));
+        member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
         let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
@@ -130,7 +131,7 @@ impl StoreService for Service {
     }
 
     async fn fetch(self, _: Context, fetch: Fetch) -> Result<Vec<StoreAnswer>, Refusal> {
-        if fetch.asks.len() > ASKS_MAX || fetch.locks.len() > ASKS_MAX {
+        if fetch.asks.len() > 2 * ASKS_MAX || fetch.locks.len() > ASKS_MAX {
             return Err(Refusal::TooLarge);
         }
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
@@ -214,6 +215,25 @@ impl StoreService for Service {
 
     async fn end_reading(self, _: Context, reader: ReaderId) {
         self.readers.end(reader);
+    }
+
+    async fn unneeded(self, _: Context, mut extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal> {
+        // Each committed state gives a safe answer, but only that of a primary is recent.
+        if !self.handle.status().is_primary {
+            submit(&self.handle, &Command::NOTHING).await?;
+        }
+        let look = |store: &mut Store| (store.head().clone(), store.image().clone());
+        let (head, image) = self.handle.visit(look).await.ok_or(Refusal::Unavailable)?;
+        let filter = move || {
+            extents.retain(|extent| !head.needs(&image, *extent));
+            extents
+        };
+        spawn_blocking(filter).await.map_err(|_| Refusal::Unavailable)
+    }
+
+    async fn verify(self, _: Context, extents: Vec<ExtentId>) -> Vec<bool> {
+        let verify = move || extents.iter().take(VERIFIED_MAX).map(|extent| self.extents.verify(*extent)).collect();
+        spawn_blocking(verify).await.unwrap_or_default()
     }
 }
 

@@ -164,6 +164,11 @@ impl Cluster {
         mount["pid"].as_i64().and_then(|id| Pid::from_raw(id.try_into().ok()?))
     }
 
+    /// Size of all extents of the first member.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.extents(1).iter().map(|(_, bytes)| bytes).sum()
+    }
+
     /// Names and sizes of the extents of a member.
     pub(crate) fn extents(&self, member: u32) -> BTreeSet<(OsString, u64)> {
         // A member whose disk was lost makes the directory when it has started.

@@ -14,3 +14,4 @@ mod link;
 mod open_files;
 mod outages;
 mod random_calls;
+mod space;

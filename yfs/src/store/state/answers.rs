@@ -3,6 +3,7 @@
 use super::image::{Image, Object};
 use super::keys::{self, Key, Part};
 use super::machine::Head;
+use super::space;
 use crate::model::inode::{Ino, Name};
 use crate::model::limits::{BLOCKS_MAX, ENTRIES_MAX};
 use crate::model::ranges::{RangeLock, Ranges};
@@ -21,6 +22,9 @@ pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<S
             Ask::Mount(mount) => StoreAnswer::Mount(head.mounts.contains_key(&mount)),
             Ask::Entry(dir, name) => StoreAnswer::Entry(image.entry(dir, &name)),
             Ask::Entries(dir, after) => entries(image, dir, after),
+            Ask::BlockCount(ino) => StoreAnswer::BlockCount(image.block_count(ino)),
+            Ask::Seek { ino, from, wants_data } => space::seek(image, ino, from, wants_data),
+            Ask::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy(image, ino, window)),
             Ask::Blocks { ino, first, count } => {
                 StoreAnswer::Blocks(image.blocks(ino, first, first.saturating_add(count.min(BLOCKS_MAX))))
             }
@@ -72,6 +76,12 @@ fn size_of_answer(answer: &StoreAnswer) -> usize {
             let size = |block: &Block| if let Block::Here(bytes) = block { bytes.len() } else { 0 };
             blocks.iter().map(|(_, block)| 40 + size(block)).sum()
         }
-        StoreAnswer::Inode(None) | StoreAnswer::Entry(_) | StoreAnswer::Mount(_) => 40,
+        StoreAnswer::Untidy(pieces) => 10 * (1 + pieces.len()),
+        StoreAnswer::Inode(None)
+        | StoreAnswer::Entry(_)
+        | StoreAnswer::Mount(_)
+        | StoreAnswer::BlockCount(_)
+        | StoreAnswer::Sought(_)
+        | StoreAnswer::NotBefore(_) => 40,
     }
 }

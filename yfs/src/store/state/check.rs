@@ -12,7 +12,7 @@ use crate::model::change::ExtentId;
 use crate::model::inode::{Extra, Ino};
 
 /// Most problems that are reported.
-const PROBLEMS_MAX: usize = 1000;
+pub(crate) const PROBLEMS_MAX: usize = 1000;
 
 /// Checks the rows of a file system. It keeps about 100 bytes for each inode.
 #[derive(Debug, Default)]
@@ -104,6 +104,11 @@ impl Checker {
         }
         let exists = self.inodes.last().is_some_and(|seen| seen.ino == ino) || self.dying.contains(&ino);
         (!exists).then(|| format!("inode {ino} does not exist, but a part of it does"))
+    }
+
+    /// The extents that files refer to, each with one of these files.
+    pub(crate) fn extents(&self) -> Vec<(ExtentId, Ino)> {
+        self.extents.iter().map(|(extent, (ino, _))| (*extent, *ino)).collect()
     }
 
     /// Returns one line for each problem.

@@ -18,6 +18,8 @@
 //! - **Y4.** An inode exists as long as it has a name or a mount has it open.
 //! - **Y5.** Numbers of inodes, mounts and extents are never used again.
 //! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably.
+//! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it and no record can
+//!   still refer to it.
 //!
 //! `checkpoints.rs` has the rules for the database.
 
@@ -103,6 +105,16 @@ pub(crate) struct Mount {
     pub(crate) last_extent: u64,
     /// The inodes that must exist because the mount has them open.
     open: OrdSet<Ino>,
+}
+
+impl Head {
+    /// Whether an extent must be kept (Y11). If no file refers to it, the record that will refer to it
+    /// may still be on its way. That is impossible only if its mount has ended, or if the store has
+    /// executed a record with a later extent.
+    pub(crate) fn needs(&self, image: &Image, extent: ExtentId) -> bool {
+        let may_come = self.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
+        may_come || extent.mount.0 > self.last_mount || image.has_extent(extent)
+    }
 }
 
 impl Store {

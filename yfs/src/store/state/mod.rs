@@ -10,5 +10,6 @@ pub(crate) mod machine;
 mod records;
 pub(crate) mod rows;
 mod snapshot;
+mod space;
 #[cfg(test)]
 mod tests;

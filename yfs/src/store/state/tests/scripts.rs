@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use rsm::StateMachine;
 
-use super::super::records;
+use super::super::{records, space};
 use super::*;
 use crate::model::blocks::start_of;
 use crate::model::limits::BLOCK_BYTES;
+use crate::model::service::StoreAnswer;
 use crate::mutant::{self, Mutant};
 
 pub(super) const FILE: Ino = Ino(2);
@@ -117,6 +118,41 @@ fn y6_a_file_refers_to_an_extent_only_if_a_majority_has_it() {
 }
 
 #[test]
+fn y11_an_extent_is_needed_until_no_record_can_refer_to_it() {
+    let (mut script, mount) = with_file();
+    script.run(&Command::Extents { member: 1, copy: 1 }).expect("known");
+    let needed = |script: &Script| {
+        [(mount, 1), (mount, 2), (mount, 3), (MountId(2), 1)]
+            .map(|(mount, number)| script.store.head().needs(script.store.image(), ExtentId { mount, number }))
+    };
+    assert_eq!(needed(&script), [true; 4]);
+    let refer = Change::Refer { ino: FILE, first: 0, count: 4, extent: ExtentId { mount, number: 2 }, copies: vec![1] };
+    script.commit(mount, 2, vec![record(&[(FILE, 5)], vec![refer])]).expect("executed");
+    assert_eq!(needed(&script), [false, true, true, true]);
+    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    assert_eq!(needed(&script), [false, true, false, true]);
+}
+
+#[test]
+fn blocks_in_the_database_and_in_mostly_unused_extents_are_untidy() {
+    let (mut script, mount) = with_file();
+    let mut untidy_after = |changes: Vec<Change>| {
+        drop(records::make(&mut script.store.image, record(&[(FILE, 5)], changes), 0));
+        space::untidy(script.store.image(), FILE, 0)
+    };
+    let refer =
+        Change::Refer { ino: FILE, first: 0, count: 30, extent: ExtentId { mount, number: 1 }, copies: Vec::new() };
+    let block = |block| Change::Block { ino: FILE, block, bytes: vec![1; 2000].into() };
+    let clear = |first, end| Change::Clear { ino: FILE, from: start_of(first), to: start_of(end) };
+    let size = Change::Update(FILE, Inode { size: start_of(30) + 2000, ..file(1) });
+    assert_eq!(untidy_after(vec![refer.clone(), size, block(30)]), [], "the end of the file stays");
+    assert_eq!(untidy_after(vec![block(3), block(4), block(9)]), [(3, 2), (9, 1)]);
+    assert_eq!(untidy_after(vec![block(11), block(13), clear(20, 21)]), [(0, 20)], "many pieces become one");
+    assert_eq!(untidy_after(vec![clear(0, 30), refer, clear(5, 15)]), []);
+    assert_eq!(untidy_after(vec![clear(15, 16)]), [(0, 5), (16, 14)]);
+}
+
+#[test]
 fn mounts_of_another_lock_service_are_refused_while_old_ones_exist_and_their_locks_are_newer() {
     let (mut script, _) = with_file();
     let join = |session| Command::Join(Join { locks: 8, session, place: Place::default(), time: Time::default() });
@@ -208,6 +244,10 @@ proptest! {
             let in_extents = expected.iter().flatten().filter(|block| matches!(block, Block::In(..))).count();
             prop_assert_eq!(image.totals.used_bytes, (in_extents * BLOCK_BYTES) as u64);
             prop_assert_eq!(image.block_count(FILE) as usize, expected.iter().flatten().count());
+            for (from, wants_data) in [(0, true), (5, true), (5, false), (13, false)] {
+                let found = (from..30).find(|block| expected[*block as usize].is_some() == wants_data);
+                prop_assert_eq!(space::seek(image, FILE, from, wants_data), StoreAnswer::Sought(found));
+            }
             let extents: BTreeSet<ExtentId> = expected.iter().flatten().filter_map(|block| match block {
                 Block::In(extent, _) => Some(*extent),
                 Block::Here(_) => None,

@@ -1,0 +1,164 @@
+//! Moves data out of the store's database, and out of extents that are mostly unused.
+//!
+//! The mount notes the windows of large files that it changes. Later it locks the file, asks the store
+//! which blocks waste space, and writes them to new extents. This changes neither data nor attributes,
+//! so nothing is lost if it is interrupted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::ops::Bound;
+use std::time::{Duration, Instant};
+
+use lock_client::Mode;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use tokio::time::sleep;
+
+use super::edit::Edit;
+use super::held::Held;
+use super::session::Session;
+use crate::model::blocks::{block_of, start_of};
+use crate::model::inode::Ino;
+use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS};
+use crate::model::service::{Ask, StoreAnswer};
+
+/// A file is tidied when it has not been changed for this time.
+const QUIET: Duration = Duration::from_secs(2);
+/// A file that keeps changing is tidied after this time.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Pause when no file is due.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// The windows that may waste space, by file.
+#[derive(Debug, Default)]
+pub(super) struct Untidy(Mutex<BTreeMap<Ino, Noted>>);
+
+#[derive(Debug)]
+struct Noted {
+    windows: BTreeSet<u32>,
+    /// The window that was tidied last. The next one follows it, so that each gets its turn.
+    tidied: u32,
+    first_change: Instant,
+    last_change: Instant,
+}
+
+impl Untidy {
+    fn note(&self, ino: Ino, first: u32, last: u32) {
+        let (mut files, now) = (self.0.lock(), Instant::now());
+        let new = || Noted { windows: BTreeSet::new(), tidied: 0, first_change: now, last_change: now };
+        let noted = files.entry(ino).or_insert_with(new);
+        noted.windows.extend(first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS);
+        noted.last_change = now;
+    }
+
+    /// Takes a window of the first file after `after` that is due.
+    fn take(&self, after: Ino, is_urgent: bool) -> Option<(Ino, u32)> {
+        let mut files = self.0.lock();
+        let is_due = |noted: &Noted| {
+            is_urgent || noted.last_change.elapsed() >= QUIET || noted.first_change.elapsed() >= WAIT_MAX
+        };
+        let mut all = files.range((Bound::Excluded(after), Bound::Unbounded)).chain(files.range(..=after));
+        let ino = *all.find(|(_, noted)| is_due(noted))?.0;
+        let noted = files.get_mut(&ino)?;
+        let window = *noted.windows.range(noted.tidied + 1..).next().or(noted.windows.first())?;
+        noted.tidied = window;
+        noted.windows.remove(&window);
+        if noted.windows.is_empty() {
+            files.remove(&ino);
+        }
+        Some((ino, window))
+    }
+}
+
+impl Session {
+    /// Notes that bytes of a file with this size go to the database.
+    pub(super) fn note_small_write(&self, ino: Ino, from: u64, to: u64, size: u64) {
+        if size >= start_of(EXTENT_MIN_BLOCKS) && self.copies.has_database() {
+            self.untidy.note(ino, block_of(from), block_of(to));
+        }
+    }
+
+    /// Notes that data of a file with this size is replaced or cleared. The extents at both ends lose blocks.
+    pub(super) fn note_overwrite(&self, ino: Ino, from: u64, to: u64, size: u64) {
+        if from < size && size >= start_of(EXTENT_MIN_BLOCKS) && self.copies.has_database() {
+            for block in [from, to].into_iter().filter(|edge| (1..size).contains(edge)).map(block_of) {
+                let last = (block + EXTENT_MAX_BLOCKS - 1).min(block_of(size));
+                self.untidy.note(ino, block.saturating_sub(EXTENT_MAX_BLOCKS - 1), last);
+            }
+        }
+    }
+
+    /// Tidies files for at most half of the time.
+    pub(super) async fn keep_tidy(&self) -> Infallible {
+        let mut last = Ino::ROOT;
+        loop {
+            let Some((ino, window)) = self.untidy.take(last, false) else {
+                sleep(LOOK).await;
+                continue;
+            };
+            let began = Instant::now();
+            self.tidy(ino, window).await;
+            last = ino;
+            sleep(began.elapsed().min(QUIET)).await;
+        }
+    }
+
+    /// Tidies all files without a pause, before the mount ends.
+    pub(super) async fn tidy_all(&self) {
+        while let Some((ino, window)) = self.untidy.take(Ino::ROOT, true).filter(|_| !self.log.is_ended()) {
+            self.tidy(ino, window).await;
+        }
+        self.log.flush_all().await.unwrap_or_default();
+    }
+
+    async fn tidy(&self, ino: Ino, window: u32) {
+        match self.rewrite(ino, window).await {
+            Err(Errno::STALE) => drop(self.untidy.0.lock().remove(&ino)),
+            Err(error) => tracing::debug!(%ino, window, %error, "a part of a file stays where it is"),
+            Ok(()) => {}
+        }
+        self.clean_blocks();
+    }
+
+    async fn rewrite(&self, ino: Ino, window: u32) -> Result<(), Errno> {
+        self.log.room().await?;
+        self.check_space()?;
+        let held = self.hold(ino, Mode::Exclusive).await?;
+        let answer = self.fetch_stored(&held, Ask::Untidy { ino, window }).await?;
+        let StoreAnswer::Untidy(pieces) = answer else { return Err(Errno::IO) };
+        let mut extents = Vec::new();
+        for (first, count) in pieces {
+            self.load_blocks(&held, first, first + count - 1, false).await?;
+            let mut data = Vec::with_capacity(count as usize * BLOCK_BYTES);
+            for (index, block) in (1..).zip(first..first + count) {
+                data.extend_from_slice(&held.cache().blocks.get(block).ok_or(Errno::IO)?);
+                data.resize(index * BLOCK_BYTES, 0);
+            }
+            extents.push((first, data.into()));
+        }
+        held.check()?;
+        self.write_extents(&held, extents);
+        Ok(())
+    }
+
+    /// Moves the cached end of a closed file to an extent at once, so that it does not reach the database.
+    pub(super) fn tidy_closed(&self, ino: Ino) {
+        if !self.untidy.0.lock().contains_key(&ino) || self.check_space().is_err() {
+            return;
+        }
+        let Some(held) = self.hold_cached(ino, Mode::Exclusive).filter(|held| held.check().is_ok()) else { return };
+        let first = block_of(held.cache().inode.size) / EXTENT_MAX_BLOCKS * EXTENT_MAX_BLOCKS;
+        let mut extents = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
+        extents.retain(|(_, data)| data.len() >= EXTENT_MIN_BLOCKS as usize * BLOCK_BYTES);
+        self.write_extents(&held, extents);
+    }
+
+    /// Writes data that the file already has to new extents.
+    pub(super) fn write_extents(&self, held: &Held, extents: Vec<(u32, bytes::Bytes)>) {
+        if !extents.is_empty() {
+            let mut edit = Edit::new(self, [held]);
+            extents.into_iter().for_each(|(first, data)| edit.write_extent(held, first, data));
+            edit.finish();
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Reads all data of a member slowly, so that damage is found while the other members have good copies.
+//!
+//! The copier replaces a damaged extent. A damaged row of the database stops the member (Y10).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rsm::Handle;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::extents::ExtentDir;
+use super::state::keys;
+use super::state::machine::Store;
+use super::state::rows::Order;
+
+/// Time between the start of the member and the first pass.
+const START_PAUSE: Duration = Duration::from_secs(5);
+/// Shortest time between the starts of two passes.
+const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Pause after one extent, or after rows of about the same size. So a pass reads at most 10 MiB/s.
+const STEP_PAUSE: Duration = Duration::from_millis(100);
+const STEP_BYTES: usize = 1 << 20;
+/// Cost of a row beside its value, in bytes.
+const ROW_BYTES: usize = 200;
+
+pub(super) async fn run(handle: Handle, dir: Arc<ExtentDir>) {
+    sleep(START_PAUSE).await;
+    loop {
+        let began = Instant::now();
+        let extents = async {
+            for extent in dir.present() {
+                let dir = Arc::clone(&dir);
+                drop(spawn_blocking(move || dir.verify(extent)).await);
+                sleep(STEP_PAUSE).await;
+            }
+        };
+        tokio::join!(extents, read_rows(&handle));
+        sleep_until(began + PASS_INTERVAL).await;
+    }
+}
+
+async fn read_rows(handle: &Handle) -> Option<()> {
+    let mut from = keys::HEAD;
+    loop {
+        let rows = handle.visit(|store: &mut Store| store.image().rows.clone()).await?;
+        let step = move || {
+            let mut bytes = 0;
+            rows.range(from, keys::END, Order::Ascending).find(|(_, value)| {
+                bytes += ROW_BYTES + value.len();
+                bytes >= STEP_BYTES
+            })
+        };
+        from = keys::after(&spawn_blocking(step).await.ok()??.0);
+        sleep(STEP_PAUSE).await;
+    }
+}

@@ -1,0 +1,68 @@
+//! Finds holes in files, and data that wastes space.
+
+use super::image::{Image, Object};
+use super::keys::Part;
+use crate::model::blocks::block_of;
+use crate::model::inode::Ino;
+use crate::model::limits::EXTENT_MAX_BLOCKS;
+use crate::model::service::{Block, StoreAnswer};
+
+/// Objects that one search for a hole reads.
+const SEARCHED_MAX: usize = 1024;
+/// A shorter block stays in the database, because it would take a whole block in an extent.
+const MOVED_MIN_BYTES: usize = 1024;
+/// A window with this many separate pieces to move is rewritten as a whole.
+const PIECES_MAX: usize = 4;
+
+/// Finds the first block from `from` on that has data, or that is a hole.
+pub(super) fn seek(image: &Image, ino: Ino, from: u32, wants_data: bool) -> StoreAnswer {
+    let objects = image.parts(ino, Part::Block(from.saturating_sub(EXTENT_MAX_BLOCKS)), Part::Block(u32::MAX));
+    let ranges = objects.filter_map(|(key, object)| match (key.part, object) {
+        (Part::Block(start), Object::Run(run)) => Some(start..start + run.count),
+        (Part::Block(start), _) => Some(start..start.saturating_add(1)),
+        _ => None,
+    });
+    let mut ranges = ranges.filter(|range| range.end > from);
+    if wants_data {
+        return StoreAnswer::Sought(ranges.next().map(|range| range.start.max(from)));
+    }
+    let mut hole = from;
+    for _ in 0..SEARCHED_MAX {
+        match ranges.next() {
+            Some(range) if range.start <= hole => hole = range.end,
+            _ => return StoreAnswer::Sought(Some(hole)),
+        }
+    }
+    StoreAnswer::NotBefore(hole)
+}
+
+/// The blocks of a window that are in the database, or in an extent of which files use less than two
+/// thirds. The incomplete block at the end of the file stays where it is.
+pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
+    let first = window.saturating_mul(EXTENT_MAX_BLOCKS);
+    let end = image.inode(ino).map_or(0, |inode| block_of(inode.size)).min(first.saturating_add(EXTENT_MAX_BLOCKS));
+    let blocks = if first < end { image.blocks(ino, first, end) } else { Vec::new() };
+    let is_wasteful = |block: &Block| match block {
+        Block::Here(bytes) => bytes.len() >= MOVED_MIN_BYTES,
+        Block::In(extent, _) => image.extent_use(*extent).is_some_and(|it| 3 * it.used < 2 * it.blocks),
+    };
+    let pieces = joined(blocks.iter().filter(|(_, block)| is_wasteful(block)).map(|(number, _)| *number));
+    if pieces.len() < PIECES_MAX {
+        return pieces;
+    }
+    let mut whole = joined(blocks.iter().map(|(number, _)| *number));
+    whole.retain(|(first, count)| pieces.iter().any(|(start, _)| (*first..first + count).contains(start)));
+    whole
+}
+
+/// The first one and the length of each row of consecutive numbers.
+fn joined(numbers: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
+    let mut rows: Vec<(u32, u32)> = Vec::new();
+    for number in numbers {
+        match rows.last_mut() {
+            Some((first, count)) if *first + *count == number => *count += 1,
+            _ => rows.push((number, 1)),
+        }
+    }
+    rows
+}

@@ -1,0 +1,142 @@
+//! Space: holes, data that has to move, and damaged extents.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+use rand::{Rng, RngExt, SeedableRng};
+use rand_pcg::Pcg64;
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
+use rustix::io::Errno;
+
+use crate::cluster::{Cluster, can_mount, can_run_long, wait_until};
+
+const BLOCK: u64 = 16 << 10;
+const MIB: u64 = 1 << 20;
+
+pub(crate) fn random_bytes(seed: u64, length: u64) -> Vec<u8> {
+    let mut bytes = vec![0; length as usize];
+    Pcg64::seed_from_u64(seed).fill_bytes(&mut bytes);
+    bytes
+}
+
+fn punch(file: &File, offset: u64, length: u64) {
+    fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length).expect("punched");
+}
+
+#[test]
+fn holes_stay_holes_and_a_listing_survives_changes() {
+    if !can_mount("holes") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1"]);
+    let file = File::create(cluster.mount(1).join("sparse")).expect("created");
+    let filled = |file: &File| file.metadata().expect("it exists").blocks() * 512;
+    file.write_all_at(&random_bytes(1, 8 * BLOCK), 0).expect("written");
+    assert_eq!((filled(&file), seek(&file, SeekFrom::Hole(5))), (8 * BLOCK, Ok(8 * BLOCK)));
+    file.write_all_at(b"x", 100 * MIB + 7).expect("written");
+    assert_eq!(filled(&file), 9 * BLOCK);
+    punch(&file, 2 * BLOCK, 3 * BLOCK);
+    file.set_len(1 << 40).expect("extended");
+    for file in [&file, &File::open(cluster.mount(2).join("sparse")).expect("opened")] {
+        assert_eq!(filled(file), 6 * BLOCK);
+        let holes = [0, 2 * BLOCK + 1, 5 * BLOCK, 100 * MIB].map(|offset| seek(file, SeekFrom::Hole(offset)));
+        assert_eq!(holes, [2 * BLOCK, 2 * BLOCK + 1, 8 * BLOCK, 100 * MIB + BLOCK].map(Ok));
+        let data = [1, 2 * BLOCK, 8 * BLOCK, 101 * MIB].map(|offset| seek(file, SeekFrom::Data(offset)));
+        assert_eq!(data, [Ok(1), Ok(5 * BLOCK), Ok(100 * MIB), Err(Errno::NXIO)]);
+        assert_eq!(seek(file, SeekFrom::Hole(1 << 40)), Err(Errno::NXIO));
+    }
+    let free = rustix::fs::statvfs(cluster.mount(1)).map(|found| found.f_bavail * found.f_frsize).expect("known");
+    if free < 1 << 43 {
+        assert_eq!(fallocate(&file, FallocateFlags::empty(), 0, 1 << 44), Err(Errno::NOSPC));
+    }
+
+    let [one, other] = [1, 2].map(|number| cluster.mount(number).join("dir"));
+    fs::create_dir(&one).expect("created");
+    File::create(one.join("0")).expect("created");
+    (1..1100).for_each(|number| fs::hard_link(one.join("0"), one.join(number.to_string())).expect("linked"));
+    let mut names = Vec::new();
+    for (index, entry) in fs::read_dir(&other).expect("opened").enumerate() {
+        names.push(entry.expect("listed").file_name().to_string_lossy().parse::<u32>().expect("an old name"));
+        if index % 200 == 0 {
+            File::create(one.join(format!("new-{index}"))).expect("created");
+        }
+    }
+    assert!(names.into_iter().eq(0..1100));
+    assert_eq!(fs::read_dir(&other).expect("opened").count(), 1106);
+}
+
+#[test]
+fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
+    if !can_run_long("data that has to move") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1"]);
+    let path = |mount, name| cluster.mount(mount).join(name);
+    let mut files = [("pieces", 900 << 10), ("random", 4 * MIB), ("punched", 4 * MIB)]
+        .map(|(name, size)| (name, random_bytes(size, size)));
+    let mut file = File::create(path(1, "pieces")).expect("created");
+    files[0].1.chunks(10_240).for_each(|piece| file.write_all(piece).expect("written"));
+    let open = |(name, data): &(&str, Vec<u8>)| {
+        fs::write(cluster.mount(1).join(name), data)
+            .and_then(|()| File::options().write(true).open(cluster.mount(1).join(name)))
+    };
+    let (overwritten, punched) = (open(&files[1]).expect("written"), open(&files[2]).expect("written"));
+    let mut random = Pcg64::seed_from_u64(1);
+    for seed in 0..500 {
+        let (offset, piece) = (random.random_range(0..1024) * 4096, random_bytes(seed, 4096));
+        overwritten.write_all_at(&piece, offset as u64).expect("written");
+        files[1].1[offset..offset + 4096].copy_from_slice(&piece);
+    }
+    for offset in (0..4).map(|mib| mib * MIB + BLOCK) {
+        punch(&punched, offset, MIB - BLOCK);
+        files[2].1[offset as usize..][..(MIB - BLOCK) as usize].fill(0);
+    }
+    let modified = || fs::metadata(path(2, "random")).and_then(|found| found.modified()).expect("known");
+    let before = modified();
+    File::open(cluster.mount(1)).and_then(|root| root.sync_all()).expect("stored");
+    let data = 56 * BLOCK + 4 * MIB + 4 * BLOCK;
+    wait_until("all whole blocks are in extents without much waste", || {
+        let space = &cluster.status()["space"];
+        space["extent_used_bytes"] == data && cluster.stored_bytes() < data + data / 10
+    });
+    assert!(files.iter().all(|(name, data)| fs::read(path(2, name)).expect("read") == *data));
+    assert_eq!((modified(), &*cluster.ask(&["check", "--data"])), (before, "no errors\n"));
+}
+
+#[test]
+fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
+    if !can_run_long("damaged extents") {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--mounts", "1"]);
+    let file = File::create(cluster.mount(1).join("file")).expect("created");
+    file.write_all_at(&random_bytes(1, 3 * MIB), 0).and_then(|()| file.sync_all()).expect("stored");
+    let ino = file.metadata().expect("it exists").ino();
+    drop(file);
+    wait_until("all members have the extents", || (1..=3).all(|member| cluster.extents(member).len() >= 3));
+    let names: Vec<_> = cluster.extents(1).into_iter().map(|(name, _)| name).collect();
+    let dir = cluster.dir().to_owned();
+    let path = |member: u8, index: usize| dir.join(format!("store-{member}/extents")).join(&names[index]);
+    let damage = |member, index| {
+        File::options()
+            .write(true)
+            .open(path(member, index))
+            .and_then(|file| file.write_all_at(b"damage", 9))
+            .expect("damaged")
+    };
+    let is_whole = |index| {
+        [2, 3].map(|member| fs::read(path(member, index)).ok()) == [1, 1].map(|_| fs::read(path(1, index)).ok())
+    };
+    cluster.crash_and_restart(|_| {
+        damage(2, 0);
+        fs::write(path(3, 1), "").expect("cut");
+    });
+    wait_until("the members have scrubbed their extents", || is_whole(0) && is_whole(1));
+    fs::remove_file(path(2, 0)).expect("removed");
+    (1..=3).for_each(|member| damage(member, 2));
+    let report = cluster.ask(&["check", "--data"]);
+    let lost = format!("inode {ino}: no good copy of extent {} was found\n", names[2].display());
+    assert!(report.starts_with(&lost) && report.contains("1 copies of extents were missing"), "{report}");
+    wait_until("the removed copy is back", || is_whole(0));
+}
