@@ -1,8 +1,8 @@
-//! Stores and reads extents at all members.
+//! Stores and reads extents at all members, or in the bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -12,8 +12,11 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
+use super::bucket::Bucket;
+use super::credentials::Credentials;
 use super::member::{Member, Report, context, status_of};
-use crate::model::change::{CopyId, ExtentId};
+use super::primary::{StoreClient, StoreError};
+use crate::model::change::{BucketUse, Command, CopyId, ExtentId};
 use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
 use crate::model::service::Details;
 
@@ -26,6 +29,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_millis(100);
 /// Pause before an extent that too few members have is stored again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Longest pause before a request to the bucket is repeated.
+const BUCKET_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Stands for the bucket among the copies of an extent.
+const IN_BUCKET: CopyId = 0;
 
 /// Connections to all members.
 #[derive(Debug)]
@@ -36,6 +43,7 @@ pub(crate) struct Copies {
     reads_from: AtomicUsize,
     /// What the primary has last reported.
     details: parking_lot::Mutex<Details>,
+    bucket: parking_lot::Mutex<Option<(BucketUse, Arc<Bucket>)>>,
 }
 
 #[derive(Debug)]
@@ -58,12 +66,51 @@ impl Copies {
             members: endpoints.iter().map(slot).collect(),
             reads_from: AtomicUsize::new(0),
             details: Default::default(),
+            bucket: None.into(),
         }
     }
 
     /// What the primary has last reported.
     pub(crate) fn details(&self) -> Details {
         self.details.lock().clone()
+    }
+
+    /// Waits until a primary serves, and returns what it reports.
+    pub(crate) async fn wait_for_details(&self, store: &StoreClient) -> Result<Details, String> {
+        let began = Instant::now();
+        loop {
+            store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
+            match self.refresh().await?.into_iter().find(|(status, _)| status.is_primary) {
+                Some((_, details)) => return details.ok_or_else(|| StoreError::OldRelease.to_string()),
+                None if began.elapsed() >= OPERATION_TIMEOUT => return Err("no primary of the store answered".into()),
+                None => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Begins to use the bucket that the primary has last reported. Returns whether there is one.
+    pub(crate) fn use_bucket(&self, credentials: Option<&Credentials>) -> Result<bool, String> {
+        let Details { id: Some(id), bucket: Some(used), .. } = self.details() else { return Ok(false) };
+        let bucket = Arc::new(Bucket::new(&used.address, id, credentials)?);
+        *self.bucket.lock() = Some((used, bucket));
+        Ok(true)
+    }
+
+    pub(crate) fn bucket(&self) -> Option<Arc<Bucket>> {
+        self.bucket.lock().as_ref().map(|(_, bucket)| Arc::clone(bucket))
+    }
+
+    /// The bucket, if the extent belongs into it.
+    pub(crate) fn bucket_of(&self, extent: ExtentId) -> Option<Arc<Bucket>> {
+        self.bucket.lock().as_ref().filter(|(used, _)| used.has(extent)).map(|(_, bucket)| Arc::clone(bucket))
+    }
+
+    /// Checks that the bucket answers, if there is one.
+    pub(crate) async fn check_bucket(&self) -> Result<(), String> {
+        match self.bucket() {
+            Some(bucket) => bucket.check().await,
+            None => Ok(()),
+        }
     }
 
     /// Whether the store is known to have a database.
@@ -105,8 +152,17 @@ impl Copies {
     }
 
     /// Stores an extent at all members, and repeats this until a majority has it. Returns the ids of
-    /// the directories that have it.
+    /// the directories that have it. An extent of the bucket goes there instead.
     pub(crate) async fn put(&self, extent: ExtentId, data: &Bytes) -> Vec<CopyId> {
+        if let Some(bucket) = self.bucket_of(extent) {
+            let mut pause = RETRY_PAUSE;
+            while let Err(problem) = bucket.put(extent, data).await {
+                bucket.warn(&format!("changes wait: {problem}"));
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(BUCKET_PAUSE_MAX);
+            }
+            return vec![IN_BUCKET];
+        }
         let mut limit = ANSWER_TIMEOUT;
         loop {
             let mut answers: FuturesUnordered<_> =
@@ -147,9 +203,12 @@ impl Copies {
         }
     }
 
-    /// Reads blocks of an extent from any member that has them. Returns fewer than `count` blocks if
-    /// the extent ends before. Returns `None` if no member has the blocks.
+    /// Reads blocks of an extent from the bucket or any member. Returns fewer than `count` blocks if
+    /// the extent ends before. Returns `None` if the blocks are not available.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
+        if let Some(bucket) = self.bucket_of(extent) {
+            return bucket.get(extent, first, count).await.inspect_err(|error| bucket.warn(&error.to_string())).ok();
+        }
         let start = self.reads_from.load(Ordering::Relaxed);
         for index in (0..self.members.len()).map(|index| (start + index) % self.members.len()) {
             let slot = &self.members[index];

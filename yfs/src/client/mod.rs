@@ -1,6 +1,8 @@
-//! Connections to the members of the store.
+//! Connections to the members of the store, and to its bucket.
 
+pub(crate) mod bucket;
 pub(crate) mod copies;
+pub(crate) mod credentials;
 pub(crate) mod member;
 pub(crate) mod primary;
 pub(crate) mod reader;

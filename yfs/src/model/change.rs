@@ -18,7 +18,7 @@ pub(crate) struct MountId(pub(crate) u64);
 pub(crate) type Token = u64;
 
 /// Name of an extent. An extent has whole data blocks of a file. The store's members keep it as a
-/// file on their disks. Names are never reused.
+/// file on their disks, or it is an object in a bucket. Names are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct ExtentId {
     /// The mount that has written it.
@@ -72,7 +72,8 @@ pub(crate) enum Change {
         /// Number of blocks.
         count: u32,
         extent: ExtentId,
-        /// The directories that have the extent. They must belong to a majority of the members.
+        /// The directories that have the extent. They must belong to a majority of the members, unless the
+        /// extent is in the bucket.
         copies: Vec<CopyId>,
     },
     /// Replaces data by zeros. A block in an extent is removed even if it is cleared only partly, so a
@@ -170,11 +171,47 @@ pub(crate) enum Command {
     },
     /// Removes further objects of a removed file.
     Reap,
+    /// Lets later mounts keep their extents in a bucket, or changes the address of that bucket. There must
+    /// be no mounts.
+    SetBucket(BucketAddress),
+    /// Adds a mount that keeps its extents in the bucket.
+    JoinWithBucket(Join),
 }
 
 impl Command {
     /// Changes nothing, because no session has this number. All releases know it.
     pub(crate) const NOTHING: Command = Command::Remove { locks: 0, session: 0 };
+}
+
+/// Where a bucket is. Keys are never part of the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketAddress {
+    pub(crate) name: String,
+    /// Start of the names of the objects, without a slash at either end.
+    pub(crate) prefix: String,
+    /// URL of the S3 server.
+    pub(crate) endpoint: String,
+    pub(crate) region: String,
+}
+
+/// The bucket of a file system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketUse {
+    pub(crate) address: BucketAddress,
+    /// The first mount whose extents are in the bucket. Those of earlier mounts are on the members.
+    pub(crate) first_mount: MountId,
+}
+
+impl BucketUse {
+    pub(crate) fn has(&self, extent: ExtentId) -> bool {
+        extent.mount >= self.first_mount
+    }
+}
+
+impl fmt::Display for BucketAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3://{}/{} at {}", self.name, self.prefix, self.endpoint)
+    }
 }
 
 /// A new mount.
@@ -249,4 +286,7 @@ pub(crate) enum Denial {
         "other mounts use another lock service; use the same lock servers, or run 'yfs remove-mounts' if that service is lost"
     )]
     OtherLocks,
+    /// An operator's command is not possible now. Older releases never get this answer.
+    #[error("{0}")]
+    Impossible(String),
 }

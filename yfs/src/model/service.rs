@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::change::{CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used};
+use super::change::{BucketUse, CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used};
 use super::inode::{Entry, Ino, Inode, Name};
 use super::ranges::Ranges;
 
@@ -90,6 +90,7 @@ pub(crate) struct Details {
     pub(crate) database_bytes: u64,
     /// Bytes that the member has copied of another member's database. `None` if it needs no copy.
     pub(crate) copied_bytes: Option<u64>,
+    pub(crate) bucket: Option<BucketUse>,
 }
 
 /// Questions of a mount.

@@ -171,7 +171,7 @@ impl Session {
         let end = from.checked_add(length).filter(|end| *end <= FILE_MAX_BYTES).ok_or(Errno::FBIG)?;
         let size = held.cache().inode.size;
         let cleared = end.min(size);
-        if !how.clears && length.saturating_sub(self.filled_bytes(&held).await?) > self.free_bytes() {
+        if !how.clears && length.saturating_sub(self.filled_bytes(&held).await?) > self.free_data_bytes() {
             return Err(Errno::NOSPC);
         }
         if how.clears && from < cleared {
@@ -265,7 +265,7 @@ impl Session {
                 return Ok(data);
             }
             if began.elapsed() >= OPERATION_TIMEOUT {
-                tracing::error!(?extent, "no member of the store has this part of a file");
+                tracing::error!(?extent, "this part of a file is not available");
                 return Err(Errno::IO);
             }
             tokio::time::sleep(READ_PAUSE).await;

@@ -25,6 +25,7 @@ use super::open_files::OpenFiles;
 use super::page_cache::PageCache;
 use super::session::Session;
 use crate::client::copies::Copies;
+use crate::client::credentials::Credentials;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Command, Done, Join, Place};
 use crate::model::inode::Time;
@@ -54,6 +55,7 @@ pub(crate) struct MountSettings {
     pub(crate) locks_tls: Option<Tls>,
     /// Certificates for the store.
     pub(crate) store_tls: Option<Tls>,
+    pub(crate) credentials: Option<Credentials>,
     pub(crate) lease: Duration,
     pub(crate) place: Place,
 }
@@ -80,6 +82,11 @@ pub(crate) enum OpenError {
     Sign(#[from] AcquireError),
     #[error("{0}")]
     NoMember(String),
+    #[error("{0}")]
+    Bucket(String),
+    /// Another attempt cannot succeed.
+    #[error("{0}")]
+    BucketSettings(String),
     #[error("the store has {0} members; name all of them in --store")]
     FewMembers(u64),
     #[error("the lock servers: none of them answered; the last said: {0}")]
@@ -191,6 +198,7 @@ impl Mount {
                     Err(error) => tracing::warn!("the file system is not available: {error}"),
                 }
                 sleep(RETRY_PAUSE).await;
+                drop(self.copies.refresh().await);
             };
             tracing::info!("the file system is available again");
         }
@@ -222,6 +230,11 @@ impl Mount {
     async fn open(&self) -> Result<Opened, OpenError> {
         let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
         let prefix = format!("yfs-{:08x}", self.store.cluster().await? >> 96);
+        let has_bucket =
+            self.copies.use_bucket(self.settings.credentials.as_ref()).map_err(OpenError::BucketSettings)?;
+        if self.keeper.get().is_none() {
+            self.copies.check_bucket().await.map_err(OpenError::Bucket)?;
+        }
         let lock_cluster = lock_cluster(locks, tls.as_ref()).await?;
         let store = Arc::clone(&self.store);
         let recover = move |session: u64| {
@@ -240,7 +253,8 @@ impl Mount {
         let sign =
             client.acquire_timeout(format!("{prefix}/session-{session}"), Mode::Exclusive, OPERATION_TIMEOUT).await?;
         let join = Join { locks: lock_cluster, session, place: place.clone(), time: Time::now() };
-        let mount = match self.store.execute(&Command::Join(join)).await {
+        let join = if has_bucket { Command::JoinWithBucket(join) } else { Command::Join(join) };
+        let mount = match self.store.execute(&join).await {
             Ok(Done::Joined(mount)) => mount,
             Err(refused @ StoreError::Refused(_)) => return Err(refused.into()),
             other => {

@@ -301,7 +301,12 @@ impl Filesystem for FileSystem {
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         self.serve(reply, (), async |session, ()| {
-            Ok(Space { used: session.log.used(), free_disk: session.free_bytes(), details: session.copies.details() })
+            Ok(Space {
+                used: session.log.used(),
+                free_disk: session.free_bytes(),
+                free_data: session.free_data_bytes(),
+                details: session.copies.details(),
+            })
         });
     }
 

@@ -29,6 +29,8 @@ const FULL_BYTES: usize = COMMAND_MAX_BYTES * COMMANDS_MAX / 2;
 
 /// Extents that are stored at the same time.
 const EXTENTS_AT_ONCE: usize = 8;
+/// The same for a bucket, whose requests take longer.
+const OBJECTS_AT_ONCE: usize = 32;
 
 /// Pause before extents are stored again, because a member was replaced or has just started.
 const COPIES_PAUSE: Duration = Duration::from_millis(100);
@@ -287,8 +289,9 @@ impl Log {
     /// stored at once, even if the log is not due yet.
     async fn store_extents(&self, copies: &Copies) -> Infallible {
         let mut running = FuturesUnordered::new();
+        let at_once = if copies.bucket().is_some() { OBJECTS_AT_ONCE } else { EXTENTS_AT_ONCE };
         loop {
-            while running.len() < EXTENTS_AT_ONCE
+            while running.len() < at_once
                 && let Some((extent, data)) = self.next_extent()
             {
                 running.push(async move { (extent, copies.put(extent, &data).await) });

@@ -56,6 +56,8 @@ pub(super) struct Space {
     pub(super) used: Used,
     /// Free space on the disks in bytes.
     pub(super) free_disk: u64,
+    /// Free space for the data of large files in bytes.
+    pub(super) free_data: u64,
     pub(super) details: Details,
 }
 
@@ -109,12 +111,12 @@ reply! {
     ReplyStatfs(Space): |reply, space| add_space(reply, space);
 }
 
-fn add_space(reply: ReplyStatfs, Space { used, free_disk, details }: Space) {
+fn add_space(reply: ReplyStatfs, Space { used, free_disk, free_data, details }: Space) {
     /// An inode with its entry takes about half a KiB.
     const INODE_BYTES: u64 = 512;
     let (block, totals) = (BLOCK_BYTES as u64, details.totals);
     let unused = totals.extent_bytes.saturating_sub(totals.used_bytes);
-    let (all, free) = ((used.disk + unused).saturating_add(free_disk) / block, free_disk / block);
+    let (all, free) = ((used.disk + unused).saturating_add(free_data) / block, free_data / block);
     let (inodes, free_inodes) = match details.id {
         Some(_) => (totals.inodes + free_disk / INODE_BYTES, free_disk / INODE_BYTES),
         None => (SPACE_BYTES / INODE_BYTES, SPACE_BYTES.saturating_sub(used.memory) / INODE_BYTES),

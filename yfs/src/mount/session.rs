@@ -118,9 +118,15 @@ impl Session {
         if has_disk && self.log.used().memory < SPACE_BYTES { Ok(()) } else { Err(Errno::NOSPC) }
     }
 
-    /// Free space for files.
+    /// Free space on the members.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.copies.free_bytes().saturating_sub(DISK_RESERVE_BYTES)
+    }
+
+    /// Free space for the data of large files. A bucket does not report any, so it counts as 1 PiB.
+    pub(crate) fn free_data_bytes(&self) -> u64 {
+        let is_full = self.check_space().is_err();
+        if self.copies.bucket().is_some() && !is_full { 1 << 50 } else { self.free_bytes() }
     }
 
     /// Whether single blocks should go to the disk, because the memory of the store is half full.

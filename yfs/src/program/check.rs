@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
+use futures::StreamExt;
+
 use super::PROGRAM;
 use super::flags::CheckFlags;
 use super::progress::Progress;
+use crate::client::bucket::{Bucket, ReadError};
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::client::reader::Reader;
@@ -41,14 +44,21 @@ async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
     let mut lost = Vec::new();
     if flags.data {
         let (endpoints, tls) = flags.access.store()?;
-        lost = check_data(&store, &Copies::new(&endpoints, tls), &checker.extents()).await?;
+        let copies = Copies::new(&endpoints, tls);
+        copies.wait_for_details(&store).await?;
+        copies.use_bucket(flags.credentials.read()?.as_ref())?;
+        let (objects, files): (Vec<_>, Vec<_>) =
+            checker.extents().into_iter().partition(|(extent, _)| copies.bucket_of(*extent).is_some());
+        lost = check_data(&store, &copies, &files).await?;
+        if let Some(bucket) = copies.bucket() {
+            lost.extend(check_objects(&store, &bucket, &objects).await?);
+        }
     }
     Ok([checker.finish(), lost].concat())
 }
 
 /// Returns one line for each extent without a good copy.
 async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, Ino)]) -> Result<Vec<String>, String> {
-    copies.refresh().await?;
     let mut progress = Progress::new("extents checked", Some(extents.len() as u64));
     let (mut problems, mut silent, mut bad_copies) = (Vec::new(), BTreeSet::new(), 0);
     for some in extents.chunks(VERIFIED_MAX) {
@@ -78,6 +88,30 @@ async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, 
     silent.iter().for_each(|problem| PROGRAM.warn(&format!("a member was not checked: {problem}")));
     if bad_copies > 0 {
         PROGRAM.warn(&format!("{bad_copies} copies of extents were missing or damaged; the members replace them"));
+    }
+    Ok(problems)
+}
+
+/// Returns one line for each extent that is missing or damaged in the bucket.
+async fn check_objects(
+    store: &StoreClient,
+    bucket: &Bucket,
+    extents: &[(ExtentId, Ino)],
+) -> Result<Vec<String>, String> {
+    bucket.check().await?;
+    let (mut problems, mut progress) = (Vec::new(), Progress::new("objects checked", Some(extents.len() as u64)));
+    let reads = extents.iter().map(async |(extent, ino)| (ino, bucket.get(*extent, 0, u32::MAX).await.err()));
+    let mut reads = futures::stream::iter(reads).buffered(VERIFIED_MAX);
+    while let Some((ino, error)) = reads.next().await.filter(|_| problems.len() < PROBLEMS_MAX) {
+        match error {
+            Some(ReadError::Failed(line)) => return Err(line),
+            Some(lost @ ReadError::Lost(extent)) => {
+                let is_needed = store.unneeded(&[extent]).await.map_err(|error| error.to_string())?.is_empty();
+                problems.extend(is_needed.then(|| format!("inode {ino}: {lost}")));
+            }
+            None => {}
+        }
+        progress.add(1);
     }
     Ok(problems)
 }

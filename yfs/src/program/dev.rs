@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use rsm_service::{DataDir, Processes, StopSignals, endpoints, is_in_memory, shell};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::PROGRAM;
 use super::flags::DevFlags;
 use super::mount::is_mounted;
+use super::{PROGRAM, bucket};
 
 /// Longest wait until all mounts are usable.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -80,9 +80,14 @@ impl Dev {
         processes: &mut Processes,
         signals: &mut StopSignals,
     ) -> Result<ExitCode, String> {
-        self.start(flags, processes)?;
+        let start = async {
+            self.start_servers(flags, processes)?;
+            self.set_bucket(flags).await?;
+            self.start_mounts(flags, processes)?;
+            self.wait_until_mounted(processes).await
+        };
         tokio::select! {
-            ready = self.wait_until_mounted(processes) => ready?,
+            ready = Box::pin(start) => ready?,
             status = signals.next() => return Ok(status),
         }
         let exec = match &flags.exec {
@@ -100,8 +105,13 @@ impl Dev {
         processes.watch(signals, exec, false).await
     }
 
-    /// Starts the servers, then the mounts.
-    fn start(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
+    async fn set_bucket(&self, flags: &DevFlags) -> Result<(), String> {
+        let (Some(bucket), Some(endpoint)) = (&flags.bucket, &flags.endpoint) else { return Ok(()) };
+        let members = self.store.split(',').filter_map(|address| address.parse().ok()).collect();
+        bucket::set(&bucket::address(bucket, endpoint, &flags.region)?, flags.credentials.read()?, members, None).await
+    }
+
+    fn start_servers(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
         let members = |list: &str| {
             let members = (1..).zip(list.split(',')).map(|(id, endpoint): (u16, _)| format!("{id}={endpoint}"));
             members.collect::<Vec<_>>().join(",")
@@ -124,18 +134,24 @@ impl Dev {
                 }
                 if program == &PROGRAM {
                     arguments.insert(0, "store".into());
+                    arguments.extend(credentials(flags));
                 }
                 processes.start(program, &name, arguments)?;
             }
         }
+        Ok(())
+    }
+
+    fn start_mounts(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
         for (number, mount) in (1..).zip(&self.mounts) {
-            let arguments = vec![
+            let mut arguments = vec![
                 "mount".into(),
                 format!("--locks={}", self.locks),
                 format!("--store={}", self.store),
                 format!("--lease={}", flags.lease),
                 mount.display().to_string(),
             ];
+            arguments.extend(credentials(flags));
             let number: u16 = number;
             processes.start(&PROGRAM, &format!("mount {number}"), arguments)?;
         }
@@ -164,6 +180,10 @@ impl Dev {
         }
         text + "# Ctrl-C unmounts and stops everything\n"
     }
+}
+
+fn credentials(flags: &DevFlags) -> Option<String> {
+    flags.credentials.bucket_credentials.as_ref().map(|source| format!("--bucket-credentials={}", source.display()))
 }
 
 /// Addresses for the servers. They are stored in the directory, because the servers need the same

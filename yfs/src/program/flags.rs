@@ -8,10 +8,13 @@ use wire::input::{self, Endpoints, or_variable};
 use wire::{Endpoint, Tls, TlsFiles};
 
 use super::PROGRAM;
+use crate::client::credentials::Credentials;
 use crate::client::primary::StoreClient;
 
 /// Options of mount(8) that change how the file system behaves.
 pub(super) const MOUNT_OPTIONS: [&str; 6] = ["ro", "nosuid", "nodev", "noexec", "sync", "dirsync"];
+/// The region that S3 servers without regions expect.
+const REGION: &str = "us-east-1";
 
 /// A file system that several hosts mount at the same time
 ///
@@ -46,6 +49,49 @@ pub(super) enum Command {
     /// All members must run this release. Mounts can keep running. Afterwards, older releases cannot
     /// run a member of this store. A new store needs no upgrade.
     Upgrade(AccessFlags),
+    /// Keep the data of large files in an S3 bucket
+    #[command(subcommand)]
+    Bucket(BucketCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BucketCommand {
+    /// Choose the bucket, or change its endpoint
+    ///
+    /// Stop all mounts before. New data then goes to the bucket, and older data stays on the members.
+    /// This cannot be undone. Members and mounts need --bucket-credentials.
+    Set(BucketFlags),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct BucketFlags {
+    #[arg(value_name = "s3://NAME/PREFIX")]
+    pub(super) bucket: String,
+    /// URL of the S3 server, for example https://s3.eu-west-1.amazonaws.com
+    #[arg(long, value_name = "URL")]
+    pub(super) endpoint: String,
+    /// Region of the bucket
+    #[arg(long, default_value = REGION)]
+    pub(super) region: String,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CredentialsFlag {
+    /// File with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the bucket, or 'cloud' for the identity
+    /// of this instance or container [env: YFS_BUCKET_CREDENTIALS]
+    #[arg(long, value_name = "FILE|cloud", value_parser = path())]
+    pub(super) bucket_credentials: Option<PathBuf>,
+}
+
+impl CredentialsFlag {
+    pub(super) fn read(&self) -> Result<Option<Credentials>, String> {
+        let source = or_variable(self.bucket_credentials.clone(), "YFS_BUCKET_CREDENTIALS", input::path)?;
+        source.map(|source| Credentials::read(&source)).transpose()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -66,6 +112,17 @@ pub(super) struct DevFlags {
     /// colons
     #[arg(long)]
     pub(super) exec: Option<String>,
+    /// Keep the data of large files in this bucket
+    #[arg(long, value_name = "s3://NAME/PREFIX", requires = "endpoint")]
+    pub(super) bucket: Option<String>,
+    /// URL of the S3 server
+    #[arg(long, value_name = "URL", requires = "bucket")]
+    pub(super) endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long, default_value = REGION)]
+    pub(super) region: String,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
 }
 
 #[derive(Debug, Args)]
@@ -75,6 +132,8 @@ pub(super) struct StoreFlags {
     /// Configuration file in TOML with the names of these flags as keys [env: YFS_STORE_CONFIG]
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
 }
 
 #[derive(Debug, Args)]
@@ -87,6 +146,8 @@ pub(super) struct MountFlags {
     pub(super) locks_name: String,
     #[command(flatten)]
     pub(super) access: AccessFlags,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
     /// Lease in seconds. If this mount crashes, other mounts can use its files after this time
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=300))]
     pub(super) lease: u64,
@@ -116,6 +177,8 @@ pub(super) struct CheckFlags {
     /// Also read all copies of all file data. Members replace the damaged copies that they find
     #[arg(long)]
     pub(super) data: bool,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
 }
 
 // How to reach the store.

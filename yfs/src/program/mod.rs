@@ -1,5 +1,6 @@
 //! The program `yfs` and its subcommands.
 
+mod bucket;
 mod check;
 mod dev;
 mod flags;
@@ -18,7 +19,7 @@ use std::process::ExitCode;
 
 use rsm_service::{EXIT_FAULT, Program};
 
-use self::flags::{Command, Flags};
+use self::flags::{BucketCommand, Command, Flags};
 
 /// The names under which users see this program.
 pub(crate) const PROGRAM: Program = Program {
@@ -62,6 +63,7 @@ pub fn command_line() -> ExitCode {
         Command::Status(flags) => PROGRAM.run(status::run(flags)),
         Command::RemoveMounts(flags) => PROGRAM.run(remove_mounts::run(flags)),
         Command::Upgrade(flags) => PROGRAM.run(upgrade::run(flags)),
+        Command::Bucket(BucketCommand::Set(flags)) => PROGRAM.run(bucket::run(flags)),
         Command::Check(flags) => PROGRAM.run(check::run(flags)),
     }
 }

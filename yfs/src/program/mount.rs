@@ -16,7 +16,7 @@ use wire::Endpoint;
 use super::flags::MountFlags;
 use super::{PROGRAM, umount_helper};
 use crate::model::change::Place;
-use crate::mount::keeper::{Mount, MountSettings};
+use crate::mount::keeper::{Mount, MountSettings, OpenError};
 use crate::mount::serving::{Changes, FileSystem};
 
 /// Longest wait for lock servers and store at the start, for example while all hosts boot.
@@ -62,7 +62,8 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         pid: std::process::id(),
     };
     let lease = Duration::from_secs(flags.lease);
-    let settings = MountSettings { locks, store, locks_tls, store_tls, lease, place };
+    let credentials = flags.credentials.read()?;
+    let settings = MountSettings { locks, store, locks_tls, store_tls, credentials, lease, place };
     let mut signals = StopSignals::new()?;
     let source = source(&settings);
     let mount = tokio::select! {
@@ -83,6 +84,7 @@ async fn start(settings: MountSettings) -> Result<Arc<Mount>, String> {
     loop {
         let problem = match Mount::start(settings.clone()).await {
             Ok(mount) => return Ok(mount),
+            Err(OpenError::BucketSettings(line)) => return Err(line),
             Err(error) => error.to_string(),
         };
         if began.elapsed() >= START_TIMEOUT {

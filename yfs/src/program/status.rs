@@ -34,6 +34,7 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
         return PROGRAM.complain("no member of the store answered");
     };
     let upgraded = details.as_ref().filter(|details| details.id.is_some());
+    let bucket = upgraded.and_then(|details| Some(&details.bucket.as_ref()?.address));
     let totals = details.as_ref().map(|details| details.totals);
     if flags.json {
         let member = |(endpoint, (status, details)): &(String, Report)| {
@@ -50,6 +51,7 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
             "members": members.iter().map(member).collect::<Vec<_>>(),
             "mounts": newest.mounts.iter().map(mount).collect::<Vec<_>>(),
             "format": if upgraded.is_some() { 2 } else { 1 },
+            "bucket": bucket.map(|bucket| json!({ "name": bucket.name, "prefix": bucket.prefix, "endpoint": bucket.endpoint, "region": bucket.region })),
             "space": {
                 "memory_used_bytes": newest.used.memory,
                 "memory_total_bytes": SPACE_BYTES,
@@ -85,6 +87,9 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     }
     for mount in &newest.mounts {
         PROGRAM.print(&format!("mounted at {}\n", mount.place));
+    }
+    if let Some(bucket) = bucket {
+        PROGRAM.print(&format!("new data of large files goes to {bucket}\n"));
     }
     if let Some(details) = upgraded {
         let totals = details.totals;

@@ -8,8 +8,10 @@ use crate::store::server;
 
 /// Runs the member until a signal arrives or it cannot continue.
 pub(super) async fn run(flags: StoreFlags) -> ExitCode {
-    match PROGRAM.resolve(flags.serve, flags.config, |_| Ok(())) {
-        Ok((settings, ())) => PROGRAM.serve(&settings, async || server::start(settings.clone()).await).await,
+    match PROGRAM.resolve(flags.serve, flags.config, |_| flags.credentials.read()) {
+        Ok((settings, credentials)) => {
+            PROGRAM.serve(&settings, async || server::start(settings.clone(), credentials.clone()).await).await
+        }
         Err(line) => PROGRAM.complain(&line),
     }
 }

@@ -111,7 +111,11 @@ impl Copier {
         let compare = move || {
             let (began, mut unused) = (Instant::now(), dir.present());
             unused.retain(|extent| !head.needs(&image, *extent));
-            let missing: Vec<ExtentId> = image.extents().filter(|extent| !dir.has(*extent)).collect();
+            let missing: Vec<ExtentId> = image
+                .extents()
+                .take_while(|extent| !head.is_in_bucket(*extent))
+                .filter(|extent| !dir.has(*extent))
+                .collect();
             (unused, missing, began.elapsed())
         };
         let Ok((unused, missing, time)) = tokio::task::spawn_blocking(compare).await else { return false };

@@ -11,3 +11,4 @@ mod readers;
 mod scrub;
 pub(crate) mod server;
 pub(crate) mod state;
+mod sweeper;

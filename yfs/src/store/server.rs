@@ -24,7 +24,8 @@ use super::state::check::Checker;
 use super::state::machine::{Mount, Store};
 use super::state::rows::{Order, Rows};
 use super::state::{answers, keys};
-use super::{chores, scrub};
+use super::{chores, scrub, sweeper};
+use crate::client::credentials::Credentials;
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
 use crate::model::service::{
@@ -41,7 +42,7 @@ const WAIT_MAX: Duration = Duration::from_millis(1500);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Starts a member of the store.
-pub(crate) async fn start(settings: MemberSettings) -> Result<Member, ServeError> {
+pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credentials>) -> Result<Member, ServeError> {
     let NodeSettings { members, data_dir, tls, .. } = settings.node.clone();
     let files = Files::new(&data_dir);
     let disk = MemberDisk::start(Arc::clone(&files), members.len() > 1).map_err(ServeError::Thread)?;
@@ -62,6 +63,7 @@ pub(crate) async fn start(settings: MemberSettings) -> Result<Member, ServeError
         member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
         member.spawn(chores::reap(handle.clone()));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
+        member.spawn(sweeper::run(handle.clone(), credentials));
         let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
@@ -187,7 +189,13 @@ impl StoreService for Service {
         let (database_bytes, copied_bytes) = (self.files.size_bytes(), self.catch_up.copied_bytes());
         let look = move |store: &mut Store| {
             let id = store.head().upgraded.as_ref().map(|upgraded| upgraded.id);
-            Details { id, totals: store.image().totals, database_bytes, copied_bytes }
+            Details {
+                id,
+                totals: store.image().totals,
+                database_bytes,
+                copied_bytes,
+                bucket: store.head().bucket().cloned(),
+            }
         };
         self.handle.visit(look).await
     }

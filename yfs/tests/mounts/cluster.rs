@@ -5,11 +5,14 @@ use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
+use test_bucket::S3Server;
 
+use crate::bucket;
 use crate::link::Link;
 
 /// Longest wait for a condition.
@@ -22,6 +25,8 @@ pub(crate) struct Cluster {
     arguments: Vec<String>,
     /// What `yfs dev` has printed.
     instructions: Vec<String>,
+    /// The server of its bucket, if `YFS_TEST_BUCKET` is set.
+    server: Option<Arc<S3Server>>,
 }
 
 /// Whether mounts are possible here. If not, the test is skipped, except in CI.
@@ -38,6 +43,13 @@ pub(crate) fn can_mount(test: &str) -> bool {
 /// The program under test.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os("YFS_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_yfs").into()).into()
+}
+
+/// Runs the program under test. It has the keys of the tests' bucket.
+pub(crate) fn yfs_command() -> Command {
+    let mut command = Command::new(program());
+    command.env("YFS_BUCKET_CREDENTIALS", bucket::CREDENTIALS).env("NO_PROXY", "127.0.0.1");
+    command
 }
 
 /// Waits until the condition is true.
@@ -57,6 +69,16 @@ impl Cluster {
 
     /// Starts `yfs dev` with these arguments.
     pub(crate) fn start(arguments: &[&str]) -> Self {
+        let Some(server) = bucket::shared_server() else { return Cluster::without_bucket(arguments) };
+        let endpoint = server.endpoint();
+        let mut cluster =
+            Cluster::without_bucket(&[arguments, &["--bucket", "s3://test/all", "--endpoint", &endpoint]].concat());
+        cluster.server = Some(server);
+        cluster
+    }
+
+    /// Like [`Cluster::start`], but `YFS_TEST_BUCKET` has no effect.
+    pub(crate) fn without_bucket(arguments: &[&str]) -> Self {
         Cluster::start_in(tempfile::tempdir().expect("a directory"), arguments)
     }
 
@@ -64,7 +86,7 @@ impl Cluster {
     pub(crate) fn start_in(dir: tempfile::TempDir, arguments: &[&str]) -> Self {
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let (child, instructions) = start(dir.path(), &arguments);
-        Cluster { child, dir, arguments, instructions }
+        Cluster { child, dir, arguments, instructions, server: None }
     }
 
     /// Kills all processes, and starts them again in the same directory. `change` can change the
@@ -126,9 +148,13 @@ impl Cluster {
 
     /// What `yfs` prints if it is run on this store with these arguments.
     pub(crate) fn ask(&self, arguments: &[&str]) -> String {
-        let mut yfs = Command::new(program());
+        let mut yfs = yfs_command();
         let answer = yfs.args(arguments).args(["--store", self.addresses().0]).output().expect("yfs runs");
         String::from_utf8_lossy(&[answer.stdout, answer.stderr].concat()).into_owned()
+    }
+
+    pub(crate) fn has_bucket(&self) -> bool {
+        self.server.is_some()
     }
 
     /// What `yfs status --json` prints.
@@ -146,7 +172,7 @@ impl Cluster {
     pub(crate) fn start_member_of(&self, id: usize, members: &str) -> Process {
         let dir = self.dir().join(format!("store-{id}"));
         let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log")).expect("opened");
-        let mut command = Command::new(program());
+        let mut command = yfs_command();
         command.args(["store", "--log-mib=32", "--allow-volatile=true", "--id", &id.to_string(), "--cluster", members]);
         Process(command.arg("--data-dir").arg(dir).stderr(log).spawn().expect("yfs starts"))
     }
@@ -219,7 +245,7 @@ impl Mount {
         let (dir, link) = (cluster.dir().join(name), Link::to(store));
         std::fs::create_dir_all(&dir).expect("created");
         let log = std::fs::File::create(cluster.dir().join(format!("{name}.log"))).expect("created");
-        let mut command = Command::new(program());
+        let mut command = yfs_command();
         command.args(["mount", "--locks", locks, "--store", &link.address]).args(arguments).arg(&dir);
         let process = command.stdin(Stdio::null()).stderr(log).spawn().expect("yfs starts");
         let mount = Mount { dir, link, process };
@@ -244,7 +270,7 @@ impl Drop for Mount {
 
 /// Starts `yfs dev`. Returns what it has printed.
 fn start(dir: &Path, arguments: &[String]) -> (Child, Vec<String>) {
-    let mut command = Command::new(program());
+    let mut command = yfs_command();
     command.arg("dev").arg("--dir").arg(dir).args(arguments).stdout(Stdio::piped());
     // A member writes its whole log when it starts for the first time.
     command.envs([("YFS_STORE_LOG_MIB", "32"), ("LOCK_SERVER_LOG_MIB", "4")]);

@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{Cluster, can_mount, program, wait_until};
+use crate::cluster::{Cluster, can_mount, wait_until, yfs_command};
 
 fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
@@ -17,7 +17,7 @@ fn text(output: &Output) -> String {
 #[test]
 fn variables_are_read_as_env_files_leave_them() {
     let status = |store: &str, key: &str| {
-        let mut yfs = Command::new(program());
+        let mut yfs = yfs_command();
         yfs.arg("status")
             .envs([("YFS_STORE", store), ("YFS_TLS_CERT", ""), ("YFS_TLS_KEY", key)])
             .env_remove("YFS_TLS_CA");
@@ -52,7 +52,7 @@ fn a_mount_whose_log_cannot_be_written_goes_on() {
         let capacity = nix::fcntl::fcntl(&writer, nix::fcntl::F_GETPIPE_SZ).expect("a pipe");
         writer.write_all(&vec![b'\n'; capacity as usize]).expect("filled");
         let _reader = (!is_closed).then_some(reader);
-        let mut yfs = Command::new(program());
+        let mut yfs = yfs_command();
         yfs.args(["mount", "--locks", &address, "--store", &address]).arg(dir.path()).stderr(writer);
         let mut mount = yfs.spawn().expect("yfs starts");
         for _ in 0..3 {
@@ -73,7 +73,7 @@ fn mount_reports_a_second_mount_and_replaces_one_whose_process_was_killed() {
     let dir = cluster.dir().join("ä b");
     std::fs::create_dir(&dir).expect("created");
     let run_helper = |flags: &[&str]| {
-        let mut helper = Command::new(program());
+        let mut helper = yfs_command();
         helper
             .arg0("mount.yfs")
             .arg(&source)

@@ -132,7 +132,8 @@ fn synced_files_survive_the_crash_of_everything_and_the_loss_of_a_member() {
     wait_until("all members have the extents of one file", || {
         let first = extents(1);
         let bytes: u64 = first.iter().map(|(_, bytes)| bytes).sum();
-        bytes < 2 * data.len() as u64 && !first.is_empty() && first == extents(2) && first == extents(3)
+        cluster.has_bucket()
+            || bytes < 2 * data.len() as u64 && !first.is_empty() && first == extents(2) && first == extents(3)
     });
     assert_eq!(cluster.check(), "no errors\n");
 }

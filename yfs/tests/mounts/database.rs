@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::cluster::{Cluster, Process, can_mount, can_run_long, program, wait_until};
+use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until, yfs_command};
 
 /// A store that commit 51de296 has written: a snapshot, and log entries after it.
 pub(crate) fn old_store(test: &str) -> Option<Cluster> {
@@ -115,7 +115,7 @@ fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
 fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
     for delay_ms in (0..60).step_by(6).take_while(|_| can_run_long("an upgrade that is killed at any time")) {
         let Some(mut cluster) = old_store("an upgrade that is killed at any time") else { return };
-        let mut yfs = Command::new(program());
+        let mut yfs = yfs_command();
         let upgrading = Process(
             yfs.args(["upgrade", "--store", cluster.addresses().0]).stdout(Stdio::null()).spawn().expect("started"),
         );

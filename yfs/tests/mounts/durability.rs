@@ -157,7 +157,13 @@ fn umount_returns_when_the_changes_are_stored() {
         test ! -e "$3/file""#;
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-ec", script, "sh"]).arg(&helpers).arg(format!("{locks}/{}", link.address));
-    let output = command.arg(&dir).arg(program()).arg(store).output().expect("unshare runs");
+    let output = command
+        .env("YFS_BUCKET_CREDENTIALS", crate::bucket::CREDENTIALS)
+        .arg(&dir)
+        .arg(program())
+        .arg(store)
+        .output()
+        .expect("unshare runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(fs::read(cluster.mount(1).join("file")).ok().as_deref(), Some(TEXT));
 }

@@ -2,7 +2,9 @@
 //!
 //! `YFS_TEST_MOUNTS=DIR:DIR` runs the tests of `coherence` on two other directories. On two bindfs
 //! mounts of one folder they must fail. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`.
+//! `YFS_TEST_BUCKET=1` keeps the extents of all tests in a bucket. It needs `weed` in `PATH`.
 
+mod bucket;
 mod cluster;
 mod coherence;
 mod command_line;

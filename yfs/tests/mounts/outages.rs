@@ -110,7 +110,7 @@ fn a_full_member_stops_no_writes_and_removes_extents_before_it_copies() {
     if !can_mount("a full member") {
         return;
     }
-    let mut cluster = Cluster::start(&["--mounts", "1"]);
+    let mut cluster = Cluster::without_bucket(&["--mounts", "1"]);
     let disk = Disk(cluster.dir().join("store-3/extents"));
     // A member keeps 512 MiB free, so this disk has room for one of the two files.
     cluster.crash_and_restart(|_| {

@@ -98,7 +98,8 @@ fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
     let data = 56 * BLOCK + 4 * MIB + 4 * BLOCK;
     wait_until("all whole blocks are in extents without much waste", || {
         let space = &cluster.status()["space"];
-        space["extent_used_bytes"] == data && cluster.stored_bytes() < data + data / 10
+        space["extent_used_bytes"] == data
+            && space["extent_bytes"].as_u64().max(Some(cluster.stored_bytes())) < Some(data + data / 10)
     });
     assert!(files.iter().all(|(name, data)| fs::read(path(2, name)).expect("read") == *data));
     assert_eq!((modified(), &*cluster.ask(&["check", "--data"])), (before, "no errors\n"));
@@ -109,7 +110,7 @@ fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
     if !can_run_long("damaged extents") {
         return;
     }
-    let mut cluster = Cluster::start(&["--mounts", "1"]);
+    let mut cluster = Cluster::without_bucket(&["--mounts", "1"]);
     let file = File::create(cluster.mount(1).join("file")).expect("created");
     file.write_all_at(&random_bytes(1, 3 * MIB), 0).and_then(|()| file.sync_all()).expect("stored");
     let ino = file.metadata().expect("it exists").ino();

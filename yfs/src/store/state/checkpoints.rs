@@ -199,7 +199,7 @@ impl Store {
     fn adopt(&mut self, base: Arc<dyn Base>) -> Result<(), String> {
         let saved = Saved::read(&*base)?;
         self.head = saved.head();
-        self.image = Image { rows: Rows::on(base), totals: saved.totals };
+        self.image = Image::new(Rows::on(base), saved.totals);
         let applied = self.progress.applied;
         self.progress = Progress { applied, included: saved.op, durable: saved.op, ..Progress::default() };
         Ok(())

@@ -66,9 +66,15 @@ pub(crate) struct ExtentUse {
 pub(crate) struct Image {
     pub(crate) rows: Rows,
     pub(crate) totals: Totals,
+    /// Extents that have lost their last use. This is not part of the replicated state.
+    pub(super) dropped: imbl::Vector<ExtentId>,
 }
 
 impl Image {
+    pub(crate) fn new(rows: Rows, totals: Totals) -> Self {
+        Image { rows, totals, dropped: imbl::Vector::new() }
+    }
+
     /// The objects of the rows from `from` up to `to`, in order.
     pub(crate) fn range(&self, from: Bytes, to: Bytes) -> impl Iterator<Item = (Key, Object)> {
         let rows = self.rows.range(from, to, Order::Ascending);
@@ -184,6 +190,7 @@ impl Image {
         let was = self.extent_use(extent).unwrap_or_default();
         let is = Some(change(was)).filter(|is| is.used > 0);
         self.rows.set(keys::of_extent(extent), is.as_ref().map(encode));
+        self.dropped.extend(is.is_none().then_some(extent));
         let (is, totals) = (is.unwrap_or_default(), &mut self.totals);
         totals.used_bytes = totals.used_bytes + start_of(is.used) - start_of(was.used);
         totals.extent_bytes = totals.extent_bytes + start_of(is.blocks) - start_of(was.blocks);

@@ -17,7 +17,8 @@
 //!   refused.
 //! - **Y4.** An inode exists as long as it has a name or a mount has it open.
 //! - **Y5.** Numbers of inodes, mounts and extents are never used again.
-//! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably.
+//! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably,
+//!   or the bucket has.
 //! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it and no record can
 //!   still refer to it.
 //!
@@ -36,7 +37,8 @@ use super::keys::{Key, Part};
 use super::records;
 use super::snapshot::Snapshot;
 use crate::model::change::{
-    Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token, Used,
+    BucketAddress, BucketUse, Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token,
+    Used,
 };
 use crate::model::inode::{Extra, Ino, Inode, Time};
 use crate::model::service::{Marker, Totals};
@@ -92,6 +94,7 @@ pub(crate) struct Upgraded {
     pub(crate) id: u128,
     /// Removed inodes of which objects are left.
     pub(crate) dying: OrdSet<Ino>,
+    pub(crate) bucket: Option<BucketUse>,
 }
 
 /// A mount.
@@ -108,6 +111,14 @@ pub(crate) struct Mount {
 }
 
 impl Head {
+    pub(crate) fn bucket(&self) -> Option<&BucketUse> {
+        self.upgraded.as_ref()?.bucket.as_ref()
+    }
+
+    pub(crate) fn is_in_bucket(&self, extent: ExtentId) -> bool {
+        self.bucket().is_some_and(|bucket| bucket.has(extent))
+    }
+
     /// Whether an extent must be kept (Y11). If no file refers to it, the record that will refer to it
     /// may still be on its way. That is impossible only if its mount has ended, or if the store has
     /// executed a record with a later extent.
@@ -135,13 +146,26 @@ impl Store {
         &self.head
     }
 
+    /// The extents that have lost their last use since the previous call. After a restart or a copy of the
+    /// database, some may be missing or repeated.
+    pub(crate) fn take_dropped(&mut self) -> imbl::Vector<ExtentId> {
+        std::mem::take(&mut self.image.dropped)
+    }
+
     pub(crate) fn image(&self) -> &Image {
         &self.image
     }
 
     fn execute(&mut self, command: Command) -> Result<Done, Denial> {
         match command {
-            Command::Join(join) => self.join(join),
+            Command::Join(_) if self.head.bucket().is_some() => {
+                Err(Denial::Invalid("file data is in a bucket; this mount needs a release of yfs that uses it".into()))
+            }
+            Command::JoinWithBucket(_) if self.head.bucket().is_none() => {
+                Err(Denial::Impossible("the store has no bucket".into()))
+            }
+            Command::Join(join) | Command::JoinWithBucket(join) => self.join(join),
+            Command::SetBucket(address) => self.set_bucket(address).map_err(Denial::Impossible),
             Command::Commit { mount, number, records } => self.commit(mount, number, records),
             Command::Claim { mount, locks } => self.claim(mount, &locks),
             Command::Reserve { mount, count } => self.reserve(mount, count),
@@ -195,6 +219,28 @@ impl Store {
         Ok(Done::Joined(id))
     }
 
+    fn set_bucket(&mut self, address: BucketAddress) -> Result<Done, String> {
+        let upgraded = self.head.upgraded.as_mut().ok_or("the store has no database; run 'yfs upgrade' first")?;
+        let mut first_mount = MountId(self.head.last_mount + 1);
+        if let Some(present) = &upgraded.bucket {
+            if present.address == address {
+                return Ok(Done::Known);
+            }
+            if (&present.address.name, &present.address.prefix) != (&address.name, &address.prefix) {
+                return Err(format!(
+                    "file data is in {}; only the endpoint and the region can change",
+                    present.address
+                ));
+            }
+            first_mount = present.first_mount;
+        }
+        if let Some(mount) = self.head.mounts.values().next() {
+            return Err(format!("the file system is mounted at {}; stop all mounts first", mount.place));
+        }
+        upgraded.bucket = Some(BucketUse { address, first_mount });
+        Ok(Done::Known)
+    }
+
     fn create_root(&mut self, time: Time) {
         let inode = Inode {
             mode: FileType::Directory.as_raw_mode() | 0o755,
@@ -246,7 +292,7 @@ impl Store {
     fn lacks_copies(&self, change: &Change) -> Option<ExtentId> {
         let Change::Refer { extent, copies, .. } = change else { return None };
         let known = self.head.copies.values().filter(|copy| copies.contains(copy)).count();
-        (known <= self.head.copies.len() / 2).then_some(*extent)
+        (known <= self.head.copies.len() / 2 && !self.head.is_in_bucket(*extent)).then_some(*extent)
     }
 
     /// Makes the changes of a record, or none of them.

@@ -8,6 +8,7 @@ use rsm::StateMachine;
 use super::super::{records, space};
 use super::*;
 use crate::model::blocks::start_of;
+use crate::model::change::BucketAddress;
 use crate::model::limits::BLOCK_BYTES;
 use crate::model::service::StoreAnswer;
 use crate::mutant::{self, Mutant};
@@ -115,6 +116,29 @@ fn y6_a_file_refers_to_an_extent_only_if_a_majority_has_it() {
     let clear = Change::Clear { ino: FILE, from: 0, to: u64::MAX };
     script.commit(mount, 3, vec![record(&[(FILE, 5)], vec![clear])]).expect("cleared");
     assert!(!script.store.image().has_extent(extent), "nothing refers to it");
+}
+
+#[test]
+fn y6_only_mounts_that_use_the_bucket_can_join_a_store_with_one() {
+    let (mut script, old) = with_file();
+    let address = |name: &str, endpoint: &str| {
+        Command::SetBucket(BucketAddress {
+            name: name.into(),
+            prefix: String::new(),
+            endpoint: endpoint.into(),
+            region: String::new(),
+        })
+    };
+    let join = Join { locks: LOCKS, session: 2, place: Place::default(), time: Time::default() };
+    script.run(&Command::Upgrade { id: 1 }).expect("upgraded");
+    assert!(script.run(&address("a", "1")).is_err() && script.run(&Command::JoinWithBucket(join.clone())).is_err());
+    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    script.run(&address("a", "1")).expect("there is no mount");
+    assert!(script.run(&address("b", "1")).is_err() && script.run(&Command::Join(join.clone())).is_err());
+    let Ok(Done::Joined(new)) = script.run(&Command::JoinWithBucket(join)) else { panic!("refused") };
+    script.run(&Command::Remove { locks: LOCKS, session: 2 }).expect("removed");
+    script.run(&address("a", "2")).expect("the endpoint can change");
+    assert_eq!([old, new].map(|mount| script.store.head().is_in_bucket(ExtentId { mount, number: 1 })), [false, true]);
 }
 
 #[test]

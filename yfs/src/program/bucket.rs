@@ -1,0 +1,89 @@
+//! `yfs bucket set`: lets the file system keep the data of large files in an S3 bucket.
+
+use std::process::ExitCode;
+
+use wire::{Endpoint, Tls};
+
+use super::PROGRAM;
+use super::flags::BucketFlags;
+use crate::client::bucket::Bucket;
+use crate::client::copies::Copies;
+use crate::client::credentials::Credentials;
+use crate::client::primary::StoreClient;
+use crate::model::change::{BucketAddress, Command};
+
+pub(super) async fn run(flags: BucketFlags) -> ExitCode {
+    let run = async {
+        let (address, (endpoints, tls)) =
+            (address(&flags.bucket, &flags.endpoint, &flags.region)?, flags.access.store()?);
+        set(&address, flags.credentials.read()?, endpoints, tls).await.map(|()| address)
+    };
+    match run.await {
+        Ok(address) => PROGRAM.print(&format!("new data of large files goes to {address}\n")),
+        Err(line) => PROGRAM.complain(&line),
+    }
+}
+
+pub(super) async fn set(
+    address: &BucketAddress,
+    credentials: Option<Credentials>,
+    endpoints: Vec<Endpoint>,
+    tls: Option<Tls>,
+) -> Result<(), String> {
+    let copies = Copies::new(&endpoints, tls.clone());
+    let store = StoreClient::new(endpoints, tls).ok_or("no store was given")?;
+    let details = copies.wait_for_details(&store).await?;
+    let id = details.id.ok_or("the store has no database; run 'yfs upgrade' first")?;
+    let bucket = Bucket::new(address, id, credentials.as_ref())?;
+    match details.bucket.map(|present| present.address) {
+        None => bucket.prepare().await?,
+        // Another endpoint must have the same objects.
+        Some(present) if (&present.name, &present.prefix) == (&address.name, &address.prefix) => bucket.check().await?,
+        // The store refuses this.
+        Some(_) => {}
+    }
+    store.execute(&Command::SetBucket(address.clone())).await.map(drop).map_err(|error| error.to_string())
+}
+
+pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<BucketAddress, String> {
+    let is_word = |text: &str, others: &str| {
+        !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || others.contains(it))
+    };
+    let path = bucket
+        .strip_prefix("s3://")
+        .ok_or_else(|| format!("'{bucket}' is not s3://NAME/PREFIX"))?
+        .trim_end_matches('/');
+    if !path.split('/').all(|part| is_word(part, "-_.") && !part.starts_with('.')) {
+        return Err(format!(
+            "each part of '{bucket}' must have only letters, digits, '-', '_' and '.', and must not begin with '.'"
+        ));
+    }
+    let endpoint = endpoint.trim_end_matches('/');
+    let server = ["https://", "http://"].into_iter().find_map(|scheme| endpoint.strip_prefix(scheme));
+    if !server.is_some_and(|server| is_word(server, "-_.:[]/")) || reqwest::Url::parse(endpoint).is_err() {
+        return Err("--endpoint must be a URL like https://HOST or http://HOST:PORT, without keys".into());
+    }
+    if !is_word(region, "-_") {
+        return Err(format!("'{region}' is not the name of a region"));
+    }
+    let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
+    Ok(BucketAddress { name: name.into(), prefix: prefix.into(), endpoint: endpoint.into(), region: region.into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read_as_people_type_them() {
+        let read = |bucket, endpoint| address(bucket, endpoint, "eu-1").map(|address| address.to_string());
+        assert_eq!(read("s3://a/b/c/", "https://host/").as_deref(), Ok("s3://a/b/c at https://host"));
+        assert_eq!(read("s3://a", "http://[::1]:80").as_deref(), Ok("s3://a/ at http://[::1]:80"));
+        for bucket in ["a/b", "s3://", "s3://a//b", "s3://a/../b", "s3://a b"] {
+            assert!(read(bucket, "http://host").is_err(), "{bucket}");
+        }
+        for endpoint in ["host", "http://", "https://key:secret@host", "http://host:port"] {
+            assert!(read("s3://a", endpoint).is_err_and(|line| !line.contains("secret")), "{endpoint}");
+        }
+    }
+}
