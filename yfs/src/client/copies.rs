@@ -38,7 +38,7 @@ const IN_BUCKET: CopyId = 0;
 #[derive(Debug)]
 pub(crate) struct Copies {
     tls: Option<Tls>,
-    members: Vec<Slot>,
+    members: parking_lot::Mutex<Vec<Arc<Slot>>>,
     /// The member that has answered the last read.
     reads_from: AtomicUsize,
     /// What the primary has last reported.
@@ -49,6 +49,8 @@ pub(crate) struct Copies {
 #[derive(Debug)]
 struct Slot {
     endpoint: Endpoint,
+    /// Number of the member that has last answered at this address.
+    id: parking_lot::Mutex<Option<u64>>,
     member: Mutex<Option<Arc<Member>>>,
     /// Free space for extents in bytes, as of the last answer. `None` if the member does not answer.
     free_bytes: parking_lot::Mutex<Option<u64>>,
@@ -56,14 +58,9 @@ struct Slot {
 
 impl Copies {
     pub(crate) fn new(endpoints: &[Endpoint], tls: Option<Tls>) -> Self {
-        let slot = |endpoint: &Endpoint| Slot {
-            endpoint: endpoint.clone(),
-            member: Mutex::default(),
-            free_bytes: None.into(),
-        };
         Copies {
             tls,
-            members: endpoints.iter().map(slot).collect(),
+            members: endpoints.iter().map(Slot::new).collect::<Vec<_>>().into(),
             reads_from: AtomicUsize::new(0),
             details: Default::default(),
             bucket: None.into(),
@@ -121,34 +118,96 @@ impl Copies {
     /// Free space for extents that a majority of the members has, in bytes. So a full member counts like
     /// a stopped one.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let mut free: Vec<u64> = self.members.iter().filter_map(|slot| *slot.free_bytes.lock()).collect();
+        let mut free: Vec<u64> = self.slots().iter().filter_map(|slot| *slot.free_bytes.lock()).collect();
         free.sort_unstable();
-        free.into_iter().rev().take(self.members.len() / 2 + 1).min().unwrap_or(u64::MAX)
+        free.into_iter().rev().take(self.majority()).min().unwrap_or(u64::MAX)
     }
 
     /// Asks all members for their state, and notes their free space. Returns an error if none
     /// answers.
     pub(crate) async fn refresh(&self) -> Result<Vec<Report>, String> {
-        let asked = self.members.iter().map(async |slot| {
-            let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
-            *slot.free_bytes.lock() = status.as_ref().ok().map(|(status, _)| status.free_bytes);
-            status.map_err(|problem| format!("{}: {problem}", slot.endpoint))
-        });
-        let answers = join_all(asked).await;
-        if let Some((_, Some(details))) = answers.iter().flatten().find(|(status, _)| status.is_primary) {
-            self.details.lock().clone_from(details);
-        }
-        match answers.iter().find_map(|answer| answer.as_ref().err()) {
-            Some(problem) if answers.iter().all(Result::is_err) => {
-                Err(format!("no member of the store answers; {problem}"))
+        let answers = self.reports().await;
+        match answers.first() {
+            Some((endpoint, Err(problem))) if answers.iter().all(|(_, answer)| answer.is_err()) => {
+                Err(format!("no member of the store answers; {endpoint}: {problem}"))
             }
-            _ => Ok(answers.into_iter().flatten().collect()),
+            _ => Ok(answers.into_iter().flat_map(|(_, answer)| answer).collect()),
         }
     }
 
-    /// Number of members whose addresses were given.
-    pub(crate) fn len(&self) -> usize {
-        self.members.len()
+    /// Asks all members for their state, also those that only the others name.
+    pub(crate) async fn reports(&self) -> Vec<(Endpoint, Result<Report, String>)> {
+        let before = self.members();
+        let reports = self.ask_all().await;
+        if self.members().iter().all(|member| before.contains(member)) { reports } else { self.ask_all().await }
+    }
+
+    async fn ask_all(&self) -> Vec<(Endpoint, Result<Report, String>)> {
+        let asked = self.slots().into_iter().map(async |slot| {
+            let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
+            *slot.free_bytes.lock() = status.as_ref().ok().map(|(status, _)| status.free_bytes);
+            if let Ok((status, _)) = &status {
+                *slot.id.lock() = Some(status.member);
+            }
+            (slot.endpoint.clone(), status)
+        });
+        let answers = join_all(asked).await;
+        let reports = || answers.iter().flat_map(|(_, answer)| answer);
+        if let Some((_, Some(details))) = reports().find(|(status, _)| status.is_primary) {
+            self.details.lock().clone_from(details);
+        }
+        let serving = reports().filter(|(status, _)| status.is_serving);
+        let newest = serving.max_by_key(|(status, _)| status.is_primary).and_then(|(_, details)| details.as_ref());
+        // The members of a store without a database do not change.
+        if let Some(details) = newest.filter(|details| details.id.is_some()) {
+            self.follow(&details.members);
+        }
+        answers
+    }
+
+    /// Uses the members that the store lists. An address stays in use while a member answers there, because
+    /// this host may reach it under another address than the other members do.
+    fn follow(&self, listed: &[(u64, String)]) {
+        let slots = self.slots();
+        let answers = |slot: &Slot| slot.free_bytes.lock().is_some();
+        let is_reached = |id: u64| slots.iter().any(|slot| answers(slot) && *slot.id.lock() == Some(id));
+        let stays = |slot: &Slot| {
+            let id = *slot.id.lock();
+            id.is_none_or(|id| listed.iter().any(|(other, _)| *other == id) && (answers(slot) || !is_reached(id)))
+        };
+        let mut members: Vec<Endpoint> =
+            slots.iter().filter(|slot| stays(slot)).map(|slot| slot.endpoint.clone()).collect();
+        for address in listed.iter().filter(|(id, _)| !is_reached(*id)).filter_map(|(_, address)| address.parse().ok())
+        {
+            if !members.contains(&address) {
+                members.push(address);
+            }
+        }
+        self.set_members(&members);
+    }
+
+    /// Replaces the addresses of the members.
+    pub(crate) fn set_members(&self, members: &[Endpoint]) {
+        let mut slots = self.members.lock();
+        let slot = |endpoint: &Endpoint| {
+            slots.iter().find(|slot| slot.endpoint == *endpoint).map_or_else(|| Slot::new(endpoint), Arc::clone)
+        };
+        *slots = members.iter().map(slot).collect();
+    }
+
+    /// The addresses in use.
+    pub(crate) fn members(&self) -> Vec<Endpoint> {
+        self.members.lock().iter().map(|slot| slot.endpoint.clone()).collect()
+    }
+
+    fn slots(&self) -> Vec<Arc<Slot>> {
+        self.members.lock().clone()
+    }
+
+    /// Number of members that must store an extent.
+    fn majority(&self) -> usize {
+        let reported = self.details.lock().majority as usize;
+        if reported > 0 { reported } else { self.members.lock().len() / 2 + 1 }
     }
 
     /// Stores an extent at all members, and repeats this until a majority has it. Returns the ids of
@@ -165,19 +224,22 @@ impl Copies {
         }
         let mut limit = ANSWER_TIMEOUT;
         loop {
+            let (slots, majority) = (self.slots(), self.majority());
             let mut answers: FuturesUnordered<_> =
-                self.members.iter().map(|slot| self.put_to(slot, extent, data, limit)).collect();
+                slots.iter().map(|slot| self.put_to(slot, extent, data, limit)).collect();
             let (mut copies, mut problem) = (Vec::new(), String::new());
-            while let Some(answer) = match copies.len() > self.members.len() / 2 {
+            while let Some(answer) = match copies.len() >= majority {
                 true => timeout(GRACE, answers.next()).await.unwrap_or(None),
                 false => answers.next().await,
             } {
                 match answer {
+                    // Two addresses may lead to the same member.
+                    Ok(copy) if copies.contains(&copy) => {}
                     Ok(copy) => copies.push(copy),
                     Err(error) => problem = error,
                 }
             }
-            if copies.len() > self.members.len() / 2 {
+            if copies.len() >= majority {
                 return copies;
             }
             tracing::warn!("changes wait: too few members of the store accept file data; {problem}");
@@ -210,8 +272,9 @@ impl Copies {
             return bucket.get(extent, first, count).await.inspect_err(|error| bucket.warn(&error.to_string())).ok();
         }
         let start = self.reads_from.load(Ordering::Relaxed);
-        for index in (0..self.members.len()).map(|index| (start + index) % self.members.len()) {
-            let slot = &self.members[index];
+        let slots = self.slots();
+        for index in (0..slots.len()).map(|index| (start + index) % slots.len()) {
+            let slot = &slots[index];
             let Ok(member) = self.member(slot).await else { continue };
             match timeout(ANSWER_TIMEOUT, member.client.get_extent(context(), extent, first, count)).await {
                 Ok(Ok(Some(data))) if !data.is_empty() && data.len().is_multiple_of(BLOCK_BYTES) => {
@@ -235,7 +298,7 @@ impl Copies {
             }
             answer.map_err(|problem| format!("{}: {problem}", slot.endpoint))
         };
-        join_all(self.members.iter().map(verify)).await
+        join_all(self.slots().iter().map(|slot| verify(slot))).await
     }
 
     async fn member(&self, slot: &Slot) -> Result<Arc<Member>, String> {
@@ -249,6 +312,15 @@ impl Copies {
 }
 
 impl Slot {
+    fn new(endpoint: &Endpoint) -> Arc<Self> {
+        Arc::new(Slot {
+            endpoint: endpoint.clone(),
+            id: None.into(),
+            member: Mutex::default(),
+            free_bytes: None.into(),
+        })
+    }
+
     /// Closes a broken connection, unless another request has replaced it.
     async fn forget(&self, broken: &Arc<Member>) {
         let mut member = self.member.lock().await;

@@ -19,7 +19,7 @@ use super::member::{Member, context};
 use super::reader::Reader;
 use crate::model::change::{Command, Denial, Done, ExtentId};
 use crate::model::limits::OPERATION_TIMEOUT;
-use crate::model::service::{Fetch, Refusal, StoreAnswer, StoreServiceClient};
+use crate::model::service::{Fetch, MemberChange, Refusal, StoreAnswer, StoreServiceClient};
 
 /// Longest wait for an answer, after which another member is asked. It doubles after each timeout of
 /// a request, because the store's disks may be slow.
@@ -43,6 +43,8 @@ pub(crate) enum StoreError {
 pub(crate) struct StoreClient {
     tls: Option<Tls>,
     search: Mutex<Search>,
+    /// The addresses for the next search.
+    members: parking_lot::Mutex<Vec<Endpoint>>,
     /// Time of the first failed attempt since the last answer.
     silent_since: parking_lot::Mutex<Option<Instant>>,
 }
@@ -50,6 +52,8 @@ pub(crate) struct StoreClient {
 #[derive(Debug)]
 struct Search {
     route: Route,
+    /// The addresses of the route.
+    members: Vec<Endpoint>,
     member: Option<Arc<Member>>,
 }
 
@@ -66,8 +70,18 @@ enum Needs {
 impl StoreClient {
     /// Returns `None` if there are no endpoints.
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Option<Self> {
-        let search = Search { route: Route::new(endpoints)?, member: None };
-        Some(StoreClient { tls, search: Mutex::new(search), silent_since: parking_lot::Mutex::default() })
+        let search = Search { route: Route::new(endpoints.clone())?, members: endpoints.clone(), member: None };
+        Some(StoreClient {
+            tls,
+            search: Mutex::new(search),
+            members: endpoints.into(),
+            silent_since: parking_lot::Mutex::default(),
+        })
+    }
+
+    /// Replaces the addresses of the members.
+    pub(crate) fn set_members(&self, members: Vec<Endpoint>) {
+        *self.members.lock() = members;
     }
 
     /// Time for which all attempts have failed. Zero if the last one was answered.
@@ -125,6 +139,15 @@ impl StoreClient {
         Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, upgrade).await?.0)
     }
 
+    /// Changes the members. The inner error says why this is not possible.
+    pub(crate) async fn change_members(&self, change: &MemberChange) -> Result<Result<(), String>, StoreError> {
+        let ask = |client: StoreServiceClient, context| {
+            let change = change.clone();
+            async move { client.change_members(context, change).await }.boxed()
+        };
+        Ok(self.call_for(OPERATION_TIMEOUT, Needs::Recent, ask).await?.0)
+    }
+
     /// Those of the extents that will never be needed again.
     pub(crate) async fn unneeded(&self, extents: &[ExtentId]) -> Result<Vec<ExtentId>, StoreError> {
         let ask = |client: StoreServiceClient, context| {
@@ -135,8 +158,10 @@ impl StoreClient {
     }
 
     /// Begins to read a state that includes all changes that were executed before the request.
-    pub(crate) async fn read_state(&self) -> Result<Reader, StoreError> {
-        let begin = |client: StoreServiceClient, context| async move { client.read_state(context).await }.boxed();
+    /// With `pins`, no extent is deleted until the reader ends.
+    pub(crate) async fn read_state(&self, pins: bool) -> Result<Reader, StoreError> {
+        let begin =
+            move |client: StoreServiceClient, context| async move { client.read_state(context, pins).await }.boxed();
         let (id, member) = self.call_for(ANSWER_TIMEOUT, Needs::Recent, begin).await?;
         Ok(Reader { member, id })
     }
@@ -207,6 +232,12 @@ impl StoreClient {
             if began.elapsed() >= OPERATION_TIMEOUT {
                 let tried: Vec<String> = search.route.tried().iter().map(ToString::to_string).collect();
                 return Err(StoreError::NoPrimary(tried.join("; ")));
+            }
+            let members = self.members.lock().clone();
+            if members != search.members
+                && let Some(route) = Route::new(members.clone())
+            {
+                (search.route, search.members) = (route, members);
             }
             let (endpoint, pause) = search.route.next_server();
             tokio::time::sleep(pause).await;

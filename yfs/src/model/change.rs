@@ -176,6 +176,13 @@ pub(crate) enum Command {
     SetBucket(BucketAddress),
     /// Adds a mount that keeps its extents in the bucket.
     JoinWithBucket(Join),
+    /// Forgets the directory for extents of a member that was removed.
+    Retire {
+        member: u64,
+    },
+    /// Keeps all extents until [`Command::Unpin`], for the backup with this reader.
+    Pin(u128),
+    Unpin(u128),
 }
 
 impl Command {

@@ -36,7 +36,8 @@ pub(crate) trait StoreService {
     /// Gives the store a database. The inner error says why this is not possible.
     async fn upgrade() -> Result<Result<(), String>, Refusal>;
     /// Begins to read a state that includes everything that was changed before the request.
-    async fn read_state() -> Result<ReaderId, Refusal>;
+    /// With `pins`, no extent is deleted until the reader ends.
+    async fn read_state(pins: bool) -> Result<ReaderId, Refusal>;
     /// Begins to read the last checkpoint. After its last page, further rounds of pages return the rows
     /// that later checkpoints have changed. `None` if the checkpoint does not include the marker.
     async fn read_checkpoints(marker: Marker) -> Option<ReaderId>;
@@ -47,6 +48,15 @@ pub(crate) trait StoreService {
     async fn unneeded(extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal>;
     /// Reads extents. Returns for each whether this member has it without damage.
     async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;
+    /// Changes the members. The inner error says why this is not possible. It can be repeated.
+    async fn change_members(change: MemberChange) -> Result<Result<(), String>, Refusal>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MemberChange {
+    Add(u64, String),
+    Remove(u64),
+    Replace(u64, String),
 }
 
 /// Random number of a reader at a member.
@@ -91,6 +101,14 @@ pub(crate) struct Details {
     /// Bytes that the member has copied of another member's database. `None` if it needs no copy.
     pub(crate) copied_bytes: Option<u64>,
     pub(crate) bucket: Option<BucketUse>,
+    /// Numbers and addresses of all members.
+    pub(crate) members: Vec<(u64, String)>,
+    /// Number of members that must store a new extent.
+    pub(crate) majority: u64,
+    /// Last executed op.
+    pub(crate) op: u64,
+    /// The member has had all extents that files referred to after this op.
+    pub(crate) complete_op: u64,
 }
 
 /// Questions of a mount.

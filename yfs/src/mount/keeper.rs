@@ -127,7 +127,7 @@ impl Mount {
         let copies = Arc::new(Copies::new(&settings.store, settings.store_tls.clone()));
         let found = copies.refresh().await.map_err(OpenError::NoMember)?;
         let members = found.iter().map(|(status, _)| status.members).max().unwrap_or_default();
-        if members > copies.len() as u64 {
+        if members > copies.members().len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
         let kernel = Arc::<KernelCache>::default();
@@ -214,6 +214,7 @@ impl Mount {
                 sign = session.locks.acquire_timeout(name.as_str(), Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
             }
             let found = self.copies.refresh().await.unwrap_or_default();
+            self.store.set_members(self.copies.members());
             if let Some((primary, _)) = found.into_iter().find(|(status, _)| status.is_primary) {
                 session.log.set_used(primary.used);
             }
@@ -229,6 +230,7 @@ impl Mount {
 
     async fn open(&self) -> Result<Opened, OpenError> {
         let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
+        self.store.set_members(self.copies.members());
         let prefix = format!("yfs-{:08x}", self.store.cluster().await? >> 96);
         let has_bucket =
             self.copies.use_bucket(self.settings.credentials.as_ref()).map_err(OpenError::BucketSettings)?;

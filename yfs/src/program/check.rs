@@ -34,7 +34,7 @@ pub(super) async fn run(flags: CheckFlags) -> ExitCode {
 /// Returns one line for each problem.
 async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
     let store = flags.access.client()?;
-    let reader = match store.read_state().await {
+    let reader = match store.read_state(false).await {
         Err(StoreError::OldRelease) if !flags.data => return store.check().await.map_err(|error| error.to_string()),
         reader => reader.map_err(|error| error.to_string())?,
     };

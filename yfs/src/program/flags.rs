@@ -52,6 +52,62 @@ pub(super) enum Command {
     /// Keep the data of large files in an S3 bucket
     #[command(subcommand)]
     Bucket(BucketCommand),
+    /// Add, remove or replace a member of the store
+    #[command(subcommand)]
+    Members(MembersCommand),
+    /// Save the whole file system in a directory, as it is at one moment
+    ///
+    /// Mounts can keep running. If the directory has an earlier backup of this file system, that backup
+    /// is replaced, and only new data of large files is copied.
+    Backup(BackupFlags),
+    /// Create the first member of a new store from a backup
+    ///
+    /// It takes the flags of 'yfs store'. Then start that member, and add the others.
+    Restore(Box<RestoreFlags>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum MembersCommand {
+    /// Add a member. Then start it with an empty directory
+    Add(MemberFlags),
+    /// Remove a member, when the others have all extents. It then stops
+    Remove {
+        /// Number of the member
+        id: u64,
+        #[command(flatten)]
+        access: AccessFlags,
+    },
+    /// Give a lost member a new address. Then start it there with an empty directory
+    Replace(MemberFlags),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct MemberFlags {
+    /// Number of the member
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) id: u64,
+    /// Address at which it will listen
+    pub(super) address: Endpoint,
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct BackupFlags {
+    /// A new or empty directory, or that of an earlier backup
+    pub(super) directory: PathBuf,
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RestoreFlags {
+    /// Directory of the backup
+    pub(super) backup: PathBuf,
+    #[command(flatten)]
+    pub(super) store: StoreFlags,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,13 +1,16 @@
 //! The program `yfs` and its subcommands.
 
+mod backup;
 mod bucket;
 mod check;
 mod dev;
 mod flags;
+mod members;
 mod mount;
 mod mount_helper;
 mod progress;
 mod remove_mounts;
+mod restore;
 mod status;
 mod store;
 mod umount_helper;
@@ -64,6 +67,9 @@ pub fn command_line() -> ExitCode {
         Command::RemoveMounts(flags) => PROGRAM.run(remove_mounts::run(flags)),
         Command::Upgrade(flags) => PROGRAM.run(upgrade::run(flags)),
         Command::Bucket(BucketCommand::Set(flags)) => PROGRAM.run(bucket::run(flags)),
+        Command::Members(command) => PROGRAM.run(members::run(command)),
+        Command::Backup(flags) => PROGRAM.run(backup::run(flags)),
+        Command::Restore(flags) => restore::run(*flags),
         Command::Check(flags) => PROGRAM.run(check::run(flags)),
     }
 }

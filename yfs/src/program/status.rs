@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use futures::future::join_all;
 use serde_json::json;
 
 use super::PROGRAM;
 use super::flags::StatusFlags;
-use crate::client::member::{Report, status_of};
+use crate::client::copies::Copies;
+use crate::client::member::Report;
 use crate::model::limits::SPACE_BYTES;
 use crate::model::service::MountStatus;
 
@@ -16,9 +16,11 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
         Ok(store) => store,
         Err(line) => return PROGRAM.complain(&line),
     };
+    // The store may have members that were not named.
+    let copies = Copies::new(&endpoints, tls);
+    let answers = copies.reports().await;
     let (mut members, mut silent) = (Vec::new(), Vec::new());
-    let answers = join_all(endpoints.iter().map(|endpoint| status_of(endpoint, tls.as_ref()))).await;
-    for (endpoint, answer) in endpoints.iter().zip(answers) {
+    for (endpoint, answer) in answers {
         match answer {
             Ok(status) => members.push((endpoint.to_string(), status)),
             Err(problem) => silent.push(format!("member at {endpoint}: does not answer ({problem})\n")),

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rsm::Handle;
+use rsm::{Handle, MemberId, View};
 use tokio::time::sleep;
 
 use super::readers::Readers;
 use super::server::submit;
-use super::state::machine::Store;
+use super::state::machine::{Head, Store};
 use crate::model::change::Command;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -27,13 +27,27 @@ pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
     }
 }
 
-/// Removes the remains of large files in small steps, while this member is the primary.
-pub(super) async fn reap(handle: Handle) {
-    let has_remains = |store: &mut Store| store.head().upgraded.as_ref().is_some_and(|it| !it.dying.is_empty());
+/// Submits the commands that keep the state tidy, while this member is the primary.
+pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
     loop {
-        let is_due = handle.status().is_primary && handle.visit(has_remains).await == Some(true);
-        if !is_due || submit(&handle, &Command::Reap).await.is_err() {
-            sleep(INTERVAL).await;
+        let head = match handle.status().is_primary {
+            true => handle.visit(|store: &mut Store| store.head().clone()).await,
+            false => None,
+        };
+        // The view is read after the state, so it lists each member that has just registered its directory.
+        let due = head.zip(handle.status().view.as_ref()).and_then(|(head, view)| due(&head, view, &readers));
+        match due {
+            Some(command) if submit(&handle, &command).await.is_ok() => {}
+            _ => sleep(INTERVAL).await,
         }
     }
+}
+
+fn due(head: &Head, view: &View, readers: &Readers) -> Option<Command> {
+    let upgraded = head.upgraded.as_ref()?;
+    let removed = head.copies.keys().find(|member| view.slot(MemberId(**member)).is_none());
+    // The backup has ended, has died, or was reading from an earlier primary.
+    let ended = upgraded.pins.iter().find(|reader| !readers.has(**reader));
+    let retire = removed.map(|&member| Command::Retire { member });
+    retire.or(ended.copied().map(Command::Unpin)).or((!upgraded.dying.is_empty()).then_some(Command::Reap))
 }

@@ -2,7 +2,7 @@
 //! file refers to (Y11).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -33,17 +33,31 @@ pub(super) struct Copier {
     missing: Mutex<Option<u64>>,
     /// The last comparison has ended early because the disk is full.
     is_full: AtomicBool,
+    /// The directory has had all extents that files referred to after this op.
+    complete_op: AtomicU64,
 }
 
 impl Copier {
     pub(super) fn new(handle: Handle, dir: Arc<ExtentDir>, members: Vec<Endpoint>, tls: Option<Tls>) -> Self {
         let all = Copies::new(&members, tls.clone());
         let primary = StoreClient::new(members, tls).expect("a cluster has members");
-        Copier { handle, dir, all, primary, missing: Mutex::default(), is_full: AtomicBool::new(false) }
+        Copier {
+            handle,
+            dir,
+            all,
+            primary,
+            missing: Mutex::default(),
+            is_full: AtomicBool::new(false),
+            complete_op: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn missing(&self) -> Option<u64> {
         *self.missing.lock()
+    }
+
+    pub(super) fn complete_op(&self) -> u64 {
+        self.complete_op.load(Ordering::Relaxed)
     }
 
     fn on_copied(&self) {
@@ -58,6 +72,12 @@ impl Copier {
             let (status, mut pause) = (self.handle.status(), INTERVAL);
             let now = Some((status.last.op, status.executed_op, self.dir.losses()));
             let slot = status.view.as_ref().and_then(|view| view.slot(self.handle.member()));
+            let members = status.view.iter().flat_map(|view| &view.slots).filter_map(|slot| slot.address.parse().ok());
+            let members: Vec<Endpoint> = members.collect();
+            if !members.is_empty() {
+                self.all.set_members(&members);
+                self.primary.set_members(members);
+            }
             if status.serving && done != now {
                 let look = |store: &mut Store| (store.head().clone(), store.image().clone());
                 let is_done = if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
@@ -69,6 +89,9 @@ impl Copier {
                     false
                 };
                 done = now.filter(|_| is_done);
+                if is_done {
+                    self.complete_op.store(status.executed_op, Ordering::Relaxed);
+                }
             }
             tokio::time::sleep(pause).await;
         }

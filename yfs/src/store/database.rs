@@ -137,8 +137,8 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 
 pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
     format!(
-        "the database {} cannot be read: {problem}; if it is damaged, move it away and start the member, which then \
-         copies it from another member",
+        "the database {} cannot be read: {problem}; if it is that of a member and damaged, move it away and start \
+         the member, which then copies it from another one",
         path.display()
     )
 }

@@ -20,6 +20,9 @@ use parking_lot::Mutex;
 use crate::model::change::{CopyId, ExtentId, MountId};
 use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
 
+/// Name of the directory in that of a member.
+pub(crate) const FOLDER: &str = "extents";
+
 const CHECKSUM_BYTES: usize = 4;
 /// File with the id of the directory.
 const ID: &str = "id";

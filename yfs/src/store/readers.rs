@@ -57,6 +57,15 @@ impl Readers {
         reader.lock().next_page()
     }
 
+    /// Replaces the rows of a reader that has not read yet.
+    pub(super) fn set_rows(&self, id: ReaderId, rows: Rows) {
+        self.0.lock().get(&id).inspect(|(reader, _)| reader.lock().rows = rows);
+    }
+
+    pub(super) fn has(&self, id: ReaderId) -> bool {
+        self.0.lock().contains_key(&id)
+    }
+
     pub(super) fn end(&self, id: ReaderId) {
         self.0.lock().remove(&id);
     }

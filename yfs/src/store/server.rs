@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rsm::limits::COMMAND_MAX_BYTES;
-use rsm::{Handle, Kind, NodeSettings, Rejection, StartError};
+use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, SlotState, StartError};
 use rsm_service::{Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls};
 use tarpc::context::Context;
 use tarpc::server::InFlightRequest;
@@ -18,7 +18,7 @@ use wire::{Connection, Hello};
 use super::catch_up::CatchUp;
 use super::copier::Copier;
 use super::disk::{Files, MemberDisk};
-use super::extents::ExtentDir;
+use super::extents::{self, ExtentDir};
 use super::readers::Readers;
 use super::state::check::Checker;
 use super::state::machine::{Mount, Store};
@@ -29,8 +29,8 @@ use crate::client::credentials::Credentials;
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
 use crate::model::service::{
-    self, DATABASE_REVISION, Details, Fetch, Marker, MountStatus, ReaderId, Refusal, StoreAnswer, StoreService,
-    StoreStatus,
+    self, DATABASE_REVISION, Details, Fetch, Marker, MemberChange, MountStatus, ReaderId, Refusal, StoreAnswer,
+    StoreService, StoreStatus,
 };
 use crate::program::PROGRAM;
 
@@ -51,7 +51,7 @@ pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credenti
     copying.spawn(Arc::clone(&catch_up).run());
     let mounts = |member: &mut Member| {
         // The replica has already checked the data directory.
-        let dir = data_dir.join("extents");
+        let dir = data_dir.join(extents::FOLDER);
         let problem = |error: io::Error| StartError::Content { dir: dir.clone(), problem: error.to_string() };
         let (extents, handle) = (Arc::new(ExtentDir::open(&dir).map_err(problem)?), member.handle().clone());
         let endpoints = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
@@ -61,7 +61,7 @@ pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credenti
         member.spawn(async move { drop(copying.join_all().await) });
         let readers = Arc::<Readers>::default();
         member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
-        member.spawn(chores::reap(handle.clone()));
+        member.spawn(chores::lead(handle.clone(), Arc::clone(&readers)));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
         member.spawn(sweeper::run(handle.clone(), credentials));
         let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
@@ -186,18 +186,51 @@ impl StoreService for Service {
     }
 
     async fn details(self, _: Context) -> Option<Details> {
-        let (database_bytes, copied_bytes) = (self.files.size_bytes(), self.catch_up.copied_bytes());
-        let look = move |store: &mut Store| {
-            let id = store.head().upgraded.as_ref().map(|upgraded| upgraded.id);
-            Details {
-                id,
-                totals: store.image().totals,
-                database_bytes,
-                copied_bytes,
-                bucket: store.head().bucket().cloned(),
+        let (head, totals) =
+            self.handle.visit(|store: &mut Store| (store.head().clone(), store.image().totals)).await?;
+        let status = self.handle.status();
+        let slots = || status.view.iter().flat_map(|view| &view.slots);
+        let voters = slots().filter(|slot| slot.standing != SlotState::Learner).count();
+        Some(Details {
+            id: head.upgraded.as_ref().map(|upgraded| upgraded.id),
+            totals,
+            database_bytes: self.files.size_bytes(),
+            copied_bytes: self.catch_up.copied_bytes(),
+            bucket: head.bucket().cloned(),
+            members: slots().map(|slot| (slot.member.0, slot.address.clone())).collect(),
+            majority: (voters.max(head.copies.len()) / 2 + 1) as u64,
+            op: status.executed_op,
+            complete_op: self.copier.complete_op(),
+        })
+    }
+
+    async fn change_members(self, _: Context, change: MemberChange) -> Result<Result<(), String>, Refusal> {
+        if !self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
+            return Ok(Err("the store has no database; run 'yfs upgrade' first".into()));
+        }
+        let view = self.handle.status().view.clone().ok_or(Refusal::Unavailable)?;
+        let change = match change {
+            // A repeated replacement would declare the new store lost.
+            MemberChange::Add(member, address) | MemberChange::Replace(member, address)
+                if view.slot(MemberId(member)).is_some_and(|slot| slot.address == address) =>
+            {
+                return Ok(Ok(()));
             }
+            MemberChange::Add(member, address) => {
+                Change::Add { member: MemberId(member), address, kind: Kind::Replica }
+            }
+            MemberChange::Remove(member) => Change::Remove { member: MemberId(member) },
+            MemberChange::Replace(member, address) => Change::Replace { member: MemberId(member), address },
         };
-        self.handle.visit(look).await
+        match self.handle.change(change.clone()).await {
+            Ok(view) => {
+                tracing::warn!(view, ?change, "an operator changed the members");
+                Ok(Ok(()))
+            }
+            Err(ChangeError::NotPrimary { hint }) => Err(Refusal::NotPrimary { hint }),
+            Err(ChangeError::ViewChanging) => Err(Refusal::Unavailable),
+            Err(error @ (ChangeError::Refused(_) | ChangeError::Unknown)) => Ok(Err(error.to_string())),
+        }
     }
 
     async fn upgrade(self, _: Context) -> Result<Result<(), String>, Refusal> {
@@ -207,9 +240,13 @@ impl StoreService for Service {
         self.try_upgrade().await
     }
 
-    async fn read_state(self, _: Context) -> Result<ReaderId, Refusal> {
-        let rows = self.look_after(&Command::NOTHING, |store| store.all_rows()).await?;
-        self.readers.begin(rows, None).ok_or(Refusal::Unavailable)
+    async fn read_state(self, _: Context, pins: bool) -> Result<ReaderId, Refusal> {
+        // The reader comes first, because the primary removes pins without one.
+        let reader = self.readers.begin(Rows::default(), None).ok_or(Refusal::Unavailable)?;
+        let command = if pins { Command::Pin(reader) } else { Command::NOTHING };
+        let rows = self.look_after(&command, |store| store.all_rows()).await;
+        self.readers.set_rows(reader, rows.inspect_err(|_| self.readers.end(reader))?);
+        Ok(reader)
     }
 
     async fn read_checkpoints(self, _: Context, marker: Marker) -> Option<ReaderId> {

@@ -81,7 +81,7 @@ impl Sweeper {
             let has_ended = since.any(|mount| !mounts.contains(&mount));
             ended.elapsed() >= if has_ended { LISTING_INTERVAL.min(*took * PAUSE_FACTOR) } else { LISTING_INTERVAL }
         });
-        if is_due {
+        if is_due && !head.is_pinned() {
             let (began, mut chunks) = (Instant::now(), pin!(bucket.list().chunks(CHUNK)));
             while let Some(chunk) = chunks.next().await {
                 if delete_unneeded(handle, bucket, chunk.into_iter().collect::<Result<_, _>>()?).await?.is_none() {
@@ -98,7 +98,7 @@ impl Sweeper {
 /// Returns `None` if the extents have to be compared again later.
 async fn delete_unneeded(handle: &Handle, bucket: &Bucket, mut extents: Vec<ExtentId>) -> Result<Option<()>, String> {
     let look = |store: &mut Store| (store.head().clone(), store.image().clone());
-    let Some((head, image)) = handle.visit(look).await else { return Ok(None) };
+    let Some((head, image)) = handle.visit(look).await.filter(|(head, _)| !head.is_pinned()) else { return Ok(None) };
     let filter = move || {
         extents.retain(|extent| head.is_in_bucket(*extent) && !head.needs(&image, *extent));
         extents

@@ -63,7 +63,7 @@ impl Objects {
     }
 }
 
-fn store(path: &Path, data: &[u8]) -> std::io::Result<()> {
+pub(crate) fn store(path: &Path, data: &[u8]) -> std::io::Result<()> {
     File::create(path).and_then(|mut file| file.write_all(data).and_then(|()| file.sync_all()))
 }
 

@@ -14,6 +14,7 @@ mod database;
 mod durability;
 mod link;
 mod open_files;
+mod operation;
 mod outages;
 mod random_calls;
 mod space;

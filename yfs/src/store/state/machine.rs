@@ -19,8 +19,8 @@
 //! - **Y5.** Numbers of inodes, mounts and extents are never used again.
 //! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably,
 //!   or the bucket has.
-//! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it and no record can
-//!   still refer to it.
+//! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it, no record can
+//!   still refer to it, and no backup runs.
 //!
 //! `checkpoints.rs` has the rules for the database.
 
@@ -95,6 +95,8 @@ pub(crate) struct Upgraded {
     /// Removed inodes of which objects are left.
     pub(crate) dying: OrdSet<Ino>,
     pub(crate) bucket: Option<BucketUse>,
+    /// The readers of the running backups.
+    pub(crate) pins: OrdSet<u128>,
 }
 
 /// A mount.
@@ -111,6 +113,24 @@ pub(crate) struct Mount {
 }
 
 impl Head {
+    /// Whether a backup runs.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.upgraded.as_ref().is_some_and(|upgraded| !upgraded.pins.is_empty())
+    }
+
+    /// Turns the state of a backup into that of a new file system, without mounts, members and bucket.
+    pub(crate) fn restore_as(&mut self, id: u128, image: &mut Image) {
+        let mut dying = self.upgraded.take().unwrap_or_default().dying;
+        for ino in std::mem::take(&mut self.mounts).into_values().flat_map(|mount| mount.open) {
+            if image.inode(ino).is_some_and(|inode| inode.links == 0) && !image.remove_inode(ino, REMOVED_AT_ONCE) {
+                dying.insert(ino);
+            }
+        }
+        // The next mount counts as one of a new lock service, so its locks are newer than all earlier ones.
+        (self.locks, self.copies) = (0, BTreeMap::new());
+        self.upgraded = Some(Upgraded { id, dying, ..Upgraded::default() });
+    }
+
     pub(crate) fn bucket(&self) -> Option<&BucketUse> {
         self.upgraded.as_ref()?.bucket.as_ref()
     }
@@ -124,7 +144,7 @@ impl Head {
     /// executed a record with a later extent.
     pub(crate) fn needs(&self, image: &Image, extent: ExtentId) -> bool {
         let may_come = self.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
-        may_come || extent.mount.0 > self.last_mount || image.has_extent(extent)
+        self.is_pinned() || may_come || extent.mount.0 > self.last_mount || image.has_extent(extent)
     }
 }
 
@@ -183,6 +203,16 @@ impl Store {
             }
             Command::Upgrade { id } => {
                 self.head.upgraded.get_or_insert_with(|| Upgraded { id, ..Upgraded::default() });
+                Ok(Done::Known)
+            }
+            Command::Retire { member } => {
+                self.head.copies.remove(&member);
+                Ok(Done::Known)
+            }
+            Command::Pin(reader) | Command::Unpin(reader) => {
+                let refusal = || Denial::Impossible("the store has no database; run 'yfs upgrade' first".into());
+                let pins = &mut self.head.upgraded.as_mut().ok_or_else(refusal)?.pins;
+                *pins = if command == Command::Pin(reader) { pins.update(reader) } else { pins.without(&reader) };
                 Ok(Done::Known)
             }
             Command::Reap => {

@@ -155,6 +155,10 @@ fn y11_an_extent_is_needed_until_no_record_can_refer_to_it() {
     assert_eq!(needed(&script), [false, true, true, true]);
     script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
     assert_eq!(needed(&script), [false, true, false, true]);
+    script.run(&Command::Upgrade { id: 1 }).and_then(|_| script.run(&Command::Pin(5))).expect("a backup runs");
+    assert_eq!(needed(&script), [true; 4]);
+    script.run(&Command::Unpin(5)).expect("it has ended");
+    assert_eq!(needed(&script), [false, true, false, true]);
 }
 
 #[test]

@@ -1,0 +1,133 @@
+//! Changes of the members, backup and restore.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::process::Signal;
+
+use crate::bucket::store;
+use crate::cluster::{Cluster, can_run_long, wait_until, yfs_command};
+use crate::space::random_bytes;
+
+const SIZE: u64 = 1_500_000;
+
+/// A free address on the cluster's own loopback address.
+fn new_address(cluster: &Cluster) -> String {
+    let host = cluster.addresses().0.split(':').next().expect("a host");
+    TcpListener::bind((host, 0)).and_then(|port| port.local_addr()).expect("a port").to_string()
+}
+
+#[test]
+fn all_members_are_exchanged_while_the_file_system_is_mounted() {
+    if !can_run_long("changes of the members") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1"]);
+    let [second, third, fourth, moved] = [(); 4].map(|()| new_address(&cluster));
+    let all = format!("1={},2={second},3={third}", cluster.addresses().0);
+    let write =
+        |number: u64| store(&cluster.mount(1).join(number.to_string()), &random_bytes(number, SIZE)).expect("stored");
+    let ask = |store: &str, arguments: &[&str]| {
+        let output = yfs_command().args(arguments).args(["--store", store]).output().expect("yfs runs");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let change = |store: &str, arguments: &[&str], expected: &str| {
+        let members = [&["members"], arguments].concat();
+        // A change waits for the one before it.
+        wait_until(expected, || {
+            Some(ask(store, &members)).inspect(|line| eprint!("{line}")).is_some_and(|line| line.contains(expected))
+        });
+    };
+    let first = cluster.addresses().0;
+    write(0);
+    change(first, &["add", "2", &second], "start it there");
+    change(first, &["remove", "1"], "member 2 does not answer");
+    write(1);
+    let _second = cluster.start_member_of(2, &format!("1={first},2={second}"));
+    change(first, &["add", "3", &third], "start it there");
+    let lost = cluster.start_member_of(3, &all);
+    write(2);
+    change(first, &["add", "4", &fourth], "start it there");
+    let _fourth = cluster.start_member_of(4, &format!("{all},4={fourth}"));
+    change(first, &["remove", "1"], "member 1 is removed");
+    write(3);
+    assert!(ask(&second, &["members", "replace", "3", &moved]).contains("still serves"));
+    drop(lost);
+    fs::remove_dir_all(cluster.dir().join("store-3")).expect("the host is lost");
+    change(&second, &["replace", "3", &moved], "start it there");
+    let _moved = cluster.start_member_of(3, &format!("2={second},3={moved},4={fourth}"));
+    write(4);
+    change(&second, &["remove", "2"], "member 2 is removed");
+    write(5);
+    for number in 0..6 {
+        assert!(fs::read(cluster.mount(2).join(number.to_string())).expect("read") == random_bytes(number, SIZE));
+    }
+    assert!(ask(&moved, &["check", "--data"]).starts_with("no errors\n"));
+    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+}
+
+#[test]
+fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
+    if !can_run_long("backup and restore") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
+    let (root, backup) = (cluster.mount(1), cluster.dir().join("backup"));
+    let back_up = || cluster.ask(&["backup", &backup.to_string_lossy()]);
+    store(&root.join("kept"), &random_bytes(0, SIZE))
+        .and_then(|()| store(&root.join("0"), &random_bytes(0, SIZE)))
+        .expect("stored");
+    let unnamed = File::create(root.join("unnamed")).expect("created");
+    fs::remove_file(root.join("unnamed")).and_then(|()| unnamed.sync_all()).expect("removed");
+    assert!(cluster.ask(&["backup", &cluster.dir().to_string_lossy()]).contains("is not empty"));
+    let is_over = AtomicBool::new(false);
+    let lines = std::thread::scope(|scope| {
+        // At each moment, the lowest number is a complete file.
+        scope.spawn(|| {
+            for number in (1..200).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                store(&root.join(number.to_string()), &random_bytes(number, SIZE)).expect("stored");
+                fs::remove_file(root.join((number - 1).to_string())).expect("removed");
+            }
+        });
+        let lines = [(); 3].map(|()| back_up());
+        is_over.store(true, Ordering::Relaxed);
+        lines
+    });
+    assert!(lines.iter().all(|line| line.starts_with("saved ")), "{lines:?}");
+    drop(unnamed);
+    wait_until("extents are deleted again", || cluster.stored_bytes() < 2 * SIZE + SIZE / 10);
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let addresses = [(); 2].map(|()| new_address(&cluster));
+    fs::write(dir.path().join("addresses"), addresses.join("\n")).expect("written");
+    let restore = |name: &str| {
+        let mut yfs = yfs_command();
+        yfs.arg("restore").arg(&backup).args([
+            "--id=1",
+            "--log-mib=8",
+            "--allow-volatile=true",
+            "--cluster",
+            &format!("1={}", addresses[1]),
+        ]);
+        let output = yfs.arg("--data-dir").arg(dir.path().join(name)).output().expect("yfs runs");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let line = restore("store-1");
+    assert!(line.starts_with("restored "), "{line}");
+    assert!(restore("store-1").contains("is not empty"));
+    let extent = fs::read_dir(backup.join("extents")).expect("listed").flatten().find(|file| file.file_name() != "id");
+    fs::write(extent.expect("an extent").path(), "damage").expect("damaged");
+    assert!(restore("other").contains("is missing or damaged") && !dir.path().join("other").exists());
+
+    let restored = Cluster::start_in(dir, &["--replicas", "1", "--mounts", "1"]);
+    let names: Vec<_> =
+        fs::read_dir(restored.mount(1)).expect("listed").flatten().map(|file| file.file_name()).collect();
+    let lowest: u64 = names.iter().filter_map(|name| name.to_str()?.parse().ok()).min().expect("a file");
+    assert!(fs::read(restored.mount(1).join(lowest.to_string())).expect("read") == random_bytes(lowest, SIZE));
+    assert!(fs::read(restored.mount(1).join("kept")).expect("read") == random_bytes(0, SIZE));
+    assert_eq!(restored.status()["space"]["files"], names.len() + 1, "the file without a name is gone");
+    store(&restored.mount(1).join("kept"), &random_bytes(1, SIZE)).expect("it can be changed");
+    assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
+    assert!(restored.ask(&["backup", &backup.to_string_lossy()]).contains("a backup of another file system"));
+}
