@@ -10,11 +10,12 @@
 //!                            └──records──▶ store
 //! ```
 //!
-//! - `store` has the connections of a member, and large files on its disk.
+//! - `store` has the connections of a member, its database, and large files on its disk.
 //! - `store/state` is the replicated state machine, without I/O. It has all inodes, entries and small
-//!   files, and executes the records of the mounts. Its module `machine` has the rules Y1 to Y6.
+//!   files, and executes the records of the mounts. Its modules `machine` and `checkpoints` have the
+//!   rules Y1 to Y11.
 //! - `mount` turns each request of the kernel into locks, cached state and one record.
-//! - `client` sends requests to the primary of the store.
+//! - `client` sends requests to the members of the store, and to the bucket.
 //!
 //! # The path of an operation
 //!

@@ -87,6 +87,8 @@ pub(crate) enum OpenError {
     /// Another attempt cannot succeed.
     #[error("{0}")]
     BucketSettings(String),
+    #[error("the store has another file system now, for example a restored one; unmount and mount again")]
+    OtherStore,
     #[error("the store has {0} members; name all of them in --store")]
     FewMembers(u64),
     #[error("the lock servers: none of them answered; the last said: {0}")]
@@ -109,6 +111,8 @@ pub(crate) struct Mount {
     pub(super) timed_out: Mutex<Option<Instant>>,
     /// The task that writes the log and opens new sessions.
     keeper: OnceLock<AbortHandle>,
+    /// The cluster of the store in the first session.
+    cluster: OnceLock<u128>,
 }
 
 /// A new session.
@@ -142,6 +146,7 @@ impl Mount {
             current: watch::Sender::default(),
             timed_out: Mutex::default(),
             keeper: OnceLock::new(),
+            cluster: OnceLock::new(),
         });
         let opened = mount.open().await?;
         mount.keeper.get_or_init(|| tokio::spawn(Arc::clone(&mount).keep(opened)).abort_handle());
@@ -231,7 +236,12 @@ impl Mount {
     async fn open(&self) -> Result<Opened, OpenError> {
         let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
         self.store.set_members(self.copies.members());
-        let prefix = format!("yfs-{:08x}", self.store.cluster().await? >> 96);
+        let cluster = self.store.cluster().await?;
+        // The kernel still has inode numbers of the first file system.
+        if *self.cluster.get_or_init(|| cluster) != cluster {
+            return Err(OpenError::OtherStore);
+        }
+        let prefix = format!("yfs-{:08x}", cluster >> 96);
         let has_bucket =
             self.copies.use_bucket(self.settings.credentials.as_ref()).map_err(OpenError::BucketSettings)?;
         if self.keeper.get().is_none() {

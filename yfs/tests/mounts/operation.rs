@@ -2,12 +2,14 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::os::unix::fs::FileExt;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::Signal;
 
 use crate::bucket::store;
-use crate::cluster::{Cluster, can_run_long, wait_until, yfs_command};
+use crate::cluster::{Cluster, Process, can_run_long, wait_until, yfs_command};
 use crate::space::random_bytes;
 
 const SIZE: u64 = 1_500_000;
@@ -115,6 +117,21 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     };
     let line = restore("store-1");
     assert!(line.starts_with("restored "), "{line}");
+    // The restored store takes the place of the old one, whose mount still runs.
+    let open = File::create(root.join("late")).expect("created");
+    cluster.kill_member(1);
+    let member = cluster.dir().join("store-1");
+    fs::remove_dir_all(&member).and_then(|()| fs::rename(dir.path().join("store-1"), &member)).expect("moved");
+    let member = cluster.start_member(1);
+    open.write_all_at(b"late", 0).unwrap_or_default();
+    let log = || fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
+    wait_until("the old mount is refused", || log().contains("the store has another file system now"));
+    assert_eq!((&cluster.status()["mounts"], &*cluster.check()), (&serde_json::json!([]), "no errors\n"));
+    cluster.signal("mount 1", Signal::KILL);
+    drop((open, member));
+
+    let line = restore("store-1");
+    assert!(line.starts_with("restored "), "{line}");
     assert!(restore("store-1").contains("is not empty"));
     let extent = fs::read_dir(backup.join("extents")).expect("listed").flatten().find(|file| file.file_name() != "id");
     fs::write(extent.expect("an extent").path(), "damage").expect("damaged");
@@ -130,4 +147,33 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     store(&restored.mount(1).join("kept"), &random_bytes(1, SIZE)).expect("it can be changed");
     assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
     assert!(restored.ask(&["backup", &backup.to_string_lossy()]).contains("a backup of another file system"));
+}
+
+#[test]
+fn a_store_with_a_witness_keeps_format_1_and_the_witness_deletes_unused_extents() {
+    if !can_run_long("a witness") {
+        return;
+    }
+    // Only the lock server of this cluster is used.
+    let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
+    let [a, b, c] = [(); 3].map(|()| new_address(&cluster));
+    let _members = [4, 5, 6].map(|id| cluster.start_member_of(id, &format!("4={a},5={b},6={c}/witness")));
+    let (members, dir) = (format!("{a},{b},{c}"), cluster.dir().join("other"));
+    fs::create_dir(&dir).expect("created");
+    let mut yfs = yfs_command();
+    yfs.args(["mount", "--locks", cluster.addresses().1, "--store", &members]).arg(&dir).stderr(Stdio::null());
+    let mut mount = Process(yfs.spawn().expect("yfs starts"));
+    wait_until("it is mounted", || rustix::fs::statfs(&dir).is_ok_and(|found| found.f_type == libc::FUSE_SUPER_MAGIC));
+    let upgrade = yfs_command().args(["upgrade", "--store", &members]).output().expect("yfs runs");
+    assert!(String::from_utf8_lossy(&upgrade.stderr).contains("member 6 is a witness"));
+    store(&dir.join("kept"), &random_bytes(0, SIZE)).expect("stored");
+    let kept = cluster.extents(4).union(&cluster.extents(5)).count();
+    store(&dir.join("removed"), &random_bytes(1, 4 * SIZE)).expect("stored");
+    wait_until("the witness has extents", || cluster.extents(6).len() > kept);
+    fs::remove_file(dir.join("removed")).expect("removed");
+    wait_until("it has only needed ones", || {
+        cluster.extents(4).len() <= kept + 1 && cluster.extents(6).is_subset(&cluster.extents(4))
+    });
+    rustix::mount::unmount(&dir, rustix::mount::UnmountFlags::DETACH).expect("unmounted");
+    assert!(mount.0.wait().expect("it ends").success());
 }

@@ -126,6 +126,8 @@ impl Head {
                 dying.insert(ino);
             }
         }
+        // Mounts that joined after the backup may still run and reach the new store. Their numbers stay unused.
+        self.last_mount += (1 << 32) + u64::from(id as u32);
         // The next mount counts as one of a new lock service, so its locks are newer than all earlier ones.
         (self.locks, self.copies) = (0, BTreeMap::new());
         self.upgraded = Some(Upgraded { id, dying, ..Upgraded::default() });
