@@ -123,6 +123,8 @@ impl Session {
     async fn rewrite(&self, ino: Ino, window: u32) -> Result<(), Errno> {
         self.log.room().await?;
         self.check_space()?;
+        // Programs wait while the file is held, so most of its changes are stored before.
+        self.log.flush(self.last_record(ino)).await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         let answer = self.fetch_stored(&held, Ask::Untidy { ino, window }).await?;
         let StoreAnswer::Untidy(pieces) = answer else { return Err(Errno::IO) };

@@ -145,7 +145,9 @@ pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
 
 /// Ends the process like a crash, because its database has failed (Y10).
 pub(super) fn stop(line: &str) -> ! {
-    assert!(cfg!(not(test)), "{line}");
+    if cfg!(test) {
+        panic!("{line}");
+    }
     PROGRAM.warn(line);
     daemon::output::flush();
     std::process::exit(rsm_service::EXIT_FAULT.into())

@@ -17,10 +17,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::database::{self, Checkpoint, Database, FILE, stop, unreadable};
 use super::state::checkpoints::{Disk, Saved};
-use super::state::rows::{Base, Changes};
+use super::state::keys;
+use super::state::rows::{Base, Changes, Order};
 use crate::model::service::Marker;
 
-/// Name of the database during its first checkpoint.
+/// Name of the database during its first checkpoint, and while it is compacted.
 const FIRST: &str = "state.first";
 /// Name of a copy of another member's database.
 pub(super) const COPY: &str = "state.copy";
@@ -31,6 +32,11 @@ const COPY_PAUSE: Duration = Duration::from_millis(50);
 const IDLE: Duration = Duration::from_secs(2);
 /// Empty transactions for that. redb frees pages one transaction later, and shrinks the file in steps.
 const TRIMS: u32 = 12;
+/// A file that is mostly free is rewritten if its objects take at most this many bytes. Checkpoints wait
+/// meanwhile.
+const COMPACTED_MAX_BYTES: u64 = 64 << 20;
+/// Free space in bytes that is not worth this.
+const SLACK_BYTES: u64 = 4 << 20;
 /// Most changed keys that are kept for a member that copies the database. They take about 250 MiB.
 const FOLLOWED_KEYS_MAX: usize = 4_000_000;
 
@@ -206,7 +212,36 @@ impl Files {
                 break;
             }
         }
-        Ok(())
+        self.compact()
+    }
+
+    /// Rewrites a small database whose file is mostly free. The few pages in use may be at its end.
+    fn compact(&self) -> io::Result<()> {
+        // The replica must not switch to a copy meanwhile, because these rows would replace it (Y8).
+        let _copy = self.copy.lock();
+        let own = {
+            let inner = self.inner.lock();
+            inner.own.clone().filter(|_| inner.followers.iter().all(|follower| follower.strong_count() == 0))
+        };
+        let Some(own) = own else { return Ok(()) };
+        let bytes = Saved::read(&*own.checkpoint).map_err(io::Error::other)?.totals.object_bytes;
+        if bytes > COMPACTED_MAX_BYTES || self.size_bytes() < 4 * bytes + SLACK_BYTES {
+            return Ok(());
+        }
+        let rows = own.checkpoint.range(&keys::HEAD, &keys::END, Order::Ascending);
+        let rows: Vec<_> = rows.map(|(key, value)| (key, Some(value))).collect();
+        let write = || {
+            let database = Database::create(&self.path(FIRST))?;
+            database.write(rows.iter().map(|(key, value)| (key, value)))?;
+            Opened::new(database)
+        };
+        match write() {
+            Ok(new) => self.install(new).map(drop),
+            Err(error) => {
+                tracing::warn!(%error, "the database cannot be compacted");
+                database::remove(&self.path(FIRST))
+            }
+        }
     }
 }
 
@@ -283,5 +318,45 @@ impl Disk for MemberDisk {
 
     fn written(&mut self, waits: bool) -> Option<Arc<dyn Base>> {
         Some(if waits { self.done.recv().ok()? } else { self.done.try_recv().ok()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rsm::StateMachine;
+
+    use super::*;
+    use crate::model::change::Command;
+    use crate::store::state::machine::Store;
+
+    #[test]
+    fn a_file_that_is_mostly_free_is_compacted_and_keeps_its_rows() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = Files::new(dir.path());
+        let mut store = Store::new(Box::new(MemberDisk::start(Arc::clone(&files), false).expect("started")));
+        store.apply(1, &keys::encode(&Command::Upgrade { id: 7 }));
+        store.finish_checkpoint(true);
+        let rows = |value: Option<Bytes>| -> Changes {
+            (0..400_u16).map(|key| (keys::encode(&(1_u8, key)), value.clone())).collect()
+        };
+        // The writer thread must not compact while this thread writes.
+        let idle = files.copy.lock();
+        files.write(&rows(Some(vec![1; 16 << 10].into())), false).expect("written");
+        assert!(files.size_bytes() > SLACK_BYTES);
+        files.write(&rows(None).update(Bytes::from_static(&[2]), Some("kept".into())), false).expect("removed");
+        drop(idle);
+        files.trim().expect("compacted");
+        assert!(files.size_bytes() < SLACK_BYTES, "{}", files.size_bytes());
+        store.checkpoint();
+        assert_eq!(store.image().rows.get(&[2]), Some("kept".into()), "the state uses the new file");
+        store.apply(2, &keys::encode(&Command::Reap));
+        store.checkpoint();
+        store.finish_checkpoint(true);
+        fs::copy(files.path(FILE), files.path(COPY)).expect("copied");
+        let after_crash = Database::open(&files.path(COPY)).and_then(Opened::new).expect("opened");
+        assert_eq!(
+            (after_crash.marker, after_crash.checkpoint.get(&[2])),
+            (Marker { id: 7, op: 2 }, Some("kept".into()))
+        );
     }
 }

@@ -22,7 +22,10 @@ pub(super) const READER_IDLE_MAX: Duration = Duration::from_secs(60);
 const READERS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Readers(Mutex<BTreeMap<ReaderId, (Arc<Mutex<Reader>>, Instant)>>);
+pub(super) struct Readers(Mutex<BTreeMap<ReaderId, LastUsed>>);
+
+/// A reader, and the time of its last request.
+type LastUsed = (Arc<Mutex<Reader>>, Instant);
 
 #[derive(Debug)]
 struct Reader {

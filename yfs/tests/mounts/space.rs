@@ -9,7 +9,7 @@ use rand_pcg::Pcg64;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
-use crate::cluster::{Cluster, can_mount, can_run_long, wait_until};
+use crate::cluster::{Cluster, can_run_long, wait_until};
 
 const BLOCK: u64 = 16 << 10;
 const MIB: u64 = 1 << 20;
@@ -26,7 +26,7 @@ fn punch(file: &File, offset: u64, length: u64) {
 
 #[test]
 fn holes_stay_holes_and_a_listing_survives_changes() {
-    if !can_mount("holes") {
+    if !can_run_long("holes") {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1"]);

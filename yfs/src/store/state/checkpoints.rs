@@ -161,7 +161,11 @@ impl Store {
     pub(crate) fn checkpoint(&mut self) {
         self.finish_checkpoint(false);
         let Progress { included, durable, writing, .. } = self.progress;
-        if self.head.upgraded.is_some() && writing.is_none() && durable < included {
+        let Some(Marker { id, .. }) = self.marker().filter(|_| writing.is_none()) else { return };
+        if durable == included {
+            // The disk may have moved the checkpoint to a smaller file. The old one takes space while it is open.
+            self.disk.open(Marker { id, op: durable }).into_iter().for_each(|base| self.image.rows.rebase(base));
+        } else {
             self.image.rows = self.all_rows();
             self.disk.write(self.image.rows.freeze(), durable == 0);
             (self.progress.writing, self.progress.command_bytes) = (Some(included), 0);

@@ -40,7 +40,10 @@ impl Base for Table {
 
 /// The durable rows, and the checkpoint that is being written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MemoryDisk(Arc<Mutex<(Table, Option<(Changes, bool)>)>>);
+pub(super) struct MemoryDisk(Arc<Mutex<(Table, Option<Running>)>>);
+
+/// The changes of a checkpoint, and whether it is the first one.
+type Running = (Changes, bool);
 
 impl MemoryDisk {
     /// Starts a member. An unfinished checkpoint is lost.
