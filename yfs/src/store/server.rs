@@ -38,6 +38,8 @@ use crate::program::PROGRAM;
 const CHECKPOINT_SLOW: Duration = Duration::from_secs(2);
 /// Longest wait of a request for a checkpoint or for other members. Mounts wait for three seconds.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
+/// Time for which a new store waits for a member that is not connected. It then starts without a database.
+const CONNECT_MAX: Duration = Duration::from_secs(20);
 /// Pause between two looks during such a wait.
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -123,7 +125,7 @@ impl StoreService for Service {
         if commands.len() > COMMANDS_MAX || commands.iter().any(|command| command.len() > COMMAND_MAX_BYTES) {
             return Err(Refusal::TooLarge);
         }
-        self.upgrade_if_new().await;
+        self.upgrade_if_new().await?;
         let began = Instant::now();
         while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
             sleep(LOOK).await;
@@ -291,20 +293,20 @@ impl Service {
     }
 
     /// Gives the store a database before its first mount, if that is possible.
-    async fn upgrade_if_new(&self) {
-        if self.was_used.load(Ordering::Relaxed) {
-            return;
-        }
+    async fn upgrade_if_new(&self) -> Result<(), Refusal> {
         let look = |store: &mut Store| store.head().last_mount > 0 || store.head().upgraded.is_some();
-        match self.look_after(&Command::NOTHING, look).await {
-            Ok(true) => self.was_used.store(true, Ordering::Relaxed),
-            Ok(false) => {
-                if let Ok(Err(reason)) = self.try_upgrade().await {
-                    tracing::warn!("the store keeps names and small files in memory: {reason}");
-                }
+        if self.was_used.load(Ordering::Relaxed) || self.look_after(&Command::NOTHING, look).await? {
+            self.was_used.store(true, Ordering::Relaxed);
+        } else if let Err(reason) = self.try_upgrade().await? {
+            let status = self.handle.status();
+            let mut members = status.view.iter().flat_map(|view| &view.slots).map(|slot| slot.member);
+            let is_absent = |member| member != self.handle.member() && self.handle.revision_of(member) == 0;
+            if members.any(is_absent) && self.handle.view_age() < CONNECT_MAX {
+                return Err(Refusal::Unavailable);
             }
-            Err(_) => {}
+            tracing::warn!("the store keeps names and small files in memory: {reason}");
         }
+        Ok(())
     }
 
     async fn try_upgrade(&self) -> Result<Result<(), String>, Refusal> {
