@@ -1,8 +1,8 @@
-//! Stores and reads extents at all members.
+//! Stores and reads extents at all members, or in the bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -12,10 +12,13 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
-use super::member::{Member, context, status_of};
-use crate::model::change::{CopyId, ExtentId};
+use super::bucket::Bucket;
+use super::credentials::Credentials;
+use super::member::{Member, Report, context, status_of};
+use super::primary::{StoreClient, StoreError};
+use crate::model::change::{BucketUse, Command, CopyId, ExtentId};
 use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
-use crate::model::service::StoreStatus;
+use crate::model::service::Details;
 
 /// Longest wait for a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,19 +29,28 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_millis(100);
 /// Pause before an extent that too few members have is stored again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Longest pause before a request to the bucket is repeated.
+const BUCKET_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Stands for the bucket among the copies of an extent.
+const IN_BUCKET: CopyId = 0;
 
 /// Connections to all members.
 #[derive(Debug)]
 pub(crate) struct Copies {
     tls: Option<Tls>,
-    members: Vec<Slot>,
+    members: parking_lot::Mutex<Vec<Arc<Slot>>>,
     /// The member that has answered the last read.
     reads_from: AtomicUsize,
+    /// What the primary has last reported.
+    details: parking_lot::Mutex<Details>,
+    bucket: parking_lot::Mutex<Option<(BucketUse, Arc<Bucket>)>>,
 }
 
 #[derive(Debug)]
 struct Slot {
     endpoint: Endpoint,
+    /// Number of the member that has last answered at this address.
+    id: parking_lot::Mutex<Option<u64>>,
     member: Mutex<Option<Arc<Member>>>,
     /// Free space for extents in bytes, as of the last answer. `None` if the member does not answer.
     free_bytes: parking_lot::Mutex<Option<u64>>,
@@ -46,62 +58,188 @@ struct Slot {
 
 impl Copies {
     pub(crate) fn new(endpoints: &[Endpoint], tls: Option<Tls>) -> Self {
-        let slot = |endpoint: &Endpoint| Slot {
-            endpoint: endpoint.clone(),
-            member: Mutex::default(),
-            free_bytes: None.into(),
-        };
-        Copies { tls, members: endpoints.iter().map(slot).collect(), reads_from: AtomicUsize::new(0) }
+        Copies {
+            tls,
+            members: endpoints.iter().map(Slot::new).collect::<Vec<_>>().into(),
+            reads_from: AtomicUsize::new(0),
+            details: Default::default(),
+            bucket: None.into(),
+        }
+    }
+
+    /// What the primary has last reported.
+    pub(crate) fn details(&self) -> Details {
+        self.details.lock().clone()
+    }
+
+    /// Waits until a primary serves, and returns what it reports.
+    pub(crate) async fn wait_for_details(&self, store: &StoreClient) -> Result<Details, String> {
+        let began = Instant::now();
+        loop {
+            store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
+            match self.refresh().await?.into_iter().find(|(status, _)| status.is_primary) {
+                Some((_, details)) => return details.ok_or_else(|| StoreError::OldRelease.to_string()),
+                None if began.elapsed() >= OPERATION_TIMEOUT => return Err("no primary of the store answered".into()),
+                None => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Begins to use the bucket that the primary has last reported. Returns whether there is one.
+    pub(crate) fn use_bucket(&self, credentials: Option<&Credentials>) -> Result<bool, String> {
+        let Details { id: Some(id), bucket: Some(used), .. } = self.details() else { return Ok(false) };
+        let bucket = Arc::new(Bucket::new(&used.address, id, credentials)?);
+        *self.bucket.lock() = Some((used, bucket));
+        Ok(true)
+    }
+
+    pub(crate) fn bucket(&self) -> Option<Arc<Bucket>> {
+        self.bucket.lock().as_ref().map(|(_, bucket)| Arc::clone(bucket))
+    }
+
+    /// The bucket, if the extent belongs into it.
+    pub(crate) fn bucket_of(&self, extent: ExtentId) -> Option<Arc<Bucket>> {
+        self.bucket.lock().as_ref().filter(|(used, _)| used.has(extent)).map(|(_, bucket)| Arc::clone(bucket))
+    }
+
+    /// Checks that the bucket answers, if there is one.
+    pub(crate) async fn check_bucket(&self) -> Result<(), String> {
+        match self.bucket() {
+            Some(bucket) => bucket.check().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the store is known to have a database.
+    pub(crate) fn has_database(&self) -> bool {
+        self.details.lock().id.is_some()
     }
 
     /// Free space for extents that a majority of the members has, in bytes. So a full member counts like
     /// a stopped one.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let mut free: Vec<u64> = self.members.iter().filter_map(|slot| *slot.free_bytes.lock()).collect();
+        let mut free: Vec<u64> = self.slots().iter().filter_map(|slot| *slot.free_bytes.lock()).collect();
         free.sort_unstable();
-        free.into_iter().rev().take(self.members.len() / 2 + 1).min().unwrap_or(u64::MAX)
+        free.into_iter().rev().take(self.majority()).min().unwrap_or(u64::MAX)
     }
 
     /// Asks all members for their state, and notes their free space. Returns an error if none
     /// answers.
-    pub(crate) async fn refresh(&self) -> Result<Vec<StoreStatus>, String> {
-        let asked = self.members.iter().map(async |slot| {
-            let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
-            *slot.free_bytes.lock() = status.as_ref().ok().map(|status| status.free_bytes);
-            status.map_err(|problem| format!("{}: {problem}", slot.endpoint))
-        });
-        let answers = join_all(asked).await;
-        match answers.iter().find_map(|answer| answer.as_ref().err()) {
-            Some(problem) if answers.iter().all(Result::is_err) => {
-                Err(format!("no member of the store answers; {problem}"))
+    pub(crate) async fn refresh(&self) -> Result<Vec<Report>, String> {
+        let answers = self.reports().await;
+        match answers.first() {
+            Some((endpoint, Err(problem))) if answers.iter().all(|(_, answer)| answer.is_err()) => {
+                Err(format!("no member of the store answers; {endpoint}: {problem}"))
             }
-            _ => Ok(answers.into_iter().flatten().collect()),
+            _ => Ok(answers.into_iter().flat_map(|(_, answer)| answer).collect()),
         }
     }
 
-    /// Number of members whose addresses were given.
-    pub(crate) fn len(&self) -> usize {
-        self.members.len()
+    /// Asks all members for their state, also those that only the others name.
+    pub(crate) async fn reports(&self) -> Vec<(Endpoint, Result<Report, String>)> {
+        let before = self.members();
+        let reports = self.ask_all().await;
+        if self.members().iter().all(|member| before.contains(member)) { reports } else { self.ask_all().await }
+    }
+
+    async fn ask_all(&self) -> Vec<(Endpoint, Result<Report, String>)> {
+        let asked = self.slots().into_iter().map(async |slot| {
+            let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
+            *slot.free_bytes.lock() = status.as_ref().ok().map(|(status, _)| status.free_bytes);
+            if let Ok((status, _)) = &status {
+                *slot.id.lock() = Some(status.member);
+            }
+            (slot.endpoint.clone(), status)
+        });
+        let answers = join_all(asked).await;
+        let reports = || answers.iter().flat_map(|(_, answer)| answer);
+        if let Some((_, Some(details))) = reports().find(|(status, _)| status.is_primary) {
+            self.details.lock().clone_from(details);
+        }
+        let serving = reports().filter(|(status, _)| status.is_serving);
+        let newest = serving.max_by_key(|(status, _)| status.is_primary).and_then(|(_, details)| details.as_ref());
+        // The members of a store without a database do not change.
+        if let Some(details) = newest.filter(|details| details.id.is_some()) {
+            self.follow(&details.members);
+        }
+        answers
+    }
+
+    /// Uses the members that the store lists. An address stays in use while a member answers there, because
+    /// this host may reach it under another address than the other members do.
+    fn follow(&self, listed: &[(u64, String)]) {
+        let slots = self.slots();
+        let answers = |slot: &Slot| slot.free_bytes.lock().is_some();
+        let is_reached = |id: u64| slots.iter().any(|slot| answers(slot) && *slot.id.lock() == Some(id));
+        let stays = |slot: &Slot| {
+            let id = *slot.id.lock();
+            id.is_none_or(|id| listed.iter().any(|(other, _)| *other == id) && (answers(slot) || !is_reached(id)))
+        };
+        let mut members: Vec<Endpoint> =
+            slots.iter().filter(|slot| stays(slot)).map(|slot| slot.endpoint.clone()).collect();
+        for address in listed.iter().filter(|(id, _)| !is_reached(*id)).filter_map(|(_, address)| address.parse().ok())
+        {
+            if !members.contains(&address) {
+                members.push(address);
+            }
+        }
+        self.set_members(&members);
+    }
+
+    /// Replaces the addresses of the members.
+    pub(crate) fn set_members(&self, members: &[Endpoint]) {
+        let mut slots = self.members.lock();
+        let slot = |endpoint: &Endpoint| {
+            slots.iter().find(|slot| slot.endpoint == *endpoint).map_or_else(|| Slot::new(endpoint), Arc::clone)
+        };
+        *slots = members.iter().map(slot).collect();
+    }
+
+    /// The addresses in use.
+    pub(crate) fn members(&self) -> Vec<Endpoint> {
+        self.members.lock().iter().map(|slot| slot.endpoint.clone()).collect()
+    }
+
+    fn slots(&self) -> Vec<Arc<Slot>> {
+        self.members.lock().clone()
+    }
+
+    /// Number of members that must store an extent.
+    fn majority(&self) -> usize {
+        let reported = self.details.lock().majority as usize;
+        if reported > 0 { reported } else { self.members.lock().len() / 2 + 1 }
     }
 
     /// Stores an extent at all members, and repeats this until a majority has it. Returns the ids of
-    /// the directories that have it.
+    /// the directories that have it. An extent of the bucket goes there instead.
     pub(crate) async fn put(&self, extent: ExtentId, data: &Bytes) -> Vec<CopyId> {
+        if let Some(bucket) = self.bucket_of(extent) {
+            let mut pause = RETRY_PAUSE;
+            while let Err(problem) = bucket.put(extent, data).await {
+                bucket.warn(&format!("changes wait: {problem}"));
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(BUCKET_PAUSE_MAX);
+            }
+            return vec![IN_BUCKET];
+        }
         let mut limit = ANSWER_TIMEOUT;
         loop {
+            let (slots, majority) = (self.slots(), self.majority());
             let mut answers: FuturesUnordered<_> =
-                self.members.iter().map(|slot| self.put_to(slot, extent, data, limit)).collect();
+                slots.iter().map(|slot| self.put_to(slot, extent, data, limit)).collect();
             let (mut copies, mut problem) = (Vec::new(), String::new());
-            while let Some(answer) = match copies.len() > self.members.len() / 2 {
+            while let Some(answer) = match copies.len() >= majority {
                 true => timeout(GRACE, answers.next()).await.unwrap_or(None),
                 false => answers.next().await,
             } {
                 match answer {
+                    // Two addresses may lead to the same member.
+                    Ok(copy) if copies.contains(&copy) => {}
                     Ok(copy) => copies.push(copy),
                     Err(error) => problem = error,
                 }
             }
-            if copies.len() > self.members.len() / 2 {
+            if copies.len() >= majority {
                 return copies;
             }
             tracing::warn!("changes wait: too few members of the store accept file data; {problem}");
@@ -127,12 +265,16 @@ impl Copies {
         }
     }
 
-    /// Reads blocks of an extent from any member that has them. Returns fewer than `count` blocks if
-    /// the extent ends before. Returns `None` if no member has the blocks.
+    /// Reads blocks of an extent from the bucket or any member. Returns fewer than `count` blocks if
+    /// the extent ends before. Returns `None` if the blocks are not available.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
+        if let Some(bucket) = self.bucket_of(extent) {
+            return bucket.get(extent, first, count).await.inspect_err(|error| bucket.warn(&error.to_string())).ok();
+        }
         let start = self.reads_from.load(Ordering::Relaxed);
-        for index in (0..self.members.len()).map(|index| (start + index) % self.members.len()) {
-            let slot = &self.members[index];
+        let slots = self.slots();
+        for index in (0..slots.len()).map(|index| (start + index) % slots.len()) {
+            let slot = &slots[index];
             let Ok(member) = self.member(slot).await else { continue };
             match timeout(ANSWER_TIMEOUT, member.client.get_extent(context(), extent, first, count)).await {
                 Ok(Ok(Some(data))) if !data.is_empty() && data.len().is_multiple_of(BLOCK_BYTES) => {
@@ -146,6 +288,19 @@ impl Copies {
         None
     }
 
+    /// Lets all members read these extents. Returns for each member which of them it has without damage.
+    pub(crate) async fn verify(&self, extents: &[ExtentId]) -> Vec<Result<Vec<bool>, String>> {
+        let verify = async |slot: &Slot| {
+            let member = self.member(slot).await?;
+            let answer = member.ask(|client| client.verify(context(), extents.to_vec())).await;
+            if answer.is_err() {
+                slot.forget(&member).await;
+            }
+            answer.map_err(|problem| format!("{}: {problem}", slot.endpoint))
+        };
+        join_all(self.slots().iter().map(|slot| verify(slot))).await
+    }
+
     async fn member(&self, slot: &Slot) -> Result<Arc<Member>, String> {
         let mut member = slot.member.lock().await;
         if member.is_none() {
@@ -157,6 +312,15 @@ impl Copies {
 }
 
 impl Slot {
+    fn new(endpoint: &Endpoint) -> Arc<Self> {
+        Arc::new(Slot {
+            endpoint: endpoint.clone(),
+            id: None.into(),
+            member: Mutex::default(),
+            free_bytes: None.into(),
+        })
+    }
+
     /// Closes a broken connection, unless another request has replaced it.
     async fn forget(&self, broken: &Arc<Member>) {
         let mut member = self.member.lock().await;

@@ -16,10 +16,10 @@ use wire::route::Route;
 use wire::{DialError, Endpoint, Tls};
 
 use super::member::{Member, context};
-
-use crate::model::change::{Command, Denial, Done};
+use super::reader::Reader;
+use crate::model::change::{Command, Denial, Done, ExtentId};
 use crate::model::limits::OPERATION_TIMEOUT;
-use crate::model::service::{Fetch, Refusal, StoreAnswer, StoreServiceClient};
+use crate::model::service::{Fetch, MemberChange, Refusal, StoreAnswer, StoreServiceClient};
 
 /// Longest wait for an answer, after which another member is asked. It doubles after each timeout of
 /// a request, because the store's disks may be slow.
@@ -34,6 +34,8 @@ pub(crate) enum StoreError {
     /// The store refused the request itself.
     #[error("{0}")]
     Refused(Refusal),
+    #[error("the primary of the store has an older release of yfs; upgrade all members first")]
+    OldRelease,
 }
 
 /// Finds the primary, and sends requests to it.
@@ -41,6 +43,8 @@ pub(crate) enum StoreError {
 pub(crate) struct StoreClient {
     tls: Option<Tls>,
     search: Mutex<Search>,
+    /// The addresses for the next search.
+    members: parking_lot::Mutex<Vec<Endpoint>>,
     /// Time of the first failed attempt since the last answer.
     silent_since: parking_lot::Mutex<Option<Instant>>,
 }
@@ -48,17 +52,36 @@ pub(crate) struct StoreClient {
 #[derive(Debug)]
 struct Search {
     route: Route,
+    /// The addresses of the route.
+    members: Vec<Endpoint>,
     member: Option<Arc<Member>>,
 }
 
 /// The answer to a request that was sent once.
 type Sent<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
 
+/// The releases that know a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Needs {
+    AnyRelease,
+    Recent,
+}
+
 impl StoreClient {
     /// Returns `None` if there are no endpoints.
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Option<Self> {
-        let search = Search { route: Route::new(endpoints)?, member: None };
-        Some(StoreClient { tls, search: Mutex::new(search), silent_since: parking_lot::Mutex::default() })
+        let search = Search { route: Route::new(endpoints.clone())?, members: endpoints.clone(), member: None };
+        Some(StoreClient {
+            tls,
+            search: Mutex::new(search),
+            members: endpoints.into(),
+            silent_since: parking_lot::Mutex::default(),
+        })
+    }
+
+    /// Replaces the addresses of the members.
+    pub(crate) fn set_members(&self, members: Vec<Endpoint>) {
+        *self.members.lock() = members;
     }
 
     /// Time for which all attempts have failed. Zero if the last one was answered.
@@ -106,29 +129,81 @@ impl StoreClient {
 
     /// Checks the whole file system. Returns one line for each problem.
     pub(crate) async fn check(&self) -> Result<Vec<String>, StoreError> {
-        self.call_for(OPERATION_TIMEOUT, |client, context| async move { client.check(context).await }.boxed()).await
+        let check = |client: StoreServiceClient, context| async move { client.check(context).await }.boxed();
+        Ok(self.call_for(OPERATION_TIMEOUT, Needs::AnyRelease, check).await?.0)
+    }
+
+    /// Gives the store a database. The inner error says why this is not possible.
+    pub(crate) async fn upgrade(&self) -> Result<Result<(), String>, StoreError> {
+        let upgrade = |client: StoreServiceClient, context| async move { client.upgrade(context).await }.boxed();
+        Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, upgrade).await?.0)
+    }
+
+    /// Changes the members. The inner error says why this is not possible.
+    pub(crate) async fn change_members(&self, change: &MemberChange) -> Result<Result<(), String>, StoreError> {
+        let ask = |client: StoreServiceClient, context| {
+            let change = change.clone();
+            async move { client.change_members(context, change).await }.boxed()
+        };
+        Ok(self.call_for(OPERATION_TIMEOUT, Needs::Recent, ask).await?.0)
+    }
+
+    /// Those of the extents that will never be needed again.
+    pub(crate) async fn unneeded(&self, extents: &[ExtentId]) -> Result<Vec<ExtentId>, StoreError> {
+        let ask = |client: StoreServiceClient, context| {
+            let extents = extents.to_vec();
+            async move { client.unneeded(context, extents).await }.boxed()
+        };
+        Ok(self.call_for(ANSWER_TIMEOUT, Needs::Recent, ask).await?.0)
+    }
+
+    /// Begins to read a state that includes all changes that were executed before the request.
+    /// With `pins`, no extent is deleted until the reader ends.
+    pub(crate) async fn read_state(&self, pins: bool) -> Result<Reader, StoreError> {
+        let begin =
+            move |client: StoreServiceClient, context| async move { client.read_state(context, pins).await }.boxed();
+        let (id, member) = self.call_for(ANSWER_TIMEOUT, Needs::Recent, begin).await?;
+        Ok(Reader { member, id })
     }
 
     /// Sends a request until it is answered.
-    async fn call<T>(&self, request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send) -> Result<T, StoreError> {
-        self.call_for(ANSWER_TIMEOUT, request).await
-    }
-
-    /// Sends a request until it is answered. `answer_timeout` is for the first attempt.
-    async fn call_for<T>(
+    async fn call<T: Send + 'static>(
         &self,
-        mut answer_timeout: Duration,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
     ) -> Result<T, StoreError> {
+        Ok(self.call_for(ANSWER_TIMEOUT, Needs::AnyRelease, request).await?.0)
+    }
+
+    /// Sends a request until it is answered. `answer_timeout` is for the first attempt. Also returns the
+    /// member that has answered.
+    async fn call_for<T: Send + 'static>(
+        &self,
+        mut answer_timeout: Duration,
+        needs: Needs,
+        request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
+    ) -> Result<(T, Arc<Member>), StoreError> {
         let began = Instant::now();
         loop {
             let member = self.member(began).await?;
-            let sent = request(member.client.clone(), context());
+            let sent = if needs == Needs::AnyRelease || member.is_recent {
+                request(member.client.clone(), context())
+            } else {
+                // Only a primary accepts this command, which removes no mount.
+                let nothing = postcard::to_stdvec(&Command::NOTHING).expect("a command can be encoded");
+                let asked =
+                    tokio::time::timeout(answer_timeout, member.client.execute(context(), vec![nothing.into()]));
+                let refusal = match asked.await {
+                    Ok(Ok(Ok(_))) => return Err(StoreError::OldRelease),
+                    Ok(Ok(Err(refusal))) => refusal,
+                    Ok(Err(_)) | Err(_) => Refusal::Unavailable,
+                };
+                async move { Ok(Err(refusal)) }.boxed()
+            };
             let (answer, hint) = match tokio::time::timeout(answer_timeout, sent).await {
                 Ok(Ok(Ok(answer))) => {
                     *self.silent_since.lock() = None;
                     self.search.lock().await.route.on_success();
-                    return Ok(answer);
+                    return Ok((answer, member));
                 }
                 Ok(Ok(Err(refusal @ (Refusal::Denied(_) | Refusal::TooLarge)))) => {
                     *self.silent_since.lock() = None;
@@ -157,6 +232,12 @@ impl StoreClient {
             if began.elapsed() >= OPERATION_TIMEOUT {
                 let tried: Vec<String> = search.route.tried().iter().map(ToString::to_string).collect();
                 return Err(StoreError::NoPrimary(tried.join("; ")));
+            }
+            let members = self.members.lock().clone();
+            if members != search.members
+                && let Some(route) = Route::new(members.clone())
+            {
+                (search.route, search.members) = (route, members);
             }
             let (endpoint, pause) = search.route.next_server();
             tokio::time::sleep(pause).await;

@@ -2,6 +2,8 @@
 //!
 //! The enums are stored in logs, so variants are only added at the end.
 
+use std::fmt;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -16,13 +18,19 @@ pub(crate) struct MountId(pub(crate) u64);
 pub(crate) type Token = u64;
 
 /// Name of an extent. An extent has whole data blocks of a file. The store's members keep it as a
-/// file on their disks. Names are never reused.
+/// file on their disks, or it is an object in a bucket. Names are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct ExtentId {
     /// The mount that has written it.
     pub(crate) mount: MountId,
     /// Number among the extents of that mount. Later ones are greater.
     pub(crate) number: u64,
+}
+
+impl fmt::Display for ExtentId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.mount.0, self.number)
+    }
 }
 
 /// Id of a member's directory for extents. A new directory gets a new id.
@@ -64,7 +72,8 @@ pub(crate) enum Change {
         /// Number of blocks.
         count: u32,
         extent: ExtentId,
-        /// The directories that have the extent. They must belong to a majority of the members.
+        /// The directories that have the extent. They must belong to a majority of the members, unless the
+        /// extent is in the bucket.
         copies: Vec<CopyId>,
     },
     /// Replaces data by zeros. A block in an extent is removed even if it is cleared only partly, so a
@@ -154,6 +163,62 @@ pub(crate) enum Command {
         locks: u128,
         session: u64,
     },
+    /// Moves the state into a database on each member. It has no effect if the store has one. The
+    /// following commands exist only in such a store.
+    Upgrade {
+        /// Random id of the file system.
+        id: u128,
+    },
+    /// Removes further objects of a removed file.
+    Reap,
+    /// Lets later mounts keep their extents in a bucket, or changes the address of that bucket. There must
+    /// be no mounts.
+    SetBucket(BucketAddress),
+    /// Adds a mount that keeps its extents in the bucket.
+    JoinWithBucket(Join),
+    /// Forgets the directory for extents of a member that was removed.
+    Retire {
+        member: u64,
+    },
+    /// Keeps all extents until [`Command::Unpin`], for the backup with this reader.
+    Pin(u128),
+    Unpin(u128),
+}
+
+impl Command {
+    /// Changes nothing, because no session has this number. All releases know it.
+    pub(crate) const NOTHING: Command = Command::Remove { locks: 0, session: 0 };
+}
+
+/// Where a bucket is. Keys are never part of the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketAddress {
+    pub(crate) name: String,
+    /// Start of the names of the objects, without a slash at either end.
+    pub(crate) prefix: String,
+    /// URL of the S3 server.
+    pub(crate) endpoint: String,
+    pub(crate) region: String,
+}
+
+/// The bucket of a file system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketUse {
+    pub(crate) address: BucketAddress,
+    /// The first mount whose extents are in the bucket. Those of earlier mounts are on the members.
+    pub(crate) first_mount: MountId,
+}
+
+impl BucketUse {
+    pub(crate) fn has(&self, extent: ExtentId) -> bool {
+        extent.mount >= self.first_mount
+    }
+}
+
+impl fmt::Display for BucketAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3://{}/{} at {}", self.name, self.prefix, self.endpoint)
+    }
 }
 
 /// A new mount.
@@ -183,7 +248,7 @@ pub(crate) struct Place {
 pub(crate) struct Used {
     /// In the memory of each member.
     pub(crate) memory: u64,
-    /// In extents on the disk of each member.
+    /// In extents, and in the database if the store has one.
     pub(crate) disk: u64,
 }
 
@@ -198,7 +263,7 @@ pub(crate) enum Done {
     Claimed,
     /// The first of the reserved numbers.
     Reserved(Ino),
-    /// The directory is registered.
+    /// The command has no other result.
     Known,
     /// The session has no mounts.
     Removed,
@@ -228,4 +293,7 @@ pub(crate) enum Denial {
         "other mounts use another lock service; use the same lock servers, or run 'yfs remove-mounts' if that service is lost"
     )]
     OtherLocks,
+    /// An operator's command is not possible now. Older releases never get this answer.
+    #[error("{0}")]
+    Impossible(String),
 }

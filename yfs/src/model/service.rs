@@ -5,12 +5,15 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::change::{CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used};
+use super::change::{BucketUse, CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used};
 use super::inode::{Entry, Ino, Inode, Name};
 use super::ranges::Ranges;
 
-/// Requests to a member of the store. Only the primary answers `execute`, `fetch` and `check`.
-/// Every member answers the others.
+/// [`wire::REVISION`] of the members that know the requests after `status`.
+pub(crate) const DATABASE_REVISION: u32 = 4;
+
+/// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`].
+/// New requests are added at the end.
 #[tarpc::service]
 pub(crate) trait StoreService {
     /// Executes encoded commands in order. Each has its own result.
@@ -28,6 +31,84 @@ pub(crate) trait StoreService {
     async fn check() -> Result<Vec<String>, Refusal>;
     /// The state of the member.
     async fn status() -> StoreStatus;
+    /// More about the state of the member. `None` if it has ended.
+    async fn details() -> Option<Details>;
+    /// Gives the store a database. The inner error says why this is not possible.
+    async fn upgrade() -> Result<Result<(), String>, Refusal>;
+    /// Begins to read a state that includes everything that was changed before the request.
+    /// With `pins`, no extent is deleted until the reader ends.
+    async fn read_state(pins: bool) -> Result<ReaderId, Refusal>;
+    /// Begins to read the last checkpoint. After its last page, further rounds of pages return the rows
+    /// that later checkpoints have changed. `None` if the checkpoint does not include the marker.
+    async fn read_checkpoints(marker: Marker) -> Option<ReaderId>;
+    /// The next rows. `None` if the reader has ended.
+    async fn next_page(reader: ReaderId) -> Option<Page>;
+    async fn end_reading(reader: ReaderId);
+    /// Those of the extents that will never be needed again.
+    async fn unneeded(extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal>;
+    /// Reads extents. Returns for each whether this member has it without damage.
+    async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;
+    /// Changes the members. The inner error says why this is not possible. It can be repeated.
+    async fn change_members(change: MemberChange) -> Result<Result<(), String>, Refusal>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MemberChange {
+    Add(u64, String),
+    Remove(u64),
+    Replace(u64, String),
+}
+
+/// Random number of a reader at a member.
+pub(crate) type ReaderId = u128;
+
+/// Names the state of a file system after an op.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    pub(crate) id: u128,
+    pub(crate) op: u64,
+}
+
+/// Rows of the database, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Page {
+    /// Keys and values. A row without a value was removed.
+    pub(crate) rows: Vec<(Bytes, Option<Bytes>)>,
+    /// With these rows, the reader has the state after one op.
+    pub(crate) is_last: bool,
+}
+
+/// The size of a file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub(crate) inodes: u64,
+    /// Estimated size of names, attributes and the data outside of extents.
+    pub(crate) object_bytes: u64,
+    /// Size of the extents that files refer to.
+    pub(crate) extent_bytes: u64,
+    /// The part of these extents that files use.
+    pub(crate) used_bytes: u64,
+}
+
+/// What a member knows beyond its [`StoreStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// Id of the file system. `None` if the store has no database.
+    pub(crate) id: Option<u128>,
+    pub(crate) totals: Totals,
+    /// Space that the member's database takes on its disk.
+    pub(crate) database_bytes: u64,
+    /// Bytes that the member has copied of another member's database. `None` if it needs no copy.
+    pub(crate) copied_bytes: Option<u64>,
+    pub(crate) bucket: Option<BucketUse>,
+    /// Numbers and addresses of all members.
+    pub(crate) members: Vec<(u64, String)>,
+    /// Number of members that must store a new extent.
+    pub(crate) majority: u64,
+    /// Last executed op.
+    pub(crate) op: u64,
+    /// The member has had all extents that files referred to after this op.
+    pub(crate) complete_op: u64,
 }
 
 /// Questions of a mount.
@@ -51,6 +132,13 @@ pub(crate) enum Ask {
     Mount(MountId),
     /// `count` data blocks from `first` on.
     Blocks { ino: Ino, first: u32, count: u32 },
+    /// The number of blocks that are not holes. Only a store with a database gets this question and
+    /// the following ones.
+    BlockCount(Ino),
+    /// The first block from `from` on that has data, or that is a hole.
+    Seek { ino: Ino, from: u32, wants_data: bool },
+    /// The blocks of a window that should move to new extents.
+    Untidy { ino: Ino, window: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +153,13 @@ pub(crate) enum StoreAnswer {
     Mount(bool),
     /// Missing blocks are zeros.
     Blocks(Vec<(u32, Block)>),
+    BlockCount(u32),
+    /// `None` if no data follows.
+    Sought(Option<u32>),
+    /// The search has to continue at this block.
+    NotBefore(u32),
+    /// First block and number of blocks of each new extent.
+    Untidy(Vec<(u32, u32)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -25,6 +25,7 @@ use super::open_files::OpenFiles;
 use super::page_cache::PageCache;
 use super::session::Session;
 use crate::client::copies::Copies;
+use crate::client::credentials::Credentials;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Command, Done, Join, Place};
 use crate::model::inode::Time;
@@ -40,6 +41,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the store when a mount removes itself at its end. After it, another mount does this.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time for which a mount tidies files at its end.
+const TIDYING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings of a mount.
 #[derive(Clone, Debug)]
@@ -52,6 +55,7 @@ pub(crate) struct MountSettings {
     pub(crate) locks_tls: Option<Tls>,
     /// Certificates for the store.
     pub(crate) store_tls: Option<Tls>,
+    pub(crate) credentials: Option<Credentials>,
     pub(crate) lease: Duration,
     pub(crate) place: Place,
 }
@@ -78,6 +82,13 @@ pub(crate) enum OpenError {
     Sign(#[from] AcquireError),
     #[error("{0}")]
     NoMember(String),
+    #[error("{0}")]
+    Bucket(String),
+    /// Another attempt cannot succeed.
+    #[error("{0}")]
+    BucketSettings(String),
+    #[error("the store has another file system now, for example a restored one; unmount and mount again")]
+    OtherStore,
     #[error("the store has {0} members; name all of them in --store")]
     FewMembers(u64),
     #[error("the lock servers: none of them answered; the last said: {0}")]
@@ -100,6 +111,8 @@ pub(crate) struct Mount {
     pub(super) timed_out: Mutex<Option<Instant>>,
     /// The task that writes the log and opens new sessions.
     keeper: OnceLock<AbortHandle>,
+    /// The cluster of the store in the first session.
+    cluster: OnceLock<u128>,
 }
 
 /// A new session.
@@ -117,8 +130,8 @@ impl Mount {
         let store = StoreClient::new(settings.store.clone(), settings.store_tls.clone()).ok_or(OpenError::NoStore)?;
         let copies = Arc::new(Copies::new(&settings.store, settings.store_tls.clone()));
         let found = copies.refresh().await.map_err(OpenError::NoMember)?;
-        let members = found.iter().map(|status| status.members).max().unwrap_or_default();
-        if members > copies.len() as u64 {
+        let members = found.iter().map(|(status, _)| status.members).max().unwrap_or_default();
+        if members > copies.members().len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
         let kernel = Arc::<KernelCache>::default();
@@ -133,6 +146,7 @@ impl Mount {
             current: watch::Sender::default(),
             timed_out: Mutex::default(),
             keeper: OnceLock::new(),
+            cluster: OnceLock::new(),
         });
         let opened = mount.open().await?;
         mount.keeper.get_or_init(|| tokio::spawn(Arc::clone(&mount).keep(opened)).abort_handle());
@@ -145,6 +159,7 @@ impl Mount {
         let Some(session) = self.current.send_replace(None) else { return Ok(()) };
         self.open_files.set_log(None);
         let flushed = session.log.flush_all().await;
+        drop(timeout(TIDYING_TIMEOUT, session.tidy_all().boxed()).await);
         self.keeper.get().inspect(|keeper| keeper.abort());
         // A closed session is not recovered. So it is closed only if the store has removed the mount.
         let is_removed = matches!(timeout(REMOVAL_TIMEOUT, self.store.execute(&session.removal())).await, Ok(Ok(_)));
@@ -165,6 +180,7 @@ impl Mount {
             self.kernel.resume();
             let reason = tokio::select! {
                 never = self.refresh(&session, sign) => match never {},
+                never = session.keep_tidy().boxed() => match never {},
                 never = self.expire_uses() => match never {},
                 never = isolation::show_waits(&session, &self.settings).boxed() => match never {},
                 () = isolation::blocks_others(&session, &self.settings).boxed() => {
@@ -187,6 +203,7 @@ impl Mount {
                     Err(error) => tracing::warn!("the file system is not available: {error}"),
                 }
                 sleep(RETRY_PAUSE).await;
+                drop(self.copies.refresh().await);
             };
             tracing::info!("the file system is available again");
         }
@@ -202,7 +219,8 @@ impl Mount {
                 sign = session.locks.acquire_timeout(name.as_str(), Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
             }
             let found = self.copies.refresh().await.unwrap_or_default();
-            if let Some(primary) = found.into_iter().find(|status| status.is_primary) {
+            self.store.set_members(self.copies.members());
+            if let Some((primary, _)) = found.into_iter().find(|(status, _)| status.is_primary) {
                 session.log.set_used(primary.used);
             }
         }
@@ -217,7 +235,18 @@ impl Mount {
 
     async fn open(&self) -> Result<Opened, OpenError> {
         let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
-        let prefix = format!("yfs-{:08x}", self.store.cluster().await? >> 96);
+        self.store.set_members(self.copies.members());
+        let cluster = self.store.cluster().await?;
+        // The kernel still has inode numbers of the first file system.
+        if *self.cluster.get_or_init(|| cluster) != cluster {
+            return Err(OpenError::OtherStore);
+        }
+        let prefix = format!("yfs-{:08x}", cluster >> 96);
+        let has_bucket =
+            self.copies.use_bucket(self.settings.credentials.as_ref()).map_err(OpenError::BucketSettings)?;
+        if self.keeper.get().is_none() {
+            self.copies.check_bucket().await.map_err(OpenError::Bucket)?;
+        }
         let lock_cluster = lock_cluster(locks, tls.as_ref()).await?;
         let store = Arc::clone(&self.store);
         let recover = move |session: u64| {
@@ -236,7 +265,8 @@ impl Mount {
         let sign =
             client.acquire_timeout(format!("{prefix}/session-{session}"), Mode::Exclusive, OPERATION_TIMEOUT).await?;
         let join = Join { locks: lock_cluster, session, place: place.clone(), time: Time::now() };
-        let mount = match self.store.execute(&Command::Join(join)).await {
+        let join = if has_bucket { Command::JoinWithBucket(join) } else { Command::Join(join) };
+        let mount = match self.store.execute(&join).await {
             Ok(Done::Joined(mount)) => mount,
             Err(refused @ StoreError::Refused(_)) => return Err(refused.into()),
             other => {
@@ -246,6 +276,10 @@ impl Mount {
                 return Err(other.err().unwrap_or_else(unknown).into());
             }
         };
+        if !self.copies.has_database() {
+            // A new store gets its database with the first command.
+            drop(self.copies.refresh().await);
+        }
         let session = Arc::new(Session::new(self, client, mount, prefix, lock_cluster));
         set_hooks(&session);
         Ok(Opened { session, sign, lost })

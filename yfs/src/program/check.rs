@@ -1,18 +1,24 @@
 //! `yfs check`: checks the whole file system.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use super::PROGRAM;
-use super::flags::AccessFlags;
-use crate::client::primary::StoreClient;
+use futures::StreamExt;
 
-pub(super) async fn run(flags: AccessFlags) -> ExitCode {
-    let (endpoints, tls) = match flags.store() {
-        Ok(store) => store,
-        Err(line) => return PROGRAM.complain(&line),
-    };
-    let Some(store) = StoreClient::new(endpoints, tls) else { return PROGRAM.complain("no store was given") };
-    match store.check().await {
+use super::PROGRAM;
+use super::flags::CheckFlags;
+use super::progress::Progress;
+use crate::client::bucket::{Bucket, ReadError};
+use crate::client::copies::Copies;
+use crate::client::primary::{StoreClient, StoreError};
+use crate::client::reader::Reader;
+use crate::model::change::ExtentId;
+use crate::model::inode::Ino;
+use crate::model::limits::VERIFIED_MAX;
+use crate::store::state::check::{Checker, PROBLEMS_MAX};
+
+pub(super) async fn run(flags: CheckFlags) -> ExitCode {
+    match check(flags).await {
         Ok(problems) if problems.is_empty() => {
             PROGRAM.print("no errors\n");
             ExitCode::SUCCESS
@@ -21,6 +27,105 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
             PROGRAM.print(&(problems.join("\n") + "\n"));
             ExitCode::from(rsm_service::EXIT_FAULT)
         }
-        Err(error) => PROGRAM.complain(&error.to_string()),
+        Err(line) => PROGRAM.complain(&line),
+    }
+}
+
+/// Returns one line for each problem.
+async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
+    let store = flags.access.client()?;
+    let reader = match store.read_state(false).await {
+        Err(StoreError::OldRelease) if !flags.data => return store.check().await.map_err(|error| error.to_string()),
+        reader => reader.map_err(|error| error.to_string())?,
+    };
+    let checked = check_rows(&reader).await;
+    reader.end().await;
+    let checker = checked?;
+    let mut lost = Vec::new();
+    if flags.data {
+        let (endpoints, tls) = flags.access.store()?;
+        let copies = Copies::new(&endpoints, tls);
+        copies.wait_for_details(&store).await?;
+        copies.use_bucket(flags.credentials.read()?.as_ref())?;
+        let (objects, files): (Vec<_>, Vec<_>) =
+            checker.extents().into_iter().partition(|(extent, _)| copies.bucket_of(*extent).is_some());
+        lost = check_data(&store, &copies, &files).await?;
+        if let Some(bucket) = copies.bucket() {
+            lost.extend(check_objects(&store, &bucket, &objects).await?);
+        }
+    }
+    Ok([checker.finish(), lost].concat())
+}
+
+/// Returns one line for each extent without a good copy.
+async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, Ino)]) -> Result<Vec<String>, String> {
+    let mut progress = Progress::new("extents checked", Some(extents.len() as u64));
+    let (mut problems, mut silent, mut bad_copies) = (Vec::new(), BTreeSet::new(), 0);
+    for some in extents.chunks(VERIFIED_MAX) {
+        let ids: Vec<ExtentId> = some.iter().map(|(extent, _)| *extent).collect();
+        let answers = copies.verify(&ids).await;
+        silent.extend(answers.iter().filter_map(|answer| answer.clone().err()));
+        let answers: Vec<Vec<bool>> = answers.into_iter().flatten().collect();
+        if answers.is_empty() {
+            return Err(format!("no member checks the data; {}", Vec::from_iter(silent).join("; ")));
+        }
+        // Files may have changed since the rows were read.
+        let is_fine = answers.iter().flatten().all(|is_good| *is_good);
+        let unneeded =
+            if is_fine { Vec::new() } else { store.unneeded(&ids).await.map_err(|error| error.to_string())? };
+        for (index, (extent, ino)) in some.iter().enumerate().filter(|(_, (extent, _))| !unneeded.contains(extent)) {
+            match answers.iter().filter(|answer| answer.get(index) == Some(&true)).count() {
+                0 if problems.len() < PROBLEMS_MAX => {
+                    problems.push(format!("inode {ino}: no good copy of extent {extent} was found"))
+                }
+                0 => {}
+                good => bad_copies += answers.len() - good,
+            }
+        }
+        progress.add(some.len() as u64);
+    }
+    drop(progress);
+    silent.iter().for_each(|problem| PROGRAM.warn(&format!("a member was not checked: {problem}")));
+    if bad_copies > 0 {
+        PROGRAM.warn(&format!("{bad_copies} copies of extents were missing or damaged; the members replace them"));
+    }
+    Ok(problems)
+}
+
+/// Returns one line for each extent that is missing or damaged in the bucket.
+async fn check_objects(
+    store: &StoreClient,
+    bucket: &Bucket,
+    extents: &[(ExtentId, Ino)],
+) -> Result<Vec<String>, String> {
+    bucket.check().await?;
+    let (mut problems, mut progress) = (Vec::new(), Progress::new("objects checked", Some(extents.len() as u64)));
+    let reads = extents.iter().map(async |(extent, ino)| (ino, bucket.get(*extent, 0, u32::MAX).await.err()));
+    let mut reads = futures::stream::iter(reads).buffered(VERIFIED_MAX);
+    while let Some((ino, error)) = reads.next().await.filter(|_| problems.len() < PROBLEMS_MAX) {
+        match error {
+            Some(ReadError::Failed(line)) => return Err(line),
+            Some(lost @ ReadError::Lost(extent)) => {
+                let is_needed = store.unneeded(&[extent]).await.map_err(|error| error.to_string())?.is_empty();
+                problems.extend(is_needed.then(|| format!("inode {ino}: {lost}")));
+            }
+            None => {}
+        }
+        progress.add(1);
+    }
+    Ok(problems)
+}
+
+async fn check_rows(reader: &Reader) -> Result<Checker, String> {
+    let (mut checker, mut progress) = (Checker::default(), Progress::new("rows checked", None));
+    loop {
+        let page = reader.next_page().await?;
+        progress.add(page.rows.len() as u64);
+        for (key, value) in page.rows {
+            checker.add(&key, &value.unwrap_or_default());
+        }
+        if page.is_last {
+            return Ok(checker);
+        }
     }
 }

@@ -10,14 +10,17 @@ use std::time::{Duration, Instant};
 use rsm_service::{DataDir, Processes, StopSignals, endpoints, is_in_memory, shell};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::PROGRAM;
 use super::flags::DevFlags;
 use super::mount::is_mounted;
+use super::{PROGRAM, bucket};
 
 /// Longest wait until all mounts are usable.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two looks at the mounts.
 const LOOK: Duration = Duration::from_millis(20);
+/// Sizes of the logs in MiB. A member writes its whole log at its first start.
+const LOCKS_LOG_MIB: u64 = 16;
+const STORE_LOG_MIB: u64 = 40;
 
 /// The servers, and where the file system is.
 struct Dev {
@@ -77,9 +80,14 @@ impl Dev {
         processes: &mut Processes,
         signals: &mut StopSignals,
     ) -> Result<ExitCode, String> {
-        self.start(flags, processes)?;
+        let start = async {
+            self.start_servers(flags, processes)?;
+            self.set_bucket(flags).await?;
+            self.start_mounts(flags, processes)?;
+            self.wait_until_mounted(processes).await
+        };
         tokio::select! {
-            ready = self.wait_until_mounted(processes) => ready?,
+            ready = Box::pin(start) => ready?,
             status = signals.next() => return Ok(status),
         }
         let exec = match &flags.exec {
@@ -97,13 +105,22 @@ impl Dev {
         processes.watch(signals, exec, false).await
     }
 
-    /// Starts the servers, then the mounts.
-    fn start(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
+    async fn set_bucket(&self, flags: &DevFlags) -> Result<(), String> {
+        let (Some(bucket), Some(endpoint)) = (&flags.bucket, &flags.endpoint) else { return Ok(()) };
+        let members = self.store.split(',').filter_map(|address| address.parse().ok()).collect();
+        bucket::set(&bucket::address(bucket, endpoint, &flags.region)?, flags.credentials.read()?, members, None).await
+    }
+
+    fn start_servers(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
         let members = |list: &str| {
             let members = (1..).zip(list.split(',')).map(|(id, endpoint): (u16, _)| format!("{id}={endpoint}"));
             members.collect::<Vec<_>>().join(",")
         };
-        for (program, kind, list) in [(&lock_server::PROGRAM, "locks", &self.locks), (&PROGRAM, "store", &self.store)] {
+        let servers = [
+            (&lock_server::PROGRAM, "locks", &self.locks, LOCKS_LOG_MIB),
+            (&PROGRAM, "store", &self.store, STORE_LOG_MIB),
+        ];
+        for (program, kind, list, log_mib) in servers {
             for id in 1..=flags.replicas {
                 let name = format!("{kind} {id}");
                 let mut arguments = vec![
@@ -112,20 +129,29 @@ impl Dev {
                     format!("--data-dir={}", self.dir.join(format!("{kind}-{id}")).display()),
                     format!("--allow-volatile={}", is_in_memory(&self.dir)),
                 ];
+                if ["LOG_MIB", "CONFIG"].iter().all(|name| std::env::var_os(program.variable(name)).is_none()) {
+                    arguments.push(format!("--log-mib={log_mib}"));
+                }
                 if program == &PROGRAM {
                     arguments.insert(0, "store".into());
+                    arguments.extend(credentials(flags));
                 }
                 processes.start(program, &name, arguments)?;
             }
         }
+        Ok(())
+    }
+
+    fn start_mounts(&self, flags: &DevFlags, processes: &mut Processes) -> Result<(), String> {
         for (number, mount) in (1..).zip(&self.mounts) {
-            let arguments = vec![
+            let mut arguments = vec![
                 "mount".into(),
                 format!("--locks={}", self.locks),
                 format!("--store={}", self.store),
                 format!("--lease={}", flags.lease),
                 mount.display().to_string(),
             ];
+            arguments.extend(credentials(flags));
             let number: u16 = number;
             processes.start(&PROGRAM, &format!("mount {number}"), arguments)?;
         }
@@ -154,6 +180,10 @@ impl Dev {
         }
         text + "# Ctrl-C unmounts and stops everything\n"
     }
+}
+
+fn credentials(flags: &DevFlags) -> Option<String> {
+    flags.credentials.bucket_credentials.as_ref().map(|source| format!("--bucket-credentials={}", source.display()))
 }
 
 /// Addresses for the servers. They are stored in the directory, because the servers need the same

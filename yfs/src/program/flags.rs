@@ -8,9 +8,13 @@ use wire::input::{self, Endpoints, or_variable};
 use wire::{Endpoint, Tls, TlsFiles};
 
 use super::PROGRAM;
+use crate::client::credentials::Credentials;
+use crate::client::primary::StoreClient;
 
 /// Options of mount(8) that change how the file system behaves.
 pub(super) const MOUNT_OPTIONS: [&str; 6] = ["ro", "nosuid", "nodev", "noexec", "sync", "dirsync"];
+/// The region that S3 servers without regions expect.
+const REGION: &str = "us-east-1";
 
 /// A file system that several hosts mount at the same time
 ///
@@ -34,12 +38,116 @@ pub(super) enum Command {
     /// Show the store's members and all mounts
     Status(StatusFlags),
     /// Check the whole file system
-    Check(AccessFlags),
+    Check(CheckFlags),
     /// Remove all mounts from the store, after their lock service was lost for good
     ///
     /// Stop all mounts before. Changes that they have not written are lost. Afterwards, the file
     /// system can be mounted with other lock servers.
     RemoveMounts(AccessFlags),
+    /// Move names and small files of an older store from memory into a database
+    ///
+    /// All members must run this release. Mounts can keep running. Afterwards, older releases cannot
+    /// run a member of this store. A new store needs no upgrade.
+    Upgrade(AccessFlags),
+    /// Keep the data of large files in an S3 bucket
+    #[command(subcommand)]
+    Bucket(BucketCommand),
+    /// Add, remove or replace a member of the store
+    #[command(subcommand)]
+    Members(MembersCommand),
+    /// Save the whole file system in a directory, as it is at one moment
+    ///
+    /// Mounts can keep running. If the directory has an earlier backup of this file system, that backup
+    /// is replaced, and only new data of large files is copied.
+    Backup(BackupFlags),
+    /// Create the first member of a new store from a backup
+    ///
+    /// It takes the flags of 'yfs store'. Then start that member, and add the others.
+    Restore(Box<RestoreFlags>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum MembersCommand {
+    /// Add a member. Then start it with an empty directory
+    Add(MemberFlags),
+    /// Remove a member, when the others have all extents. It then stops
+    Remove {
+        /// Number of the member
+        id: u64,
+        #[command(flatten)]
+        access: AccessFlags,
+    },
+    /// Give a lost member a new address. Then start it there with an empty directory
+    Replace(MemberFlags),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct MemberFlags {
+    /// Number of the member
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) id: u64,
+    /// Address at which it will listen
+    pub(super) address: Endpoint,
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct BackupFlags {
+    /// A new or empty directory, or that of an earlier backup
+    pub(super) directory: PathBuf,
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RestoreFlags {
+    /// Directory of the backup
+    pub(super) backup: PathBuf,
+    #[command(flatten)]
+    pub(super) store: StoreFlags,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BucketCommand {
+    /// Choose the bucket, or change its endpoint
+    ///
+    /// Stop all mounts before. New data then goes to the bucket, and older data stays on the members.
+    /// This cannot be undone. Members and mounts need --bucket-credentials.
+    Set(BucketFlags),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct BucketFlags {
+    #[arg(value_name = "s3://NAME/PREFIX")]
+    pub(super) bucket: String,
+    /// URL of the S3 server, for example https://s3.eu-west-1.amazonaws.com
+    #[arg(long, value_name = "URL")]
+    pub(super) endpoint: String,
+    /// Region of the bucket
+    #[arg(long, default_value = REGION)]
+    pub(super) region: String,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CredentialsFlag {
+    /// File with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the bucket, or 'cloud' for the identity
+    /// of this instance or container [env: YFS_BUCKET_CREDENTIALS]
+    #[arg(long, value_name = "FILE|cloud", value_parser = path())]
+    pub(super) bucket_credentials: Option<PathBuf>,
+}
+
+impl CredentialsFlag {
+    pub(super) fn read(&self) -> Result<Option<Credentials>, String> {
+        let source = or_variable(self.bucket_credentials.clone(), "YFS_BUCKET_CREDENTIALS", input::path)?;
+        source.map(|source| Credentials::read(&source)).transpose()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -60,6 +168,17 @@ pub(super) struct DevFlags {
     /// colons
     #[arg(long)]
     pub(super) exec: Option<String>,
+    /// Keep the data of large files in this bucket
+    #[arg(long, value_name = "s3://NAME/PREFIX", requires = "endpoint")]
+    pub(super) bucket: Option<String>,
+    /// URL of the S3 server
+    #[arg(long, value_name = "URL", requires = "bucket")]
+    pub(super) endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long, default_value = REGION)]
+    pub(super) region: String,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
 }
 
 #[derive(Debug, Args)]
@@ -69,6 +188,8 @@ pub(super) struct StoreFlags {
     /// Configuration file in TOML with the names of these flags as keys [env: YFS_STORE_CONFIG]
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
 }
 
 #[derive(Debug, Args)]
@@ -81,6 +202,8 @@ pub(super) struct MountFlags {
     pub(super) locks_name: String,
     #[command(flatten)]
     pub(super) access: AccessFlags,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
     /// Lease in seconds. If this mount crashes, other mounts can use its files after this time
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=300))]
     pub(super) lease: u64,
@@ -101,6 +224,17 @@ pub(super) struct StatusFlags {
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CheckFlags {
+    #[command(flatten)]
+    pub(super) access: AccessFlags,
+    /// Also read all copies of all file data. Members replace the damaged copies that they find
+    #[arg(long)]
+    pub(super) data: bool,
+    #[command(flatten)]
+    pub(super) credentials: CredentialsFlag,
 }
 
 // How to reach the store.
@@ -141,6 +275,12 @@ impl AccessFlags {
     /// Returns the addresses of the store's members, and the certificates to connect to them.
     pub(super) fn store(&self) -> Result<(Vec<Endpoint>, Option<Tls>), String> {
         Ok((addresses(self.store.as_ref(), "--store", "YFS_STORE")?, self.tls.read(&self.store_name)?))
+    }
+
+    /// Returns a client of the store's primary.
+    pub(super) fn client(&self) -> Result<StoreClient, String> {
+        let (endpoints, tls) = self.store()?;
+        StoreClient::new(endpoints, tls).ok_or_else(|| "no store was given".into())
     }
 }
 

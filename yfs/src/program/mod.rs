@@ -1,14 +1,20 @@
 //! The program `yfs` and its subcommands.
 
+mod backup;
+mod bucket;
 mod check;
 mod dev;
 mod flags;
+mod members;
 mod mount;
 mod mount_helper;
+mod progress;
 mod remove_mounts;
+mod restore;
 mod status;
 mod store;
 mod umount_helper;
+mod upgrade;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -16,7 +22,7 @@ use std::process::ExitCode;
 
 use rsm_service::{EXIT_FAULT, Program};
 
-use self::flags::{Command, Flags};
+use self::flags::{BucketCommand, Command, Flags};
 
 /// The names under which users see this program.
 pub(crate) const PROGRAM: Program = Program {
@@ -26,7 +32,8 @@ pub(crate) const PROGRAM: Program = Program {
     metrics: "yfs_store",
     cluster: "yfs",
     contents: "files",
-    // The log must be large enough for snapshots of a full file system.
+    // The log must be large enough for snapshots of a full file system without a database. With one,
+    // it decides how long a member can be away before it has to copy the database.
     log_mib: 512,
     access_actions: None,
 };
@@ -58,6 +65,11 @@ pub fn command_line() -> ExitCode {
         Command::Mount(flags) => mount::run(flags),
         Command::Status(flags) => PROGRAM.run(status::run(flags)),
         Command::RemoveMounts(flags) => PROGRAM.run(remove_mounts::run(flags)),
+        Command::Upgrade(flags) => PROGRAM.run(upgrade::run(flags)),
+        Command::Bucket(BucketCommand::Set(flags)) => PROGRAM.run(bucket::run(flags)),
+        Command::Members(command) => PROGRAM.run(members::run(command)),
+        Command::Backup(flags) => PROGRAM.run(backup::run(flags)),
+        Command::Restore(flags) => restore::run(*flags),
         Command::Check(flags) => PROGRAM.run(check::run(flags)),
     }
 }

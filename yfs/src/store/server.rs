@@ -2,45 +2,80 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rsm::limits::COMMAND_MAX_BYTES;
-use rsm::{Handle, NodeSettings, Rejection, StartError};
+use rsm::{Change, ChangeError, Handle, Kind, MemberId, NodeSettings, Rejection, SlotState, StartError};
 use rsm_service::{Clients, ConnectionCounters, Families, Member, MemberSettings, Page, ServeError, serve_calls};
 use tarpc::context::Context;
 use tarpc::server::InFlightRequest;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
 use wire::{Connection, Hello};
 
+use super::catch_up::CatchUp;
 use super::copier::Copier;
-use super::extents::ExtentDir;
-use super::state::image::Image;
-use super::state::machine::{Head, Mount, Store};
-use super::state::{answers, check};
+use super::disk::{Files, MemberDisk};
+use super::extents::{self, ExtentDir};
+use super::readers::Readers;
+use super::state::check::Checker;
+use super::state::machine::{Mount, Store};
+use super::state::rows::{Order, Rows};
+use super::state::{answers, keys};
+use super::{chores, scrub, sweeper};
+use crate::client::credentials::Credentials;
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
-use crate::model::limits::{ASKS_MAX, COMMANDS_MAX};
-use crate::model::service::{Fetch, MountStatus, Refusal, StoreAnswer, StoreService, StoreStatus};
+use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
+use crate::model::service::{
+    self, DATABASE_REVISION, Details, Fetch, Marker, MemberChange, MountStatus, ReaderId, Refusal, StoreAnswer,
+    StoreService, StoreStatus,
+};
 use crate::program::PROGRAM;
 
+/// Commits wait while a checkpoint has been running for longer, so that the recent changes stay small.
+const CHECKPOINT_SLOW: Duration = Duration::from_secs(2);
+/// Longest wait of a request for a checkpoint or for other members. Mounts wait for three seconds.
+const WAIT_MAX: Duration = Duration::from_millis(1500);
+/// Time for which a new store waits for a member that is not connected. It then starts without a database.
+const CONNECT_MAX: Duration = Duration::from_secs(20);
+/// Pause between two looks during such a wait.
+const LOOK: Duration = Duration::from_millis(10);
+
 /// Starts a member of the store.
-pub(crate) async fn start(settings: MemberSettings) -> Result<Member, ServeError> {
+pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credentials>) -> Result<Member, ServeError> {
     let NodeSettings { members, data_dir, tls, .. } = settings.node.clone();
+    let files = Files::new(&data_dir);
+    let disk = MemberDisk::start(Arc::clone(&files), members.len() > 1).map_err(ServeError::Thread)?;
+    // The replica may need a copy of the database to start.
+    let (catch_up, mut copying) = (Arc::new(CatchUp::new(Arc::clone(&files), &settings.node)), JoinSet::new());
+    copying.spawn(Arc::clone(&catch_up).run());
     let mounts = |member: &mut Member| {
         // The replica has already checked the data directory.
-        let dir = data_dir.join("extents");
+        let dir = data_dir.join(extents::FOLDER);
         let problem = |error: io::Error| StartError::Content { dir: dir.clone(), problem: error.to_string() };
         let (extents, handle) = (Arc::new(ExtentDir::open(&dir).map_err(problem)?), member.handle().clone());
         let endpoints = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
         let copier = Arc::new(Copier::new(handle.clone(), Arc::clone(&extents), endpoints, tls));
         member.spawn(Arc::clone(&copier).run());
-        Ok(Mounts { service: Service { handle, extents, copier }, connections: Arc::clone(member.counters()) })
+        catch_up.handle.get_or_init(|| handle.clone());
+        member.spawn(async move { drop(copying.join_all().await) });
+        let readers = Arc::<Readers>::default();
+        member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
+        member.spawn(chores::lead(handle.clone(), Arc::clone(&readers)));
+        member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
+        member.spawn(sweeper::run(handle.clone(), credentials));
+        let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
+        Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
-    Member::start(&PROGRAM, settings, Store::default(), StoreFamilies, mounts).await
+    Member::start(&PROGRAM, settings, Store::new(Box::new(disk)), StoreFamilies, mounts).await
 }
 
 rsm_service::families! {
     MOUNTS: Gauge "mounts" "Mounts of the file system.";
-    MEMORY: Gauge "memory_used_bytes" "Space that the file system uses in the memory of the member.";
-    DISK: Gauge "disk_used_bytes" "Data of large files on the disk of the member.";
+    MEMORY: Gauge "memory_used_bytes" "Space that the file system uses in the memory of the member. 0 if the store has a database.";
+    DISK: Gauge "disk_used_bytes" "Data of large files, and of everything else if the store has a database.";
 }
 
 /// The metrics of the store.
@@ -49,7 +84,7 @@ struct StoreFamilies;
 impl Families for StoreFamilies {
     async fn report(&self, page: &mut Page, handle: Option<&Handle>) {
         let Some(handle) = handle else { return };
-        let look = |store: &mut Store| (store.head().mounts.len(), store.image().used());
+        let look = |store: &mut Store| (store.head().mounts.len(), store.used());
         if let Some((mounts, used)) = handle.visit(look).await {
             page.value(&MOUNTS, mounts);
             page.value(&MEMORY, used.memory);
@@ -77,6 +112,11 @@ struct Service {
     handle: Handle,
     extents: Arc<ExtentDir>,
     copier: Arc<Copier>,
+    files: Arc<Files>,
+    catch_up: Arc<CatchUp>,
+    readers: Arc<Readers>,
+    /// The store is known to have had a mount.
+    was_used: Arc<AtomicBool>,
 }
 
 impl StoreService for Service {
@@ -85,17 +125,24 @@ impl StoreService for Service {
         if commands.len() > COMMANDS_MAX || commands.iter().any(|command| command.len() > COMMAND_MAX_BYTES) {
             return Err(Refusal::TooLarge);
         }
+        self.upgrade_if_new().await?;
+        let began = Instant::now();
+        while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
+            sleep(LOOK).await;
+        }
         let commands = commands.into_iter().map(Vec::from).collect();
         self.handle.submit_all(commands).await.into_iter().map(done).collect()
     }
 
     async fn fetch(self, _: Context, fetch: Fetch) -> Result<Vec<StoreAnswer>, Refusal> {
-        if fetch.asks.len() > ASKS_MAX || fetch.locks.len() > ASKS_MAX {
+        if fetch.asks.len() > 2 * ASKS_MAX || fetch.locks.len() > ASKS_MAX {
             return Err(Refusal::TooLarge);
         }
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
-        let (head, image) = self.state_after(&claim).await?;
-        answers::answer(&head, &image, fetch.asks).ok_or(Refusal::TooLarge)
+        let (head, image) = self.look_after(&claim, |store| (store.head().clone(), store.image().clone())).await?;
+        // The answers may need the disk, and this thread serves all connections.
+        let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.asks)).await;
+        answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)
     }
 
     async fn put_extent(self, _: Context, extent: ExtentId, data: Bytes) -> Result<(CopyId, u64), String> {
@@ -103,26 +150,28 @@ impl StoreService for Service {
             self.extents.put(extent, &data).map_err(|error| error.to_string())?;
             Ok((self.extents.id(), self.extents.free_bytes()))
         };
-        tokio::task::spawn_blocking(put).await.unwrap_or_else(|bug| Err(bug.to_string()))
+        spawn_blocking(put).await.unwrap_or_else(|bug| Err(bug.to_string()))
     }
 
     async fn get_extent(self, _: Context, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
-        tokio::task::spawn_blocking(move || self.extents.get(extent, first, count)).await.unwrap_or(None)
+        spawn_blocking(move || self.extents.get(extent, first, count)).await.unwrap_or(None)
     }
 
     async fn check(self, _: Context) -> Result<Vec<String>, Refusal> {
-        // Removes no mount, because no session has this number.
-        let nothing = Command::Remove { locks: 0, session: 0 };
-        let (_, image) = self.state_after(&nothing).await?;
-        // The check takes seconds for a full file system, and this thread serves all connections.
-        tokio::task::spawn_blocking(move || check::check(&image)).await.map_err(|_| Refusal::Unavailable)
+        let rows = self.look_after(&Command::NOTHING, |store| store.all_rows()).await?;
+        let check = move || {
+            let mut checker = Checker::default();
+            rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|(key, value)| checker.add(&key, &value));
+            checker.finish()
+        };
+        spawn_blocking(check).await.map_err(|_| Refusal::Unavailable)
     }
 
     async fn status(self, _: Context) -> StoreStatus {
         let status = self.handle.status();
         let look = |store: &mut Store| {
             let status = |mount: &Mount| MountStatus { session: mount.session, place: mount.place.clone() };
-            (store.image().used(), store.head().locks, store.head().mounts.values().map(status).collect())
+            (store.used(), store.head().locks, store.head().mounts.values().map(status).collect())
         };
         let (used, locks, mounts) = self.handle.visit(look).await.unwrap_or_default();
         StoreStatus {
@@ -137,17 +186,154 @@ impl StoreService for Service {
             mounts,
         }
     }
+
+    async fn details(self, _: Context) -> Option<Details> {
+        let (head, totals) =
+            self.handle.visit(|store: &mut Store| (store.head().clone(), store.image().totals)).await?;
+        let status = self.handle.status();
+        let slots = || status.view.iter().flat_map(|view| &view.slots);
+        let voters = slots().filter(|slot| slot.standing != SlotState::Learner).count();
+        Some(Details {
+            id: head.upgraded.as_ref().map(|upgraded| upgraded.id),
+            totals,
+            database_bytes: self.files.size_bytes(),
+            copied_bytes: self.catch_up.copied_bytes(),
+            bucket: head.bucket().cloned(),
+            members: slots().map(|slot| (slot.member.0, slot.address.clone())).collect(),
+            majority: (voters.max(head.copies.len()) / 2 + 1) as u64,
+            op: status.executed_op,
+            complete_op: self.copier.complete_op(),
+        })
+    }
+
+    async fn change_members(self, _: Context, change: MemberChange) -> Result<Result<(), String>, Refusal> {
+        if !self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
+            return Ok(Err("the store has no database; run 'yfs upgrade' first".into()));
+        }
+        let view = self.handle.status().view.clone().ok_or(Refusal::Unavailable)?;
+        let change = match change {
+            // A repeated replacement would declare the new store lost.
+            MemberChange::Add(member, address) | MemberChange::Replace(member, address)
+                if view.slot(MemberId(member)).is_some_and(|slot| slot.address == address) =>
+            {
+                return Ok(Ok(()));
+            }
+            MemberChange::Add(member, address) => {
+                Change::Add { member: MemberId(member), address, kind: Kind::Replica }
+            }
+            MemberChange::Remove(member) => Change::Remove { member: MemberId(member) },
+            MemberChange::Replace(member, address) => Change::Replace { member: MemberId(member), address },
+        };
+        match self.handle.change(change.clone()).await {
+            Ok(view) => {
+                tracing::warn!(view, ?change, "an operator changed the members");
+                Ok(Ok(()))
+            }
+            Err(ChangeError::NotPrimary { hint }) => Err(Refusal::NotPrimary { hint }),
+            Err(ChangeError::ViewChanging) => Err(Refusal::Unavailable),
+            Err(error @ (ChangeError::Refused(_) | ChangeError::Unknown)) => Ok(Err(error.to_string())),
+        }
+    }
+
+    async fn upgrade(self, _: Context) -> Result<Result<(), String>, Refusal> {
+        if self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
+            return Ok(Ok(()));
+        }
+        self.try_upgrade().await
+    }
+
+    async fn read_state(self, _: Context, pins: bool) -> Result<ReaderId, Refusal> {
+        // The reader comes first, because the primary removes pins without one.
+        let reader = self.readers.begin(Rows::default(), None).ok_or(Refusal::Unavailable)?;
+        let command = if pins { Command::Pin(reader) } else { Command::NOTHING };
+        let rows = self.look_after(&command, |store| store.all_rows()).await;
+        self.readers.set_rows(reader, rows.inspect_err(|_| self.readers.end(reader))?);
+        Ok(reader)
+    }
+
+    async fn read_checkpoints(self, _: Context, marker: Marker) -> Option<ReaderId> {
+        let (checkpoint, follower) = self.files.follow(marker)?;
+        self.readers.begin(Rows::on(checkpoint), Some(follower))
+    }
+
+    async fn next_page(self, _: Context, reader: ReaderId) -> Option<service::Page> {
+        spawn_blocking(move || self.readers.next_page(reader)).await.ok()?
+    }
+
+    async fn end_reading(self, _: Context, reader: ReaderId) {
+        self.readers.end(reader);
+    }
+
+    async fn unneeded(self, _: Context, mut extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal> {
+        // Each committed state gives a safe answer, but only that of a primary is recent.
+        if !self.handle.status().is_primary {
+            submit(&self.handle, &Command::NOTHING).await?;
+        }
+        let look = |store: &mut Store| (store.head().clone(), store.image().clone());
+        let (head, image) = self.handle.visit(look).await.ok_or(Refusal::Unavailable)?;
+        let filter = move || {
+            extents.retain(|extent| !head.needs(&image, *extent));
+            extents
+        };
+        spawn_blocking(filter).await.map_err(|_| Refusal::Unavailable)
+    }
+
+    async fn verify(self, _: Context, extents: Vec<ExtentId>) -> Vec<bool> {
+        let verify = move || extents.iter().take(VERIFIED_MAX).map(|extent| self.extents.verify(*extent)).collect();
+        spawn_blocking(verify).await.unwrap_or_default()
+    }
 }
 
 impl Service {
-    /// Executes a command and returns the state after it. Only the present primary can execute a
+    /// Executes a command and looks at the state after it. Only the present primary can execute a
     /// command, so the state includes everything that was executed before the request.
-    async fn state_after(&self, command: &Command) -> Result<(Head, Image), Refusal> {
-        let command = postcard::to_stdvec(command).map_err(|_| Refusal::TooLarge)?;
-        done(self.handle.submit(command, false).await)?.map_err(Refusal::Denied)?;
-        let look = |store: &mut Store| (store.head().clone(), store.image().clone());
+    async fn look_after<T: Send + 'static>(&self, command: &Command, look: fn(&mut Store) -> T) -> Result<T, Refusal> {
+        submit(&self.handle, command).await?;
         self.handle.visit(look).await.ok_or(Refusal::Unavailable)
     }
+
+    /// Gives the store a database before its first mount, if that is possible.
+    async fn upgrade_if_new(&self) -> Result<(), Refusal> {
+        let look = |store: &mut Store| store.head().last_mount > 0 || store.head().upgraded.is_some();
+        if self.was_used.load(Ordering::Relaxed) || self.look_after(&Command::NOTHING, look).await? {
+            self.was_used.store(true, Ordering::Relaxed);
+        } else if let Err(reason) = self.try_upgrade().await? {
+            let status = self.handle.status();
+            let mut members = status.view.iter().flat_map(|view| &view.slots).map(|slot| slot.member);
+            let is_absent = |member| member != self.handle.member() && self.handle.revision_of(member) == 0;
+            if members.any(is_absent) && self.handle.view_age() < CONNECT_MAX {
+                return Err(Refusal::Unavailable);
+            }
+            tracing::warn!("the store keeps names and small files in memory: {reason}");
+        }
+        Ok(())
+    }
+
+    async fn try_upgrade(&self) -> Result<Result<(), String>, Refusal> {
+        let slots = self.handle.status().view.as_ref().ok_or(Refusal::Unavailable)?.slots.clone();
+        // A witness may have to pass a snapshot on to a replica, and a marker has no data.
+        if let Some(witness) = slots.iter().find(|slot| slot.kind == Kind::Witness) {
+            return Ok(Err(format!(
+                "member {} is a witness, and a store with a database can have none",
+                witness.member
+            )));
+        }
+        let (began, own) = (Instant::now(), self.handle.member());
+        let is_old = |member: &_| *member != own && self.handle.revision_of(*member) < DATABASE_REVISION;
+        while let Some(member) = slots.iter().map(|slot| slot.member).find(is_old) {
+            if began.elapsed() >= WAIT_MAX {
+                return Ok(Err(format!("member {member} is not connected, or has an older release of yfs")));
+            }
+            sleep(LOOK).await;
+        }
+        submit(&self.handle, &Command::Upgrade { id: rand::random() }).await.map(|_| Ok(()))
+    }
+}
+
+/// Executes a command if this member is the primary.
+pub(super) async fn submit(handle: &Handle, command: &Command) -> Result<Done, Refusal> {
+    let command = postcard::to_stdvec(command).map_err(|_| Refusal::TooLarge)?;
+    done(handle.submit(command, false).await)?.map_err(Refusal::Denied)
 }
 
 /// The result of an executed command.

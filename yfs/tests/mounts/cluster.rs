@@ -5,11 +5,14 @@ use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
+use test_bucket::S3Server;
 
+use crate::bucket;
 use crate::link::Link;
 
 /// Longest wait for a condition.
@@ -22,6 +25,8 @@ pub(crate) struct Cluster {
     arguments: Vec<String>,
     /// What `yfs dev` has printed.
     instructions: Vec<String>,
+    /// The server of its bucket, if `YFS_TEST_BUCKET` is set.
+    server: Option<Arc<S3Server>>,
 }
 
 /// Whether mounts are possible here. If not, the test is skipped, except in CI.
@@ -38,6 +43,13 @@ pub(crate) fn can_mount(test: &str) -> bool {
 /// The program under test.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os("YFS_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_yfs").into()).into()
+}
+
+/// Runs the program under test. It has the keys of the tests' bucket.
+pub(crate) fn yfs_command() -> Command {
+    let mut command = Command::new(program());
+    command.env("YFS_BUCKET_CREDENTIALS", bucket::CREDENTIALS).env("NO_PROXY", "127.0.0.1");
+    command
 }
 
 /// Waits until the condition is true.
@@ -57,17 +69,35 @@ impl Cluster {
 
     /// Starts `yfs dev` with these arguments.
     pub(crate) fn start(arguments: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
+        let Some(server) = bucket::shared_server() else { return Cluster::without_bucket(arguments) };
+        let endpoint = server.endpoint();
+        let mut cluster =
+            Cluster::without_bucket(&[arguments, &["--bucket", "s3://test/all", "--endpoint", &endpoint]].concat());
+        cluster.server = Some(server);
+        cluster
+    }
+
+    /// Like [`Cluster::start`], but `YFS_TEST_BUCKET` has no effect.
+    pub(crate) fn without_bucket(arguments: &[&str]) -> Self {
+        Cluster::start_in(tempfile::tempdir().expect("a directory"), arguments)
+    }
+
+    /// Starts `yfs dev` in a directory that may have the data of members.
+    pub(crate) fn start_in(dir: tempfile::TempDir, arguments: &[&str]) -> Self {
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let (child, instructions) = start(dir.path(), &arguments);
-        Cluster { child, dir, arguments, instructions }
+        Cluster { child, dir, arguments, instructions, server: None }
     }
 
     /// Kills all processes, and starts them again in the same directory. `change` can change the
     /// directory in between.
     pub(crate) fn crash_and_restart(&mut self, change: impl FnOnce(&Path)) {
         let names = self.instructions.iter().filter_map(|line| line.strip_prefix("# ")?.split_once(": kill -9 "));
-        names.for_each(|(name, _)| self.signal(name, Signal::KILL));
+        // A process that the test has killed before is not a child of `yfs dev` any more.
+        let parent = format!("PPid:\t{}\n", self.child.id());
+        let runs =
+            |id: &str| std::fs::read_to_string(format!("/proc/{id}/status")).is_ok_and(|it| it.contains(&parent));
+        names.filter(|(_, id)| runs(id)).for_each(|(name, _)| self.signal(name, Signal::KILL));
         self.stop();
         change(self.dir.path());
         (self.child, self.instructions) = start(self.dir.path(), &self.arguments);
@@ -97,6 +127,13 @@ impl Cluster {
         kill_process(id, signal).expect("the process exists");
     }
 
+    /// Kills a member that `yfs dev` has started, and waits until its address is free.
+    pub(crate) fn kill_member(&self, id: usize) {
+        self.signal(&format!("store {id}"), Signal::KILL);
+        let address = self.addresses().0.split(',').nth(id - 1).expect("a member");
+        wait_until("the member has ended", || std::net::TcpListener::bind(address).is_ok());
+    }
+
     /// Addresses of the store's members and of the lock servers.
     pub(crate) fn addresses(&self) -> (&str, &str) {
         let line = self.instructions.iter().find_map(|line| line.strip_prefix("export YFS_STORE="));
@@ -110,10 +147,34 @@ impl Cluster {
     }
 
     /// What `yfs` prints if it is run on this store with these arguments.
-    fn ask(&self, arguments: &[&str]) -> String {
-        let mut yfs = Command::new(program());
+    pub(crate) fn ask(&self, arguments: &[&str]) -> String {
+        let mut yfs = yfs_command();
         let answer = yfs.args(arguments).args(["--store", self.addresses().0]).output().expect("yfs runs");
         String::from_utf8_lossy(&[answer.stdout, answer.stderr].concat()).into_owned()
+    }
+
+    pub(crate) fn has_bucket(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// What `yfs status --json` prints.
+    pub(crate) fn status(&self) -> serde_json::Value {
+        serde_json::from_str(&self.ask(&["status", "--json"])).unwrap_or_default()
+    }
+
+    /// Starts a member of the store again, after the test has killed it.
+    pub(crate) fn start_member(&self, id: usize) -> Process {
+        let members = (1..).zip(self.addresses().0.split(',')).map(|(id, address): (u8, _)| format!("{id}={address}"));
+        self.start_member_of(id, &members.collect::<Vec<_>>().join(","))
+    }
+
+    /// Starts a member of the store with this list of members.
+    pub(crate) fn start_member_of(&self, id: usize, members: &str) -> Process {
+        let dir = self.dir().join(format!("store-{id}"));
+        let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log")).expect("opened");
+        let mut command = yfs_command();
+        command.args(["store", "--log-mib=32", "--allow-volatile=true", "--id", &id.to_string(), "--cluster", members]);
+        Process(command.arg("--data-dir").arg(dir).stderr(log).spawn().expect("yfs starts"))
     }
 
     /// What `yfs check` prints.
@@ -129,6 +190,11 @@ impl Cluster {
         mount["pid"].as_i64().and_then(|id| Pid::from_raw(id.try_into().ok()?))
     }
 
+    /// Size of all extents of the first member.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.extents(1).iter().map(|(_, bytes)| bytes).sum()
+    }
+
     /// Names and sizes of the extents of a member.
     pub(crate) fn extents(&self, member: u32) -> BTreeSet<(OsString, u64)> {
         // A member whose disk was lost makes the directory when it has started.
@@ -142,6 +208,25 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// A process that is killed when this value is dropped.
+pub(crate) struct Process(pub(crate) Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Like [`can_mount`], for a test that runs only in the long form.
+pub(crate) fn can_run_long(test: &str) -> bool {
+    let is_long = test_size::short_or_long(false, true);
+    if !is_long {
+        eprintln!("SKIPPED {test}: it needs PLUMERIA_LONG_TESTS=1");
+    }
+    is_long && can_mount(test)
 }
 
 /// A further mount of a cluster, which a test can kill or cut off from the store. Drop it before the
@@ -160,7 +245,7 @@ impl Mount {
         let (dir, link) = (cluster.dir().join(name), Link::to(store));
         std::fs::create_dir_all(&dir).expect("created");
         let log = std::fs::File::create(cluster.dir().join(format!("{name}.log"))).expect("created");
-        let mut command = Command::new(program());
+        let mut command = yfs_command();
         command.args(["mount", "--locks", locks, "--store", &link.address]).args(arguments).arg(&dir);
         let process = command.stdin(Stdio::null()).stderr(log).spawn().expect("yfs starts");
         let mount = Mount { dir, link, process };
@@ -185,10 +270,9 @@ impl Drop for Mount {
 
 /// Starts `yfs dev`. Returns what it has printed.
 fn start(dir: &Path, arguments: &[String]) -> (Child, Vec<String>) {
-    let mut command = Command::new(program());
+    let mut command = yfs_command();
     command.arg("dev").arg("--dir").arg(dir).args(arguments).stdout(Stdio::piped());
-    // A member writes its whole log when it starts for the first time. With the default size, that is
-    // 1.5 GiB for each cluster, and a busy disk takes longer than `yfs dev` waits.
+    // A member writes its whole log when it starts for the first time.
     command.envs([("YFS_STORE_LOG_MIB", "32"), ("LOCK_SERVER_LOG_MIB", "4")]);
     let mut child = command.spawn().expect("yfs starts");
     let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);

@@ -98,7 +98,7 @@ fn the_file_system_survives_the_crash_of_any_server() {
     if !can_mount("the crash of any server") {
         return;
     }
-    for server in ["locks 1", "store 1", "store 2"] {
+    for server in ["locks 1", "store 1", "store 2"].into_iter().take(test_size::short_or_long(2, 3)) {
         let cluster = Cluster::start(&[]);
         let mounts = [1, 2].map(|number| cluster.mount(number));
         let write = |round: usize| {
@@ -132,7 +132,8 @@ fn synced_files_survive_the_crash_of_everything_and_the_loss_of_a_member() {
     wait_until("all members have the extents of one file", || {
         let first = extents(1);
         let bytes: u64 = first.iter().map(|(_, bytes)| bytes).sum();
-        bytes < 2 * data.len() as u64 && !first.is_empty() && first == extents(2) && first == extents(3)
+        cluster.has_bucket()
+            || bytes < 2 * data.len() as u64 && !first.is_empty() && first == extents(2) && first == extents(3)
     });
     assert_eq!(cluster.check(), "no errors\n");
 }

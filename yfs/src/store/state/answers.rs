@@ -1,9 +1,9 @@
 //! Answers the questions of mounts from an image of the store.
 
-use std::ops::Bound;
-
-use super::image::{Image, Key, Object, Part};
+use super::image::{Image, Object};
+use super::keys::{self, Key, Part};
 use super::machine::Head;
+use super::space;
 use crate::model::inode::{Ino, Name};
 use crate::model::limits::{BLOCKS_MAX, ENTRIES_MAX};
 use crate::model::ranges::{RangeLock, Ranges};
@@ -22,6 +22,9 @@ pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<S
             Ask::Mount(mount) => StoreAnswer::Mount(head.mounts.contains_key(&mount)),
             Ask::Entry(dir, name) => StoreAnswer::Entry(image.entry(dir, &name)),
             Ask::Entries(dir, after) => entries(image, dir, after),
+            Ask::BlockCount(ino) => StoreAnswer::BlockCount(image.block_count(ino)),
+            Ask::Seek { ino, from, wants_data } => space::seek(image, ino, from, wants_data),
+            Ask::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy(image, ino, window)),
             Ask::Blocks { ino, first, count } => {
                 StoreAnswer::Blocks(image.blocks(ino, first, first.saturating_add(count.min(BLOCKS_MAX))))
             }
@@ -37,14 +40,11 @@ pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<S
 
 fn inode(image: &Image, ino: Ino) -> StoreAnswer {
     let found = image.inode(ino).map(|inode| {
-        let mut found = FoundInode { inode: inode.clone(), attributes: Vec::new(), ranges: Ranges::default() };
-        let first_entry = Key::new(ino, Part::Entry(Name::new()));
-        for (key, object) in image.range(Key::new(ino, Part::Ranges)..first_entry) {
-            match (&key.part, object) {
-                (Part::Attribute(name), Object::Attribute(value)) => {
-                    found.attributes.push((name.clone(), value.clone()))
-                }
-                (_, Object::Ranges(ranges)) => found.ranges = ranges.clone(),
+        let mut found = FoundInode { inode, attributes: Vec::new(), ranges: Ranges::default() };
+        for (key, object) in image.parts(ino, Part::Ranges, Part::Entry(Name::new())) {
+            match (key.part, object) {
+                (Part::Attribute(name), Object::Attribute(value)) => found.attributes.push((name, value)),
+                (_, Object::Ranges(ranges)) => found.ranges = ranges,
                 _ => {}
             }
         }
@@ -54,12 +54,12 @@ fn inode(image: &Image, ino: Ino) -> StoreAnswer {
 }
 
 fn entries(image: &Image, dir: Ino, after: Name) -> StoreAnswer {
-    let keys = (Bound::Excluded(Key::new(dir, Part::Entry(after))), Bound::Excluded(Key::new(dir, Part::Block(0))));
-    let entry = |(key, object): (&Key, &Object)| match (&key.part, object) {
-        (Part::Entry(name), Object::Entry(entry)) => Some((name.clone(), *entry)),
+    let entry = |(key, object): (Key, Object)| match (key.part, object) {
+        (Part::Entry(name), Object::Entry(entry)) => Some((name, entry)),
         _ => None,
     };
-    let mut found = image.range(keys).filter_map(entry);
+    let from = keys::after(&Key::new(dir, Part::Entry(after)).to_bytes());
+    let mut found = image.range(from, Key::new(dir, Part::Block(0)).to_bytes()).filter_map(entry);
     let entries: Vec<_> = found.by_ref().take(ENTRIES_MAX).collect();
     StoreAnswer::Entries { entries, is_last: found.next().is_none() }
 }
@@ -76,6 +76,12 @@ fn size_of_answer(answer: &StoreAnswer) -> usize {
             let size = |block: &Block| if let Block::Here(bytes) = block { bytes.len() } else { 0 };
             blocks.iter().map(|(_, block)| 40 + size(block)).sum()
         }
-        StoreAnswer::Inode(None) | StoreAnswer::Entry(_) | StoreAnswer::Mount(_) => 40,
+        StoreAnswer::Untidy(pieces) => 10 * (1 + pieces.len()),
+        StoreAnswer::Inode(None)
+        | StoreAnswer::Entry(_)
+        | StoreAnswer::Mount(_)
+        | StoreAnswer::BlockCount(_)
+        | StoreAnswer::Sought(_)
+        | StoreAnswer::NotBefore(_) => 40,
     }
 }

@@ -17,7 +17,12 @@
 //!   refused.
 //! - **Y4.** An inode exists as long as it has a name or a mount has it open.
 //! - **Y5.** Numbers of inodes, mounts and extents are never used again.
-//! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably.
+//! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably,
+//!   or the bucket has.
+//! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it, no record can
+//!   still refer to it, and no backup runs.
+//!
+//! `checkpoints.rs` has the rules for the database.
 
 use std::collections::BTreeMap;
 
@@ -26,20 +31,39 @@ use rsm::{Application, RunningHash, SnapshotPart, StateMachine};
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 
-use super::image::{Image, Key, Known, LockAge, Object, Part};
+use super::checkpoints::{Disk, Progress};
+use super::image::{Image, Known, LockAge, Object};
+use super::keys::{Key, Part};
 use super::records;
 use super::snapshot::Snapshot;
-use crate::model::change::{Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token};
+use crate::model::change::{
+    BucketAddress, BucketUse, Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token,
+    Used,
+};
 use crate::model::inode::{Extra, Ino, Inode, Time};
+use crate::model::service::{Marker, Totals};
 use crate::mutant::{self, Mutant};
 
+/// Objects that are removed together with their inode. [`Command::Reap`] removes further ones.
+const REMOVED_AT_ONCE: usize = 64;
+/// Objects that one [`Command::Reap`] removes.
+const REAPED_AT_ONCE: usize = 1000;
+
 /// The state of the store.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Store {
     pub(super) head: Head,
     pub(super) image: Image,
     /// The snapshot that is being written.
-    snapshot: Option<Snapshot>,
+    snapshot: Option<UnderWay>,
+    pub(super) disk: Box<dyn Disk>,
+    pub(super) progress: Progress,
+}
+
+#[derive(Debug)]
+enum UnderWay {
+    Whole(Box<Snapshot>),
+    Marker(Marker),
 }
 
 /// The small part of the state.
@@ -58,6 +82,21 @@ pub(crate) struct Head {
     /// Number of the last mount.
     pub(crate) last_mount: u64,
     next_ino: u64,
+    /// `None` while the store has no database. Snapshots of format 1 do not contain it.
+    #[serde(skip)]
+    pub(crate) upgraded: Option<Upgraded>,
+}
+
+/// The part of the head that only a store with a database has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Upgraded {
+    /// Random id of the file system.
+    pub(crate) id: u128,
+    /// Removed inodes of which objects are left.
+    pub(crate) dying: OrdSet<Ino>,
+    pub(crate) bucket: Option<BucketUse>,
+    /// The readers of the running backups.
+    pub(crate) pins: OrdSet<u128>,
 }
 
 /// A mount.
@@ -73,9 +112,66 @@ pub(crate) struct Mount {
     open: OrdSet<Ino>,
 }
 
+impl Head {
+    /// Whether a backup runs.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.upgraded.as_ref().is_some_and(|upgraded| !upgraded.pins.is_empty())
+    }
+
+    /// Turns the state of a backup into that of a new file system, without mounts, members and bucket.
+    pub(crate) fn restore_as(&mut self, id: u128, image: &mut Image) {
+        let mut dying = self.upgraded.take().unwrap_or_default().dying;
+        for ino in std::mem::take(&mut self.mounts).into_values().flat_map(|mount| mount.open) {
+            if image.inode(ino).is_some_and(|inode| inode.links == 0) && !image.remove_inode(ino, REMOVED_AT_ONCE) {
+                dying.insert(ino);
+            }
+        }
+        // Mounts that joined after the backup may still run and reach the new store. Their numbers stay unused.
+        self.last_mount += (1 << 32) + u64::from(id as u32);
+        // The next mount counts as one of a new lock service, so its locks are newer than all earlier ones.
+        (self.locks, self.copies) = (0, BTreeMap::new());
+        self.upgraded = Some(Upgraded { id, dying, ..Upgraded::default() });
+    }
+
+    pub(crate) fn bucket(&self) -> Option<&BucketUse> {
+        self.upgraded.as_ref()?.bucket.as_ref()
+    }
+
+    pub(crate) fn is_in_bucket(&self, extent: ExtentId) -> bool {
+        self.bucket().is_some_and(|bucket| bucket.has(extent))
+    }
+
+    /// Whether an extent must be kept (Y11). If no file refers to it, the record that will refer to it
+    /// may still be on its way. That is impossible only if its mount has ended, or if the store has
+    /// executed a record with a later extent.
+    pub(crate) fn needs(&self, image: &Image, extent: ExtentId) -> bool {
+        let may_come = self.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
+        self.is_pinned() || may_come || extent.mount.0 > self.last_mount || image.has_extent(extent)
+    }
+}
+
 impl Store {
+    pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
+        Store { head: Head::default(), image: Image::default(), snapshot: None, disk, progress: Progress::default() }
+    }
+
+    /// The used space as mounts count it. A store with a database has no limit in memory.
+    pub(crate) fn used(&self) -> Used {
+        let Totals { object_bytes, used_bytes, .. } = self.image.totals;
+        match self.head.upgraded {
+            Some(_) => Used { memory: 0, disk: object_bytes + used_bytes },
+            None => Used { memory: object_bytes, disk: used_bytes },
+        }
+    }
+
     pub(crate) fn head(&self) -> &Head {
         &self.head
+    }
+
+    /// The extents that have lost their last use since the previous call. After a restart or a copy of the
+    /// database, some may be missing or repeated.
+    pub(crate) fn take_dropped(&mut self) -> imbl::Vector<ExtentId> {
+        std::mem::take(&mut self.image.dropped)
     }
 
     pub(crate) fn image(&self) -> &Image {
@@ -84,7 +180,14 @@ impl Store {
 
     fn execute(&mut self, command: Command) -> Result<Done, Denial> {
         match command {
-            Command::Join(join) => self.join(join),
+            Command::Join(_) if self.head.bucket().is_some() => {
+                Err(Denial::Invalid("file data is in a bucket; this mount needs a release of yfs that uses it".into()))
+            }
+            Command::JoinWithBucket(_) if self.head.bucket().is_none() => {
+                Err(Denial::Impossible("the store has no bucket".into()))
+            }
+            Command::Join(join) | Command::JoinWithBucket(join) => self.join(join),
+            Command::SetBucket(address) => self.set_bucket(address).map_err(Denial::Impossible),
             Command::Commit { mount, number, records } => self.commit(mount, number, records),
             Command::Claim { mount, locks } => self.claim(mount, &locks),
             Command::Reserve { mount, count } => self.reserve(mount, count),
@@ -99,6 +202,29 @@ impl Store {
                     ended.into_iter().for_each(|mount| self.remove(mount));
                 }
                 Ok(Done::Removed)
+            }
+            Command::Upgrade { id } => {
+                self.head.upgraded.get_or_insert_with(|| Upgraded { id, ..Upgraded::default() });
+                Ok(Done::Known)
+            }
+            Command::Retire { member } => {
+                self.head.copies.remove(&member);
+                Ok(Done::Known)
+            }
+            Command::Pin(reader) | Command::Unpin(reader) => {
+                let refusal = || Denial::Impossible("the store has no database; run 'yfs upgrade' first".into());
+                let pins = &mut self.head.upgraded.as_mut().ok_or_else(refusal)?.pins;
+                *pins = if command == Command::Pin(reader) { pins.update(reader) } else { pins.without(&reader) };
+                Ok(Done::Known)
+            }
+            Command::Reap => {
+                if let Some(Upgraded { dying, .. }) = &mut self.head.upgraded
+                    && let Some(ino) = dying.get_min().copied()
+                    && self.image.remove_inode(ino, REAPED_AT_ONCE)
+                {
+                    dying.remove(&ino);
+                }
+                Ok(Done::Known)
             }
         }
     }
@@ -123,6 +249,28 @@ impl Store {
         let mount = Mount { session, place, last_record: 0, last_extent: 0, open: OrdSet::new() };
         self.head.mounts.insert(id, mount);
         Ok(Done::Joined(id))
+    }
+
+    fn set_bucket(&mut self, address: BucketAddress) -> Result<Done, String> {
+        let upgraded = self.head.upgraded.as_mut().ok_or("the store has no database; run 'yfs upgrade' first")?;
+        let mut first_mount = MountId(self.head.last_mount + 1);
+        if let Some(present) = &upgraded.bucket {
+            if present.address == address {
+                return Ok(Done::Known);
+            }
+            if (&present.address.name, &present.address.prefix) != (&address.name, &address.prefix) {
+                return Err(format!(
+                    "file data is in {}; only the endpoint and the region can change",
+                    present.address
+                ));
+            }
+            first_mount = present.first_mount;
+        }
+        if let Some(mount) = self.head.mounts.values().next() {
+            return Err(format!("the file system is mounted at {}; stop all mounts first", mount.place));
+        }
+        upgraded.bucket = Some(BucketUse { address, first_mount });
+        Ok(Done::Known)
     }
 
     fn create_root(&mut self, time: Time) {
@@ -169,14 +317,14 @@ impl Store {
                 mount.last_record += 1;
             }
         }
-        Ok(Done::Committed(self.image.used()))
+        Ok(Done::Committed(self.used()))
     }
 
     /// Returns the extent of a change if no majority of the members has it (Y6).
     fn lacks_copies(&self, change: &Change) -> Option<ExtentId> {
         let Change::Refer { extent, copies, .. } = change else { return None };
         let known = self.head.copies.values().filter(|copy| copies.contains(copy)).count();
-        (known <= self.head.copies.len() / 2).then_some(*extent)
+        (known <= self.head.copies.len() / 2 && !self.head.is_in_bucket(*extent)).then_some(*extent)
     }
 
     /// Makes the changes of a record, or none of them.
@@ -230,7 +378,12 @@ impl Store {
             if (!is_open || mutant::is(Mutant::RemovesOpen))
                 && self.image.inode(ino).is_some_and(|inode| inode.links == 0)
             {
-                self.image.remove_inode(ino);
+                let limit = if self.head.upgraded.is_some() { REMOVED_AT_ONCE } else { usize::MAX };
+                if !self.image.remove_inode(ino, limit)
+                    && let Some(upgraded) = &mut self.head.upgraded
+                {
+                    upgraded.dying.insert(ino);
+                }
             }
         }
     }
@@ -238,6 +391,11 @@ impl Store {
 
 impl StateMachine for Store {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
+        self.progress.applied = op;
+        if op <= self.progress.included && !mutant::is(Mutant::RepeatsOps) {
+            return Vec::new();
+        }
+        self.progress.included = op;
         let decoded = postcard::from_bytes::<Command>(command);
         let result = decoded
             .map_err(|_| Denial::Invalid("the command is unknown or malformed".into()))
@@ -246,20 +404,26 @@ impl StateMachine for Store {
         let mut hash = RunningHash(self.head.hash);
         hash.absorb(op, command, &answer);
         self.head.hash = hash.0;
+        self.after_command(command.len());
         answer
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        Snapshot::new(self.head.clone(), self.image.clone()).next_part(usize::MAX).bytes
+        let whole = || Snapshot::new(self.head.clone(), self.image.clone()).next_part(usize::MAX).bytes;
+        self.marker().map_or_else(whole, Marker::to_snapshot)
     }
 
     fn begin_snapshot(&mut self, budget_bytes: usize) -> SnapshotPart {
-        self.snapshot = Some(Snapshot::new(self.head.clone(), self.image.clone()));
+        let whole = || UnderWay::Whole(Box::new(Snapshot::new(self.head.clone(), self.image.clone())));
+        self.snapshot = Some(self.marker().map_or_else(whole, UnderWay::Marker));
         self.next_snapshot_part(budget_bytes)
     }
 
     fn next_snapshot_part(&mut self, budget_bytes: usize) -> SnapshotPart {
-        let part = self.snapshot.as_mut().expect("a snapshot was begun").next_part(budget_bytes);
+        let part = match self.snapshot.as_mut().expect("a snapshot was begun") {
+            UnderWay::Whole(snapshot) => snapshot.next_part(budget_bytes),
+            &mut UnderWay::Marker(marker) => self.marker_part(marker),
+        };
         if part.is_last {
             self.snapshot = None;
         }
@@ -271,9 +435,21 @@ impl StateMachine for Store {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let (head, image) = super::snapshot::read(snapshot)?;
-        *self = Store { head, image, snapshot: None };
+        self.snapshot = None;
+        if let Some(marker) = Marker::from_snapshot(snapshot) {
+            return self.restore_marker(marker);
+        }
+        (self.head, self.image) = super::snapshot::read(snapshot)?;
+        self.progress = Progress::default();
         Ok(())
+    }
+
+    fn prepare_restore(&mut self, start: &[u8]) -> bool {
+        Marker::from_snapshot(start).is_none_or(|marker| self.disk.prepare(marker))
+    }
+
+    fn external_op(&self) -> Option<u64> {
+        self.head.upgraded.is_some().then_some(self.progress.included)
     }
 
     fn hash(&self) -> u64 {
