@@ -122,6 +122,7 @@ fn every_source_file_that_a_page_names_exists() {
         "lock-http/",
         "lockctl/",
         "daemon/",
+        "lock-journal/",
         "clients/",
         "yfs/",
         "tests/",
