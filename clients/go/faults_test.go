@@ -127,6 +127,10 @@ func TestL9AGuardIsInvalidDirectlyAfterASleepOfTheMachine(t *testing.T) {
 	check(t, ctx.Err())
 	clock.wall.Store(int64(7 * time.Minute))
 	equal(t, ctx.Err(), context.Canceled)
+	// The user has time to stop, although it never asked for a promise.
+	_, err := client.Acquire(within(t, 100*time.Millisecond), t.Name())
+	equal(t, err != nil, true)
+	expect(t, guard.Release(), ErrLost, "")
 	// The lease resumes at once, and not with the next regular keep-alive.
 	rises(t, guard.Token(), use(t, client, t.Name()))
 }
