@@ -11,9 +11,9 @@
 //!
 //! The server answers [`Command::Acquire`] at once, with [`Outcome::Granted`] or
 //! [`Outcome::Queued`]. When a queued acquire is granted, the server sends a [`Notice::Granted`] on
-//! the connection that has attached the session ([`SessionProof`]). A notice can get lost, so the client also repeats the acquire
-//! from time to time, under the same number. A session keeps a granted lock until the server sends
-//! a [`Notice::Revoke`] or the client gives the lock back.
+//! the connection that has attached the session ([`SessionProof`]). A notice can get lost, so the
+//! client also repeats the acquire from time to time, under the same number. A session keeps a granted
+//! lock until the server sends a [`Notice::Revoke`] or the client gives the lock back.
 //!
 //! [`Command::AcquireAll`] acquires a **lock set** in one step. The set holds none of its locks
 //! while it waits, and it has the same place in all queues. So two sets never wait for each other.

@@ -9,7 +9,8 @@
 //! - messages from another member of the cluster,
 //! - requests of a client,
 //! - calls from the server to a client, if one of them has a revision before 4. The client dials this
-//!   connection too, so that a firewall or NAT cannot block a revoke. It can also dial it in advance, see [`Connection::stand_by`].
+//!   connection too, so that a firewall or NAT cannot block a revoke. It can also dial it in advance,
+//!   see [`Connection::stand_by`].
 //!
 //! The hello comes before tarpc gets the socket, because tarpc closes a connection silently at the
 //! first frame that it cannot decode. Version, cluster and member are compared in the hello, so

@@ -18,7 +18,8 @@ use crate::shell::sync::atomic::{AtomicBool, Ordering};
 /// The use of a lock, until the guard is dropped or lost.
 ///
 /// Dropping the guard frees the lock for the next user in this process. The session keeps the lock
-/// cached until another client wants it, unless caching has not paid recently. Finish your writes before you drop the guard.
+/// cached until another client wants it, unless caching has not paid recently. Finish your writes
+/// before you drop the guard.
 #[must_use = "the lock is free again as soon as the guard is dropped"]
 pub struct LockGuard {
     local: Arc<LocalLock>,

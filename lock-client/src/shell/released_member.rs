@@ -98,8 +98,8 @@ pub(crate) async fn dial_callbacks(
     }
 }
 
-/// Sends each keep-alive in a call of its own. All must reach the same tick, so many of them get
-/// connections of their own.
+/// Sends each keep-alive in a call of its own. All must reach the same tick, so a large number
+/// gets further connections.
 pub(crate) async fn renew(
     service: LockServiceClient,
     (endpoint, tls): (Endpoint, Option<Tls>),

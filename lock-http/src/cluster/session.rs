@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{Cluster, NOT_CONNECTED, PAUSE};
 use crate::sessions::{Ending, Grant, NewSession};
 
-/// The open session, or the reason why there is none.
+/// The open session, or the reason why it is missing.
 type State = Result<LockClient, String>;
 
 /// Owns the session. `G` is the type of its grants.

@@ -68,7 +68,8 @@ struct Common {
     /// Lock server to test. By default, the one with break points beside this program.
     #[arg(long)]
     server: Option<PathBuf>,
-    /// Directory with the drivers for Python, Node and Go, as tests/build-drivers fills it. By default, all clients use Rust.
+    /// Directory with the drivers for Python, Node and Go, as tests/build-drivers fills it. By default,
+    /// all clients use Rust.
     #[arg(long)]
     drivers: Option<PathBuf>,
 }

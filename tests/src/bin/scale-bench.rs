@@ -50,8 +50,8 @@ struct Arguments {
     /// Number of hand-overs and of restarts of the primary, each with one client and with all.
     #[arg(long, default_value_t = 20)]
     hand_overs: u64,
-    /// Number of times that the primary is killed, and that it is stopped, with all clients. By default 5 for `locks` and
-    /// `thousand`, 1 for `clients` and `shared`, and 0 for `limit`.
+    /// Number of times that the primary is killed, and that it is stopped, with all clients. By default
+    /// 5 for `locks` and `thousand`, 1 for `clients` and `shared`, and 0 for `limit`.
     #[arg(long)]
     kills: Option<u64>,
     /// Pause before each change of the primary, in seconds.

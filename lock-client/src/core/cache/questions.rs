@@ -1,0 +1,53 @@
+//! What the shell can ask about a lock without changing it.
+
+use lock_protocol::{LockName, Mode};
+
+use super::{CachedLock, State};
+
+impl<W> CachedLock<W> {
+    /// The lock's name.
+    pub fn name(&self) -> &LockName {
+        &self.name
+    }
+
+    /// Lease term of new guards.
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Whether the client knows that the lock is in use or has earlier waiters. These can be local
+    /// users, or other sessions that the server has reported.
+    pub fn is_in_use(&self) -> bool {
+        match self.state {
+            State::Held { .. } => self.has_users(),
+            State::Asking { queued, .. } => queued,
+            State::Gathering { .. } | State::Flushing { .. } | State::Forced { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether a local user has the lock in a mode that conflicts with this one.
+    pub fn is_used_against(&self, mode: Mode) -> bool {
+        self.users > 0 && (self.exclusive || mode == Mode::Exclusive)
+    }
+
+    /// Whether it is cached: the session holds it, and no user has it or waits for it.
+    pub fn is_idle(&self) -> bool {
+        self.users == 0 && self.waiters.is_empty() && matches!(self.state, State::Held { yielding: None, .. })
+    }
+
+    /// Whether the client can forget this entry.
+    pub fn is_unknown(&self) -> bool {
+        !self.is_wanted() && self.state == State::Unknown
+    }
+
+    /// Whether a local user has it or waits for it.
+    pub fn is_wanted(&self) -> bool {
+        self.has_users() || !self.waiters.is_empty()
+    }
+
+    /// Boot time at which a user last got it, ns.
+    pub fn last_used_ns(&self) -> u64 {
+        self.last_used_ns
+    }
+}
