@@ -4,7 +4,7 @@
 //! the endpoint, the region and both keys, so that it asks no other address for defaults.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -97,11 +97,12 @@ impl S3Server {
     }
 }
 
+/// Returns the status line. The server sometimes leaves the connection open after its answer.
 fn ask(port: u16, request: &str) -> io::Result<String> {
     let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
     stream.set_read_timeout(Some(DEADLINE))?;
     stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
-    stream.read_to_string(&mut answer)?;
+    BufReader::new(stream).read_line(&mut answer)?;
     Ok(answer)
 }
 
