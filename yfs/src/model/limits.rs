@@ -39,6 +39,8 @@ pub(crate) const COMMANDS_MAX: usize = 32;
 pub(crate) const PENDING_MAX_BYTES: usize = 32 << 20;
 /// Time after which a mount writes a change to the store, even without `fsync`.
 pub(crate) const WRITE_BACK: Duration = Duration::from_secs(1);
+/// Interval in which a mount asks the store's members for their state, and for the list of members.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Inode numbers that a mount reserves at once.
 pub(crate) const NUMBERS: u64 = 4096;

@@ -103,6 +103,8 @@ pub(crate) struct Details {
     pub(crate) bucket: Option<BucketUse>,
     /// Numbers and addresses of all members.
     pub(crate) members: Vec<(u64, String)>,
+    /// Time for which the member has been in its view, in ms. The list of members is at least this old.
+    pub(crate) view_age_ms: u64,
     /// Number of members that must store a new extent.
     pub(crate) majority: u64,
     /// Last executed op.

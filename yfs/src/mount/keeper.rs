@@ -29,14 +29,12 @@ use crate::client::credentials::Credentials;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Command, Done, Join, Place};
 use crate::model::inode::Time;
-use crate::model::limits::OPERATION_TIMEOUT;
+use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL};
 
 /// Longest wait for a lock server's first answer. All are asked at the same time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt to open a session.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Interval in which the mount asks the store's members for their state.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval in which the mount looks for inodes that are not in use any more.
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the store when a mount removes itself at its end. After it, another mount does this.

@@ -7,12 +7,15 @@ use super::PROGRAM;
 use super::flags::{AccessFlags, MemberFlags, MembersCommand};
 use crate::client::copies::Copies;
 use crate::client::primary::StoreClient;
+use crate::model::limits::REFRESH_INTERVAL;
 use crate::model::service::MemberChange;
 
 /// Pause between two looks at the members.
 const LOOK: Duration = Duration::from_millis(200);
 /// Time between two lines about a wait.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// Time after which each running mount knows a list of members. A silent member delays its questions.
+const KNOWN_AFTER: Duration = REFRESH_INTERVAL.saturating_mul(3);
 
 pub(super) async fn run(command: MembersCommand) -> ExitCode {
     let start =
@@ -38,7 +41,10 @@ async fn make(access: &AccessFlags, change: &MemberChange) -> Result<(), String>
     let ((endpoints, tls), store) = (access.store()?, access.client()?);
     let copies = Copies::new(&endpoints, tls);
     match *change {
-        MemberChange::Remove(id) => wait_for_others(&copies, &store, id).await?,
+        MemberChange::Remove(id) => {
+            wait_for_others(&copies, &store, id).await?;
+            wait_for_mounts(&copies, &store).await?;
+        }
         // The store gives up the present directory of that member, and with it copies of extents.
         MemberChange::Replace(id, ref address) => {
             let listed = copies.wait_for_details(&store).await?.members.contains(&(id, address.clone()));
@@ -74,6 +80,18 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
             }
             tokio::time::sleep(LOOK).await;
         }
+    }
+    Ok(())
+}
+
+/// Waits until the mounts know the present members. A mount learns of members only from those that it
+/// knows, so it would lose the store if they all left first.
+async fn wait_for_mounts(copies: &Copies, store: &StoreClient) -> Result<(), String> {
+    let age = Duration::from_millis(copies.wait_for_details(store).await?.view_age_ms);
+    let has_mounts = copies.refresh().await?.iter().any(|(status, _)| !status.mounts.is_empty());
+    if let Some(left) = KNOWN_AFTER.checked_sub(age).filter(|_| has_mounts) {
+        PROGRAM.warn(&format!("waiting {} s, until the mounts know the present members", left.as_secs() + 1));
+        tokio::time::sleep(left).await;
     }
     Ok(())
 }

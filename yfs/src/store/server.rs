@@ -200,6 +200,7 @@ impl StoreService for Service {
             copied_bytes: self.catch_up.copied_bytes(),
             bucket: head.bucket().cloned(),
             members: slots().map(|slot| (slot.member.0, slot.address.clone())).collect(),
+            view_age_ms: self.handle.view_age().as_millis() as u64,
             majority: (voters.max(head.copies.len()) / 2 + 1) as u64,
             op: status.executed_op,
             complete_op: self.copier.complete_op(),

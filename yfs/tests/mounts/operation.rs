@@ -70,6 +70,20 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
 }
 
 #[test]
+fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() {
+    if !can_run_long("an early removal") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
+    let second = new_address(&cluster);
+    wait_until("it is added", || cluster.ask(&["members", "add", "2", &second]).contains("start it there"));
+    let _second = cluster.start_member_of(2, &format!("1={},2={second}", cluster.addresses().0));
+    wait_until("the first is removed", || cluster.ask(&["members", "remove", "1"]).contains("member 1 is removed"));
+    store(&cluster.mount(1).join("file"), &random_bytes(0, SIZE)).expect("stored");
+    cluster.signal("mount 1", Signal::KILL);
+}
+
+#[test]
 fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     if !can_run_long("backup and restore") {
         return;
