@@ -36,6 +36,9 @@ use crate::{
 const ROUND_MAX_REQUESTS: usize = 1024;
 /// If more ops than this are uncommitted, only the replica thread handles requests.
 const CALM_MAX_OPS: u64 = 4;
+/// Under load, commands wait until the last entry is committed or this old, in µs. They then share one entry,
+/// its messages and its flushes. The limit keeps several entries in flight on slow links.
+const GATHER_MAX: Micros = 1_000;
 /// Maximum number of messages that wait for records. More are dropped. This happens only if the
 /// medium hangs.
 const HELD_MAX_MESSAGES: usize = 4096;
@@ -91,6 +94,8 @@ pub(super) struct ThreadState {
     /// The last record that the replica knows to be durable.
     durable: RecordNumber,
     next_tick: Micros,
+    /// End of [`GATHER_MAX`] after this member has last formed an entry, until a round has run after that.
+    gathers_until: Option<Micros>,
     status_at: Micros,
     /// The last decided view that is known.
     view: u64,
@@ -112,9 +117,10 @@ struct Held {
 }
 
 impl<S: RecordStore> ReplicaThread<S> {
-    /// Time until the next tick.
+    /// Time until the next round is due.
     pub(super) fn pause(&self) -> Duration {
-        Duration::from_micros(self.state.next_tick.saturating_sub(self.clock.now()))
+        let next = self.state.gathers_until.unwrap_or(Micros::MAX).min(self.state.next_tick);
+        Duration::from_micros(next.saturating_sub(self.clock.now()))
     }
 
     /// The span for the log lines of a round. They contain the number of the view.
@@ -286,7 +292,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// cannot continue.
     fn settle(&mut self) -> bool {
         loop {
-            self.replica.settle(self.clock.now(), &mut self.state.output);
+            self.settle_replica(self.clock.now());
             let output = std::mem::take(&mut self.state.output);
             let durable = self.state.durable;
             if !self.carry_out(output) {
@@ -301,6 +307,16 @@ impl<S: RecordStore> ReplicaThread<S> {
                 return true;
             }
         }
+    }
+
+    fn settle_replica(&mut self, now: Micros) {
+        let before = self.replica.uncommitted_ops();
+        if before > CALM_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
+            return self.replica.settle_without_entries(now, &mut self.state.output);
+        }
+        self.replica.settle(now, &mut self.state.output);
+        self.state.gathers_until =
+            (self.replica.uncommitted_ops() > before.max(CALM_MAX_OPS)).then_some(now + GATHER_MAX);
     }
 
     fn carry_out(&mut self, mut output: Output) -> bool {

@@ -143,6 +143,11 @@ impl<M: StateMachine> Replica<M> {
     /// The shell calls this after each group of steps, before it carries out the output.
     pub fn settle(&mut self, now: Micros, out: &mut Output) {
         self.form_batches(now, out);
+        self.settle_without_entries(now, out);
+    }
+
+    /// Like [`Replica::settle`], but commands keep waiting, as they do while the window is full.
+    pub(crate) fn settle_without_entries(&mut self, now: Micros, out: &mut Output) {
         self.execute(out);
         self.tend_snapshot(out);
         self.measure(now);

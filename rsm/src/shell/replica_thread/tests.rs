@@ -64,6 +64,10 @@ impl Bench {
 
 /// Member 2 of two with a new store. Its link to member 1 is not connected.
 fn bench() -> Bench {
+    bench_of(slots())
+}
+
+fn bench_of(slots: Vec<Slot>) -> Bench {
     let (inbox, requests) = Inbox::new();
     let inbox = Arc::new(inbox);
     let break_points = Arc::new(BreakPoints::default());
@@ -79,7 +83,7 @@ fn bench() -> Bench {
     let mut links = Links::new(Arc::new(context), Box::new(move |link| drop(spawn.send(link))));
     links.add(MemberId(1), "127.0.0.1:1".parse().expect("an address"));
     let link = spawned.recv().expect("it is new");
-    let members = slots().into_iter().map(|slot| (slot.member, slot.address, slot.kind)).collect();
+    let members = slots.into_iter().map(|slot| (slot.member, slot.address, slot.kind)).collect();
     let settings = Settings {
         founding: Bootstrap { name: "test".into(), members, mode: "nvm".into() },
         address: "a:2".into(),
@@ -170,6 +174,33 @@ fn a_record_that_becomes_durable_in_a_round_is_handled_in_it() {
     }
     bench.rounds(1);
     assert!(bench.found_stored_was_sent(), "without a request the next round waits for a tick");
+}
+
+#[test]
+fn under_load_commands_wait_for_the_last_entry_but_not_for_long() {
+    let mut bench = bench_of(slots().split_off(1));
+    while !bench.thread.state.serving {
+        bench.thread.inbox.set_told(WriterEvent::Durable(bench.thread.state.given));
+        bench.rounds(1);
+        bench.groups.try_iter().for_each(drop);
+    }
+    let (thread, start) = (&mut bench.thread, 60_000_000);
+    // Returns the number of ops in entries that are not committed.
+    let submit = |thread: &mut ReplicaThread<_>, count: usize, now: Micros| {
+        thread.take(Request::SubmitAll { commands: vec![vec![1]; count], reply: oneshot::channel().0 });
+        thread.settle_replica(now);
+        thread.replica.uncommitted_ops()
+    };
+    assert_eq!([4, 1, 2, 3].map(|count| submit(thread, count, start)), [4, 5, 5, 5]);
+    assert_eq!(submit(thread, 1, start + GATHER_MAX), 11);
+    assert_eq!(submit(thread, 2, start + GATHER_MAX), 11);
+    thread.state.next_tick = Micros::MAX;
+    assert!(thread.pause() <= Duration::from_micros(start + 2 * GATHER_MAX), "it wakes for these commands");
+    let output = std::mem::take(&mut thread.state.output);
+    assert!(thread.carry_out(output));
+    thread.inbox.note_told(WriterEvent::Durable(thread.state.given));
+    thread.take_durable();
+    assert_eq!(submit(thread, 1, start + GATHER_MAX), 3, "the commit ends the wait");
 }
 
 #[test]
