@@ -32,9 +32,10 @@ func (c Caching) check() error {
 }
 
 const (
-	scoreMax = 32
-	// While caching does not pay, the client still caches one grant in this many to notice a change.
-	probeEvery = 32
+	// A trial makes up one part in this many of the score. So 17 lost trials halve it.
+	scoreMemory = 24
+	// While caching does not pay, the client still caches this share of the grants to notice a change.
+	leastTrials = 1.0 / 64
 	// Longest idle time of a cached lock while the cluster is near its limit.
 	crowdedIdle = time.Second
 )
@@ -45,8 +46,8 @@ type cache struct {
 	order list.List
 	// Locks whose last trial ended in a reuse, at most Config.CacheLocks.
 	winners map[string]struct{}
-	// From 0 to scoreMax. It rises and falls with the trials of the other locks.
-	score int
+	// Share of the recent trials of the other locks that ended in a reuse, from 0 to 1.
+	score float64
 }
 
 func (c *cache) remove(l *lock) {
@@ -61,8 +62,8 @@ func (l *lock) beginTrial() bool {
 	c, g := &l.session.cache, l.grant
 	_, hasWon := c.winners[l.name]
 	// Tokens can have a regular step, so they are hashed first.
-	isProbe := (g.token*0x9e3779b97f4a7c15>>32)%probeEvery == 0
-	g.isDecided, g.isOnTrial = true, hasWon || c.score > scoreMax/2 || isProbe
+	lot := float64(uint32(g.token*0x9e3779b97f4a7c15>>32)) / (1 << 32)
+	g.isDecided, g.isOnTrial = true, hasWon || c.score > 0.5 || lot < c.score*c.score || lot < leastTrials
 	return g.isOnTrial
 }
 
@@ -76,12 +77,10 @@ func (l *lock) endTrial(isReused bool) {
 	switch {
 	case hasWon && !isReused:
 		delete(c.winners, l.name)
-	case !hasWon && !isReused && c.score > 0:
-		c.score--
+	case !hasWon && !isReused:
+		c.score -= c.score / scoreMemory
 	case !hasWon && isReused:
-		if c.score < scoreMax {
-			c.score++
-		}
+		c.score += (1 - c.score) / scoreMemory
 		if len(c.winners) >= l.session.config.CacheLocks {
 			for other := range c.winners {
 				delete(c.winners, other)

@@ -34,7 +34,7 @@ func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
 	// The next grant of this lock has not been cached yet.
 	use(t, one, name+"/stays", NeverCache)
 	cached := 0
-	for i := 0; i < 40; i++ {
+	for i := 0; i < 80; i++ {
 		moving := fmt.Sprint(name, i)
 		use(t, one, moving)
 		until(t, "the session", one, func(s *session) bool {
@@ -45,8 +45,8 @@ func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
 		})
 		use(t, other, moving)
 	}
-	if cached < scoreMax/2 || cached > scoreMax/2+10 {
-		t.Fatalf("%d of 40 moving locks were cached", cached)
+	if cached < 17 || cached > 50 {
+		t.Fatalf("%d of 80 moving locks were cached", cached)
 	}
 	equal(t, isCachedAfterUse(name+"/stays"), true)
 	eventually(t, "a cached grant", func() bool { return isCachedAfterUse(name + "/later") })

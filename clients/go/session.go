@@ -63,7 +63,7 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 	s.context, s.cancel = context.WithCancel(context.Background())
 	s.stepped.L, s.outbox.session = &s.mu, s
 	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
-	s.cache.winners, s.cache.score = map[string]struct{}{}, scoreMax
+	s.cache.winners, s.cache.score = map[string]struct{}{}, 1
 	return s
 }
 

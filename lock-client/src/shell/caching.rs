@@ -1,7 +1,7 @@
 //! Decides for a client whether it keeps a lock after its use, see
 //! [`reuse`](crate::core::cache::reuse).
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use lock_protocol::FencingToken;
 
@@ -12,13 +12,13 @@ use crate::shell::shared::Shared;
 #[derive(Debug)]
 pub(crate) struct Habit {
     caching: Caching,
-    /// A race between threads loses at most a point.
-    score: AtomicU8,
+    /// A race between threads loses at most the result of a trial.
+    score: AtomicU16,
 }
 
 impl Habit {
     pub(crate) fn new(caching: Caching) -> Self {
-        Habit { caching, score: AtomicU8::new(Score::FIRST.0) }
+        Habit { caching, score: AtomicU16::new(Score::FIRST.0) }
     }
 
     pub(crate) fn on_trial_ended(&self, is_won: bool) {

@@ -9,10 +9,13 @@ use lock_protocol::FencingToken;
 
 use super::{CachedLock, GuardKey, State, Step};
 
-/// Greatest score. A client changes its habit after half as many trials with the same result.
-const SCORE_MAX: u8 = 32;
-/// With a low score, one grant in 2^5 gets a trial. So the client notices when caching pays again.
-const PROBE_BITS: u32 = 5;
+/// The score if all recent trials were won.
+const SCORE_MAX: u16 = u16::MAX;
+/// A trial makes up one part in this many of the score. So 17 lost trials halve it.
+const MEMORY: u16 = 24;
+/// A lower score counts as this one, which gives a trial to one grant in 64. So the client notices when
+/// caching pays again.
+const SCORE_LEAST: u16 = SCORE_MAX / 8;
 
 /// When a client keeps a lock after its use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,24 +28,28 @@ pub enum Caching {
     Never,
 }
 
-/// The recent trials of all locks that had not won their previous one.
+/// The share of the recent trials that were won, as a part of [`SCORE_MAX`]. Only the trials of locks that
+/// had not won their previous one count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Score(pub(crate) u8);
+pub(crate) struct Score(pub(crate) u16);
 
 impl Score {
     /// Every client starts by caching.
     pub(crate) const FIRST: Score = Score(SCORE_MAX);
 
     pub(crate) fn after(self, is_won: bool) -> Score {
-        Score(if is_won { (self.0 + 1).min(SCORE_MAX) } else { self.0.saturating_sub(1) })
+        Score(if is_won { self.0 + (SCORE_MAX - self.0) / MEMORY } else { self.0 - self.0 / MEMORY })
     }
 
-    /// Whether this grant gets a trial. A hash of the token chooses the probes, because a counter could
-    /// choose the same locks in each round of a loop.
+    /// Whether this grant gets a trial. Up to one half, the probability is the square of the score. So
+    /// trials are rare if all locks move, and frequent while some locks that stay are not cached yet.
+    ///
+    /// A hash of the token chooses the grants, because a counter could choose the same locks in each round
+    /// of a loop.
     pub(crate) fn favours(self, token: FencingToken) -> bool {
         let mut hash = token.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         hash = (hash ^ hash >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        self.0 > SCORE_MAX / 2 || hash >> (u64::BITS - PROBE_BITS) == 0
+        self.0 > SCORE_MAX / 2 || hash >> 32 < u64::from(self.0.max(SCORE_LEAST)).pow(2)
     }
 }
 
@@ -110,10 +117,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_low_score_gives_a_trial_to_one_grant_in_32_whatever_the_distance_of_the_tokens() {
-        for distance in [1, 2, 3, 16, 32, 89, 144, 1000, 4096] {
-            let tried = (1..=32_000).filter(|grant| Score(0).favours(FencingToken(grant * distance))).count();
-            assert!((850..1150).contains(&tried), "{tried} trials at a distance of {distance}");
+    fn the_share_of_trials_follows_the_score_whatever_the_distance_of_the_tokens() {
+        for (score, expected) in [(0, 1000), (SCORE_MAX / 4, 4000), (SCORE_MAX / 2, 16_000), (SCORE_MAX, 64_000)] {
+            for distance in [1, 2, 3, 16, 32, 89, 144, 1000, 4096] {
+                let tried = (1..=64_000).filter(|grant| Score(score).favours(FencingToken(grant * distance))).count();
+                assert!(
+                    tried.abs_diff(expected) < expected / 6,
+                    "{tried} trials with {score} at a distance of {distance}"
+                );
+            }
         }
     }
 }
