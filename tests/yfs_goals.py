@@ -236,6 +236,17 @@ def listing(program: Path, folder: Path, scale: float) -> None:
     print(f"listing: {quiet:.2f} s when quiet, {busy:.2f} s during changes: {busy / quiet:.1f} times (goal: 3)")
 
 
+def removal(program: Path, folder: Path, scale: float) -> None:
+    costs = []
+    with Cluster(program, folder) as cluster:
+        for count in [int(11_000 * scale), int(110_000 * scale)]:
+            fill(cluster.one / "folder", count)
+            shell("sync .", cluster.one)
+            seconds = timed(lambda: shell("rm -rf folder && sync .", cluster.other))
+            costs.append(f"{seconds / count * 1e6:.0f} µs for each of {count:,} files")
+    print(f"rm -rf of the other mount's directory: {', '.join(costs)}")
+
+
 def sequential(one: Path, other: Path, scale: float) -> dict[str, int]:
     """MiB/s of writing a file on one mount and of reading it on the other."""
     mib, block = max(int(1024 * scale), 1), os.urandom(MIB)
@@ -256,4 +267,5 @@ GOALS: dict[str, Callable[[Path, Path, float], None]] = {
     "tree": tree,
     "random-writes": random_writes,
     "listing": listing,
+    "removal": removal,
 }

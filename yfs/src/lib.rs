@@ -28,7 +28,7 @@
 //! # Crashes
 //!
 //! If a mount crashes, its last operations may be missing, but none is partial, except for large
-//! writes. `fsync` returns when the store has everything before it. The lock service keeps the
+//! writes and truncations. `fsync` returns when the store has everything before it. The lock service keeps the
 //! exclusive locks of the dead mount until a living one has removed it from the store. Other files
 //! stay available. `mount/durability.rs` handles all requests for durability, `mount/handles.rs`
 //! reports lost changes, and `mount/isolation.rs` frees the locks of a mount that cannot use the store.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
@@ -31,6 +31,8 @@ const GRACE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Longest pause before a request to the bucket is repeated.
 const BUCKET_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Most reads that are under way. A member accepts 256 calls on a connection, and writes need some.
+const READS_MAX: usize = 64;
 /// Stands for the bucket among the copies of an extent.
 const IN_BUCKET: CopyId = 0;
 
@@ -41,6 +43,7 @@ pub(crate) struct Copies {
     members: parking_lot::Mutex<Vec<Arc<Slot>>>,
     /// The member that has answered the last read.
     reads_from: AtomicUsize,
+    reads: Semaphore,
     /// What the primary has last reported.
     details: parking_lot::Mutex<Details>,
     bucket: parking_lot::Mutex<Option<(BucketUse, Arc<Bucket>)>>,
@@ -62,6 +65,7 @@ impl Copies {
             tls,
             members: endpoints.iter().map(Slot::new).collect::<Vec<_>>().into(),
             reads_from: AtomicUsize::new(0),
+            reads: Semaphore::new(READS_MAX),
             details: Default::default(),
             bucket: None.into(),
         }
@@ -268,6 +272,7 @@ impl Copies {
     /// Reads blocks of an extent from the bucket or any member. Returns fewer than `count` blocks if
     /// the extent ends before. Returns `None` if the blocks are not available.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
+        let _permit = self.reads.acquire().await;
         if let Some(bucket) = self.bucket_of(extent) {
             return bucket.get(extent, first, count).await.inspect_err(|error| bucket.warn(&error.to_string())).ok();
         }

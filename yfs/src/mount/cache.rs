@@ -57,6 +57,8 @@ struct Missed {
     place: u64,
     /// Number of such entries in order, up to this one.
     in_order: u32,
+    /// Their order is that of the listing, not that of the names.
+    follows_places: bool,
 }
 
 /// The cached data of a file.
@@ -72,6 +74,8 @@ pub(crate) struct Blocks {
     /// Number of times that all blocks were dropped. If it changes while a request to the store is
     /// open, the answer may be older than the dropped blocks.
     pub(crate) forgotten: u64,
+    /// Number of blocks for the next load of a program that reads in order.
+    pub(super) ahead: u32,
 }
 
 /// A cached block.
@@ -149,20 +153,21 @@ impl Entries {
     /// Returns none for the first two entries in order.
     pub(crate) fn ahead(&mut self, name: &Name) -> Vec<Ino> {
         let Some(Some(Entry { place, .. })) = self.by_name.get(name).copied() else { return Vec::new() };
-        let last = std::mem::replace(&mut self.missed, Missed { name: name.clone(), place, in_order: 1 });
-        let by_name = self.after_name(&last.name).take(AHEAD_MAX + GAP_MAX).position(|(next, _)| next == name);
-        let by_place = self.after(last.place).take(AHEAD_MAX + GAP_MAX).position(|(next, _)| next == name);
-        if by_name.or(by_place).is_none() {
-            return Vec::new();
+        // A removal misses the same inode twice: for the lookup, and for the exclusive lock.
+        if self.missed.name != name {
+            let last = &self.missed;
+            let by_name = self.after_name(&last.name).take(AHEAD_MAX + GAP_MAX).position(|(next, _)| next == name);
+            let by_place = self.after(last.place).take(AHEAD_MAX + GAP_MAX).position(|(next, _)| next == name);
+            let in_order = by_name.or(by_place).map_or(1, |_| last.in_order.saturating_add(1));
+            // Both orders can match for a few entries. The right one skips fewer entries.
+            let follows_places = by_place.is_some_and(|skipped| by_name.is_none_or(|other| skipped <= other));
+            self.missed = Missed { name: name.clone(), place, in_order, follows_places };
         }
-        self.missed.in_order = last.in_order.saturating_add(1);
         let count = match self.missed.in_order {
             ..=2 => return Vec::new(),
             in_order => (4 << in_order.min(6)).min(AHEAD_MAX),
         };
-        // Both orders can match for a few entries. The right one skips fewer entries.
-        let follows_places = by_place.is_some_and(|skipped| by_name.is_none_or(|other| skipped <= other));
-        if follows_places {
+        if self.missed.follows_places {
             self.after(place).take(count).map(|(_, entry)| entry.ino).collect()
         } else {
             self.after_name(name).take(count).map(|(_, entry)| entry.ino).collect()
@@ -302,7 +307,7 @@ impl Blocks {
 
     /// Drops all cached blocks. The store must have them. `size` is the size of the file.
     pub(crate) fn forget(&mut self, size: u64) {
-        *self = Blocks { unknown_below: size, forgotten: self.forgotten + 1, ..Blocks::default() };
+        *self = Blocks { unknown_below: size, forgotten: self.forgotten + 1, ahead: self.ahead, ..Blocks::default() };
     }
 }
 
@@ -333,14 +338,14 @@ mod tests {
         let in_places = |position: usize| position as u64;
         let in_names = |position: usize| sorted[position].1.ino.0;
         let orders: [&dyn Fn(usize) -> u64; 2] = [&in_places, &in_names];
-        for order in orders {
+        for (order, misses) in orders.into_iter().flat_map(|order| [(order, 1), (order, 2)]) {
             let mut entries = Entries::default();
             entries.add(sorted.clone(), true);
             let mut loaded = std::collections::BTreeSet::new();
             let mut missed = 0;
             for number in (0..2000).map(order) {
                 if !loaded.contains(&number) {
-                    loaded.extend(entries.ahead(&name(number)).iter().map(|ino| ino.0));
+                    loaded.extend((0..misses).flat_map(|_| entries.ahead(&name(number))).map(|ino| ino.0));
                     missed += 1;
                 }
                 entries.set(name(number), None);

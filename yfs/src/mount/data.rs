@@ -1,7 +1,5 @@
 //! Reading and writing the data of files.
 
-use std::time::{Duration, Instant};
-
 use bytes::Bytes;
 use lock_client::Mode;
 use rustix::fs::FileType;
@@ -12,17 +10,9 @@ use super::held::Held;
 use super::privileges::Caller;
 use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
-use crate::model::change::ExtentId;
 use crate::model::inode::Ino;
-use crate::model::limits::{
-    BLOCK_BYTES, BLOCKS_MAX, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS, FILE_MAX_BYTES, OPERATION_TIMEOUT,
-};
-use crate::model::service::{Ask, Block, StoreAnswer};
+use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS, FILE_MAX_BYTES};
 
-/// Blocks that are loaded together when a program reads a file in order.
-const READ_AHEAD: u32 = 32;
-/// Pause before members are asked again for a part of a file.
-const READ_PAUSE: Duration = Duration::from_millis(100);
 /// Blocks that one record changes. They fit into a command of the store.
 const BLOCKS_PER_RECORD: usize = 3;
 
@@ -151,11 +141,14 @@ impl Session {
         self.write_extents(held, runs);
     }
 
-    /// Prepares a change of a file's size. If the file becomes shorter, loads the block that is cut.
+    /// Prepares a change of a file's size. If the file becomes shorter, leaves only the last step to the caller,
+    /// and loads the block that is cut.
     pub(super) async fn before_resize(&self, held: &Held, size: u64) -> Result<(), Errno> {
         if size > FILE_MAX_BYTES {
             return Err(Errno::FBIG);
         }
+        let before = held.cache().inode.size;
+        self.clear_later_steps(held, size, before, true).await?;
         let is_cut = size < held.cache().inode.size && !is_start(size);
         if is_cut { self.load_blocks(held, block_of(size), block_of(size), false).await } else { Ok(()) }
     }
@@ -175,6 +168,7 @@ impl Session {
             return Err(Errno::NOSPC);
         }
         if how.clears && from < cleared {
+            self.clear_later_steps(&held, from, cleared, false).await?;
             self.load_blocks(&held, block_of(from), block_of(from), false).await?;
             self.load_blocks(&held, block_of(cleared - 1), block_of(cleared - 1), false).await?;
         }
@@ -193,83 +187,6 @@ impl Session {
         });
         edit.finish();
         Ok(())
-    }
-
-    /// Loads the blocks from `first` to `last` that are not known.
-    pub(super) async fn load_blocks(&self, held: &Held, first: u32, last: u32, reads_ahead: bool) -> Result<(), Errno> {
-        let mut block = first;
-        while block <= last {
-            let (is_known, is_in_order, size, forgotten) = {
-                let cache = held.cache();
-                let is_in_order = block == 0 || block > first || cache.blocks.get(block - 1).is_some();
-                (cache.blocks.get(block).is_some(), is_in_order, cache.inode.size, cache.blocks.forgotten)
-            };
-            if is_known {
-                block += 1;
-                continue;
-            }
-            let wanted = last - block + 1;
-            let ahead = if reads_ahead && is_in_order { READ_AHEAD } else { 0 };
-            let count = wanted.max(ahead).min(BLOCKS_MAX).min(block_of(size.saturating_sub(1)).max(last) - block + 1);
-            let ask = Ask::Blocks { ino: held.ino(), first: block, count };
-            let StoreAnswer::Blocks(mut blocks) = self.fetch(held, ask).await? else { return Err(Errno::IO) };
-            blocks.retain(|(block, _)| held.cache().blocks.get(*block).is_none());
-            let blocks = self.read_extents(blocks).await?;
-            {
-                let mut cache = held.cache();
-                if cache.blocks.forgotten != forgotten {
-                    continue;
-                }
-                cache.blocks.add(block, count, blocks);
-            }
-            self.count_blocks(count as usize);
-            block += count;
-        }
-        Ok(())
-    }
-}
-
-impl Session {
-    /// Reads the blocks that are in extents. Returns the bytes of all blocks, and whether each is
-    /// in an extent.
-    async fn read_extents(&self, blocks: Vec<(u32, Block)>) -> Result<Vec<(u32, Bytes, bool)>, Errno> {
-        let mut read = Vec::with_capacity(blocks.len());
-        let mut rest = &blocks[..];
-        while let [(number, block), later @ ..] = rest {
-            rest = later;
-            let (extent, first) = match block {
-                Block::Here(bytes) => {
-                    read.push((*number, bytes.clone(), false));
-                    continue;
-                }
-                Block::In(extent, first) => (*extent, *first),
-            };
-            let follows = |(index, (next, block)): &(u32, &(u32, Block))| {
-                *next == number + index && *block == Block::In(extent, first + index)
-            };
-            let count = 1 + (1..).zip(later).take_while(follows).count();
-            rest = &later[count - 1..];
-            let data = self.read_extent(extent, first, count).await?;
-            let bytes = |index: usize| data.slice(index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES);
-            read.extend((*number..).zip(0..count).map(|(number, index)| (number, bytes(index), true)));
-        }
-        Ok(read)
-    }
-
-    /// Reads blocks of an extent. Members that restart are asked again.
-    async fn read_extent(&self, extent: ExtentId, first: u32, count: usize) -> Result<Bytes, Errno> {
-        let began = Instant::now();
-        loop {
-            let data = self.copies.get(extent, first, count as u32).await;
-            if let Some(data) = data.filter(|data| data.len() == count * BLOCK_BYTES) {
-                return Ok(data);
-            }
-            if began.elapsed() >= OPERATION_TIMEOUT {
-                tracing::error!(?extent, "this part of a file is not available");
-                return Err(Errno::IO);
-            }
-            tokio::time::sleep(READ_PAUSE).await;
-        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod attributes;
 pub(crate) mod cache;
+mod clearing;
 pub(crate) mod data;
 mod durability;
 pub(crate) mod edit;
@@ -14,6 +15,7 @@ pub(crate) mod keeper;
 pub(crate) mod kernel;
 pub(crate) mod kernel_cache;
 pub(crate) mod listing;
+mod loading;
 pub(crate) mod log;
 pub(crate) mod names;
 pub(crate) mod numbers;

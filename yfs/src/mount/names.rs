@@ -119,6 +119,9 @@ impl Session {
             if !is_plain || inode.uid != new.uid {
                 return Err(Errno::STALE);
             }
+            if flags & libc::O_TRUNC != 0 {
+                self.before_resize(&held, 0).await?;
+            }
             held.check()?;
             if self.open_files.look_up(&held, true).is_err() {
                 continue;

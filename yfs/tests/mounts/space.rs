@@ -9,7 +9,7 @@ use rand_pcg::Pcg64;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
-use crate::cluster::{Cluster, can_run_long, wait_until};
+use crate::cluster::{Cluster, Mount, can_run_long, wait_until};
 
 const BLOCK: u64 = 16 << 10;
 const MIB: u64 = 1 << 20;
@@ -64,6 +64,44 @@ fn holes_stay_holes_and_a_listing_survives_changes() {
     }
     assert!(names.into_iter().eq(0..1100));
     assert_eq!(fs::read_dir(&other).expect("opened").count(), 1106);
+}
+
+#[test]
+fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
+    const GIB: u64 = 1 << 30;
+    if !can_run_long("a huge file") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
+    let slow = Mount::start(&cluster, "slow", &["--lease", "5"]);
+    let file = File::create(slow.dir.join("huge")).expect("created");
+    (0..60).for_each(|gib| file.write_all_at(&[7; BLOCK as usize], gib * GIB).expect("written"));
+    // The size, and the number of bytes with data at the start of each GiB.
+    let seen = || {
+        let file = File::open(cluster.mount(1).join("huge")).expect("opened");
+        let data = |gib: u64| {
+            let mut block = [0; BLOCK as usize];
+            file.read_at(&mut block, gib * GIB).expect("read");
+            block.iter().filter(|byte| **byte == 7).count() as u64
+        };
+        (file.metadata().expect("it exists").len(), (0..60).map(data).collect::<Vec<_>>())
+    };
+    punch(&file, 50 * GIB + 5, 4 * GIB + 4);
+    file.set_len(56 * GIB + 3).expect("cut");
+    let expected = [&[BLOCK; 50][..], &[5, 0, 0, 0, BLOCK - 9, BLOCK, 3, 0, 0, 0]].concat();
+    assert_eq!(seen(), (56 * GIB + 3, expected));
+
+    slow.link.set_delay_ms(150);
+    let used = || cluster.status()["space"]["disk_used_bytes"].as_u64().expect("a number");
+    std::thread::scope(|scope| {
+        scope.spawn(|| file.set_len(0));
+        wait_until("the store has executed some steps", || used() < 48 * BLOCK);
+        slow.signal(rustix::process::Signal::KILL);
+    });
+    let (size, data) = seen();
+    assert!(size > 0 && size % GIB == 0, "{size}");
+    assert!((0..).zip(data).all(|(gib, bytes)| bytes == if gib < size / GIB { BLOCK } else { 0 }));
+    assert_eq!(cluster.check(), "no errors\n");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A mount keeps the records of its operations in memory, in order, and sends them in numbered
 //! commits. The store makes the changes of a record in one step. So after a crash of the mount, its
 //! last records may be missing, but no record is partial and none is missing in between. Only a
-//! large write has several records.
+//! large write or truncation has several records.
 //!
 //! # Rules
 //!
