@@ -88,7 +88,7 @@ pub(crate) fn measure_all<L: Locker>(
     results: &mut Results,
 ) -> Result<()> {
     if names != Names::Stay {
-        let measured = runtime()?.block_on(in_turns::<L>(endpoints, names, time * 3 / 10))?;
+        let measured = runtime()?.block_on(in_turns::<L>(endpoints, names, time))?;
         measured.add_to(results, &format!("{}_in_turns", names.key()), system)?;
     }
     measure_load::<L>(endpoints, names, time, system, results)
@@ -124,13 +124,14 @@ pub(crate) fn under_load<L: Locker>(endpoints: &[String], names: Names, time: Du
     Measured::new(of_clients.concat(), time)
 }
 
-/// One acquire at a time. If the names move, a random client makes it.
+/// One acquire at a time. If the names move, a random client makes it, and the clients first have as long to
+/// adapt as in `adaptation.rs`.
 async fn in_turns<L: Locker>(endpoints: &[String], names: Names, time: Duration) -> Result<Measured> {
     let (stem, count) = (new_name(), if names == Names::Once { 1 } else { CLIENTS });
     let clients = try_join_all((0..count).map(|_| L::connect(endpoints))).await?;
-    let from = Instant::now() + if names == Names::Once { time / 4 } else { time };
+    let from = Instant::now() + if names == Names::Once { time / 10 } else { time * 3 / 2 };
     let next = || (&clients[rand::random_range(0..count)], names.pick(&stem, 0, MOVING_NAMES_IN_TURNS));
-    let measured = Measured::new(repeat(from, time, next).await?, time);
+    let measured = Measured::new(repeat(from, time / 2, next).await?, time / 2);
     try_join_all(clients.iter().map(L::close)).await?;
     measured
 }

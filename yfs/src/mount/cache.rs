@@ -307,7 +307,7 @@ impl Blocks {
 
     /// Drops all cached blocks. The store must have them. `size` is the size of the file.
     pub(crate) fn forget(&mut self, size: u64) {
-        *self = Blocks { unknown_below: size, forgotten: self.forgotten + 1, ahead: self.ahead, ..Blocks::default() };
+        *self = Blocks { unknown_below: size, forgotten: self.forgotten + 1, ..Blocks::default() };
     }
 }
 
