@@ -71,6 +71,15 @@ impl World {
         self.network.slow_us = slowness.map(|slowness| slowness.delay_us);
     }
 
+    /// Time that a client waits in addition between two commands, in µs.
+    ///
+    /// A member catches up only if the log holds the commits of a few round trips. Each commit needs a
+    /// round trip, except that of a sole voter, so its clients wait for one.
+    pub(crate) fn pacing_us(&self) -> u64 {
+        let is_alone = self.invariants.last_view().is_some_and(|view| view.majority() == 1);
+        self.slowness.filter(|_| is_alone).map_or(0, |slowness| 2 * slowness.delay_us.1)
+    }
+
     /// The other faults have ended. Checks that the slow cluster serves, and ends the slowness.
     pub(crate) fn serve_while_slow(&mut self) -> Check {
         let Some(slowness) = self.slowness else { return Ok(()) };

@@ -195,7 +195,7 @@ impl World {
         let wait = match next {
             Next::Another => {
                 let request = client.request.take();
-                let wait = self.dice.between(self.plan.think_us);
+                let wait = self.dice.between(self.plan.think_us) + self.pacing_us();
                 match (request.map(|request| request.operation), &answer) {
                     (Some(Operation::Call(call)), Ok(bytes)) => self.asking.book.returned(call, bytes)?,
                     (Some(Operation::Call(call)), Err(_)) => self.asking.book.unknown(call),
