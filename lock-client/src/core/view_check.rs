@@ -83,14 +83,15 @@ impl ViewCheck {
     }
 
     /// Address of the member that usually becomes the primary if the server fails: the backup with the
-    /// next greater id, or else the first one.
+    /// next greater id, or else the first one. The primary of an earlier view counts as a backup.
     ///
     /// Returns `None` if `endpoint` differs from the address that the members use for the server. The
     /// client may then be unable to reach the other members' addresses, too.
     pub(crate) fn successor_of(&self, endpoint: &Endpoint) -> Option<&str> {
         let is_own = self.own_address()?.parse().ok().as_ref() == Some(endpoint);
         let (member, view) = self.own.as_ref().filter(|_| is_own)?;
-        let backups = view.members.iter().filter(|other| other.id != *member && other.role == Role::Backup);
+        let others = view.members.iter().filter(|other| other.id != *member);
+        let backups = others.filter(|other| matches!(other.role, Role::Backup | Role::Primary));
         backups.min_by_key(|backup| (backup.id < *member, backup.id)).map(|backup| backup.address.as_str())
     }
 
@@ -207,6 +208,17 @@ mod tests {
         assert!((700..=800).contains(&next_ms), "{next_ms}");
         (0..100).for_each(|_| check.on_answered(MS));
         assert_eq!(check.next_ns(Some(0)), Some(100 * MS));
+    }
+
+    #[test]
+    fn the_successor_is_right_after_several_fail_overs_since_the_last_known_view() {
+        let mut old = view(5, 1);
+        old.members[0].role = Role::Primary;
+        for (server, successor) in [(1, "h:2"), (2, "h:3"), (3, "h:1")] {
+            let mut check = ViewCheck::default();
+            check.on_own_view(server, old.clone());
+            assert_eq!(check.successor_of(&Endpoint::Tcp(format!("h:{server}"))), Some(successor));
+        }
     }
 
     #[test]
