@@ -13,6 +13,10 @@ use plumeria_tests::scale_bench::{
 };
 use test_cluster::machine::Machine;
 
+/// Makes the load generator lighter. Its thousands of clients gain from huge pages.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Fills a cluster of three with sessions and held locks. Measures their cost, and the gap when the
 /// primary changes.
 #[derive(Debug, Parser)]
@@ -20,7 +24,7 @@ use test_cluster::machine::Machine;
 struct Arguments {
     #[command(subcommand)]
     role: Option<Role>,
-    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one about a minute.
+    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to two.
     #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
     cases: Vec<Case>,
     /// Another number of clients or sessions for the cases `clients`, `shared`, `limit` and `thousand`.
@@ -51,7 +55,7 @@ struct Arguments {
     #[arg(long, default_value_t = 20)]
     hand_overs: u64,
     /// Number of times that the primary is killed, and that it is stopped, with all clients. By default
-    /// 5 for `locks` and `thousand`, 1 for `clients` and `shared`, and 0 for `limit`.
+    /// 0 for `limit`, and otherwise 5.
     #[arg(long)]
     kills: Option<u64>,
     /// Pause before each change of the primary, in seconds.

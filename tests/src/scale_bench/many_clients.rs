@@ -46,7 +46,7 @@ impl ManyClients {
             sessions_each: 1,
             limit: None,
             failures: &[Change::Kill, Change::Hang],
-            times: 1,
+            times: 5,
             served_within: Duration::from_secs(5),
         }
     }
@@ -65,7 +65,7 @@ impl ManyClients {
     /// Fewer clients, which must be served sooner after a kill.
     pub fn quick_fail_over(clients: u64) -> ManyClients {
         let served_within = Duration::from_millis(600);
-        ManyClients { failures: &[Change::Kill], times: 5, served_within, ..ManyClients::own_connections(clients) }
+        ManyClients { failures: &[Change::Kill], served_within, ..ManyClients::own_connections(clients) }
     }
 
     /// Sets how often the primary fails in each way. `None` keeps the default.
