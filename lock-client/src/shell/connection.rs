@@ -2,9 +2,9 @@
 //! [`core::clerk::Clerk`](crate::core::clerk::Clerk), and turns their results into events.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::future::{BoxFuture, FutureExt, TryFutureExt, pending, ready};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt, pending};
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof};
 use tarpc::client::RpcError;
@@ -93,10 +93,8 @@ impl Connection {
                 (self.server, self.calls, self.callbacks) = (None, FuturesUnordered::new(), None);
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
-                self.calls.push(match std::mem::take(&mut self.other).connection_to(&endpoint) {
-                    Some((service, ends)) => ready(Done::Connected(service, ends)).boxed(),
-                    None => dial(endpoint.clone(), self.tls.clone(), pause, timeout).boxed(),
-                });
+                let other = std::mem::take(&mut self.other);
+                self.calls.push(dial(other, endpoint.clone(), self.tls.clone(), pause, timeout).boxed());
                 self.endpoint = endpoint;
             }
             ClerkEffect::Attach(proofs) => self.attach(proofs),
@@ -173,8 +171,13 @@ impl Connection {
     }
 }
 
-async fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Pause, timeout: Duration) -> Done {
-    pause_for(pause).await;
+async fn dial(other: OtherMember, endpoint: Endpoint, tls: Option<Tls>, pause: Pause, timeout: Duration) -> Done {
+    let began = Instant::now();
+    if let Some((service, ends)) = other.connection_to(&endpoint, pause.most).await {
+        return Done::Connected(service, ends);
+    }
+    let waited = began.elapsed();
+    pause_for(Pause { least: pause.least.saturating_sub(waited), most: pause.most.saturating_sub(waited) }).await;
     match dial_service(&endpoint, tls.as_ref(), timeout).await {
         Ok((service, ends)) => Done::Connected(service, ends),
         Err(error) => {

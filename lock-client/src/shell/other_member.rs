@@ -26,29 +26,39 @@ type MemberAnswer = Option<(Connection, Option<ViewSummary>)>;
 pub(crate) struct OtherMember {
     /// The connection on which the last question was answered.
     connection: Option<Connection>,
-    question: Option<BoxFuture<'static, MemberAnswer>>,
+    /// The member that is being asked, and its answer.
+    question: Option<(Endpoint, BoxFuture<'static, MemberAnswer>)>,
 }
 
 impl OtherMember {
-    /// Asks the member after the pause.
+    /// Asks the member after the pause. `limit` applies to each round trip.
     pub(crate) fn ask(&mut self, endpoint: Endpoint, tls: Option<Tls>, pause: Pause, limit: Duration) {
         let open = self.connection.take().filter(|connection| connection.endpoint == endpoint);
+        let member = endpoint.clone();
         let question = async move {
             pause_for(pause).await;
-            timeout(limit, ask(open, endpoint, tls, limit)).await.ok().flatten()
+            ask(open, endpoint, tls, limit).await
         };
-        self.question = Some(question.boxed());
+        self.question = Some((member, question.boxed()));
     }
 
-    /// The connection on which this member has answered the last question.
-    pub(crate) fn connection_to(self, member: &Endpoint) -> Option<(LockServiceClient, Ends)> {
+    /// The connection on which this member has answered. A question to it that is under way gets up
+    /// to `limit` to finish, because a new dial would queue at a busy member again.
+    pub(crate) async fn connection_to(
+        mut self,
+        member: &Endpoint,
+        limit: Duration,
+    ) -> Option<(LockServiceClient, Ends)> {
+        if !limit.is_zero() && self.question.as_ref().is_some_and(|(asked, _)| asked == member) {
+            drop(timeout(limit, self.view()).await);
+        }
         self.connection.filter(|open| open.endpoint == *member).map(|open| (open.service, open.ends))
     }
 
     /// Waits for the view. `None` if the member could not be asked in time or knows no view. The
     /// caller may drop this future and wait again.
     pub(crate) async fn view(&mut self) -> Option<ViewSummary> {
-        let Some(question) = &mut self.question else { return pending().await };
+        let Some((_, question)) = &mut self.question else { return pending().await };
         let answer = question.await;
         self.question = None;
         let (connection, view) = answer?;
@@ -65,6 +75,27 @@ async fn ask(open: Option<Connection>, endpoint: Endpoint, tls: Option<Tls>, lim
             Connection { endpoint, service, ends }
         }
     };
-    let status = connection.service.status(context()).await.ok()?;
+    let status = timeout(limit, connection.service.status(context())).await.ok()?.ok()?;
     Some((connection, status.view))
+}
+
+#[cfg(test)]
+mod tests {
+    use test_cluster::fake::Cluster;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dial_takes_over_the_question_to_its_server_only_if_it_has_time_to_wait() {
+        let cluster = Cluster::start(2);
+        let [asked, other] = [0, 1].map(|member| cluster.addresses()[member].parse::<Endpoint>().expect("an address"));
+        let long = Duration::from_secs(30);
+        for (dialled, limit, takes_over) in
+            [(&asked, long, true), (&asked, Duration::ZERO, false), (&other, long, false)]
+        {
+            let mut member = OtherMember::default();
+            member.ask(asked.clone(), None, Pause::new(Duration::from_millis(10), Duration::ZERO), long);
+            assert_eq!(member.connection_to(dialled, limit).await.is_some(), takes_over, "{dialled} {limit:?}");
+        }
+    }
 }

@@ -85,7 +85,7 @@ pub enum ClerkEvent {
 /// What the shell has to do, in this order.
 #[derive(Debug)]
 pub enum ClerkEffect {
-    /// Drop the connection, the question to another member, and every request under way.
+    /// Drop the connection and every request under way. Report no answer of another member.
     /// [`ClerkEffect::Dial`] follows.
     Disconnect {
         /// The server that the client leaves.
@@ -94,7 +94,7 @@ pub enum ClerkEffect {
         answer: String,
     },
     /// Dial a server. The shell may use the connection of [`ClerkEffect::AskOther`] instead, if it
-    /// leads to this server.
+    /// leads to this server and has answered by the end of the longest pause.
     Dial {
         /// The server.
         endpoint: Endpoint,
@@ -131,7 +131,7 @@ pub enum ClerkEffect {
         endpoint: Endpoint,
         /// Pause before the question.
         pause: Pause,
-        /// Longest time until the answer. It includes the time to connect.
+        /// Timeout for each round trip of the dial, and for the answer.
         timeout: Duration,
     },
     /// Drop the connection of [`ClerkEffect::AskOther`], and the question under way.
