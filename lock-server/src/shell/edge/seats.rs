@@ -14,6 +14,8 @@ use lock_protocol::Refusal;
 pub(super) const RETURN_TIME: Duration = Duration::from_secs(5);
 /// Connections that a new primary takes over in a millisecond, with time left for other work.
 const CONNECTIONS_PER_MS: usize = 6;
+/// The same with TLS, whose handshake is most of the work.
+const TLS_CONNECTIONS_PER_MS: usize = 2;
 
 /// The seats of this member.
 #[derive(Debug)]
@@ -54,8 +56,9 @@ impl Seats {
     }
 
     /// See [`lock_protocol::Load::spread_ms`].
-    pub(super) fn spread_ms(&self) -> u32 {
-        u32::try_from(self.taken.load(Relaxed) / CONNECTIONS_PER_MS).unwrap_or(u32::MAX)
+    pub(super) fn spread_ms(&self, has_tls: bool) -> u32 {
+        let per_ms = if has_tls { TLS_CONNECTIONS_PER_MS } else { CONNECTIONS_PER_MS };
+        u32::try_from(self.taken.load(Relaxed) / per_ms).unwrap_or(u32::MAX)
     }
 }
 
@@ -123,6 +126,14 @@ mod tests {
         shared.take_for(9);
         assert_eq!(new.take_for_open(10), Ok(()));
         assert!(matches!(seats.seat().take_for_open(10), Err(Refusal::Busy(_))), "the last seat is kept");
+    }
+
+    #[test]
+    fn clients_with_tls_spread_their_reconnects_over_a_longer_time() {
+        let seats = Seats::new(None, 1000);
+        let taken: Vec<Seat> = (0..600).map(|_| seats.seat()).collect();
+        taken.iter().for_each(|seat| seat.take_for(1));
+        assert_eq!((seats.spread_ms(false), seats.spread_ms(true)), (100, 300));
     }
 
     #[test]

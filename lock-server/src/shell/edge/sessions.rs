@@ -109,7 +109,8 @@ impl Service {
 
     pub(super) async fn renew_sessions(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
         let answers = within_one_answer(self.renewals(keep_alives).await?);
-        let load = Load { spread_ms: self.edge.seats.spread_ms(), is_crowded: self.edge.pulse.borrow().is_crowded };
+        let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
+        let load = Load { spread_ms, is_crowded: self.edge.pulse.borrow().is_crowded };
         Ok(RenewedSessions { answers, load })
     }
 
