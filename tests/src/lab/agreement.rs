@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use lock_client::MemberStatus;
+use lock_protocol::{Role, ViewMember, ViewSummary};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, DEADLINE, POLL, WATCHED};
@@ -148,8 +149,11 @@ impl Cluster {
         if !all || !serving || views.iter().any(|view| view.id != first.id) || !expected.view.contains(&first.id) {
             return Ok(None);
         }
-        if views.iter().any(|view| view != first) {
+        if views.iter().any(|view| contradicts(view, first)) {
             return wrong(format!("members disagree about view {}: {}", first.id, described(statuses)));
+        }
+        if views.iter().any(|view| view != first) {
+            return Ok(None);
         }
         let is_last = first.id == *expected.view.end();
         let in_sync: Vec<u64> = self.listed().iter().copied().collect();
@@ -251,6 +255,16 @@ impl States {
     }
 }
 
+/// Whether two summaries differ in more than reachability, which each member observes for itself.
+fn contradicts(one: &ViewSummary, other: &ViewSummary) -> bool {
+    let differs = |(one, other): (&ViewMember, &ViewMember)| {
+        let has_other_role = one.role != other.role && ![one.role, other.role].contains(&Role::Unreachable);
+        (one.id, &one.address) != (other.id, &other.address) || has_other_role
+    };
+    (one.primary, one.members.len()) != (other.primary, other.members.len())
+        || one.members.iter().zip(&other.members).any(differs)
+}
+
 fn view_of(status: &MemberStatus) -> u64 {
     status.view.as_ref().map_or(0, |view| view.id)
 }
@@ -271,4 +285,21 @@ fn line(status: &MemberStatus) -> String {
 fn described(statuses: &BTreeMap<u64, MemberStatus>) -> String {
     let lines: Vec<String> = statuses.iter().map(|(id, status)| format!("member {id}: {}", line(status))).collect();
     if lines.is_empty() { "no member answers".into() } else { lines.join("; ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_may_differ_only_about_who_is_unreachable() {
+        let summary = |primary, role| {
+            let members = vec![ViewMember { id: 3, address: "h:3".into(), role }];
+            ViewSummary { id: 2, primary, in_sync: Vec::new(), members }
+        };
+        let usual = summary(1, Role::Backup);
+        assert!(!contradicts(&usual, &summary(1, Role::Unreachable)));
+        assert!(contradicts(&usual, &summary(1, Role::Syncing)));
+        assert!(contradicts(&usual, &summary(2, Role::Backup)));
+    }
 }
