@@ -27,7 +27,7 @@ struct Arguments {
     /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to two.
     #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
     cases: Vec<Case>,
-    /// Another number of clients or sessions for the cases `clients`, `shared`, `limit` and `thousand`.
+    /// Another number of clients or sessions for all cases but `one` and `locks`.
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
     clients: Option<u64>,
     /// Folder with lock-server and lockctl of an earlier release, for the case `one`.
@@ -73,6 +73,8 @@ struct Arguments {
 enum Case {
     /// 15,000 clients with a connection each. The primary is killed and stopped.
     Clients,
+    /// The same with 5,000 clients and TLS.
+    Tls,
     /// 100,000 sessions on 100 connections. The primary is idle, killed and stopped.
     Shared,
     /// 10,000 clients, of which the members accept half.
@@ -113,6 +115,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     let clients = |default| arguments.clients.unwrap_or(default);
     let many = [
         (Case::Clients, ManyClients::own_connections(clients(15_000))),
+        (Case::Tls, ManyClients::with_tls(clients(5000))),
         (Case::Shared, ManyClients::shared_connections(clients(100_000))),
         (Case::Limit, ManyClients::beyond_limit(clients(10_000))),
         (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),

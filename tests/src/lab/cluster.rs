@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use lock_client::MemberStatus;
+use lock_client::{MemberStatus, Tls};
 use rsm::BreakPoint;
 use rustix::process::Signal;
 use test_cluster::address::own_address;
@@ -71,7 +71,7 @@ pub struct Place {
 /// A lock server and the places of its members.
 #[derive(Debug)]
 pub(super) struct Placed {
-    server: PathBuf,
+    pub(super) server: PathBuf,
     files: PathBuf,
     places: BTreeMap<u64, Place>,
 }
@@ -101,6 +101,8 @@ pub struct Cluster {
     pub(super) storage: StorageSettings,
     /// Whether the members open the port for break points.
     break_points: bool,
+    /// Certificate for queries, if the members use TLS.
+    pub(super) tls: Option<Tls>,
 }
 
 impl Cluster {
@@ -153,6 +155,7 @@ impl Cluster {
             outputs: BTreeMap::new(),
             storage: StorageSettings::default(),
             break_points: true,
+            tls: None,
         })
     }
 
@@ -394,7 +397,7 @@ impl Cluster {
     /// Status that a member reports.
     pub async fn status(&self, id: u64) -> Option<MemberStatus> {
         let endpoint = self.endpoint(id);
-        timeout(STATUS_TIMEOUT, lock_client::member_status(&endpoint, None)).await.ok()?.ok()
+        timeout(STATUS_TIMEOUT, lock_client::member_status(&endpoint, self.tls.as_ref())).await.ok()?.ok()
     }
 
     /// Exit status of a member that ended by itself. It can be started again.

@@ -41,6 +41,7 @@ mod stage;
 mod start_report;
 mod storm;
 mod suite;
+mod tls;
 mod turn;
 
 pub use agreement::{Agreed, Expected, view, views};
@@ -58,4 +59,5 @@ pub(crate) use start_report::outlives_process;
 pub use start_report::{CaughtUp, Found, Return};
 pub use storm::{Storm, StormReport, StormSettings};
 pub use suite::{SCENARIOS, Scenario, Verdict};
+pub(crate) use tls::client_tls;
 pub use turn::Turn;

@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::crowd_process::{Order, Tally};
-use crate::lab::{Checked, Failure, wrong};
+use crate::lab::{Checked, Cluster, Failure, wrong};
 
 /// Connections of one process. A client needs two descriptors while it asks another member, and a
 /// process may have 20,000 on small systems.
@@ -29,7 +29,7 @@ struct Process {
 impl Crowd {
     /// Opens the sessions, each with one lock. The running program must have the subcommand `crowd`.
     pub(super) async fn open(
-        endpoints: &[String],
+        cluster: &Cluster,
         connections: u64,
         sessions_each: u64,
         lease: Duration,
@@ -39,12 +39,13 @@ impl Crowd {
         for number in 0..count {
             let mut command = Command::new(std::env::current_exe()?);
             command.arg("crowd").args([
-                format!("--endpoints={}", endpoints.join(",")),
+                format!("--endpoints={}", cluster.endpoints().join(",")),
                 format!("--connections={}", (connections + number) / count),
                 format!("--sessions-each={sessions_each}"),
                 format!("--lease-ms={}", lease.as_millis()),
                 format!("--spacing-us={}", 1_000_000 * count / CONNECTS_PER_S),
             ]);
+            command.args(cluster.certificates().map(|dir| format!("--certificates={}", dir.display())));
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
             let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
                 return wrong("a process without pipes");

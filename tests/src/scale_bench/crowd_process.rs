@@ -4,6 +4,7 @@
 //! standard input, and answers each with a tally. At the end of the input, it exits without closing
 //! its sessions.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::sessions::GIVES_WAY;
+use crate::lab::client_tls;
 use crate::program;
 
 /// Timeout of a connect and of an acquire.
@@ -38,6 +40,9 @@ pub struct CrowdFlags {
     /// Time between the starts of two connections.
     #[arg(long)]
     spacing_us: u64,
+    /// Directory with the files for TLS.
+    #[arg(long)]
+    certificates: Option<PathBuf>,
 }
 
 /// What all sessions do at the same time.
@@ -105,7 +110,12 @@ pub fn run_crowd_process(flags: &CrowdFlags) -> Result<(), String> {
     }
     let runtime = program::runtime()?;
     let clerks = ClerkThread::start().map_err(|error| error.to_string())?;
-    let opened = (0..flags.connections).map(|number| open_connection(flags, &clerks, number));
+    let builder = on_thread(LockClient::builder(&flags.endpoints).name("crowd"), &clerks);
+    let mut builder = builder.lease(Duration::from_millis(flags.lease_ms)).connect_timeout(ANSWER_MAX);
+    if let Some(dir) = &flags.certificates {
+        builder = builder.tls(client_tls(dir).map_err(|failure| failure.to_string())?);
+    }
+    let opened = (0..flags.connections).map(|number| open_connection(flags, &builder, number));
     let opened = runtime.block_on(join_all(opened));
     let (holders, tallies): (Vec<_>, Vec<_>) = opened.into_iter().flatten().unzip();
     let holders: Vec<Holder> = holders.into_iter().flatten().collect();
@@ -125,10 +135,8 @@ fn print(tallies: Vec<Tally>) -> Result<(), String> {
 }
 
 /// Opens the sessions of one connection.
-async fn open_connection(flags: &CrowdFlags, clerks: &ClerkThread, number: u32) -> Vec<(Option<Holder>, Tally)> {
+async fn open_connection(flags: &CrowdFlags, builder: &Builder, number: u32) -> Vec<(Option<Holder>, Tally)> {
     sleep(Duration::from_micros(flags.spacing_us) * number).await;
-    let builder = on_thread(LockClient::builder(&flags.endpoints).name("crowd"), clerks);
-    let builder = builder.lease(Duration::from_millis(flags.lease_ms)).connect_timeout(ANSWER_MAX);
     let first = Holder::open(builder.clone()).await;
     let mut opened = Vec::new();
     if let Some(Holder { client, .. }) = &first.0 {

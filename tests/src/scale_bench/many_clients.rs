@@ -32,6 +32,7 @@ pub struct ManyClients {
     sessions_each: u64,
     /// Value of the members' `--max-connections`.
     limit: Option<u64>,
+    has_tls: bool,
     failures: &'static [Change],
     /// Number of times for each kind of failure.
     times: u64,
@@ -45,10 +46,16 @@ impl ManyClients {
             connections: clients,
             sessions_each: 1,
             limit: None,
+            has_tls: false,
             failures: &[Change::Kill, Change::Hang],
             times: 5,
             served_within: Duration::from_secs(5),
         }
+    }
+
+    /// The same with TLS. Its handshakes take more time than the rest of a reconnect.
+    pub fn with_tls(clients: u64) -> ManyClients {
+        ManyClients { has_tls: true, ..ManyClients::own_connections(clients) }
     }
 
     /// The same failures with a thousand sessions on each connection.
@@ -81,6 +88,7 @@ impl ManyClients {
     fn title(&self) -> String {
         match self.limit {
             Some(limit) => format!("{} clients with a limit of {limit}", self.connections),
+            None if self.has_tls => format!("{} clients with TLS", self.connections),
             None if self.sessions_each == 1 => format!("{} clients", self.connections),
             None => format!("{} sessions on {} connections", self.sessions(), self.connections),
         }
@@ -92,12 +100,13 @@ impl ManyClients {
 /// # Errors
 /// A process failed, or the members do not agree on a view. A missed goal is not an error.
 pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut impl FnMut(Outcome)) -> Checked<()> {
-    let flag = case.limit.map(|limit| format!("--max-connections={limit}"));
-    let mut cluster = start(&scale.server, scale.log_mib, flag)?;
+    let mut cluster = start(&scale.server, scale.log_mib, |cluster| {
+        case.limit.into_iter().for_each(|limit| cluster.add_flag(&format!("--max-connections={limit}")));
+        if case.has_tls { cluster.secure() } else { Ok(()) }
+    })?;
     cluster.agree(&anywhere()).await?;
     let began = Instant::now();
-    let (mut crowd, opened) =
-        Crowd::open(&cluster.endpoints(), case.connections, case.sessions_each, scale.lease).await?;
+    let (mut crowd, opened) = Crowd::open(&cluster, case.connections, case.sessions_each, scale.lease).await?;
     report(admission(case, &opened, began.elapsed()));
     let mut disturbed = Instant::now();
     if case.sessions_each > 1 {

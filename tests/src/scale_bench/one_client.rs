@@ -73,7 +73,7 @@ fn median(rounds: &[Figures], figure: fn(&Figures) -> f64) -> f64 {
 }
 
 async fn bench(scale: &Scale, programs: &Path) -> Checked<Figures> {
-    let cluster = start(&programs.join("lock-server"), scale.log_mib, None)?;
+    let cluster = start(&programs.join("lock-server"), scale.log_mib, |_| Ok(()))?;
     cluster.agree(&anywhere()).await?;
     let mut command = Command::new(programs.join("lockctl"));
     command.arg(format!("--endpoints={}", cluster.endpoints().join(",")));

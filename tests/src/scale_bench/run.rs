@@ -64,7 +64,7 @@ impl Scale {
 /// # Errors
 /// The service violated its promise.
 pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<Vec<Row>> {
-    let mut cluster = start(&scale.server, scale.log_mib, None)?;
+    let mut cluster = start(&scale.server, scale.log_mib, |_| Ok(()))?;
     let mut rows = Vec::new();
     let mut add = |new: Vec<Row>| {
         new.iter().for_each(&mut *report);
@@ -90,12 +90,16 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     Ok(rows)
 }
 
-/// Starts three members, perhaps with one more flag.
-pub(super) fn start(server: &Path, log_mib: u64, flag: Option<String>) -> Checked<Cluster> {
+/// Starts three members, after `configure` has changed their settings.
+pub(super) fn start(
+    server: &Path,
+    log_mib: u64,
+    configure: impl FnOnce(&mut Cluster) -> Checked<()>,
+) -> Checked<Cluster> {
     let mut cluster = Cluster::new(server, Cluster::loopback(REPLICAS)?)?;
     cluster.omit_break_points();
     cluster.set_log_mib(log_mib);
-    flag.iter().for_each(|flag| cluster.add_flag(flag));
+    configure(&mut cluster)?;
     (1..=REPLICAS).try_for_each(|id| cluster.launch(id))?;
     Ok(cluster)
 }

@@ -34,14 +34,17 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
 #[ignore = "slow, so tests/long runs it"]
 fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
-    command.args(["--case=clients,shared,limit", "--clients=200", "--watch-seconds=1", "--pause-seconds=1"]);
+    command.args(["--case=clients,tls,shared,limit", "--clients=200", "--kills=1"]);
+    command.args(["--watch-seconds=1", "--pause-seconds=1"]);
     let table = expect_success(command.args(["--server", env!("CARGO_BIN_EXE_lock-server-under-test")]));
     let row = |what: &str| table.lines().find(|line| line.contains(what)).unwrap_or_else(|| panic!("{what}: {table}"));
-    for case in ["200 clients", "200 sessions on 1 connections", "200 clients with a limit of 100"] {
+    for case in
+        ["200 clients", "200 clients with TLS", "200 sessions on 1 connections", "200 clients with a limit of 100"]
+    {
         assert!(row(&format!("{case}, start")).ends_with("| yes |"), "{table}");
+        for signal in ["SIGKILL", "SIGSTOP"] {
+            assert!(!row(&format!("{case}, {signal}")).contains("failed"), "{table}");
+        }
         assert!(row(&format!("{case}, at the end")).ends_with("| yes |"), "{table}");
-    }
-    for failure in ["200 clients, SIGKILL", "200 clients, SIGSTOP", "connections, SIGKILL", "connections, SIGSTOP"] {
-        assert!(!row(failure).contains("failed"), "{table}");
     }
 }
