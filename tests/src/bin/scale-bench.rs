@@ -24,7 +24,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Arguments {
     #[command(subcommand)]
     role: Option<Role>,
-    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to two.
+    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to four.
     #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
     cases: Vec<Case>,
     /// Another number of clients or sessions for all cases but `one` and `locks`.
@@ -61,7 +61,7 @@ struct Arguments {
     /// Pause before each change of the primary, in seconds.
     #[arg(long, default_value_t = 3)]
     pause_seconds: u64,
-    /// Page whose tables are replaced: one by the case `locks`, and one if all other cases run.
+    /// Page whose tables are replaced: one each by the cases `one` and `locks`, and one if all other cases run.
     #[arg(long)]
     page: Option<PathBuf>,
     /// Lock server to test. By default, lock-server beside this program. The case `one` uses lockctl beside it.
@@ -107,7 +107,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     let scale = arguments.scale()?;
     let (machine, runtime) = (Machine::look(), program::runtime()?);
     let load = format!("three members, all clients on the same machine, a log of {} MiB", scale.log_mib);
-    let (mut outcomes, mut measured) = (Vec::new(), 0);
+    let mut outcomes = Vec::new();
     let mut report = |outcome: Outcome| {
         eprintln!("{}", outcome.line());
         outcomes.push(outcome);
@@ -120,22 +120,21 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         (Case::Limit, ManyClients::beyond_limit(clients(10_000))),
         (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),
     ];
-    let with_goals = many.len() + 1;
-    for (_, case) in many.into_iter().filter(|(case, _)| arguments.includes(*case)) {
-        runtime.block_on(run_many_clients(&scale, &case.times(arguments.kills), &mut report)).map_err(explained)?;
-        measured += 1;
+    for (_, case) in many.iter().filter(|(case, _)| arguments.includes(*case)) {
+        let case = case.clone().times(arguments.kills);
+        runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(explained)?;
+    }
+    if !outcomes.is_empty() {
+        let page = arguments.page.as_deref().filter(|_| many.iter().all(|(case, _)| arguments.includes(*case)));
+        publish(&goal_table(&machine, &load, &outcomes), page, "clients")?;
     }
     match (&arguments.former, scale.server.parent()) {
         _ if !arguments.includes(Case::One) => {}
         (Some(former), Some(new)) => {
-            runtime.block_on(run_one_client(&scale, former, new, &mut report)).map_err(explained)?;
-            measured += 1;
+            let outcomes = runtime.block_on(run_one_client(&scale, former, new)).map_err(explained)?;
+            publish(&goal_table(&machine, &load, &outcomes), arguments.page.as_deref(), "one client")?;
         }
         _ => println!("SKIPPED: the case `one` (it needs --former)"),
-    }
-    if measured > 0 {
-        let page = arguments.page.as_deref().filter(|_| measured == with_goals);
-        publish(&goal_table(&machine, &load, &outcomes), page, "clients")?;
     }
     if arguments.includes(Case::Locks) {
         let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);

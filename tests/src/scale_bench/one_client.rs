@@ -10,8 +10,9 @@ use super::run::{Scale, start};
 use super::table::Outcome;
 use crate::lab::{Checked, Failure, wrong};
 
-/// The releases take turns, so that both meet the same state of the machine.
-const ROUNDS: usize = 3;
+/// The releases take turns, so that both meet the same state of the machine. Single rounds differ by more than the
+/// tolerance.
+const ROUNDS: usize = 11;
 /// Length of each measurement of `lockctl bench`.
 const DURATION: &str = "--duration=700ms";
 /// Share by which the new release may be slower.
@@ -31,43 +32,47 @@ struct Latency {
     p50: f64,
 }
 
-/// Measures the programs of two folders. `report` receives the outcomes.
+/// Measures the programs of two folders.
 ///
 /// # Errors
 /// A program failed. A missed goal is not an error.
-pub async fn run_one_client(scale: &Scale, former: &Path, new: &Path, report: &mut impl FnMut(Outcome)) -> Checked<()> {
+pub async fn run_one_client(scale: &Scale, former: &Path, new: &Path) -> Checked<Vec<Outcome>> {
     let (mut of_former, mut of_new) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         of_former.push(bench(scale, former).await?);
         of_new.push(bench(scale, new).await?);
     }
-    let medians = |figure: fn(&Figures) -> f64| (median(&of_former, figure), median(&of_new, figure));
-    let (before, now) = medians(|figures| figures.uncached_us.p50);
-    report(Outcome::new(
+    let medians = |figure: fn(&Figures) -> f64| {
+        let (before, now) = (of_former.iter().map(figure), of_new.iter().map(figure));
+        let ratios = now.clone().zip(before.clone()).map(|(now, before)| now / before);
+        (median(before), median(now), median(ratios))
+    };
+    let (before, now, ratio) = medians(|figures| figures.uncached_us.p50);
+    let latency = Outcome::new(
         "one client, acquire from the servers",
         format!("at most {} × the former release", 1.0 + TOLERANCE),
-        format!("{now:.0} µs, {:.2} × {before:.0} µs", now / before),
-        now <= before * (1.0 + TOLERANCE),
-    ));
-    let (before, now) = medians(|figures| figures.hand_overs_per_s);
-    report(Outcome::new(
+        format!("{ratio:.2} ×; {now:.0} µs (former release: {before:.0} µs)"),
+        ratio <= 1.0 + TOLERANCE,
+    );
+    let (before, now, ratio) = medians(|figures| figures.hand_overs_per_s);
+    let hand_overs = Outcome::new(
         "hand-overs of one lock between 8 clients",
         format!("at least {} × the former release", 1.0 - TOLERANCE),
-        format!("{now:.0} /s, {:.2} × {before:.0} /s", now / before),
-        now >= before * (1.0 - TOLERANCE),
-    ));
-    let (before, now) = medians(|figures| figures.fail_over_gap_ms);
-    report(Outcome::new(
+        format!("{ratio:.2} ×; {now:.0} /s (former release: {before:.0} /s)"),
+        ratio >= 1.0 - TOLERANCE,
+    );
+    let (before, now, _) = medians(|figures| figures.fail_over_gap_ms);
+    let fail_over = Outcome::new(
         "one client, SIGKILL of the primary",
         format!("served within {GAP_MAX_MS} ms"),
         format!("{now:.0} ms (former release: {before:.0} ms)"),
         now <= GAP_MAX_MS,
-    ));
-    Ok(())
+    );
+    Ok(vec![latency, hand_overs, fail_over])
 }
 
-fn median(rounds: &[Figures], figure: fn(&Figures) -> f64) -> f64 {
-    let mut values: Vec<f64> = rounds.iter().map(figure).collect();
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }
