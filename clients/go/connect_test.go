@@ -111,6 +111,21 @@ func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 	expect(t, errorOf(Connect(within(t, 10*time.Millisecond), config)), context.DeadlineExceeded, "")
 }
 
+// lateContext has not ended although its deadline has passed, as on a busy machine.
+type lateContext struct{ context.Context }
+
+func (lateContext) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
+
+func TestTheEndOfASearchDoesNotHideTheLastAnswer(t *testing.T) {
+	endpoint := answering(t, "")
+	c := &Client{config: Config{Endpoints: []string{endpoint}}}
+	check(t, c.config.complete())
+	c.route.configured = c.config.Endpoints
+	c.route.onFailure(endpoint, fmt.Errorf("the last answer"))
+	_, err := c.findPrimary(lateContext{within(t, 200*time.Millisecond)}, nil, 0, nil)
+	expect(t, err, ErrUnavailable, "the last answer")
+}
+
 func TestTLSAndAccessRules(t *testing.T) {
 	own, foreign := t.TempDir(), t.TempDir()
 	for _, directory := range []string{own, foreign} {

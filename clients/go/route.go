@@ -148,7 +148,9 @@ func (c *Client) findPrimary(ctx context.Context, left *wire.Conn, spread time.D
 			return conn, nil
 		case errors.As(err, &last):
 			return nil, last.error
-		case ctx.Err() != nil:
+		case hasEnded(ctx):
+			// The attempt was cut short, so the server's previous answer says more.
+			<-ctx.Done()
 			continue
 		case errors.Is(err, context.DeadlineExceeded):
 			err = errSilent
@@ -163,6 +165,12 @@ func (c *Client) findPrimary(ctx context.Context, left *wire.Conn, spread time.D
 		}
 	}
 	return nil, c.route.failure(ErrUnavailable)
+}
+
+// hasEnded is also true between the deadline and the end of the context. A dial fails in that time.
+func hasEnded(ctx context.Context) bool {
+	deadline, hasDeadline := ctx.Deadline()
+	return ctx.Err() != nil || hasDeadline && !time.Now().Before(deadline)
 }
 
 // roundPause is the pause after this many rounds over all servers.
