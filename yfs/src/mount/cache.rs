@@ -76,6 +76,8 @@ pub(crate) struct Blocks {
     pub(crate) forgotten: u64,
     /// Number of blocks for the next load of a program that reads in order.
     pub(super) ahead: u32,
+    /// The last cleaning could not drop the blocks.
+    pub(super) are_overdue: bool,
 }
 
 /// A cached block.
@@ -114,6 +116,12 @@ impl Cache {
         };
         let attributes = attributes.into_iter().collect();
         Cache { token, inode, attributes, ranges, entries: Entries::default(), blocks, filled }
+    }
+
+    /// Drops all cached blocks. The store must have them.
+    pub(crate) fn forget_blocks(&mut self) {
+        let forgotten = self.blocks.forgotten + 1;
+        self.blocks = Blocks { unknown_below: self.inode.size, forgotten, ..Blocks::default() };
     }
 }
 
@@ -303,11 +311,6 @@ impl Blocks {
             (first, end) = (first.min(start), end.max(stop));
         }
         self.zeros.insert(first, end);
-    }
-
-    /// Drops all cached blocks. The store must have them. `size` is the size of the file.
-    pub(crate) fn forget(&mut self, size: u64) {
-        *self = Blocks { unknown_below: size, forgotten: self.forgotten + 1, ..Blocks::default() };
     }
 }
 

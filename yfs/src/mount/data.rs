@@ -37,7 +37,7 @@ pub(crate) enum Writer {
 impl Session {
     /// Reads at most `size` bytes. Returns fewer only at the end of the file.
     pub(crate) async fn read(&self, ino: Ino, offset: u64, size: u32) -> Result<Vec<u8>, Errno> {
-        let held = self.hold(ino, Mode::Shared).await?;
+        let held = self.hold_data(ino, Mode::Shared).await?;
         let end = offset.saturating_add(size.into()).min(held.cache().inode.size);
         if offset >= end {
             held.check()?;
@@ -61,7 +61,7 @@ impl Session {
     pub(crate) async fn write(&self, ino: Ino, start: Start, data: &Bytes, writer: Writer) -> Result<(), Errno> {
         self.log.room().await?;
         self.check_space()?;
-        let held = self.hold(ino, Mode::Exclusive).await?;
+        let held = self.hold_data(ino, Mode::Exclusive).await?;
         let offset = if let Start::At(offset) = start { offset } else { held.cache().inode.size };
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_MAX_BYTES).ok_or(Errno::FBIG)?;
         if data.is_empty() {
@@ -111,13 +111,6 @@ impl Session {
         }
         self.move_to_extents(&held, offset, end).await;
         self.count_blocks(pieces.len());
-        // The blocks can be dropped only if the store has them. No other operation uses the file
-        // now.
-        if self.has_many_blocks() && self.log.flush(self.last_record(ino)).await.is_ok() {
-            let mut cache = held.cache();
-            let size = cache.inode.size;
-            cache.blocks.forget(size);
-        }
         drop(held);
         self.clean_blocks();
         Ok(())

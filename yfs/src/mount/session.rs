@@ -356,14 +356,10 @@ impl Session {
         self.cached_blocks.fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn has_many_blocks(&self) -> bool {
-        self.cached_blocks.load(Ordering::Relaxed) > BLOCKS_MAX
-    }
-
-    /// Drops cached blocks if there are too many. The caller must not hold an inode, because the blocks
-    /// of an exclusively locked inode are not dropped.
+    /// Drops cached blocks if there are too many. The blocks of a file that is being changed become overdue
+    /// instead, see [`Session::hold_data`]. So the caller should not hold an inode.
     pub(crate) fn clean_blocks(&self) {
-        if !self.has_many_blocks() {
+        if self.cached_blocks.load(Ordering::Relaxed) <= BLOCKS_MAX {
             return;
         }
         self.cached_blocks.store(0, Ordering::Relaxed);
@@ -374,11 +370,23 @@ impl Session {
             if let Some(_unchanged) = node.lock.acquire_cached(Mode::Shared)
                 && node.is_written(self.log.written())
             {
-                let mut cache = cache.lock();
-                let size = cache.inode.size;
-                cache.blocks.forget(size);
+                cache.lock().forget_blocks();
+            } else {
+                cache.lock().blocks.are_overdue = true;
             }
         }
+    }
+
+    /// Holds a file for an operation that adds blocks to its cache. Drops overdue blocks first, so that the
+    /// cache of a file that keeps changing cannot grow.
+    pub(super) async fn hold_data(&self, ino: Ino, mode: Mode) -> Result<Held, Errno> {
+        let held = self.hold(ino, mode).await?;
+        let are_overdue = held.cache().blocks.are_overdue;
+        // The blocks can be dropped only if the store has them. No other operation changes the file now.
+        if are_overdue && self.log.flush(self.last_record(ino)).await.is_ok() {
+            held.cache().forget_blocks();
+        }
+        Ok(held)
     }
 }
 

@@ -125,7 +125,7 @@ impl Session {
         self.check_space()?;
         // Programs wait while the file is held, so most of its changes are stored before.
         self.log.flush(self.last_record(ino)).await?;
-        let held = self.hold(ino, Mode::Exclusive).await?;
+        let held = self.hold_data(ino, Mode::Exclusive).await?;
         let answer = self.fetch_stored(&held, Ask::Untidy { ino, window }).await?;
         let StoreAnswer::Untidy(pieces) = answer else { return Err(Errno::IO) };
         let mut extents = Vec::new();

@@ -67,6 +67,28 @@ fn holes_stay_holes_and_a_listing_survives_changes() {
 }
 
 #[test]
+fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
+    const FILE_MIB: u64 = 640;
+    if !can_run_long("the cache of a large file") {
+        return;
+    }
+    let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
+    let file = File::create_new(cluster.mount(1).join("large")).expect("created");
+    let (data, mut read) = (random_bytes(1, MIB), vec![0; MIB as usize]);
+    (0..FILE_MIB).for_each(|part| file.write_all_at(&data, part * MIB).expect("written"));
+    for part in 0..FILE_MIB {
+        file.write_all_at(&part.to_le_bytes(), FILE_MIB * MIB).expect("written");
+        file.read_exact_at(&mut read, part * MIB).expect("read");
+        assert!(read == data, "part {part}");
+    }
+    let process = cluster.process_at(&cluster.mount(1)).expect("the mount runs");
+    let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero())).expect("a status");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")?.trim().parse().ok());
+    let peak_mib = peak.map(|kib: u64| kib >> 10).expect("the peak of its memory");
+    assert!(peak_mib < 560, "{peak_mib} MiB");
+}
+
+#[test]
 fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
     const GIB: u64 = 1 << 30;
     if !can_run_long("a huge file") {
