@@ -177,7 +177,7 @@ func (c *cluster) primary(t *testing.T, client *Client) (member int) {
 	return member
 }
 
-// force takes a lock or permit like an operator. The bytes follow docs/client-protocol.md.
+// force takes a lock or permit like an operator. The bytes follow docs/internals/client-protocol.md.
 func (c *cluster) force(t *testing.T, method byte, name string, token uint64, now byte) {
 	t.Helper()
 	arguments := append(appendVarints(nil, uint64(len(name))), name...)

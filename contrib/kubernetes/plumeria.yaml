@@ -14,7 +14,7 @@
 #
 #   LOCK_ENDPOINTS=plumeria-1.plumeria:7101,plumeria-2.plumeria:7101,plumeria-3.plumeria:7101
 #
-# To add a member, put its certificate into the secret, follow docs/members.md, add it to
+# To add a member, put its certificate into the secret, follow docs/operate/members.md, add it to
 # LOCK_SERVER_CLUSTER, and raise `replicas`. After you remove the last member, lower `replicas`.
 ---
 # Gives each member a name of its own. Clients find the primary themselves.

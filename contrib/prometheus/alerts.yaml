@@ -98,7 +98,7 @@ groups:
           severity: warning
         annotations:
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          description: Renew it, and the certificates of the clients. docs/security.md has the commands.
+          description: Renew it, and the certificates of the clients. docs/operate/security.md has the commands.
 
       - alert: PlumeriaCertificateExpired
         expr: plumeria_certificate_validity_seconds{limit="end"} < time()

@@ -16,7 +16,7 @@ import java.util.regex.Pattern;
 /**
  * Appends lines to backup.log while it holds the lock {@code backup}.
  *
- * <p>Usage: java Backup.java [STEPS]. docs/http.md explains the rules that it follows.
+ * <p>Usage: java Backup.java [STEPS]. docs/clients/http.md explains the rules that it follows.
  */
 public class Backup {
     static final String URL = System.getenv().getOrDefault("LOCK_URL", "http://127.0.0.1:7180");

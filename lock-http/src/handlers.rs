@@ -64,7 +64,9 @@ impl Api {
     async fn try_answer(&self, request: Request<Incoming>) -> Result<HttpAnswer, Problem> {
         let (head, body) = request.into_parts();
         let route = routes::find(head.method.as_str(), head.uri.path()).map_err(|missing| match missing {
-            NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/http.md lists all"),
+            NoRoute::Path => {
+                Problem::new(StatusCode::NOT_FOUND, "there is no such path; docs/clients/http.md lists all")
+            }
             NoRoute::Method(known) => {
                 let known = known.join(", ");
                 let reason = format!("this path has only {known}");

@@ -15,7 +15,7 @@
 //! | `probes` | health, readiness and metrics |
 //!
 //! Beside `src/` are the web page in `page/`, the description `openapi.json`, and programs that use
-//! the API in `examples/`. `docs/http.md` is the manual. The tests that need a running service are in
+//! the API in `examples/`. `docs/clients/http.md` is the manual. The tests that need a running service are in
 //! `lockctl/tests/commands/http`.
 //!
 //! # Limits of this implementation

@@ -1,4 +1,4 @@
-//! Byte-exact frames for clients in other languages. docs/client-protocol.md specifies them, and the
+//! Byte-exact frames for clients in other languages. docs/internals/client-protocol.md specifies them, and the
 //! tests of the Go library read them.
 //!
 //! After adding a vector, run this test with `PLUMERIA_WRITE_VECTORS=1`. Existing vectors never change.

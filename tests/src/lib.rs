@@ -19,10 +19,10 @@ struct Readme;
 
 /// Compiles the examples of the page about leader election.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/leaders.md")]
+#[doc = include_str!("../../docs/guides/leaders.md")]
 struct Leaders;
 
 /// Compiles the examples of the page about semaphores.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/semaphores.md")]
+#[doc = include_str!("../../docs/guides/semaphores.md")]
 struct Semaphores;

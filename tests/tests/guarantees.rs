@@ -49,7 +49,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn every_guarantee_names_existing_tests() {
     let tests = tests();
-    let page = fs::read_to_string(root().join("docs/locks.md")).expect("the page");
+    let page = fs::read_to_string(root().join("docs/concepts/guarantees.md")).expect("the page");
     let table = page.lines().skip_while(|line| !line.starts_with("| guarantee")).skip(2);
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     assert!(rows.len() >= 12, "only {} guarantees", rows.len());
@@ -145,7 +145,7 @@ fn every_source_file_that_a_page_names_exists() {
 /// The table of refusals quotes messages. Each must still be printed by some program.
 #[test]
 fn every_message_in_the_troubleshooting_table_exists() {
-    let page = fs::read_to_string(root().join("docs/troubleshooting.md")).expect("the page");
+    let page = fs::read_to_string(root().join("docs/operate/troubleshooting.md")).expect("the page");
     let rows = page.lines().skip_while(|line| !line.starts_with("| message")).skip(2);
     let cells = rows.take_while(|line| line.starts_with('|')).filter_map(|row| row.split('|').nth(1));
     let mut missing: BTreeSet<String> = cells.flat_map(quoted).map(str::to_owned).collect();

@@ -70,7 +70,7 @@ func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheReadmeAndTheGuide(t *testi
 	goCommand(t, module, cluster, "mod", "edit", "-require", path+"@v0.0.0", "-replace", path+"="+library)
 
 	programs := 0
-	for _, page := range []string{"README.md", "docs/go.md"} {
+	for _, page := range []string{"README.md", "docs/clients/go.md"} {
 		text, err := os.ReadFile(filepath.Join(library, "../..", page))
 		if err != nil {
 			t.Fatal(err)

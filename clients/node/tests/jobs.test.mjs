@@ -103,6 +103,6 @@ test('a wrong limit, weight or period is named', async ({ locks, name }) => {
 });
 
 test('the example of the guide takes a permit and runs a job', async ({ program }) => {
-  const lines = await program(`const locks = await connect(); ${example('docs/node.md', 'runOnce')}`).finish();
+  const lines = await program(`const locks = await connect(); ${example('docs/clients/node.md', 'runOnce')}`).finish();
   assert.match(lines.join('\n'), /^encoding on GPU 0\nthe report of .*:00:00.000Z$/);
 });

@@ -54,16 +54,16 @@ test('a signal or a close ends a watch', async ({ locks, name }) => {
 });
 
 test('the first program of the guide takes a lock', async ({ program }) => {
-  const [line] = await program(example('docs/node.md', 'I hold')).finish();
+  const [line] = await program(example('docs/clients/node.md', 'I hold')).finish();
   assert.match(line, /^I hold orders\/42 with fencing token \d+$/);
 });
 
 test('the candidate of the guide stands again after a loss, and the follower sees it', async ({ program, locks }) => {
   const start = "const locks = await connect(), ADDRESS = 'here';";
   const step = 'const doOneStep = (token, { signal }) => sleep(3_600_000, console.log(token), { signal });';
-  const candidate = program(start + step + example('docs/node.md', 'lock.publish'));
+  const candidate = program(start + step + example('docs/clients/node.md', 'lock.publish'));
   const token = Number(await candidate.line());
-  const follower = program(start + example('docs/node.md', 'locks.watch'));
+  const follower = program(start + example('docs/clients/node.md', 'locks.watch'));
   assert.equal(await follower.line(), 'the leader is here');
   force({ name: 'leader', token });
   assert(Number(await candidate.line()) > token);

@@ -1,4 +1,4 @@
-// The rules of the Web Locks API that docs/node.md claims.
+// The rules of the Web Locks API that docs/clients/node.md claims.
 
 import assert from 'node:assert/strict';
 import { getEventListeners } from 'node:events';

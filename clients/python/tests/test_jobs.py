@@ -164,6 +164,6 @@ def test_a_job_that_cannot_run_does_not_use_its_period(client, name):
 
 
 def test_the_example_in_the_guide_takes_a_permit_and_runs_a_job(script):
-    text = "client = plumeria.Client()\n" + example("docs/python.md", "run_once")
+    text = "client = plumeria.Client()\n" + example("docs/clients/python.md", "run_once")
     permit, job = script(text).finish()
     assert permit == "encoding on GPU 0" and job.endswith(":00:00+00:00")

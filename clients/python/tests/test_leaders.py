@@ -87,7 +87,7 @@ def test_the_program_in_the_readme_takes_a_lock():
 def test_the_candidate_in_the_guide_stops_and_stands_again_after_a_loss(script, client):
     start = "client = plumeria.Client(lease=2)\ndef do_one_step(token): print(token)\n"
     start += "ADDRESS = 'here'\n"
-    program = script(start + example("docs/python.md", "held.publish"))
+    program = script(start + example("docs/clients/python.md", "held.publish"))
     first = int(program.line())
     program.process.send_signal(signal.SIGSTOP)
     with client.lock("leader") as held:

@@ -42,7 +42,7 @@ fn queries() -> Vec<(String, String)> {
 
 #[test]
 fn each_alert_fires_in_its_situation_and_only_then() {
-    let guide = include_str!("../../../docs/monitoring.md");
+    let guide = include_str!("../../../docs/operate/monitoring.md");
     for alert in ALERTS.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")) {
         assert!(ALERT_TESTS.contains(&format!("alertname=\"{alert}\"")), "{alert} has no test");
         assert!(guide.contains(&format!("| `{alert}` |")), "{alert} is not in the guide");

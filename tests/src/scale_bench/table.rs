@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_guide_has_a_place_for_the_table() {
-        let guide = include_str!("../../../docs/performance.md");
+        let guide = include_str!("../../../docs/internals/benchmarks.md");
         assert!(page_with(guide, "scale", "").is_some());
     }
 }

@@ -1,5 +1,5 @@
 // Package wire implements the connection between a client and a member, and its messages.
-// docs/client-protocol.md specifies the bytes.
+// docs/internals/client-protocol.md specifies the bytes.
 package wire
 
 import (

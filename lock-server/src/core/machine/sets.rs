@@ -15,7 +15,7 @@
 //! acquired one by one. A fixed order of the names does not help here. Example: P uses `b`. Q's set
 //! of `a` and `b` is first in the queue of `a`. P asks for `a`. Q waits for P, P waits behind Q,
 //! and `a` is free. If P could overtake the set, many sessions like P could starve sets. So
-//! programs have to avoid this, and `docs/locks.md` explains how.
+//! programs have to avoid this, and `docs/concepts/guarantees.md` explains how.
 //!
 //! # Why no set is forgotten
 //!

@@ -1,4 +1,4 @@
-//! The rule that `docs/lockctl.md` promises: a lock belongs to the caller of a script if `lockctl
+//! The rule that `docs/guides/shell.md` promises: a lock belongs to the caller of a script if `lockctl
 //! acquire` is the script's last command, apart from an `||` clause.
 
 use crate::acquire::caller::tokens::{Token, assignment, file_name, tokens};
