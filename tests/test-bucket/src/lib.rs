@@ -2,6 +2,10 @@
 //!
 //! Its program `weed` must be in `PATH`. conda-forge has it in the package `seaweedfs`. Give a client
 //! the endpoint, the region and both keys, so that it asks no other address for defaults.
+//!
+//! A [`Proxy`] before the server disturbs requests.
+
+mod proxy;
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -13,6 +17,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use test_cluster::DEADLINE;
 use test_cluster::address::free_ports;
+
+pub use proxy::{Counts, Fault, Proxy, Request, random_rule};
 
 /// Name of the bucket.
 pub const BUCKET: &str = "test";
