@@ -1,19 +1,6 @@
 //! A client library of another language, behind a small program that executes commands.
 //!
-//! The program gets the arguments `ENDPOINTS NAME LEASE_MS` and makes one client, which outlives its
-//! sessions. It reads one command per line and answers each with one line. Commands with different
-//! ids run concurrently. At the end of its input, it closes the client and exits.
-//!
-//! | command | answer |
-//! |---|---|
-//! | `acquire ID NAME exclusive\|shared TIMEOUT_MS` | `ID granted TOKEN` |
-//! | `permit ID NAME LIMIT WEIGHT TIMEOUT_MS` | `ID granted TOKEN SLOT` |
-//! | `valid ID` | `ID valid MS`: the remaining validity, rounded down |
-//! | `release ID` | `ID released` |
-//! | `once ID NAME PERIOD_MS` | `ID started PERIOD_START_MS` or `ID skipped` |
-//!
-//! A timeout of -1 means none. `acquire`, `permit` and `once` can also answer `ID timeout`,
-//! `ID lost TEXT` if the session was lost or no member answered, and `ID error TEXT`.
+//! `tests/conformance/README.md` describes its arguments, commands and answers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,0 +1,119 @@
+"""A client library behind its driver. README.md in this folder lists the commands."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import select
+import subprocess
+import time
+from collections import defaultdict, deque
+from pathlib import Path
+
+from cluster import DEADLINE, environment
+
+_ids = itertools.count(1)
+
+
+class Driver:
+    """One process with one client.
+
+    No thread reads ahead. So `has_answered` sees each line that the process has written
+    before the call, and a scenario can check the order of events in two processes.
+    """
+
+    def __init__(self, command: list[str], log: Path, variables: dict[str, str]):
+        self.log = log
+        with log.open("wb") as errors:
+            self.process = subprocess.Popen(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                env=environment() | variables,
+                bufsize=0,
+            )
+        self._unread = b""
+        self._answers: dict[int, deque[list[str]]] = defaultdict(deque)
+
+    def send(self, verb: str, *words: object, key: int | None = None) -> int:
+        """Starts a command, and returns its id."""
+        key = next(_ids) if key is None else key
+        assert self.process.stdin
+        line = " ".join(map(str, [verb, key, *words]))
+        self.process.stdin.write(f"{line}\n".encode())
+        return key
+
+    def answer(self, key: int) -> list[str]:
+        """Waits for the next line with this id, and returns its other words."""
+        deadline = time.monotonic() + DEADLINE
+        while not self._answers[key]:
+            has_read = self._read(max(0.0, deadline - time.monotonic()))
+            assert has_read, f"no answer to command {key}"
+        return self._answers[key].popleft()
+
+    def has_answered(self, key: int) -> bool:
+        while self._read(0.0):
+            pass
+        return bool(self._answers[key])
+
+    def ask(self, verb: str, *words: object, key: int | None = None) -> list[str]:
+        return self.answer(self.send(verb, *words, key=key))
+
+    def expect(self, key: int, word: str) -> list[str]:
+        """Checks the first word of the next answer, and returns the others."""
+        answer = self.answer(key)
+        assert answer[0] == word, f"expected {word}, got {' '.join(answer)}"
+        return answer[1:]
+
+    def acquire(self, name: str) -> tuple[int, int]:
+        """Returns the id and the token of an exclusive use."""
+        key = self.send("acquire", name, "exclusive", -1)
+        return key, int(self.expect(key, "granted")[0])
+
+    def release(self, key: int) -> None:
+        self.expect(self.send("release", key=key), "released")
+
+    def use(self, name: str, count: int, style: str = "blind") -> list[int]:
+        return [
+            int(t) for t in self.expect(self.send("use", name, count, style), "used")
+        ]
+
+    def is_valid(self, key: int) -> bool:
+        return int(self.expect(self.send("valid", key=key), "valid")[0]) > 0
+
+    def state(self) -> tuple[str, int]:
+        """Returns the state and the number of notices of a lost session."""
+        word, losses = self.expect(self.send("state"), "state")
+        return word, int(losses)
+
+    def logged(self) -> list[str]:
+        return self.log.read_text(errors="replace").splitlines()
+
+    def sockets(self) -> list[str]:
+        folder = Path(f"/proc/{self.process.pid}/fd")
+        targets = [os.path.realpath(entry) for entry in folder.iterdir()]
+        return [target for target in targets if "socket:" in target]
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def _read(self, seconds: float) -> bool:
+        assert self.process.stdout
+        if not select.select([self.process.stdout], [], [], seconds)[0]:
+            return False
+        data = os.read(self.process.stdout.fileno(), 1 << 16)
+        *lines, self._unread = (self._unread + data).split(b"\n")
+        for line in lines:
+            key, *words = line.decode().split()
+            self._answers[int(key)].append(words)
+        return bool(data)
+
+
+def kinds(answer: list[str]) -> set[str]:
+    """What the error in an answer matches. `in-use` stands for the answer `timeout`."""
+    if answer[0] == "timeout":
+        return {"in-use"}
+    assert answer[0] == "lost", f"expected an error, got {' '.join(answer)}"
+    return set(answer[1].split("+"))

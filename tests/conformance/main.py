@@ -1,0 +1,51 @@
+"""Runs the scenarios with one driver, each on a cluster of its own."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+
+import kills
+import scenarios
+from stage import stage
+
+# Most scenarios wait for timeouts and leases.
+SCENARIOS_AT_ONCE = 4
+
+
+def passes(driver: str, name: str) -> bool:
+    with stage(driver) as made:
+        try:
+            getattr(scenarios, name)(made)
+        except Exception:
+            print(f"FAILED {name}\n{traceback.format_exc()}{made.client_logs()}")
+            return False
+    print(f"ok {name}", flush=True)
+    return True
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="tests/conformance/run")
+    parser.add_argument("driver")
+    parser.add_argument("parts", nargs="*", help="parts of the names of scenarios")
+    parser.add_argument("--kills", type=int, metavar="COUNT")
+    arguments = parser.parse_args()
+    if arguments.kills:
+        with stage(arguments.driver) as made:
+            kills.measure(made, arguments.kills)
+        return 0
+    names = [name for name in vars(scenarios) if re.match(r"(c\d+|calls)_", name)]
+    names = [n for n in names if any(part in n for part in arguments.parts or [""])]
+    if not names:
+        parser.error("no scenario has such a name")
+    with ThreadPoolExecutor(SCENARIOS_AT_ONCE) as pool:
+        results = list(pool.map(lambda name: passes(arguments.driver, name), names))
+    print(f"conformance: {sum(results)} passed, {results.count(False)} failed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,65 @@
+"""The processes and files of one scenario."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from cluster import Cluster
+from driver import Driver
+
+# It outlasts each wait of a scenario. So a lock that becomes free was released.
+LONG_LEASE_MS = 120_000
+# For scenarios that wait for the end of a lease.
+SHORT_LEASE_MS = 3_000
+
+
+class Stage:
+    def __init__(self, driver: str, folder: Path, stack: contextlib.ExitStack):
+        self.folder = folder
+        self._driver = driver
+        self._stack = stack
+        self._clients = 0
+        self.cluster = self.new_cluster()
+
+    def new_cluster(self) -> Cluster:
+        """A cluster that is not started yet."""
+        cluster = Cluster(self.folder)
+        self._stack.callback(cluster.kill)
+        return cluster
+
+    def client(
+        self,
+        *,
+        endpoints: str | None = None,
+        lease_ms: int = LONG_LEASE_MS,
+        variables: dict[str, str] | None = None,
+        **settings: object,
+    ) -> Driver:
+        self._clients += 1
+        name = f"client-{self._clients}"
+        command = [self._driver, endpoints or self.cluster.address, name, str(lease_ms)]
+        command += [f"{key}={value}" for key, value in settings.items()]
+        client = Driver(command, self.folder / f"{name}.log", variables or {})
+        self._stack.callback(client.kill)
+        return client
+
+    def client_logs(self) -> str:
+        logs = sorted(self.folder.glob("client-*.log"))
+        return "".join(f"-- {log.name}\n{log.read_text()[-1500:]}" for log in logs[-3:])
+
+
+@contextlib.contextmanager
+def stage(driver: str) -> Iterator[Stage]:
+    """Starts a cluster. Its data is in memory, so a busy disk cannot keep a lock cold."""
+    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    with (
+        tempfile.TemporaryDirectory(prefix="conformance-", dir=memory) as folder,
+        contextlib.ExitStack() as stack,
+    ):
+        made = Stage(driver, Path(folder), stack)
+        made.cluster.start()
+        yield made
