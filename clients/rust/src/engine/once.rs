@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use lock_client::{LockClient, LockName, Once, OnceError, Period, Retry};
 
-use crate::guard::Guard;
-use crate::{Client, Error, Held, Wait};
+use crate::engine::guard::Guard;
+use crate::engine::{Client, Error, Held, Wait};
 
 /// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
 const ROUNDING: Duration = Duration::from_micros(1);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode};
 
-use crate::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind};
 
 /// What a program asks for.
 #[derive(Clone, Debug)]

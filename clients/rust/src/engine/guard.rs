@@ -1,4 +1,4 @@
-//! The guards of the Rust client that a [`crate::Held`] can stand for.
+//! The guards of the Rust client that a [`crate::engine::Held`] can stand for.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lock_client::{LockGuard, Permit, Run};
 
-use crate::Error;
+use crate::engine::Error;
 
 pub(crate) enum Guard {
     Lock(LockGuard),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_client::input::{Endpoints, or_variable, path, text};
 use lock_client::{Builder, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, Tls, TlsFiles};
 
-use crate::Error;
+use crate::engine::Error;
 
 /// Where `lock-server dev` listens.
 const DEV_CLUSTER: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -36,7 +36,7 @@ pub struct Options {
     pub tls_ca: Option<PathBuf>,
     /// Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`.
     pub tls_cluster: Option<String>,
-    /// Whether the program takes [`crate::Revocations`].
+    /// Whether the program takes [`crate::engine::Revocations`].
     pub has_revoke_hook: bool,
 }
 

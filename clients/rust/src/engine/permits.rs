@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use lock_client::{AcquireError, LockClient, LockName, Permit, PermitError, PermitSize};
 
-use crate::guard::Guard;
-use crate::{Client, Error, ErrorKind, Held, Wait};
+use crate::engine::guard::Guard;
+use crate::engine::{Client, Error, ErrorKind, Held, Wait};
 
 impl Client {
     /// Acquires a permit, in the same way as [`Client::acquire`] acquires a lock.

@@ -8,9 +8,9 @@ use futures::future::{BoxFuture, Shared};
 use lock_client::{AcquireError, LockClient};
 use tokio::sync::watch;
 
-use crate::revocations::RevokeHook;
-use crate::timer::Timer;
-use crate::{Error, ErrorKind, Mutex, Revocations, Settings, Wait};
+use crate::engine::revocations::RevokeHook;
+use crate::engine::timer::Timer;
+use crate::engine::{Error, ErrorKind, Mutex, Revocations, Settings, Wait};
 
 /// One attempt to open a session. All callers that need a session meanwhile share its result.
 type Attempt = Shared<BoxFuture<'static, Result<LockClient, Error>>>;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use lock_client::{LockChange, LockClient, LockName, WatchEvent, WatchedLock, WatchedState};
 use tokio::sync::Mutex;
 
-use crate::sessions::{Sessions, is_end_of_session};
-use crate::{Error, ErrorKind, ProcessLocal};
+use crate::engine::sessions::{Sessions, is_end_of_session};
+use crate::engine::{Error, ErrorKind, ProcessLocal};
 
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use lock_client::{CloseError, LockClient, LockGuard, LockName, Mode, WatchedLock};
 
-use crate::guard::Guard;
-use crate::sessions::Sessions;
-use crate::{Error, ErrorKind, Held, Mutex, ProcessLocal, Request, Revocations, Settings, Wait, Watch};
+use crate::engine::guard::Guard;
+use crate::engine::sessions::Sessions;
+use crate::engine::{Error, ErrorKind, Held, Mutex, ProcessLocal, Request, Revocations, Settings, Wait, Watch};
 
 /// A client. The other language must not fork while it is inside a method of this type.
 pub struct Client {

@@ -9,10 +9,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use lock_client::{LockClient, LockName, Mode, Period, lease_margin};
 
-use crate::guard::{Guard, Owned};
-use crate::sessions::Sessions;
-use crate::timer::Timer;
-use crate::{Error, ErrorKind, Mutex, ProcessLocal};
+use crate::engine::guard::{Guard, Owned};
+use crate::engine::sessions::Sessions;
+use crate::engine::timer::Timer;
+use crate::engine::{Error, ErrorKind, Mutex, ProcessLocal};
 
 /// The use of a lock or permit, until it is released, lost or dropped.
 pub struct Held {
