@@ -25,7 +25,7 @@ function keepAlive(change) {
 
 /**
  * The operations that each signal aborts. They share one listener, because Node warns of more than ten.
- * @type {WeakMap<AbortSignal, { members: Set<number>, listener: Disposable }>}
+ * @type {WeakMap<AbortSignal, { members: Set<number>, listener: () => void }>}
  */
 const groups = new WeakMap();
 
@@ -38,7 +38,9 @@ function join(signal, operation) {
   if (!group) {
     /** @type {Set<number>} */
     const members = new Set();
-    group = { members, listener: addAbortListener(signal, () => members.forEach((key) => resumers.get(key)?.())) };
+    group = { members, listener: () => members.forEach((key) => resumers.get(key)?.()) };
+    // The result is of no use in a sandbox such as Jest's, which has another `Symbol.dispose` than Node.
+    addAbortListener(signal, group.listener);
     groups.set(signal, group);
   }
   group.members.add(operation);
@@ -51,14 +53,17 @@ function join(signal, operation) {
 function leave(signal, operation) {
   const group = groups.get(signal);
   if (group?.members.delete(operation) && group.members.size === 0) {
-    group.listener[Symbol.dispose]();
     groups.delete(signal);
+    signal.removeEventListener('abort', group.listener);
   }
 }
 
 /**
  * Starts an operation and returns its result. The first poll is synchronous, so requests queue in the order of their
  * calls. An abort cancels the operation.
+ *
+ * All clean-up comes before each poll. So nothing can throw between a grant and its return, and every error leaves the
+ * grant in the operation, whose cancellation frees it.
  * @template T
  * @param {() => import('./native.js').Operation<T>} start
  * @param {AbortSignal} [signal]
@@ -69,23 +74,24 @@ async function wait(start, signal, keepsAlive = true) {
   signal?.throwIfAborted();
   const operation = typed(start);
   const poll = () => operations.poll(operation);
-  let result = typed(poll);
-  if (result) return result[0];
-
-  if (keepsAlive) keepAlive(1);
-  if (signal) join(signal, operation);
   try {
-    while (!result) {
-      await new Promise((resume) => resumers.set(operation, /** @type {() => void} */ (resume)));
+    for (;;) {
+      const result = typed(poll);
+      if (result) return result[0];
+      if (keepsAlive) keepAlive(1);
+      try {
+        if (signal) join(signal, operation);
+        await new Promise((resume) => resumers.set(operation, /** @type {() => void} */ (resume)));
+      } finally {
+        resumers.delete(operation);
+        if (keepsAlive) keepAlive(-1);
+        if (signal) leave(signal, operation);
+      }
       signal?.throwIfAborted();
-      result = typed(poll);
     }
-    return result[0];
-  } finally {
-    if (!result) operations.cancel(operation);
-    resumers.delete(operation);
-    if (signal) leave(signal, operation);
-    if (keepsAlive) keepAlive(-1);
+  } catch (error) {
+    operations.cancel(operation);
+    throw error;
   }
 }
 
