@@ -3,7 +3,7 @@
 
 const { RULES, check } = require('./arguments.js');
 const { LockLostError } = require('./errors.js');
-const { wait } = require('./waiting.js');
+const { keepAlive, wait } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
 /** @import { Client, Grant } from './native.js' */
@@ -23,6 +23,16 @@ class Held {
    * @type {AbortController | undefined}
    */
   #controller;
+  /**
+   * The one operation that waits for the end of this use.
+   * @type {Promise<void> | undefined}
+   */
+  #ended;
+  /**
+   * The result of all calls of `lost`.
+   * @type {Promise<void> | undefined}
+   */
+  #lost;
 
   /**
    * @param {Client} client
@@ -48,7 +58,7 @@ class Held {
     if (!this.#controller) {
       this.#controller = new AbortController();
       if (this.#loss) this.#controller.abort(this.#loss);
-      void this.#until(false);
+      void this.#untilEnded();
     }
     this.#look();
     return this.#controller.signal;
@@ -59,7 +69,11 @@ class Held {
   }
 
   lost() {
-    return this.#until(true);
+    if (!this.#lost) {
+      keepAlive(1);
+      this.#lost = this.#untilEnded().finally(() => keepAlive(-1));
+    }
+    return this.#lost;
   }
 
   release() {
@@ -73,10 +87,8 @@ class Held {
     this.release();
   }
 
-  /** @param {boolean} keepsAlive */
-  async #until(keepsAlive) {
-    await wait(() => this.#client.lost(this.#key), undefined, keepsAlive);
-    this.#look();
+  #untilEnded() {
+    return (this.#ended ??= wait(() => this.#client.lost(this.#key), undefined, false).then(() => this.#look()));
   }
 
   #look() {
