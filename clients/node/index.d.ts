@@ -72,8 +72,12 @@ export interface Client extends AsyncDisposable {
    * Like `request`, for several exclusive locks that are acquired in one step. The client holds none of them while it
    * waits, so their order cannot cause a deadlock.
    */
-  requestAll<T>(names: readonly string[], callback: Callback<Map<string, Lock>, T>): Promise<T>;
-  requestAll<T>(names: readonly string[], options: SetOptions, callback: Callback<Map<string, Lock>, T>): Promise<T>;
+  requestAll<T, N extends string = string>(names: readonly N[], callback: Callback<LockSet<N>, T>): Promise<T>;
+  requestAll<T, N extends string = string, S extends string = string>(
+    names: readonly N[],
+    options: SetOptions<S>,
+    callback: Callback<LockSet<Known<N> | Known<S>>, T>,
+  ): Promise<T>;
 
   /**
    * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
@@ -134,9 +138,18 @@ export interface LockOptions extends WaitOptions {
   steal?: false;
 }
 
-export interface SetOptions extends WaitOptions {
+/** The locks of a set by name. `N` has the names of the request. */
+export interface LockSet<N extends string = string> extends Map<string, Lock> {
+  get(name: Known<N>): Lock;
+  get(name: string): Lock | undefined;
+}
+
+/** The names that the compiler knows. */
+type Known<N extends string> = string extends N ? never : N;
+
+export interface SetOptions<S extends string = string> extends WaitOptions {
   /** Further locks of the set, in shared mode. */
-  shared?: readonly string[];
+  shared?: readonly S[];
   /** See {@link LockOptions.cache}. */
   cache?: boolean;
 }

@@ -45,9 +45,20 @@ const CLASSES = new Map([
   ['unavailable', UnavailableError],
 ]);
 
-// The first line of a stack trace takes the name from the prototype.
-for (const { prototype, name } of CLASSES.values()) {
-  prototype.name = name;
+const EXPORTED = {
+  ClosedError,
+  DeniedError,
+  InvalidArgumentError,
+  LimitReachedError,
+  LockLostError,
+  LockTimeoutError,
+  PlumeriaError,
+  UnavailableError,
+};
+
+// A minifier renames classes, but no keys. The first line of a stack trace takes the name from the prototype.
+for (const [name, Class] of Object.entries(EXPORTED)) {
+  Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
 }
 
 /**
@@ -66,14 +77,4 @@ function typed(call) {
   }
 }
 
-module.exports = {
-  ClosedError,
-  DeniedError,
-  InvalidArgumentError,
-  LimitReachedError,
-  LockLostError,
-  LockTimeoutError,
-  PlumeriaError,
-  UnavailableError,
-  typed,
-};
+module.exports = { ...EXPORTED, typed };

@@ -7,7 +7,7 @@ try {
 } catch (cause) {
   throw new Error(
     `plumeria: the native module does not load on ${process.platform} ${process.arch}. ` +
-      'Build the package for this system with clients/node/pack.',
+      'It needs Linux with glibc. A bundler must copy the file plumeria.node, or treat the package as external.',
     { cause },
   );
 }
