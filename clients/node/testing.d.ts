@@ -16,13 +16,17 @@ export function startCluster(options?: ClusterOptions): Promise<Cluster>;
 export interface ClusterOptions {
   /** Number of members, from 1 to 9. Default: 1. */
   members?: number;
-  /** Path of `lock-server`, or its name in `PATH`. */
+  /** Path of `lock-server`, or its name in `PATH`. Default: that of the package `plumeria-server`, or else of `PATH`. */
   program?: string;
 }
 
 export interface Cluster extends AsyncDisposable {
   /** The addresses, for `connect`. */
   readonly endpoints: string[];
+  /** Kills a member, counted from 1, and waits for its end. It keeps its data. */
+  stopMember(member: number): Promise<void>;
+  /** Starts a stopped member, and waits until it accepts connections. It serves when a majority runs. */
+  startMember(member: number): Promise<void>;
   /** Stops the members and removes their data. Close the clients first. */
   stop(): Promise<void>;
 }

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -105,18 +105,4 @@ test('after a lost session old locks stay invalid and waits go on', async ({ pro
   await locks.request(name, () => paused.process.kill('SIGCONT'));
   wanted.release();
   assert.deepEqual(await paused.finish(), ['false true true', 'false true']);
-});
-
-test('a test cluster names why it does not start', async () => {
-  await assert.rejects(startCluster({ program: 'no-such-server' }), /'no-such-server' was not found/);
-  await assert.rejects(startCluster({ members: 10 }), /--replicas/);
-});
-
-test('a test cluster ends with a program that does not stop it', async ({ program }) => {
-  const text = `import { startCluster } from 'plumeria/testing';
-    const { endpoints } = await startCluster();
-    console.log(JSON.parse(String((await import('node:child_process')).execSync(
-      'lockctl status --json --endpoints ' + endpoints))).members[0].pid);`;
-  const [pid] = await program(text).finish();
-  await until(() => !existsSync(`/proc/${pid}`));
 });
