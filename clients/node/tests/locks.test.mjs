@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { createRequire } from 'node:module';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import * as plumeria from 'plumeria';
-import { force, isFree, lockctl, never, test, until, waiters } from './support.mjs';
+import { PATIENCE, Program, force, isFree, lockctl, never, test, until, waiters } from './support.mjs';
 
 const { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, PlumeriaError, connect } = plumeria;
 
@@ -96,6 +96,29 @@ test('a loss keeps the error of the callback as its cause', async ({ locks, name
     throw cause;
   });
   await assert.rejects(request, { name: 'LockLostError', cause });
+});
+
+test('calls of lost keep no memory', async ({ name }) => {
+  const text = `
+    const lock = await (await (await import('plumeria')).connect()).acquire('${name}');
+    const heap = () => (gc(), process.memoryUsage().heapUsed);
+    const before = heap();
+    for (let call = 0; call < 10_000; call++) lock.lost();
+    console.log((heap() - before) / 10_000);
+    lock.release();
+    await lock.lost();`;
+  const [bytes] = await new Program(text, ['--expose-gc']).finish();
+  assert(Number(bytes) < 100, `${bytes} bytes for each call`);
+});
+
+test('a signal that fails in the clean-up of a wait leaves the lock free', async ({ locks, other, name }) => {
+  const held = await other.acquire(name);
+  const { signal } = new AbortController();
+  signal.removeEventListener = () => assert.fail('broken');
+  const request = assert.rejects(locks.request(name, { signal }, never), /broken/);
+  held.release();
+  await request;
+  await other.request(name, { timeout: PATIENCE }, () => {});
 });
 
 test('a maximum hold frees the lock of a blocked event loop', async ({ open, name }) => {

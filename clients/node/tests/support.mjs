@@ -65,9 +65,12 @@ export class Program {
   #lines;
   #ended;
 
-  /** @param {string} text */
-  constructor(text) {
-    this.process = spawn(process.execPath, ['--input-type=module', '--eval', text]);
+  /**
+   * @param {string} text
+   * @param {string[]} flags Options of Node.
+   */
+  constructor(text, flags = []) {
+    this.process = spawn(process.execPath, [...flags, '--input-type=module', '--eval', text]);
     this.process.stderr.setEncoding('utf8').on('data', (text) => (this.#errors += text));
     this.#lines = createInterface(this.process.stdout)[Symbol.asyncIterator]();
     this.#ended = once(this.process, 'close');
@@ -128,12 +131,12 @@ export const force = ({ name, token }) => lockctl('force-release', '--now', `--t
 export const never = () => assert.fail('the callback was called');
 
 /**
- * Returns the block of JavaScript on a page that contains the marker.
+ * Returns the block of code on a page that contains the marker.
  * @param {string} page
  * @param {string} marker
  */
-export function example(page, marker) {
-  const blocks = readFileSync(`${process.env.CHECKOUT}/${page}`, 'utf8').matchAll(/```js\n(.*?)```/gs);
+export function example(page, marker, language = 'js') {
+  const blocks = readFileSync(`${process.env.CHECKOUT}/${page}`, 'utf8').matchAll(new RegExp(`\`{3}${language}\n(.*?)\`{3}`, 'gs'));
   const block = [...blocks].find(([, text]) => text.includes(marker));
   assert(block, `${page} has no example with ${marker}`);
   return block[1].replace("import { connect } from 'plumeria';", '');

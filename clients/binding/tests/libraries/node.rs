@@ -9,7 +9,7 @@ use libtest_mimic::{Completion, Failed, Trial};
 
 use crate::{CHECKOUT, PATH, copy_files, native_module, run, skipped};
 
-const SUITES: [&str; 6] = ["processes", "cluster", "locks", "web-locks", "leaders", "jobs"];
+const SUITES: [&str; 8] = ["frameworks", "processes", "cluster", "locks", "web-locks", "leaders", "jobs", "testing"];
 
 /// A copy of the package with its native module and its tests, or why Node cannot run them.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
@@ -28,12 +28,16 @@ fn node() -> Command {
 }
 
 fn test(suite: &str) -> Result<Completion, Failed> {
+    if suite == "frameworks" && env::var_os("PLUMERIA_FRAMEWORK_TESTS").is_none_or(|value| value != "1") {
+        return Ok(Completion::ignored_with("it installs packages from npm; set PLUMERIA_FRAMEWORK_TESTS=1"));
+    }
     let place = match &*PLACE {
         Ok(place) => place,
         Err(reason) => return skipped(reason),
     };
     let mut command = node();
     command.args(["--test-reporter=spec", &format!("tests/{suite}.test.mjs")]);
+    command.env("FRAMEWORKS", place.with_file_name("node-frameworks"));
     let output = run(command.current_dir(place).env("PATH", &*PATH).env("CHECKOUT", CHECKOUT).env("NO_COLOR", "1"))?;
     let totals = output.lines().filter_map(|line| line.strip_prefix("ℹ "));
     println!("node_{suite}: {}", totals.collect::<Vec<_>>().join(", "));

@@ -1,0 +1,135 @@
+// The library inside Jest, a minified bundle and the TypeScript compiler. The tests install these tools from npm into the
+// folder that the variable FRAMEWORKS names.
+
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { PATIENCE, example, isFree, test } from './support.mjs';
+
+const GUIDE = 'docs/clients/node.md';
+const JESTS = ['jest@29.7.0', 'jest@30.5.2'];
+const ESBUILD = 'esbuild@0.28.2';
+const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43'];
+
+/**
+ * Makes a project with these tools, this package and these files.
+ * @param {string[]} tools
+ * @param {Record<string, string>} files
+ */
+async function project(tools, files) {
+  const prefix = join(process.env.FRAMEWORKS ?? assert.fail('FRAMEWORKS is not set'), tools[0]);
+  if (!existsSync(join(prefix, 'installed'))) {
+    mkdirSync(prefix, { recursive: true });
+    await promisify(execFile)('npm', ['install', '--no-audit', '--no-fund', '--prefix', prefix, ...tools]);
+    writeFileSync(join(prefix, 'installed'), '');
+  }
+  const cwd = join(prefix, 'project');
+  rmSync(cwd, { recursive: true, force: true });
+  cpSync('.', join(cwd, 'node_modules/plumeria'), { recursive: true, filter: (path) => path !== 'tests' });
+  for (const [file, text] of Object.entries({ 'package.json': '{}', ...files })) writeFileSync(join(cwd, file), text);
+
+  /**
+   * Runs a program, which must end by itself.
+   * @param {string} command
+   * @returns {Promise<{ status: unknown, output: string }>}
+   */
+  const run = (command) =>
+    new Promise((resolve) => {
+      const env = { ...process.env, PATH: `${prefix}/node_modules/.bin:${process.env.PATH}` };
+      execFile('sh', ['-c', `exec ${command}`], { cwd, env, timeout: 2 * PATIENCE, killSignal: 'SIGKILL' }, (error, out, errors) =>
+        resolve({ status: error ? (error.code ?? 'it hangs') : 0, output: out + errors }),
+      );
+    });
+  /** @param {string} command */
+  const pass = async (command) => {
+    const { status, output } = await run(command);
+    assert.equal(status, 0, `${command}: ${status}\n${output}`);
+    return output;
+  };
+  return { cwd, run, pass };
+}
+
+for (const jest of JESTS) {
+  const command = `jest --config '{"transform":{}}' --no-watchman`;
+
+  test(`${jest} runs requests with signals, and ends with all locks free`, async ({ locks, name }) => {
+    // A lease of an hour shows that the locks were given back.
+    const text = `
+      const { LockTimeoutError, connect } = require('plumeria');
+      const NAME = '${name}/' + require('node:path').basename(__filename);
+      test('a signal', async () => {
+        const locks = await connect({ lease: 3_600_000 });
+        const { signal } = new AbortController();
+        expect(await locks.request(NAME, { signal }, (lock) => lock.valid)).toBe(true);
+        await locks.request(NAME, { timeout: 10_000 }, async () => {
+          await expect(locks.request(NAME, { signal: AbortSignal.timeout(10) }, () => {})).rejects.toHaveProperty('name', 'TimeoutError');
+          await expect(locks.request(NAME, { timeout: 10 }, () => {})).rejects.toThrow(LockTimeoutError);
+        });
+      });
+      test('fake timers', async () => {
+        jest.useFakeTimers();
+        const locks = await connect({ lease: 3_600_000 });
+        for (let use = 0; use < 1100; use++) await locks.request(NAME, { cache: true }, () => {});
+        await locks.close();
+        jest.useRealTimers();
+      });`;
+    const { pass } = await project([jest], { 'a.test.js': text, 'b.test.js': text });
+    for (const flag of ['--runInBand', '--maxWorkers=2 --no-cache']) {
+      assert.match(await pass(`${command} --testTimeout=${PATIENCE / 2} ${flag}`), /Tests: +4 passed/);
+      for (const file of ['a', 'b']) assert(await isFree(locks, `${name}/${file}.test.js`));
+    }
+  });
+
+  test(`${jest} ends after a test that exceeds its timeout while it holds a lock`, async () => {
+    const text = `${example(GUIDE, 'afterEach')}
+      test('hangs', () => locks.request('a', () => locks.request('a', () => {})), 500);
+      test('never ends', () => locks.request('b', () => new Promise(() => {})), 500);
+      test('goes on', () => locks.requestAll(['a', 'b'], () => {}));`;
+    const { run } = await project([jest], { 'a.test.js': text });
+    const { status, output } = await run(`${command} --testTimeout=${PATIENCE}`);
+    assert.equal(status, 1, output);
+    assert.match(output, /Exceeded timeout of 500 ms[^]*Tests: +2 failed, 1 passed/);
+    assert.doesNotMatch(output, /did not exit|torn down|for a hook/);
+  });
+}
+
+test('a minified bundle keeps the names of errors, and gives its locks back at SIGTERM', async ({ locks, name }) => {
+  const text = `
+    import { connect } from 'plumeria';
+    connect({ lease: 3_600_000 }).then((locks) => {
+      process.once('SIGTERM', () => locks.close());
+      return locks.request('${name}', async (lock) => {
+        const error = await locks.acquire(lock.name, { timeout: 10 }).catch((error) => error);
+        console.log(error.name, error.constructor.name, error.stack.split(':')[0], error.code);
+        process.kill(process.pid, 'SIGTERM');
+        await lock.lost();
+      });
+    }).catch((error) => console.log(error.name));`;
+  const { cwd, pass } = await project([ESBUILD], { 'app.js': text });
+  const commands = example(GUIDE, 'esbuild', 'sh').trim().split('\n');
+  assert.equal(commands.length, 2);
+  for (const command of commands) {
+    await pass(command);
+    if (!command.includes('external')) rmSync(join(cwd, 'node_modules'), { recursive: true });
+    const output = await pass('node dist/app.js');
+    assert.equal(output, `${'LockTimeoutError '.repeat(3)}ERR_PLUMERIA_LOCK_TIMEOUT\nLockLostError\n`);
+    assert(await isFree(locks, name));
+  }
+});
+
+test('the compiler knows the names of a set', async () => {
+  const text = `
+    import { type Client, type Lock, type SetOptions } from 'plumeria';
+    declare const locks: Client, names: string[], options: SetOptions;
+    await locks.requestAll(['a', 'b'], { shared: ['rates'] }, (set) => set.get('a').token + set.get('rates').token);
+    await locks.requestAll(['a', 'b'], options, (set) => set.get('b').token);
+    await locks.requestAll<number>(names, (set: Map<string, Lock>) => set.size);
+    // @ts-expect-error
+    await locks.requestAll(['a'], (set) => set.get('c').token);
+    // @ts-expect-error
+    await locks.requestAll(names, { timeout: 1 }, (set) => set.get('a').token);`;
+  const { pass } = await project(TYPESCRIPT, { 'set.mts': text });
+  await pass('tsc --strict --noEmit --module nodenext --target es2022 set.mts');
+});
