@@ -45,22 +45,6 @@ const CLASSES = new Map([
   ['unavailable', UnavailableError],
 ]);
 
-const EXPORTED = {
-  ClosedError,
-  DeniedError,
-  InvalidArgumentError,
-  LimitReachedError,
-  LockLostError,
-  LockTimeoutError,
-  PlumeriaError,
-  UnavailableError,
-};
-
-// A minifier renames classes, but no keys. The first line of a stack trace takes the name from the prototype.
-for (const [name, Class] of Object.entries(EXPORTED)) {
-  Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
-}
-
 /**
  * Calls the native module, and gives its errors their class.
  * @template T
@@ -77,4 +61,19 @@ function typed(call) {
   }
 }
 
-module.exports = { ...EXPORTED, typed };
+module.exports = {
+  ClosedError,
+  DeniedError,
+  InvalidArgumentError,
+  LimitReachedError,
+  LockLostError,
+  LockTimeoutError,
+  PlumeriaError,
+  UnavailableError,
+  typed,
+};
+
+// A minifier renames classes, but no keys. The first line of a stack trace takes the name from the prototype.
+for (const [name, Class] of Object.entries(module.exports)) {
+  if (Class !== typed) Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
+}
