@@ -204,6 +204,22 @@ impl Processes {
         Ok(())
     }
 
+    /// Kills a process, unless it has ended. The first process has index 0.
+    pub async fn kill(&mut self, index: usize) {
+        if let Some(mut child) = self.processes[index].child.take() {
+            drop(child.kill().await);
+        }
+    }
+
+    /// Starts a process again, unless it runs.
+    ///
+    /// # Errors
+    /// One line says why the process cannot be started.
+    pub fn start_again(&mut self, index: usize) -> Result<(), String> {
+        let runs = self.processes[index].child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
+        if runs { Ok(()) } else { self.spawn(index) }
+    }
+
     /// Returns the names and ids of the running processes.
     pub fn running(&self) -> impl Iterator<Item = (&str, u32)> {
         self.processes.iter().filter_map(|process| Some((process.name.as_str(), process.child.as_ref()?.id()?)))

@@ -76,6 +76,10 @@ pub(crate) struct DevFlags {
     /// Restart a member when it dies.
     #[arg(long)]
     pub(crate) restart: bool,
+    /// For test helpers: print the endpoints, then read the commands `stop N` and `start N` from
+    /// stdin. Each is answered with `ok` or `error TEXT`. The cluster stops at the end of stdin.
+    #[arg(long, conflicts_with_all = ["exec", "restart"])]
+    pub(crate) control: bool,
 }
 
 #[cfg(test)]

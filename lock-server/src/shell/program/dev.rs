@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lock_protocol::{LockServiceClient, MemberStatus};
 use rsm_service::{DataDir, Processes, StopSignals, endpoints, free_ports, is_in_memory, own_folder, shell};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use wire::{Endpoint, Hello, Role};
 
@@ -15,7 +16,7 @@ use crate::shell::options::flags::DevFlags;
 use crate::shell::program::PROGRAM;
 use crate::shell::program::web_page::WebPage;
 
-/// Longest wait until the cluster serves.
+/// Longest wait until a member serves.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two requests for a member's status.
 const POLL: Duration = Duration::from_millis(20);
@@ -76,6 +77,12 @@ impl Cluster {
             statuses = self.wait_until_all_serve() => statuses?,
             status = signals.next() => return Ok(status),
         };
+        if flags.control {
+            return tokio::select! {
+                ended = self.obey() => ended.map(|()| ExitCode::SUCCESS),
+                _ = signals.next() => Ok(ExitCode::SUCCESS),
+            };
+        }
         let exec = flags.exec.as_ref().map(|command| {
             let mut shell = shell(command);
             shell.env("LOCK_ENDPOINTS", self.lock_endpoints());
@@ -90,6 +97,38 @@ impl Cluster {
         let result = self.processes.watch(signals, exec, flags.restart).await;
         drop(page);
         result
+    }
+
+    /// Executes the commands of `--control` until the end of stdin.
+    async fn obey(&mut self) -> Result<(), String> {
+        let (sender, mut lines) = mpsc::channel(1);
+        let read =
+            move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line));
+        std::thread::Builder::new().spawn(read).map_err(|error| format!("stdin cannot be read: {error}"))?;
+        PROGRAM.print(&format!("{}\n", self.lock_endpoints()));
+        while let Some(line) = lines.recv().await {
+            let answer = self.execute(&line).await;
+            PROGRAM.print(&answer.map_or_else(|problem| format!("error {problem}\n"), |()| "ok\n".to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn execute(&mut self, line: &str) -> Result<(), String> {
+        let count = self.endpoints.len();
+        let index = |id: &str| match id.parse::<usize>() {
+            Ok(id) if (1..=count).contains(&id) => Ok(id - 1),
+            _ => Err(format!("the members have the numbers 1 to {count}, not {id}")),
+        };
+        match line.trim().split_once(' ') {
+            Some(("stop", id)) => self.processes.kill(index(id)?).await,
+            Some(("start", id)) => {
+                self.processes.start_again(index(id)?)?;
+                // A member cannot serve without a majority, so any answer is enough.
+                self.wait_for(index(id)?, |_| true).await?;
+            }
+            _ => return Err("the commands are 'stop N' and 'start N'".to_owned()),
+        }
+        Ok(())
     }
 
     /// The arguments of a member's process.
@@ -110,22 +149,26 @@ impl Cluster {
 
     /// Returns the status of all members as soon as all of them serve.
     async fn wait_until_all_serve(&mut self) -> Result<Vec<MemberStatus>, String> {
-        let deadline = Instant::now() + SERVE_TIMEOUT;
         let mut statuses = Vec::new();
-        for endpoint in &self.endpoints {
-            loop {
-                self.processes.check()?;
-                if let Some(status) = status_of(endpoint).await.filter(|status| status.serving) {
-                    statuses.push(status);
-                    break;
-                }
-                if Instant::now() > deadline {
-                    return Err(format!("the cluster does not serve; see the logs in {}", self.dir.display()));
-                }
-                sleep(POLL).await;
-            }
+        for index in 0..self.endpoints.len() {
+            statuses.push(self.wait_for(index, |status| status.serving).await?);
         }
         Ok(statuses)
+    }
+
+    /// Returns the first status of a member that `is_ready` accepts.
+    async fn wait_for(&mut self, index: usize, is_ready: fn(&MemberStatus) -> bool) -> Result<MemberStatus, String> {
+        let deadline = Instant::now() + SERVE_TIMEOUT;
+        loop {
+            self.processes.check()?;
+            if let Some(status) = status_of(&self.endpoints[index]).await.filter(is_ready) {
+                return Ok(status);
+            }
+            if Instant::now() > deadline {
+                return Err(format!("the cluster does not serve; see the logs in {}", self.dir.display()));
+            }
+            sleep(POLL).await;
+        }
     }
 
     fn lock_endpoints(&self) -> String {
