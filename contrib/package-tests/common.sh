@@ -12,6 +12,23 @@ skip() {
     exit 77
 }
 
+# Creates a folder with links to these programs of the host. As PATH, it has neither Rust nor Plumeria.
+only_programs() {
+    local program
+    mkdir "$1"
+    for program in "${@:2}"; do ln -s "$(command -v "$program")" "$1/$program"; done
+}
+
+# Checks that a native module needs no glibc newer than $GLIBC. The linker leaves a symbol of a newer one without a
+# version, so such symbols must be weak or have the prefix of the language's runtime, which is $2.
+check_glibc() {
+    local needed symbols
+    needed=$(contrib/glibc-version "$1")
+    [[ $needed && $(printf '%s\n' "$needed" "$GLIBC" | sort --version-sort | tail -n 1) == "$GLIBC" ]]
+    symbols=$(nm --dynamic --undefined-only --with-symbol-versions "$1")
+    [[ -z $(awk -v runtime="^($2)" '$1 == "U" && $2 !~ /@/ && $2 !~ runtime' <<< "$symbols") ]]
+}
+
 # Prints the path of a new root directory with a minimal Debian 13 and these further packages. The
 # first call creates it from Debian's packages, later ones copy it.
 debian_root() {
