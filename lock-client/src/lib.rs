@@ -186,9 +186,9 @@ pub use crate::core::watch::{WatchEvent, WatchedState};
 pub use crate::error::{
     AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError, Tried,
 };
-pub use crate::shell::acquire::TRY_WAIT;
-pub use crate::shell::guard::{LockGuard, UpgradeError};
-pub use crate::shell::releaser::Revocation;
+pub use crate::shell::hooks::releaser::Revocation;
+pub use crate::shell::locks::acquire::TRY_WAIT;
+pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
 pub use lock_protocol::{
     About, Listed, Listing, Mark, PERIOD_LEAD_MAX, PERIOD_MAX, Party, Period, PeriodError, PermitChange, PermitEntry,
     PermitEvent, PermitSize, PermitSizeError, Resource, SessionEntry, Share, WaitQueue, WaitsPosition,

@@ -77,7 +77,7 @@
 //! - **L17, flush first.** The client gives back a used lock only after the owner's flush hook has
 //!   succeeded. (`lock-client/src/core/cache.rs`)
 //! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
-//!   server has queued the client. (`lock-client/src/shell/acquire.rs`)
+//!   server has queued the client. (`lock-client/src/shell/locks/acquire.rs`)
 //! - **L19, lock sets.** A lock set has one place in all its queues, holds nothing while it waits,
 //!   and is granted in one op. (`lock-server/src/core/machine/sets.rs`)
 //! - **L20, request window.** The server executes a request number at most once, and only if it

@@ -7,7 +7,7 @@ use lock_protocol::{BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Ref
 use wire::{Endpoint, Tls};
 
 use crate::error::QueryError;
-use crate::shell::dial::{SLOW_DIAL_TIMEOUT, context, dial_service};
+use crate::shell::connection::dial::{SLOW_DIAL_TIMEOUT, context, dial_service};
 
 /// Longest wait for the member to collect its state. It does so in small parts and serves clients
 /// in between.

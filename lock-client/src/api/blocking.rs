@@ -31,8 +31,8 @@ use lock_protocol::{
 use crate::api::connect::Builder;
 use crate::core::watch::WatchEvent;
 use crate::error::{AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError};
-use crate::shell::guard::{LockGuard, UpgradeError};
-use crate::shell::releaser::Revocation;
+use crate::shell::hooks::releaser::Revocation;
+use crate::shell::locks::guard::{LockGuard, UpgradeError};
 pub use semaphores::{Semaphore, SemaphoreWatch};
 
 /// A session with the lock service; see [`crate::LockClient`].
@@ -465,7 +465,7 @@ mod tests {
             expected.extend(only_here);
             assert_eq!(methods(here, of), expected);
         }
-        let of_guards = declared(include_str!("../shell/guard.rs").lines(), "    pub async fn ");
+        let of_guards = declared(include_str!("../shell/locks/guard.rs").lines(), "    pub async fn ");
         assert_eq!(declared(here.lines(), "pub fn "), of_guards);
     }
 }

@@ -10,11 +10,11 @@ use wire::Tls;
 use crate::api::connect::Builder;
 use crate::core::session_events::Stage;
 use crate::error::{AcquireError, CloseError};
-use crate::shell::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
 use crate::shell::background::Background;
-use crate::shell::clerk::Link;
-use crate::shell::guard::LockGuard;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::connection::clerk::Link;
+use crate::shell::locks::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 
 /// Most locks that [`LockClient::locks`] returns.

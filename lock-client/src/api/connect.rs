@@ -17,12 +17,12 @@ use crate::core::opening::Opening;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
-use crate::shell::clerk::{ClerkThread, Join, Link, Start};
 use crate::shell::clock::Clock;
+use crate::shell::connection::clerk::{ClerkThread, Join, Link, Start};
+use crate::shell::connection::search::Search;
+use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
+use crate::shell::hooks::releaser::Releaser;
 use crate::shell::platform::host_name;
-use crate::shell::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
-use crate::shell::releaser::Releaser;
-use crate::shell::search::Search;
 use crate::shell::shared::Shared;
 
 /// Longest name of a client or host in the protocol.

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use crate::api::client::LockClient;
 use crate::core::session_events::SessionEvent;
 use crate::error::FlushError;
-use crate::shell::releaser::Revocation;
+use crate::shell::hooks::releaser::Revocation;
 
 impl LockClient {
     /// Sets the hook that writes out what a lock protects, before the session releases or

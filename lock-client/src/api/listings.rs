@@ -15,8 +15,8 @@ use crate::api::client::{LOCKS_MAX, LockClient};
 use crate::core::permit_watch::SemaphoreEntry;
 use crate::core::wait_graph::{Deadlock, WaitGraph};
 use crate::error::QueryError;
-use crate::shell::calls::QUERY_TIMEOUT;
-use crate::shell::dial::context;
+use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::dial::context;
 
 /// Time between the two readings of [`LockClient::deadlocks`]. Most cycles that are not deadlocks
 /// end within it.

@@ -10,8 +10,8 @@ use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, EndpointError, Tls};
 
 use crate::error::{ConnectionFault, QueryError};
-use crate::shell::calls::QUERY_TIMEOUT;
-use crate::shell::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service};
+use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service};
 
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,9 +6,9 @@ use lock_protocol::{Holder, LockServiceClient, Mark, Marked, Mode, PERMIT_REVISI
 
 use crate::api::client::LockClient;
 use crate::error::{AcquireError, QueryError};
-use crate::shell::calls::QUERY_TIMEOUT;
-use crate::shell::dial::context;
-use crate::shell::guard::LockGuard;
+use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::dial::context;
+use crate::shell::locks::guard::LockGuard;
 use crate::shell::sync::atomic::Ordering;
 
 /// Whether another caller may run the job again in the same period.

@@ -11,8 +11,8 @@ use lock_protocol::{
 use crate::api::client::{LOCKS_MAX, LockClient};
 use crate::api::members::member_status;
 use crate::error::QueryError;
-use crate::shell::calls::{CallError, QUERY_TIMEOUT, WATCH_REVISION};
-use crate::shell::dial::context;
+use crate::shell::connection::calls::{CallError, QUERY_TIMEOUT, WATCH_REVISION};
+use crate::shell::connection::dial::context;
 
 impl LockClient {
     /// Returns the locks with this prefix that have holders or waiters, by name, at most

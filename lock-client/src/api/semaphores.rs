@@ -9,9 +9,9 @@ use lock_protocol::{
 
 use crate::api::client::LockClient;
 use crate::error::{AcquireError, QueryError};
-use crate::shell::acquire::with_timeout;
-use crate::shell::calls::QUERY_TIMEOUT;
-use crate::shell::dial::context;
+use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::dial::context;
+use crate::shell::locks::acquire::with_timeout;
 use crate::shell::permits::{HeldPermit, acquire_permit};
 use crate::shell::sync::atomic::Ordering;
 

@@ -7,9 +7,9 @@ use lock_protocol::{LockName, LockSet, Mode};
 
 use crate::api::client::LockClient;
 use crate::error::AcquireError;
-use crate::shell::acquire::with_timeout;
-use crate::shell::guard::LockGuard;
-use crate::shell::sets::{self, Cells};
+use crate::shell::locks::acquire::with_timeout;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::sets::{self, Cells};
 
 impl LockClient {
     /// Acquires all of these locks, at most [`crate::LOCK_SET_MAX`], or none. Returns their guards,

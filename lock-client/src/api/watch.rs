@@ -11,8 +11,8 @@ use crate::api::listings::another_answer;
 use crate::core::permit_watch::{PermitQuestion, PermitWatching, SemaphoreEvent};
 use crate::core::watch::{WAIT_MS, WatchEvent, WatchQuestion, Watching};
 use crate::error::QueryError;
-use crate::shell::calls::WATCH_REVISION;
-use crate::shell::dial::context;
+use crate::shell::connection::calls::WATCH_REVISION;
+use crate::shell::connection::dial::context;
 use crate::shell::shared::Shared;
 
 /// Timeout of a request with its retries while the watches of the client take turns.

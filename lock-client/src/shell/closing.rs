@@ -15,7 +15,7 @@ use crate::core::cache::CachedLock;
 use crate::core::session_events::{self, Locks, Stage};
 use crate::error::{AcquireError, CloseError, QueryError};
 use crate::shell::drop_wait::DropWait;
-use crate::shell::local_lock::Reply;
+use crate::shell::locks::local_lock::Reply;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicU8, Ordering};

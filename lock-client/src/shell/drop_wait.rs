@@ -13,7 +13,7 @@ use std::cell::Cell as ThreadCell;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::shell::local_lock::LocalLock;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::sync::unpoisoned;
 
 /// Longest wait of one drop. A server confirms the end within about a millisecond, and later if the

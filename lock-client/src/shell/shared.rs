@@ -1,7 +1,7 @@
 //! The state of a session that its handles, guards, hooks and clerk share.
 //!
-//! Each job has a file with its part of the state and its methods of [`Shared`]: `calls.rs` asks the
-//! primary, `closing.rs` ends the session, and `locks.rs` serves the clerk.
+//! Each job has a file with its part of the state and its methods of [`Shared`]: `connection/calls.rs`
+//! asks the primary, `closing.rs` ends the session, and `locks/maintenance.rs` serves the clerk.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,20 +14,20 @@ use crate::core::outbox::Outbox;
 use crate::core::session::Session;
 use crate::core::session_events::CacheLimits;
 use crate::error::AcquireError;
-use crate::shell::caching::Habit;
-use crate::shell::calls::Calls;
 use crate::shell::clock::Clock;
 use crate::shell::closing::Closing;
-use crate::shell::inbox::{Bell, Inbox};
+use crate::shell::connection::calls::Calls;
+use crate::shell::connection::inbox::{Bell, Inbox};
+use crate::shell::hooks::recoverer::Recoverer;
+use crate::shell::hooks::releaser::Releaser;
 use crate::shell::lease::Lease;
-use crate::shell::locks::Upkeep;
+use crate::shell::locks::caching::Habit;
+use crate::shell::locks::maintenance::Upkeep;
+use crate::shell::locks::sets::Sets;
+use crate::shell::locks::table::{NameHasher, Table};
 use crate::shell::permits::PermitTable;
-use crate::shell::recoverer::Recoverer;
-use crate::shell::releaser::Releaser;
-use crate::shell::sets::Sets;
 use crate::shell::sync::atomic::{AtomicUsize, Ordering};
 use crate::shell::sync::{Mutex, Notify};
-use crate::shell::table::{NameHasher, Table};
 
 /// Most local users of a client that wait at the same time. The server has the same limit for a
 /// session.

@@ -32,7 +32,7 @@ use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, Stage, on_notices};
 use crate::error::AcquireError;
 use crate::shell::clock::{Clock, Clocks};
-use crate::shell::releaser::Releaser;
+use crate::shell::hooks::releaser::Releaser;
 use crate::shell::shared::Desk;
 use crate::shell::shared::Shared;
 use crate::shell::simulated::RUNTIME;
@@ -50,7 +50,7 @@ const STACK_SIZE_BYTES: usize = 0x4_0000;
 const SECOND_NS: u64 = 1_000_000_000;
 const LEASE_MS: u64 = 10_000;
 
-fn bench() -> (Arc<Bench>, crate::shell::releaser::Work) {
+fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
     let now = Clocks { boot_ns: 100 * SECOND_NS, real_ns: 0 };
     let opened = Opened { session: SessionId(7), lease_ms: LEASE_MS };
     let session = Session::opened(opened, now).expect("a lease that the protocol allows");
@@ -60,7 +60,7 @@ fn bench() -> (Arc<Bench>, crate::shell::releaser::Work) {
     let shared = Shared::new(
         session,
         releaser,
-        crate::shell::recoverer::Recoverer::new(None, Duration::ZERO),
+        crate::shell::hooks::recoverer::Recoverer::new(None, Duration::ZERO),
         CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always },
         &Desk::new(RUNTIME.with(|handle| handle.handle().clone())),
         Clock::simulated(now),

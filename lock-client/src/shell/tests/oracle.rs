@@ -5,8 +5,8 @@ use std::sync::Mutex;
 
 use lock_protocol::{FencingToken, Mode};
 
-use crate::shell::guard::LockGuard;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
 
 /// The guard of a user.
 #[derive(Clone, Copy, Debug)]

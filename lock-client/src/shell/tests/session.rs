@@ -22,9 +22,9 @@ use crate::core::outbox::BatchId;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 use crate::error::{AcquireError, CloseError};
-use crate::shell::guard::LockGuard;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::table::VISITS_TO_ALL;
 use crate::shell::simulated::{ClientEffect, SimulatedClient};
-use crate::shell::table::VISITS_TO_ALL;
 use Mode::{Exclusive, Shared};
 use wire::route::Route;
 

@@ -11,11 +11,11 @@ use tokio::sync::Notify;
 use super::oracle::Oracle;
 use crate::core::cache::tests::interleavings::Server;
 use crate::error::AcquireError;
-use crate::shell::acquire::acquire;
-use crate::shell::guard::{LockGuard, UpgradeError};
-use crate::shell::local_lock::LocalLock;
-use crate::shell::releaser::{Job, Work};
-use crate::shell::sets;
+use crate::shell::hooks::releaser::{Job, Work};
+use crate::shell::locks::acquire::acquire;
+use crate::shell::locks::guard::{LockGuard, UpgradeError};
+use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::sets;
 use crate::shell::shared::Shared;
 use lock_protocol::{FencingToken, Mode};
 

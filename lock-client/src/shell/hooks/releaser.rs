@@ -27,7 +27,7 @@ use crate::core::session_events::SessionEvent;
 use crate::error::FlushError;
 use crate::shell::background::Background;
 use crate::shell::lease::LOOK;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 use crate::shell::sync::unpoisoned;
 

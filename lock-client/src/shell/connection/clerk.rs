@@ -22,8 +22,8 @@ use crate::error::ConnectError;
 use crate::fork::Origin;
 use crate::shell::background::Background;
 use crate::shell::connection::Connection;
+use crate::shell::connection::search::Search;
 use crate::shell::drop_wait::mark_clerk;
-use crate::shell::search::Search;
 use crate::shell::shared::{Desk, Shared};
 use crate::shell::sync::Mutex;
 

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 use crate::core::cache::WaiterId;
 use crate::error::AcquireError;
-use crate::shell::guard::LockGuard;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 
 /// How long [`crate::LockClient::try_acquire`] waits after the server reported that the lock is in

@@ -19,8 +19,10 @@ use crate::core::clock::Clocks;
 use crate::core::opening::{OpenStep, Opening};
 use crate::core::session::Session;
 use crate::error::ConnectError;
-use crate::shell::calls::Calls;
-use crate::shell::dial::{DIAL_TIMEOUT_MAX, Ends, SLOW_DIAL_TIMEOUT, Server, broke, context, dial_service, pause_for};
+use crate::shell::connection::calls::Calls;
+use crate::shell::connection::dial::{
+    DIAL_TIMEOUT_MAX, Ends, SLOW_DIAL_TIMEOUT, Server, broke, context, dial_service, pause_for,
+};
 
 /// Time after which the client also dials the next server. The timeout of a dial doubles each time
 /// that it expires, up to [`DIAL_TIMEOUT_MAX`]. Together they limit the dials that run at the same time.

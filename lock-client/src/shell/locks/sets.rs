@@ -14,8 +14,8 @@ use tokio::sync::oneshot::Receiver;
 
 use crate::core::cache::{SetId, WaiterId};
 use crate::error::AcquireError;
-use crate::shell::guard::LockGuard;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 

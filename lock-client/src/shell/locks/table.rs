@@ -19,7 +19,7 @@ use lock_protocol::{LockName, NameError};
 
 use crate::core::session_events::CacheLimits;
 use crate::shell::lease::Lease;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicUsize, Ordering};

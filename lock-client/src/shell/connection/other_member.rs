@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
 use crate::core::clerk::Pause;
-use crate::shell::dial::{Ends, context, dial_service, pause_for};
+use crate::shell::connection::dial::{Ends, context, dial_service, pause_for};
 
 /// An open connection to a member.
 struct Connection {

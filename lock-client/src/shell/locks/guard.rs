@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
 use crate::error::{AcquireError, PublishError, QueryError};
-use crate::shell::calls::{QUERY_TIMEOUT, WATCH_REVISION};
-use crate::shell::dial::context;
-use crate::shell::local_lock::LocalLock;
+use crate::shell::connection::calls::{QUERY_TIMEOUT, WATCH_REVISION};
+use crate::shell::connection::dial::context;
+use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,6 +1,14 @@
 //! The connection of a clerk and the calls under way on it. It carries out the effects of
 //! [`core::clerk::Clerk`](crate::core::clerk::Clerk), and turns their results into events.
 
+pub(crate) mod calls;
+pub(crate) mod clerk;
+pub(crate) mod dial;
+pub(crate) mod inbox;
+mod other_member;
+mod released_member;
+pub(crate) mod search;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,10 +19,10 @@ use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, Tls};
 
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
-use crate::shell::calls::Calls;
-use crate::shell::dial::{Ends, Server, broke, context, dial_service, pause_for};
-use crate::shell::other_member::OtherMember;
-use crate::shell::released_member::{self, Callbacks, Dialled};
+use crate::shell::connection::calls::Calls;
+use crate::shell::connection::dial::{Ends, Server, broke, context, dial_service, pause_for};
+use crate::shell::connection::other_member::OtherMember;
+use crate::shell::connection::released_member::{Callbacks, Dialled};
 
 /// Result of a call or a dial.
 enum Done {

@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::clerk::{ClerkEvent, Failure};
-use crate::shell::calls::Calls;
-use crate::shell::dial::{DIAL_TIMEOUT_MAX, Task, broke, context, dial_service};
+use crate::shell::connection::calls::Calls;
+use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Task, broke, context, dial_service};
 
 /// Most callback connections that are dialled at the same time.
 const DIALS_AT_ONCE: usize = 32;

@@ -8,7 +8,7 @@ use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 
 use crate::error::{QueryError, UNKNOWN_CALL};
-use crate::shell::dial::Server;
+use crate::shell::connection::dial::Server;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::AtomicU64;

@@ -12,7 +12,7 @@ use crate::core::outbox::Outbox;
 use crate::core::recovery::Recoveries;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, Locks, SessionEvent, Stage};
-use crate::shell::local_lock::Reply;
+use crate::shell::locks::local_lock::Reply;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -28,7 +28,7 @@ const CROWDED_IDLE_NS: u64 = 1_000_000_000;
 
 /// The periodic work on the locks that is due or under way.
 #[derive(Debug)]
-pub(super) struct Upkeep {
+pub(crate) struct Upkeep {
     limits: CacheLimits,
     /// Names of all locks whose acquire is queued at the server, and of some locks whose acquire
     /// was queued before.
@@ -45,7 +45,7 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    pub(super) fn new(limits: CacheLimits) -> Self {
+    pub(crate) fn new(limits: CacheLimits) -> Self {
         Upkeep {
             limits,
             queued: Mutex::new(BTreeSet::new()),

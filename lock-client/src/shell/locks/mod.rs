@@ -1,0 +1,14 @@
+//! The locks of a session.
+//!
+//! [`table`] finds a [`local_lock`] by its name. [`acquire`] and [`sets`] wait for locks, and return a
+//! [`guard`] for each. A [`loan`] is the fast path for a cached lock. [`caching`] decides whether a
+//! lock stays cached, and [`maintenance`] is the clerk's periodic work on the locks.
+
+pub(crate) mod acquire;
+pub(crate) mod caching;
+pub(crate) mod guard;
+pub(crate) mod loan;
+pub(crate) mod local_lock;
+pub(crate) mod maintenance;
+pub(crate) mod sets;
+pub(crate) mod table;
