@@ -246,9 +246,9 @@ impl Builder {
         let releaser = Releaser::on_demand(self.flush_limit);
         let (recoverer, limits) = (Recoverer::new(self.recovery_hook(), self.recovery_limit), self.limits);
         Box::new(move |opened| {
-            let client = opened.map(|(session, desk, runtime)| {
+            let client = opened.map(|(session, context, runtime)| {
                 tracing::debug!(session = %session.id(), "opened a session");
-                let shared = Shared::new(session, releaser, recoverer, limits, desk, Clock::default());
+                let shared = Shared::new(session, releaser, recoverer, limits, context, Clock::default());
                 LockClient::new(shared, runtime, link)
             });
             let shared = client.as_ref().ok().map(|client| Arc::clone(client.shared()));

@@ -16,7 +16,7 @@
 //! [`view_check`](crate::core::view_check).
 
 mod messages;
-mod roster;
+mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,14 +26,14 @@ use wire::Endpoint;
 use wire::route::Route;
 
 use crate::core::clock::Clocks;
+use crate::core::connection::{CallKey, Connection};
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange, SUBMIT_TIMEOUT};
-use crate::core::line::{CallKey, Line};
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Locks, Stage};
 use crate::core::view_check::{QUICK_QUESTIONS, ViewQuestion};
 use crate::mutant::{self, Mutant};
 pub use messages::{ClerkEffect, ClerkEvent, Failure, Pause};
-use roster::{Entry, Roster};
+use schedule::{Entry, Schedule};
 
 /// Timeout for asking another member for its view, as a multiple of the pause between two such
 /// requests. The time for a dial is added.
@@ -55,9 +55,9 @@ pub(crate) struct Clerk<L> {
     /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few
     /// connections at first.
     spread: Duration,
-    sessions: Roster<L>,
+    sessions: Schedule<L>,
     /// Exists while the connection is open.
-    line: Option<Line>,
+    connection: Option<Connection>,
     /// Empty between calls. It keeps its memory.
     due: Vec<SessionId>,
     effects: Vec<ClerkEffect>,
@@ -72,8 +72,8 @@ impl<L: Locks> Clerk<L> {
             view: None,
             round_trip: Duration::ZERO,
             spread: Duration::ZERO,
-            sessions: Roster::new(now),
-            line: Some(Line::new(now.boot_ns, [].into(), None, Duration::ZERO)),
+            sessions: Schedule::new(now),
+            connection: Some(Connection::new(now.boot_ns, [].into(), None, Duration::ZERO)),
             due: Vec::new(),
             effects: Vec::new(),
         }
@@ -82,9 +82,9 @@ impl<L: Locks> Clerk<L> {
     /// Serves a session, which was opened with this nonce, until it is over.
     pub(crate) fn add(&mut self, locks: Arc<L>, nonce: u128) {
         let session = self.sessions.add(locks, nonce);
-        if let Some(line) = &mut self.line {
-            line.attach(session);
-            line.is_shared |= self.sessions.len() > 1;
+        if let Some(connection) = &mut self.connection {
+            connection.attach(session);
+            connection.is_shared |= self.sessions.len() > 1;
         }
     }
 
@@ -109,7 +109,7 @@ impl<L: Locks> Clerk<L> {
         let taken = match event {
             ClerkEvent::Connected => {
                 let sessions = self.sessions.ids().take(if mutant::is(Mutant::AttachesOne) { 1 } else { usize::MAX });
-                self.line = Some(Line::new(now_ns, sessions.collect(), self.known_server(), self.spread()));
+                self.connection = Some(Connection::new(now_ns, sessions.collect(), self.known_server(), self.spread()));
                 Ok(())
             }
             ClerkEvent::Disconnected(failure) => {
@@ -120,7 +120,7 @@ impl<L: Locks> Clerk<L> {
             }
             ClerkEvent::Attached(Err(Refusal::Busy(_))) => {
                 let again_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE));
-                return self.line.iter_mut().for_each(|line| line.on_attach_postponed(again_ns));
+                return self.connection.iter_mut().for_each(|connection| connection.on_attach_postponed(again_ns));
             }
             ClerkEvent::Attached(answer) => {
                 answer.map_err(Departure::from).and_then(|live| self.on_attached(now, live))
@@ -155,21 +155,21 @@ impl<L: Locks> Clerk<L> {
     pub(crate) fn act(&mut self, now: Clocks, mut visited: impl FnMut(&L)) -> Vec<ClerkEffect> {
         let mut due = std::mem::take(&mut self.due);
         self.sessions.take_due(now, &mut due);
-        while let Some(session) = self.line.as_mut().and_then(Line::unblock) {
+        while let Some(session) = self.connection.as_mut().and_then(Connection::unblock) {
             self.visit(now, session, true, &mut visited);
         }
         for session in due.drain(..) {
             self.visit(now, session, false, &mut visited);
         }
         self.due = due;
-        self.act_on_line(now.boot_ns);
+        self.act_on_connection(now.boot_ns);
         std::mem::take(&mut self.effects)
     }
 
     /// Boot time at which [`Clerk::act`] has something to do if nothing happens before, ns. It may
     /// have passed.
     pub(crate) fn next_ns(&self) -> Option<u64> {
-        self.sessions.next_ns().into_iter().chain(self.line.as_ref().and_then(Line::next_ns)).min()
+        self.sessions.next_ns().into_iter().chain(self.connection.as_ref().and_then(Connection::next_ns)).min()
     }
 
     fn visit(&mut self, now: Clocks, session: SessionId, is_turn: bool, visited: &mut impl FnMut(&L)) {
@@ -183,11 +183,11 @@ impl<L: Locks> Clerk<L> {
         session_events::on_time(locks, now);
         locks.settle_more();
         let (mut result, mut exchange_ns) = (Ok(()), None);
-        if let (Some(exchange), Some(line)) = (exchange, &mut self.line) {
-            result = exchange.on_time(locks, now, line, spread);
+        if let (Some(exchange), Some(connection)) = (exchange, &mut self.connection) {
+            result = exchange.on_time(locks, now, connection, spread);
             if result.is_ok() {
-                exchange.send(locks, now.boot_ns, (line, is_turn), &mut self.effects);
-                exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, line, spread));
+                exchange.send(locks, now.boot_ns, (connection, is_turn), &mut self.effects);
+                exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, connection, spread));
             }
         }
         visited(locks);
@@ -199,30 +199,34 @@ impl<L: Locks> Clerk<L> {
         }
     }
 
-    fn act_on_line(&mut self, now_ns: u64) {
+    fn act_on_connection(&mut self, now_ns: u64) {
         let (spread, lease) = (self.spread(), self.lease());
-        let Some(line) = &mut self.line else { return };
-        if line.is_attach_overdue(now_ns) {
+        let Some(connection) = &mut self.connection else { return };
+        if connection.is_attach_overdue(now_ns) {
             self.route.on_silence();
             return self.depart(Departure::elsewhere("it does not answer"), spread);
         }
-        let until_ns = |line: &Line| {
+        let until_ns = |connection: &Connection| {
             let timeout = self.route.dial_timeout(lease) + self.round_trip * DIAL_ROUND_TRIPS + spread;
-            now_ns.saturating_add(nanoseconds(if line.is_primary() { timeout.max(SUBMIT_TIMEOUT) } else { timeout }))
+            now_ns.saturating_add(nanoseconds(if connection.is_primary() {
+                timeout.max(SUBMIT_TIMEOUT)
+            } else {
+                timeout
+            }))
         };
-        if let Some(sessions) = line.next_attach(now_ns, until_ns) {
+        if let Some(sessions) = connection.next_attach(now_ns, until_ns) {
             let proof = |&session| self.sessions.get(session).map(|entry| SessionProof { session, nonce: entry.nonce });
             let proofs: Vec<_> = sessions.iter().filter_map(proof).collect();
             *sessions = proofs.iter().map(|proof| proof.session).collect();
             self.effects.push(ClerkEffect::Attach(proofs));
         }
-        self.effects.extend(std::iter::from_fn(|| line.next_renewal()).map(ClerkEffect::Renew));
-        if line.asks_members(now_ns) {
+        self.effects.extend(std::iter::from_fn(|| connection.next_renewal()).map(ClerkEffect::Renew));
+        if connection.asks_members(now_ns) {
             self.effects.push(ClerkEffect::AskMembers);
         }
-        match line.view_question(now_ns) {
+        match connection.view_question(now_ns) {
             Some(ViewQuestion::Ask { asked, pause }) => {
-                let check = &line.view_check;
+                let check = &connection.view_check;
                 let successor = check.successor_of(&self.endpoint).and_then(|address| address.parse().ok());
                 // The successor comes first, because the client can keep that connection.
                 let other = successor.filter(|_| asked < QUICK_QUESTIONS && !check.has_failed());
@@ -248,15 +252,15 @@ impl<L: Locks> Clerk<L> {
     }
 
     fn on_attached(&mut self, now: Clocks, live: Vec<bool>) -> Result<(), Departure> {
-        let Some(line) = &mut self.line else { return Ok(()) };
-        let (sessions, begins_to_serve) = line.on_attached();
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        let (sessions, begins_to_serve) = connection.on_attached();
         if sessions.len() != live.len() {
             return Err(Departure::elsewhere("it answered for another number of sessions than it was asked"));
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
             if is_live {
-                exchange.get_or_insert_with(|| Exchange::new(&**locks, now.boot_ns, line));
+                exchange.get_or_insert_with(|| Exchange::new(&**locks, now.boot_ns, connection));
             } else {
                 locks.end(Stage::Lost);
             }
@@ -275,7 +279,7 @@ impl<L: Locks> Clerk<L> {
 
     /// Takes in all answers, also if one of them makes the client leave the server.
     fn on_renewed(&mut self, now: Clocks, answer: Result<RenewedSessions, Refusal>) -> Result<(), Departure> {
-        self.line.iter_mut().for_each(Line::on_renewed);
+        self.connection.iter_mut().for_each(Connection::on_renewed);
         let RenewedSessions { mut answers, load } = match answer {
             Ok(renewed) => renewed,
             Err(Refusal::Busy(_)) => return Ok(()),
@@ -311,7 +315,7 @@ impl<L: Locks> Clerk<L> {
         call: CallKey,
         take: impl FnOnce(&mut Exchange, &L) -> Result<(), Departure>,
     ) -> Result<(), Departure> {
-        self.line.iter_mut().for_each(|line| line.on_answered(session, call, now.boot_ns));
+        self.connection.iter_mut().for_each(|connection| connection.on_answered(session, call, now.boot_ns));
         match self.sessions.wake(session) {
             Some(Entry { locks, exchange: Some(exchange), .. }) => take(exchange, locks),
             _ => Ok(()),
@@ -319,22 +323,22 @@ impl<L: Locks> Clerk<L> {
     }
 
     fn on_members(&mut self, now: Clocks, answer: Option<(u64, ViewSummary)>) {
-        let Some(line) = &mut self.line else { return };
-        let (round_trip, Some((member, view))) = (line.on_members(now.boot_ns), answer) else { return };
+        let Some(connection) = &mut self.connection else { return };
+        let (round_trip, Some((member, view))) = (connection.on_members(now.boot_ns), answer) else { return };
         if let Some(round_trip) = round_trip {
             self.round_trip = round_trip;
             // A dial takes at least two round trips.
             self.route.on_dialled(2 * round_trip);
         }
         self.route.on_members(view.members.iter().map(|listed| listed.address.as_str()));
-        line.view_check.on_own_view(member, view.clone());
+        connection.view_check.on_own_view(member, view.clone());
         self.view = Some(view);
     }
 
     /// If the server was replaced, it may hang, so the search for the primary skips it. The dial needs
     /// no pause, because the question had one.
     fn on_other_view(&mut self, view: Option<ViewSummary>) {
-        let Some(Line { view_check, .. }) = &mut self.line else { return };
+        let Some(Connection { view_check, .. }) = &mut self.connection else { return };
         let Some(primary) = view_check.on_other_view(view) else { return };
         view_check.own_address().into_iter().for_each(|own| self.route.avoid(own));
         let answer = "it does not answer, and another member has become the primary";
@@ -343,8 +347,8 @@ impl<L: Locks> Clerk<L> {
 
     /// Leaves the server. If it was the primary, the next dial waits for up to `spread`.
     fn depart(&mut self, Departure { answer, hint, is_silence }: Departure, spread: Duration) {
-        let line = self.line.take().filter(Line::is_primary);
-        let successor = line.as_ref().and_then(|line| line.view_check.successor_of(&self.endpoint));
+        let connection = self.connection.take().filter(Connection::is_primary);
+        let successor = connection.as_ref().and_then(|connection| connection.view_check.successor_of(&self.endpoint));
         self.route.on_failure(&self.endpoint, answer.clone(), hint.as_deref().or(successor));
         let (endpoint, pause) = self.route.next_server();
         let left = std::mem::replace(&mut self.endpoint, endpoint.clone());
@@ -362,7 +366,7 @@ impl<L: Locks> Clerk<L> {
                 locks.sweep();
             }
         }
-        let pause = Pause::new(pause, if line.is_some() { spread } else { Duration::ZERO });
+        let pause = Pause::new(pause, if connection.is_some() { spread } else { Duration::ZERO });
         let timeout = self.route.dial_timeout(self.lease()) + self.spread();
         self.effects.push(ClerkEffect::Disconnect { endpoint: left, answer });
         self.effects.push(ClerkEffect::Dial { endpoint, pause, timeout });

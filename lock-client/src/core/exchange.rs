@@ -16,7 +16,7 @@ use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, Submission};
 
 use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
-use crate::core::line::{CallKey, Line};
+use crate::core::connection::{CallKey, Connection};
 use crate::core::outbox::BatchId;
 use crate::core::session::{Session, nanoseconds};
 use crate::core::session_events::{self, Locks, Stage};
@@ -87,7 +87,7 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// The server has attached the session at this boot time, ns.
-    pub(crate) fn new(locks: &impl Locks, now_ns: u64, line: &Line) -> Self {
+    pub(crate) fn new(locks: &impl Locks, now_ns: u64, connection: &Connection) -> Self {
         let session = locks.session().id();
         locks.session().on_connected();
         locks.recoveries().on_connected();
@@ -95,8 +95,8 @@ impl Exchange {
         Exchange {
             session,
             submissions: BTreeMap::new(),
-            ask_again_ns: next_turn_ns(line, now_ns, ASK_AGAIN),
-            sweep_ns: next_turn_ns(line, now_ns, locks.sweep_interval()),
+            ask_again_ns: next_turn_ns(connection, now_ns, ASK_AGAIN),
+            sweep_ns: next_turn_ns(connection, now_ns, locks.sweep_interval()),
             swept_ns: now_ns,
             hold_until_ns: 0,
             attach_ns: None,
@@ -113,29 +113,29 @@ impl Exchange {
         &mut self,
         locks: &impl Locks,
         now: Clocks,
-        line: &mut Line,
+        connection: &mut Connection,
         spread: Duration,
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         self.check_timeouts(&locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
         if now_ns >= self.ask_again_ns {
-            self.ask_again_ns = next_turn_ns(line, now_ns, ASK_AGAIN);
+            self.ask_again_ns = next_turn_ns(connection, now_ns, ASK_AGAIN);
             locks.ask_queued_again();
         }
         let is_sweep_due = now_ns >= self.next_sweep_ns(locks);
         if is_sweep_due {
-            (self.swept_ns, self.sweep_ns) = (now_ns, next_turn_ns(line, now_ns, locks.sweep_interval()));
+            (self.swept_ns, self.sweep_ns) = (now_ns, next_turn_ns(connection, now_ns, locks.sweep_interval()));
         }
         if is_sweep_due || locks.is_sweeping() {
             locks.sweep();
         }
         if self.attach_ns.take_if(|attach_ns| now_ns >= *attach_ns).is_some() {
-            line.attach(self.session);
+            connection.attach(self.session);
         }
-        if now_ns >= keep_alive_ns(&locks.session(), line) {
+        if now_ns >= keep_alive_ns(&locks.session(), connection) {
             let floor = locks.outbox().floor();
             let mut session = locks.session();
-            line.renew(session.keep_alive(now, floor), session.lease(), now_ns);
+            connection.renew(session.keep_alive(now, floor), session.lease(), now_ns);
         }
         Ok(())
     }
@@ -157,19 +157,19 @@ impl Exchange {
         &mut self,
         locks: &impl Locks,
         now_ns: u64,
-        (line, is_turn): (&mut Line, bool),
+        (connection, is_turn): (&mut Connection, bool),
         effects: &mut Vec<ClerkEffect>,
     ) {
-        let mut has_room = is_turn || line.has_spare_room();
+        let mut has_room = is_turn || connection.has_spare_room();
         self.is_blocked &= !is_turn;
         while has_room {
             let Some((key, effect)) = self.next_call(locks, now_ns) else { return };
-            line.on_sent(self.session, key, now_ns);
+            connection.on_sent(self.session, key, now_ns);
             effects.push(effect);
-            has_room = line.has_spare_room();
+            has_room = connection.has_spare_room();
         }
         if !std::mem::replace(&mut self.is_blocked, true) {
-            line.block(self.session);
+            connection.block(self.session);
         }
     }
 
@@ -265,7 +265,7 @@ impl Exchange {
 
     /// Next boot time at which [`Exchange::on_time`] or [`Exchange::send`] may have something to do,
     /// ns. It may be in the past.
-    pub(crate) fn next_ns(&self, locks: &impl Locks, now_ns: u64, line: &Line, spread: Duration) -> u64 {
+    pub(crate) fn next_ns(&self, locks: &impl Locks, now_ns: u64, connection: &Connection, spread: Duration) -> u64 {
         let hold = (self.hold_until_ns > now_ns).then_some(self.hold_until_ns);
         let close = self.close_ns.filter(|_| locks.stage() == Stage::Leaving);
         let calls = [hold, close, locks.recoveries().next_ns()].into_iter().flatten().filter(|_| !self.is_blocked);
@@ -274,7 +274,7 @@ impl Exchange {
         let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
         let timeouts = [overdue, self.submit_timeout_ns(&session)].into_iter().flatten();
         let timeouts = timeouts.map(|timeout_ns| timeout_ns.saturating_add(nanoseconds(spread)));
-        let always = self.ask_again_ns.min(self.next_sweep_ns(locks)).min(keep_alive_ns(&session, line));
+        let always = self.ask_again_ns.min(self.next_sweep_ns(locks)).min(keep_alive_ns(&session, connection));
         calls.chain(timeouts).chain(self.attach_ns).fold(always, u64::min)
     }
 
@@ -291,10 +291,10 @@ impl Exchange {
     }
 }
 
-fn next_turn_ns(line: &Line, now_ns: u64, interval: Duration) -> u64 {
-    line.align(now_ns.saturating_add(nanoseconds(interval)), nanoseconds(interval))
+fn next_turn_ns(connection: &Connection, now_ns: u64, interval: Duration) -> u64 {
+    connection.align(now_ns.saturating_add(nanoseconds(interval)), nanoseconds(interval))
 }
 
-fn keep_alive_ns(session: &Session, line: &Line) -> u64 {
-    line.align(session.next_keep_alive_ns(), nanoseconds(session.lease()) / 5)
+fn keep_alive_ns(session: &Session, connection: &Connection) -> u64 {
+    connection.align(session.next_keep_alive_ns(), nanoseconds(session.lease()) / 5)
 }

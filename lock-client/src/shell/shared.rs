@@ -17,12 +17,12 @@ use crate::error::AcquireError;
 use crate::shell::clock::Clock;
 use crate::shell::closing::Closing;
 use crate::shell::connection::calls::Calls;
-use crate::shell::connection::inbox::{Bell, Inbox};
+use crate::shell::connection::inbox::{Inbox, WorkSignal};
 use crate::shell::hooks::recoverer::Recoverer;
 use crate::shell::hooks::releaser::Releaser;
 use crate::shell::lease::Lease;
-use crate::shell::locks::caching::Habit;
-use crate::shell::locks::maintenance::Upkeep;
+use crate::shell::locks::caching::CachePolicy;
+use crate::shell::locks::maintenance::Maintenance;
 use crate::shell::locks::sets::Sets;
 use crate::shell::locks::table::{NameHasher, Table};
 use crate::shell::permits::PermitTable;
@@ -49,8 +49,8 @@ pub(crate) struct Shared {
     pub(crate) signals: Signals,
     pub(crate) calls: Arc<Calls>,
     pub(crate) closing: Closing,
-    pub(super) upkeep: Upkeep,
-    pub(super) habit: Habit,
+    pub(super) maintenance: Maintenance,
+    pub(super) cache_policy: CachePolicy,
     /// Number of local users that wait for a lock.
     waiters: AtomicUsize,
     /// The clerk's runtime. Its timers also work for callers without a runtime.
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 pub(crate) struct Signals {
     /// Wakes the clerk: the outbox may have requests.
-    pub(crate) work: Bell,
+    pub(crate) work: WorkSignal,
     /// Notified after each step of a lock. The step may have ended a flush, or shown that the lock
     /// is in use.
     pub(crate) stepped: Arc<Notify>,
@@ -70,15 +70,15 @@ pub(crate) struct Signals {
 
 /// What all sessions of one clerk share.
 #[derive(Debug)]
-pub(crate) struct Desk {
+pub(crate) struct ClerkContext {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) calls: Arc<Calls>,
     handle: Handle,
 }
 
-impl Desk {
+impl ClerkContext {
     pub(crate) fn new(handle: Handle) -> Self {
-        Desk { inbox: Inbox::new(), calls: Arc::new(Calls::new()), handle }
+        ClerkContext { inbox: Inbox::new(), calls: Arc::new(Calls::new()), handle }
     }
 }
 
@@ -88,13 +88,14 @@ impl Shared {
         releaser: Releaser,
         recoverer: Recoverer,
         limits: CacheLimits,
-        desk: &Desk,
+        context: &ClerkContext,
         clock: Clock,
     ) -> Arc<Self> {
         let hasher = NameHasher::new(clock.is_simulated());
         let lease = Arc::new(Lease::new(clock));
         lease.extend(session.deadline_ns(), session.lead_max_ns());
-        let signals = Signals { work: Bell::new(session.id(), Arc::clone(&desk.inbox)), stepped: Arc::default() };
+        let signals =
+            Signals { work: WorkSignal::new(session.id(), Arc::clone(&context.inbox)), stepped: Arc::default() };
         Arc::new_cyclic(|me| Shared {
             opened: session.as_opened(),
             table: Table::new(Arc::clone(&lease), hasher),
@@ -106,12 +107,12 @@ impl Shared {
             releaser,
             recoverer,
             signals,
-            calls: Arc::clone(&desk.calls),
+            calls: Arc::clone(&context.calls),
             closing: Closing::new(),
-            upkeep: Upkeep::new(limits),
-            habit: Habit::new(limits.caching),
+            maintenance: Maintenance::new(limits),
+            cache_policy: CachePolicy::new(limits.caching),
             waiters: AtomicUsize::new(0),
-            handle: desk.handle.clone(),
+            handle: context.handle.clone(),
             me: Weak::clone(me),
         })
     }

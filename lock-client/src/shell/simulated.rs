@@ -29,7 +29,7 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::locks::sets;
 use crate::shell::permits::{HeldPermit, acquire_permit};
-use crate::shell::shared::{Desk, Shared};
+use crate::shell::shared::{ClerkContext, Shared};
 use wire::route::Route;
 
 thread_local! {
@@ -43,7 +43,7 @@ thread_local! {
 /// A client on one thread.
 pub struct SimulatedClient {
     shared: Arc<Shared>,
-    desk: Desk,
+    context: ClerkContext,
     clerk: Clerk<Shared>,
     jobs: UnboundedReceiver<Job>,
 }
@@ -151,17 +151,17 @@ impl SimulatedClient {
         // The owner also runs this hook, see `ClientEffect::Recover`.
         let hook = group.map(|group| RecoveryHook { group, hook: Arc::new(|_| async { Ok(()) }.boxed()) });
         let recoverer = Recoverer::new(hook, RECOVERY_LIMIT);
-        let desk = Desk::new(RUNTIME.with(|runtime| runtime.handle().clone()));
-        let shared = Shared::new(session, releaser, recoverer, limits, &desk, Clock::simulated(now));
+        let context = ClerkContext::new(RUNTIME.with(|runtime| runtime.handle().clone()));
+        let shared = Shared::new(session, releaser, recoverer, limits, &context, Clock::simulated(now));
         let mut clerk = Clerk::new(now, endpoint, route);
         clerk.add(Arc::clone(&shared), nonce);
-        SimulatedClient { shared, desk, clerk, jobs: work.into_queue() }
+        SimulatedClient { shared, context, clerk, jobs: work.into_queue() }
     }
 
     /// Serves another session on the same connection, with the same clocks.
     pub fn add_companion(&mut self, (session, nonce): (Session, u128), limits: CacheLimits) -> Companion {
         let (releaser, recoverer) = (Releaser::on_demand(Duration::MAX), Recoverer::new(None, RECOVERY_LIMIT));
-        let shared = Shared::new(session, releaser, recoverer, limits, &self.desk, self.shared.lease.clock.clone());
+        let shared = Shared::new(session, releaser, recoverer, limits, &self.context, self.shared.lease.clock.clone());
         self.clerk.add(Arc::clone(&shared), nonce);
         Companion(shared)
     }
@@ -187,7 +187,7 @@ impl SimulatedClient {
     /// is nothing left, and at [`SimulatedClient::next_ns`].
     pub fn act(&mut self, now: Clocks) -> Vec<ClientEffect> {
         self.set_clocks(now);
-        self.desk.inbox.take(|session| self.clerk.on_work(session));
+        self.context.inbox.take(|session| self.clerk.on_work(session));
         let mut effects: Vec<_> = self.clerk.act(now, |_| {}).into_iter().map(ClientEffect::Clerk).collect();
         let recoveries = self.shared.recoverer.core.lock().take_effects();
         effects.extend(recoveries.into_iter().map(ClientEffect::Recover));

@@ -24,11 +24,12 @@ use crate::shell::background::Background;
 use crate::shell::connection::Connection;
 use crate::shell::connection::search::Search;
 use crate::shell::drop_wait::mark_clerk;
-use crate::shell::shared::{Desk, Shared};
+use crate::shell::shared::{ClerkContext, Shared};
 use crate::shell::sync::Mutex;
 
 /// Makes the state of a session that was opened, and passes the result to the program.
-pub(crate) type Start = Box<dyn FnOnce(Result<(Session, &Desk, Arc<Background>), ConnectError>) -> Started + Send>;
+pub(crate) type Start =
+    Box<dyn FnOnce(Result<(Session, &ClerkContext, Arc<Background>), ConnectError>) -> Started + Send>;
 /// The session to serve.
 type Started = Option<Arc<Shared>>;
 
@@ -131,19 +132,19 @@ async fn run(
         Ok(found) => found,
         Err(error) => return drop(start(Err(error))),
     };
-    let desk = Desk::new(tokio::runtime::Handle::current());
+    let context = ClerkContext::new(tokio::runtime::Handle::current());
     let mut core = Clerk::new(Clocks::now(), found.0.clone(), route);
-    let mut connection = Connection::new(found, link.tls.clone(), Arc::clone(&desk.calls));
+    let mut connection = Connection::new(found, link.tls.clone(), Arc::clone(&context.calls));
     let begin = |core: &mut Clerk<Shared>, start: Start, opened: Result<(Session, u128), ConnectError>| {
         let nonce = opened.as_ref().map_or(0, |(_, nonce)| *nonce);
-        let shared = start(opened.map(|(session, _)| (session, &desk, Arc::clone(&runtime))));
+        let shared = start(opened.map(|(session, _)| (session, &context, Arc::clone(&runtime))));
         shared.into_iter().for_each(|shared| core.add(shared, nonce));
     };
     begin(&mut core, start, Ok(opened));
     let mut opens = FuturesUnordered::new();
     let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
     loop {
-        desk.inbox.take(|session| core.on_work(session));
+        context.inbox.take(|session| core.on_work(session));
         let now = Clocks::now();
         let visited = |shared: &Shared| match shared.is_over() {
             true => connection.forget(shared.session_id()),
@@ -169,10 +170,10 @@ async fn run(
                 (None, join) => drop(link.start(join, mpsc::unbounded_channel().1)),
             },
             Some(mut join) = joins.recv() => {
-                let calls = Arc::clone(&desk.calls);
+                let calls = Arc::clone(&context.calls);
                 opens.push(async move { (join.search.run_on(&calls).await, join) });
             }
-            () = desk.inbox.changed.notified() => {}
+            () = context.inbox.changed.notified() => {}
             () = &mut timer => {}
         }
     }

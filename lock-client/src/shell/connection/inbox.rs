@@ -30,15 +30,15 @@ impl Inbox {
 
 /// Wakes the clerk for one session.
 #[derive(Debug)]
-pub(crate) struct Bell {
+pub(crate) struct WorkSignal {
     session: SessionId,
     is_listed: Arc<AtomicBool>,
     pub(crate) inbox: Arc<Inbox>,
 }
 
-impl Bell {
+impl WorkSignal {
     pub(crate) fn new(session: SessionId, inbox: Arc<Inbox>) -> Self {
-        Bell { session, is_listed: Arc::default(), inbox }
+        WorkSignal { session, is_listed: Arc::default(), inbox }
     }
 
     pub(crate) fn notify_one(&self) {

@@ -10,15 +10,15 @@ use crate::shell::shared::Shared;
 
 /// The caching of one client.
 #[derive(Debug)]
-pub(crate) struct Habit {
+pub(crate) struct CachePolicy {
     caching: Caching,
     /// A race between threads loses at most the result of a trial.
     score: AtomicU16,
 }
 
-impl Habit {
+impl CachePolicy {
     pub(crate) fn new(caching: Caching) -> Self {
-        Habit { caching, score: AtomicU16::new(Score::FIRST.0) }
+        CachePolicy { caching, score: AtomicU16::new(Score::FIRST.0) }
     }
 
     pub(crate) fn on_trial_ended(&self, is_won: bool) {
@@ -34,11 +34,11 @@ impl Shared {
     /// Whether to keep this grant after its first use. `is_promising` says that the lock has won its
     /// last trial, or that the program asks for it in the cache.
     pub(crate) fn keeps(&self, token: FencingToken, is_promising: bool) -> bool {
-        match self.habit.caching {
+        match self.cache_policy.caching {
             Caching::Adaptive => {
                 // A program with one of these hooks keeps data under its locks.
                 let has_hook = || self.recoverer.has_group() || self.releaser.has_revoke_hook();
-                is_promising || self.habit.score().favours(token) || has_hook()
+                is_promising || self.cache_policy.score().favours(token) || has_hook()
             }
             Caching::Always => true,
             Caching::Never => false,

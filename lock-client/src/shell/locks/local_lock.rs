@@ -118,7 +118,7 @@ impl LocalLock {
         if let Some(is_won) = trial
             && let Some(shared) = self.shared()
         {
-            shared.habit.on_trial_ended(is_won);
+            shared.cache_policy.on_trial_ended(is_won);
         }
         token
     }
@@ -300,7 +300,7 @@ impl LocalLock {
             shared.on_stale(until_ns);
         }
         if let Some(is_won) = done.trial {
-            shared.habit.on_trial_ended(is_won);
+            shared.cache_policy.on_trial_ended(is_won);
         }
         shared.signals.stepped.notify_waiters();
         if !done.wanted && self.lease.is_orphaned() {

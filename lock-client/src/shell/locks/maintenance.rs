@@ -28,7 +28,7 @@ const CROWDED_IDLE_NS: u64 = 1_000_000_000;
 
 /// The periodic work on the locks that is due or under way.
 #[derive(Debug)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     limits: CacheLimits,
     /// Names of all locks whose acquire is queued at the server, and of some locks whose acquire
     /// was queued before.
@@ -44,9 +44,9 @@ pub(crate) struct Upkeep {
     promise_end_ns: AtomicU64,
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(crate) fn new(limits: CacheLimits) -> Self {
-        Upkeep {
+        Maintenance {
             limits,
             queued: Mutex::new(BTreeSet::new()),
             is_sweeping: AtomicBool::new(false),
@@ -60,12 +60,12 @@ impl Upkeep {
 impl Shared {
     /// The acquire of this lock is queued at the server.
     pub(crate) fn on_queued(&self, name: &LockName) {
-        self.upkeep.queued.lock().insert(name.clone());
+        self.maintenance.queued.lock().insert(name.clone());
     }
 
     /// A lock has stale users until this boot time, ns. The clerk lets it settle then.
     pub(crate) fn on_stale(&self, until_ns: u64) {
-        if self.upkeep.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
+        if self.maintenance.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
             self.signals.work.notify_one();
         }
     }
@@ -95,20 +95,20 @@ impl Locks for Shared {
     }
 
     fn settle_all(&self) {
-        self.upkeep.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
-        self.upkeep.next_shard.store(0, Ordering::Relaxed);
+        self.maintenance.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
+        self.maintenance.next_shard.store(0, Ordering::Relaxed);
         self.settle_more();
         self.wake_permits();
     }
 
     fn promise_end_ns(&self) -> Option<u64> {
-        Some(self.upkeep.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
+        Some(self.maintenance.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
     }
 
     fn settle_more(&self) {
         let mut settled = 0;
-        while let Some(locals) = self.table.shard_cells(self.upkeep.next_shard.load(Ordering::Relaxed)) {
-            self.upkeep.next_shard.fetch_add(1, Ordering::Relaxed);
+        while let Some(locals) = self.table.shard_cells(self.maintenance.next_shard.load(Ordering::Relaxed)) {
+            self.maintenance.next_shard.fetch_add(1, Ordering::Relaxed);
             settled += locals.len();
             for local in locals {
                 local.step(self, CachedLock::settle);
@@ -120,8 +120,8 @@ impl Locks for Shared {
     }
 
     fn sweep(&self) {
-        let mut limits = self.upkeep.limits;
-        if self.upkeep.is_crowded.load(Ordering::Relaxed) {
+        let mut limits = self.maintenance.limits;
+        if self.maintenance.is_crowded.load(Ordering::Relaxed) {
             limits.idle_ns = limits.idle_ns.min(CROWDED_IDLE_NS);
         }
         let overdue = self.table.overdue(self.lease.clock.boot_ns(), limits);
@@ -131,32 +131,32 @@ impl Locks for Shared {
         }
         // Without a valid lease the client evicts no lock, and sweeps again at the next interval.
         let is_sweeping = overdue.is_cut() && evicted;
-        self.upkeep.is_sweeping.store(is_sweeping, Ordering::Relaxed);
-        self.upkeep.is_crowded.fetch_and(is_sweeping, Ordering::Relaxed);
+        self.maintenance.is_sweeping.store(is_sweeping, Ordering::Relaxed);
+        self.maintenance.is_crowded.fetch_and(is_sweeping, Ordering::Relaxed);
         if is_sweeping {
             self.signals.work.notify_one();
         }
     }
 
     fn sweep_interval(&self) -> Duration {
-        (Duration::from_nanos(self.upkeep.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
+        (Duration::from_nanos(self.maintenance.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
     }
 
     fn on_crowded(&self) {
-        self.upkeep.is_crowded.store(true, Ordering::Relaxed);
-        self.upkeep.is_sweeping.store(true, Ordering::Relaxed);
+        self.maintenance.is_crowded.store(true, Ordering::Relaxed);
+        self.maintenance.is_sweeping.store(true, Ordering::Relaxed);
     }
 
     fn is_sweeping(&self) -> bool {
-        self.upkeep.is_sweeping.load(Ordering::Relaxed)
+        self.maintenance.is_sweeping.load(Ordering::Relaxed)
     }
 
     fn is_full(&self) -> bool {
-        self.table.len() > self.upkeep.limits.locks
+        self.table.len() > self.maintenance.limits.locks
     }
 
     fn ask_queued_again(&self) {
-        let mut names = std::mem::take(&mut *self.upkeep.queued.lock());
+        let mut names = std::mem::take(&mut *self.maintenance.queued.lock());
         names.retain(|name| {
             let queued = self.table.find(name.as_str()).and_then(|local| local.look(CachedLock::queued));
             if let Some((number, mode)) = queued {
@@ -164,7 +164,7 @@ impl Locks for Shared {
             }
             queued.is_some()
         });
-        self.upkeep.queued.lock().append(&mut names);
+        self.maintenance.queued.lock().append(&mut names);
         self.ask_permits_again();
     }
 

@@ -105,12 +105,12 @@ impl Shared {
 
 /// An acquire that the client knows. Its drop releases the permit.
 #[derive(Debug)]
-struct Ticket {
+struct PermitRequest {
     shared: Arc<Shared>,
     acquire: RequestNumber,
 }
 
-impl Ticket {
+impl PermitRequest {
     /// Does nothing the second time.
     fn end(&self) -> Option<Release> {
         let shared = &self.shared;
@@ -148,7 +148,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for PermitRequest {
     fn drop(&mut self) {
         self.end();
     }
@@ -172,11 +172,11 @@ pub(crate) async fn acquire_permit(
             return Err(error);
         }
         let acquire = shared.permits.core.lock().acquire(name, size, wait, &mut shared.outbox.lock());
-        let ticket = Ticket { shared: Arc::clone(shared), acquire };
+        let request = PermitRequest { shared: Arc::clone(shared), acquire };
         shared.signals.work.notify_one();
-        match ticket.answer().await? {
+        match request.answer().await? {
             (PermitState::Granted { token, slot }, term) => {
-                return Ok(Some(HeldPermit { ticket, token, slot, term, dead: AtomicBool::new(false) }));
+                return Ok(Some(HeldPermit { request, token, slot, term, dead: AtomicBool::new(false) }));
             }
             (PermitState::Full, _) => return Ok(None),
             (PermitState::Limited(limit), _) => return Err(AcquireError::Limit(limit)),
@@ -189,7 +189,7 @@ pub(crate) async fn acquire_permit(
 /// A granted permit. Its drop releases it.
 #[derive(Debug)]
 pub struct HeldPermit {
-    ticket: Ticket,
+    request: PermitRequest,
     /// Fencing token of the permit.
     pub token: FencingToken,
     /// Slot of the permit.
@@ -225,7 +225,7 @@ impl HeldPermit {
     /// forced permit never reports the new deadline. The promise is recorded under the mutex, so a
     /// close either sees it or has ended the term before.
     pub fn left(&self, promises: bool) -> Duration {
-        let Ticket { shared, acquire } = &self.ticket;
+        let PermitRequest { shared, acquire } = &self.request;
         let (left, until_ns) = shared.lease.left_and_deadline();
         if left.is_zero() {
             return left;
@@ -242,6 +242,6 @@ impl HeldPermit {
 
     /// Like a drop. Returns the release that was sent.
     pub(crate) fn release(self) -> Option<Release> {
-        self.ticket.end()
+        self.request.end()
     }
 }

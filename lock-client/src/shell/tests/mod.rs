@@ -33,7 +33,7 @@ use crate::core::session_events::{CacheLimits, Stage, on_notices};
 use crate::error::AcquireError;
 use crate::shell::clock::{Clock, Clocks};
 use crate::shell::hooks::releaser::Releaser;
-use crate::shell::shared::Desk;
+use crate::shell::shared::ClerkContext;
 use crate::shell::shared::Shared;
 use crate::shell::simulated::RUNTIME;
 use clerk::Clerk;
@@ -62,7 +62,7 @@ fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
         releaser,
         crate::shell::hooks::recoverer::Recoverer::new(None, Duration::ZERO),
         CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always },
-        &Desk::new(RUNTIME.with(|handle| handle.handle().clone())),
+        &ClerkContext::new(RUNTIME.with(|handle| handle.handle().clone())),
         Clock::simulated(now),
     );
     (Arc::new(Bench::new(shared, Arc::new(Oracle::default()))), work)

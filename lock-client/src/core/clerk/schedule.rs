@@ -37,9 +37,9 @@ impl<L> fmt::Debug for Entry<L> {
 
 /// The sessions of a clerk.
 #[derive(Debug)]
-pub(super) struct Roster<L> {
+pub(super) struct Schedule<L> {
     entries: BTreeMap<SessionId, Entry<L>>,
-    schedule: BTreeSet<(u64, SessionId)>,
+    by_time: BTreeSet<(u64, SessionId)>,
     /// Sessions that need attention at once.
     ready: Vec<SessionId>,
     /// Number of sessions with each lease.
@@ -48,10 +48,10 @@ pub(super) struct Roster<L> {
     lead_ns: i64,
 }
 
-impl<L: Locks> Roster<L> {
+impl<L: Locks> Schedule<L> {
     pub(super) fn new(now: Clocks) -> Self {
-        let (entries, schedule, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Roster { entries, schedule, ready: Vec::new(), leases, lead_ns: now.lead_ns() }
+        let (entries, by_time, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        Schedule { entries, by_time, ready: Vec::new(), leases, lead_ns: now.lead_ns() }
     }
 
     pub(super) fn add(&mut self, locks: Arc<L>, nonce: u128) -> SessionId {
@@ -111,9 +111,9 @@ impl<L: Locks> Roster<L> {
     pub(super) fn plan(&mut self, id: SessionId, wake_ns: Option<u64>) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.wake_ns != wake_ns) else { return };
         if let Some(planned_ns) = std::mem::replace(&mut entry.wake_ns, wake_ns) {
-            self.schedule.remove(&(planned_ns, id));
+            self.by_time.remove(&(planned_ns, id));
         }
-        self.schedule.extend(wake_ns.map(|wake_ns| (wake_ns, id)));
+        self.by_time.extend(wake_ns.map(|wake_ns| (wake_ns, id)));
     }
 
     /// Moves the sessions that are due into `due`, which must be empty.
@@ -126,7 +126,7 @@ impl<L: Locks> Roster<L> {
                 self.wake(id);
             }
         }
-        while let Some(&(_, id)) = self.schedule.first().filter(|(wake_ns, _)| *wake_ns <= now.boot_ns) {
+        while let Some(&(_, id)) = self.by_time.first().filter(|(wake_ns, _)| *wake_ns <= now.boot_ns) {
             self.plan(id, None);
             self.wake(id);
         }
@@ -138,6 +138,6 @@ impl<L: Locks> Roster<L> {
 
     /// Boot time at which the next session is due, ns.
     pub(super) fn next_ns(&self) -> Option<u64> {
-        if self.ready.is_empty() { self.schedule.first().map(|(wake_ns, _)| *wake_ns) } else { Some(0) }
+        if self.ready.is_empty() { self.by_time.first().map(|(wake_ns, _)| *wake_ns) } else { Some(0) }
     }
 }

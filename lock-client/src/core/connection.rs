@@ -44,7 +44,7 @@ struct Attaching {
 
 /// An open connection.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct Connection {
     /// Sessions that the server has to be told about.
     unattached: BTreeSet<SessionId>,
     attaching: Option<Attaching>,
@@ -75,7 +75,7 @@ pub(crate) struct Line {
     pub(crate) view_check: ViewCheck,
 }
 
-impl Line {
+impl Connection {
     /// A connection that was opened at this boot time, ns. `known` is the server's member id and an
     /// earlier view, if the client has reconnected to a member of that view.
     pub(crate) fn new(
@@ -90,7 +90,7 @@ impl Line {
             view_check.on_own_view(member, view);
             quiet_until_ns = now_ns.saturating_add(nanoseconds(LONG_PATIENCE + 2 * spread));
         }
-        Line {
+        Connection {
             is_shared: sessions.len() > 1,
             unattached: sessions,
             attaching: None,
