@@ -15,7 +15,7 @@ pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
 pub use crate::shell::connection::clerk::ClerkThread;
-pub use crate::shell::permits::HeldPermit;
+pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use wire::route::Route;
 

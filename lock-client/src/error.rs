@@ -72,7 +72,8 @@ pub enum ConnectError {
 /// Why a lock was not acquired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AcquireError {
-    /// The lock was in use all the time, or no primary answered.
+    /// The lock was in use all the time, or no primary answered. See
+    /// [`AcquireError::is_unavailable`].
     #[error("the lock was not acquired within {waited:?}: {reason}")]
     Timeout {
         /// Time that the client waited.
@@ -99,6 +100,17 @@ pub enum AcquireError {
     /// The server's access rules do not allow this client to acquire the lock.
     #[error("{0}")]
     Denied(String),
+}
+
+/// The reason of an [`AcquireError::Timeout`] if the server or a local user has reported that.
+pub(crate) const IN_USE: &str = "others hold it or were first in its queue";
+
+impl AcquireError {
+    /// Whether this is a timeout during an outage, or of a request that got no answer. The lock may be
+    /// free. Any other timeout means that the lock was in use.
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, AcquireError::Timeout { reason, .. } if *reason != IN_USE)
+    }
 }
 
 /// Why a question to the servers was not answered.

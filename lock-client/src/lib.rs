@@ -177,18 +177,23 @@ pub use crate::api::members::{
     change_members, check_connection, member_about, member_activity, member_kept, member_status,
 };
 pub use crate::api::once::{Once, OnceError, Retry, Run};
+pub use crate::api::releasing::Releasing;
 pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::watch::{SemaphoreWatch, Watch};
 pub use crate::compat::*;
+pub use crate::core::cache::uses::CacheMode;
 pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
 pub use crate::core::watch::{WatchEvent, WatchedState};
 pub use crate::error::{
     AcquireError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError, RecoveryError, Tried,
 };
+pub use crate::shell::connection::cluster::ClusterIdentity;
 pub use crate::shell::hooks::releaser::Revocation;
 pub use crate::shell::locks::acquire::TRY_WAIT;
 pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
+pub use crate::shell::state::{SessionState, StateChange};
+pub use crate::shell::validity::Loss;
 pub use lock_protocol::{
     About, Listed, Listing, Mark, PERIOD_LEAD_MAX, PERIOD_MAX, Party, Period, PeriodError, PermitChange, PermitEntry,
     PermitEvent, PermitSize, PermitSizeError, Resource, SessionEntry, Share, WaitQueue, WaitsPosition,

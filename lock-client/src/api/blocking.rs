@@ -15,12 +15,10 @@
 //! It needs no async runtime. In a thread that runs one, its calls block the other tasks of that
 //! thread.
 
+mod executor;
 mod semaphores;
 
 use std::borrow::Borrow;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -29,10 +27,14 @@ use lock_protocol::{
 };
 
 use crate::api::connect::Builder;
+use crate::core::cache::uses::CacheMode;
 use crate::core::watch::WatchEvent;
 use crate::error::{AcquireError, CloseError, ConnectError, FlushError, PublishError, QueryError};
 use crate::shell::hooks::releaser::Revocation;
 use crate::shell::locks::guard::{LockGuard, UpgradeError};
+use crate::shell::state::SessionState;
+use executor::block_on;
+pub(crate) use executor::block_until;
 pub use semaphores::{Semaphore, SemaphoreWatch};
 
 /// A session with the lock service; see [`crate::LockClient`].
@@ -58,6 +60,12 @@ impl LockClient {
     /// The async client of the same session.
     pub fn as_async(&self) -> &crate::LockClient {
         &self.client
+    }
+
+    /// See [`crate::LockClient::with_cache_mode`].
+    #[must_use]
+    pub fn with_cache_mode(&self, cache_mode: CacheMode) -> Self {
+        LockClient { client: self.client.with_cache_mode(cache_mode) }
     }
 
     /// Returns a handle of one lock; see [`crate::LockClient::lock`].
@@ -138,6 +146,14 @@ impl LockClient {
         block_on(self.client.acquire_all_timeout(locks, timeout))
     }
 
+    /// See [`crate::LockClient::try_acquire_all`].
+    pub fn try_acquire_all<N: AsRef<str>>(
+        &self,
+        locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
+    ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
+        block_on(self.client.try_acquire_all(locks))
+    }
+
     /// Sets the revoke hook; see [`crate::LockClient::on_revoke`].
     ///
     /// The hook may block. Hooks then run one at a time on one thread, so a hook must not acquire
@@ -170,6 +186,16 @@ impl LockClient {
         block_on(self.client.close())
     }
 
+    /// See [`crate::LockClient::begin_close`].
+    pub fn begin_close(&self) {
+        self.client.begin_close();
+    }
+
+    /// See [`crate::LockClient::close_unused`].
+    pub fn close_unused(&self) -> Result<(), CloseError> {
+        block_on(self.client.close_unused())
+    }
+
     /// Ends the session like a crash; see [`crate::LockClient::abandon`].
     pub fn abandon(&self) {
         self.client.abandon();
@@ -181,6 +207,11 @@ impl LockClient {
     /// See [`CloseError`].
     pub fn abandon_now(&self) -> Result<(), CloseError> {
         block_on(self.client.abandon_now())
+    }
+
+    /// See [`crate::LockClient::state`].
+    pub fn state(&self) -> SessionState {
+        self.client.state()
     }
 
     /// Id of the session.
@@ -404,33 +435,6 @@ impl Builder {
     /// See [`ConnectError`], which contains the answer of each server that was tried.
     pub fn connect_blocking(self) -> Result<LockClient, ConnectError> {
         LockClient::connect(self)
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn block_on<F: Future>(future: F) -> F::Output {
-    // Within a task, tokio's channels stop being ready after some operations, until the task
-    // yields. This call cannot yield, so its operations must not count.
-    let mut future = std::pin::pin!(tokio::task::coop::unconstrained(future));
-    // A cached lock is ready at once. It needs no waker.
-    if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-        return output;
-    }
-    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-    let mut context = Context::from_waker(&waker);
-    loop {
-        // An unpark before the park makes the park return at once.
-        match future.as_mut().poll(&mut context) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => std::thread::park(),
-        }
     }
 }
 

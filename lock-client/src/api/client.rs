@@ -8,14 +8,16 @@ use lock_protocol::{LockName, Mode, SessionId};
 use wire::Tls;
 
 use crate::api::connect::Builder;
+use crate::core::cache::uses::CacheMode;
 use crate::core::session_events::Stage;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::background::Background;
 use crate::shell::connection::clerk::Link;
-use crate::shell::locks::acquire::{acquire, acquire_timeout, try_acquire, try_acquire_fast};
+use crate::shell::locks::acquire::{Acquire, Wanted};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::shared::Shared;
+use crate::shell::state::SessionState;
 
 /// Most locks that [`LockClient::locks`] returns.
 pub const LOCKS_MAX: usize = 1_000_000;
@@ -45,6 +47,7 @@ pub const LOCKS_MAX: usize = 1_000_000;
 #[derive(Clone)]
 pub struct LockClient {
     handle: Arc<ClientHandle>,
+    pub(super) cache_mode: CacheMode,
 }
 
 struct ClientHandle {
@@ -76,7 +79,14 @@ impl LockClient {
     }
 
     pub(crate) fn new(shared: Arc<Shared>, runtime: Arc<Background>, link: Arc<Link>) -> Self {
-        LockClient { handle: Arc::new(ClientHandle { shared, link, runtime }) }
+        LockClient { handle: Arc::new(ClientHandle { shared, link, runtime }), cache_mode: CacheMode::Explicit }
+    }
+
+    /// Returns a clone whose acquires and lock handles have this cache mode. A new client has
+    /// [`CacheMode::Explicit`]. After [`Builder::no_cache`], no mode keeps a lock cached.
+    #[must_use]
+    pub fn with_cache_mode(&self, cache_mode: CacheMode) -> Self {
+        LockClient { handle: Arc::clone(&self.handle), cache_mode }
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -84,7 +94,7 @@ impl LockClient {
     }
 
     pub(super) fn tls(&self) -> Option<&Tls> {
-        self.handle.link.tls.as_ref()
+        self.handle.link.cluster.tls.as_ref()
     }
 
     pub(super) fn link(&self) -> &Arc<Link> {
@@ -106,13 +116,22 @@ impl LockClient {
         Ok(self.shared().table.local(name, self.shared().weak())?)
     }
 
+    pub(super) fn wanted(&self, name: &str) -> Result<Wanted<'_>, AcquireError> {
+        Ok(Wanted::new(self.shared(), self.local(name)?))
+    }
+
+    #[inline]
+    fn request<'a>(&'a self, local: &'a Arc<LocalLock>, mode: Mode) -> Acquire<'a> {
+        Acquire { shared: self.shared(), local, mode, cache_mode: self.cache_mode }
+    }
+
     /// Acquires a lock, and waits without a limit. Dropping the future leaves the queue.
     ///
     /// # Errors
     /// See [`AcquireError`].
     pub async fn acquire(&self, name: impl AsRef<str>, mode: Mode) -> Result<LockGuard, AcquireError> {
-        let local = self.local(name.as_ref())?;
-        acquire(self.shared(), &local, mode).await
+        let wanted = self.wanted(name.as_ref())?;
+        self.request(wanted.local(), mode).unlimited().await
     }
 
     /// Acquires the lock if it is free. Returns `None` if somebody is using it.
@@ -124,8 +143,8 @@ impl LockClient {
     /// See [`AcquireError`]. `Timeout` means that no primary could report whether the lock is in
     /// use. This takes at most about 6 s, or longer if the cluster has been answering slowly.
     pub async fn try_acquire(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-        let local = self.local(name.as_ref())?;
-        try_acquire(self.shared(), &local, mode).await
+        let wanted = self.wanted(name.as_ref())?;
+        self.request(wanted.local(), mode).attempt().await
     }
 
     /// Like [`LockClient::try_acquire`], but returns `None` at once if another user of this client has
@@ -134,8 +153,8 @@ impl LockClient {
     /// # Errors
     /// See [`LockClient::try_acquire`].
     pub async fn try_acquire_fast(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-        let local = self.local(name.as_ref())?;
-        try_acquire_fast(self.shared(), &local, mode).await
+        let wanted = self.wanted(name.as_ref())?;
+        self.request(wanted.local(), mode).attempt_fast().await
     }
 
     /// Acquires the lock if this client has it cached and free. Never asks the server and never
@@ -144,7 +163,7 @@ impl LockClient {
     pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
         let local = self.local(name.as_ref()).ok()?;
         local.pin();
-        local.start(mode)
+        local.start(mode, self.cache_mode)
     }
 
     /// Like [`LockClient::acquire_cached`], but leaves it to the client whether it keeps the lock. Use it as
@@ -153,7 +172,7 @@ impl LockClient {
         if self.is_inherited() {
             return None;
         }
-        self.shared().table.find(name.as_ref())?.start(mode)
+        self.shared().table.find(name.as_ref())?.start(mode, self.cache_mode)
     }
 
     /// Acquires a lock, and waits at most `timeout`.
@@ -166,8 +185,8 @@ impl LockClient {
         mode: Mode,
         timeout: Duration,
     ) -> Result<LockGuard, AcquireError> {
-        let local = self.local(name.as_ref())?;
-        acquire_timeout(self.shared(), &local, mode, timeout).await
+        let wanted = self.wanted(name.as_ref())?;
+        self.request(wanted.local(), mode).within(timeout).await
     }
 
     /// Invalidates all guards, flushes all locks and ends the session. Its locks are then free.
@@ -180,6 +199,26 @@ impl LockClient {
     /// again.
     pub async fn close(&self) -> Result<(), CloseError> {
         self.shared().confine(CloseError::SessionLost, self.shared().close()).await
+    }
+
+    /// The first step of a close that waits for running work. All guards and permits become invalid,
+    /// and all acquires fail. The client keeps renewing the lease, and it neither flushes nor releases
+    /// a lock before its guards are dropped.
+    ///
+    /// Then wait for the work to stop, and call [`LockClient::close`] or [`LockClient::close_unused`].
+    pub fn begin_close(&self) {
+        if !self.is_inherited() {
+            self.shared().interrupt();
+        }
+    }
+
+    /// Like [`LockClient::close`], but leaves the locks and permits that still have a guard as a crash
+    /// would. No hook runs for them, and they stay taken for the lease and the lock delay.
+    ///
+    /// # Errors
+    /// See [`LockClient::close`].
+    pub async fn close_unused(&self) -> Result<(), CloseError> {
+        self.shared().confine(CloseError::SessionLost, self.shared().close_unused()).await
     }
 
     /// Ends the session like a crash: nothing is flushed, and the locks are free when the lease
@@ -199,6 +238,11 @@ impl LockClient {
     /// No primary confirmed the end. The locks are free when the lease ends.
     pub async fn abandon_now(&self) -> Result<(), CloseError> {
         self.shared().confine(CloseError::SessionLost, self.shared().abandon_now()).await
+    }
+
+    /// State of the session and its connection. This asks no server.
+    pub fn state(&self) -> SessionState {
+        self.shared().state()
     }
 
     /// Id of the session, as `lockctl inspect` shows it.
@@ -238,7 +282,7 @@ impl Lock {
     /// # Errors
     /// See [`AcquireError`].
     pub async fn acquire(&self, mode: Mode) -> Result<LockGuard, AcquireError> {
-        acquire(self.client.shared(), &self.local, mode).await
+        self.client.request(&self.local, mode).unlimited().await
     }
 
     /// Like [`LockClient::try_acquire`].
@@ -246,7 +290,7 @@ impl Lock {
     /// # Errors
     /// See [`AcquireError`].
     pub async fn try_acquire(&self, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-        try_acquire(self.client.shared(), &self.local, mode).await
+        self.client.request(&self.local, mode).attempt().await
     }
 
     /// Like [`LockClient::try_acquire_fast`].
@@ -254,7 +298,7 @@ impl Lock {
     /// # Errors
     /// See [`AcquireError`].
     pub async fn try_acquire_fast(&self, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-        try_acquire_fast(self.client.shared(), &self.local, mode).await
+        self.client.request(&self.local, mode).attempt_fast().await
     }
 
     /// Like [`LockClient::acquire_timeout`].
@@ -262,20 +306,20 @@ impl Lock {
     /// # Errors
     /// See [`AcquireError`].
     pub async fn acquire_timeout(&self, mode: Mode, timeout: Duration) -> Result<LockGuard, AcquireError> {
-        acquire_timeout(self.client.shared(), &self.local, mode, timeout).await
+        self.client.request(&self.local, mode).within(timeout).await
     }
 
     /// Like [`LockClient::acquire_cached`].
     #[inline]
     pub fn acquire_cached(&self, mode: Mode) -> Option<LockGuard> {
         self.local.pin();
-        self.local.start(mode)
+        self.local.start(mode, self.client.cache_mode)
     }
 
     /// Like [`LockClient::acquire_if_cached`].
     #[inline]
     pub fn acquire_if_cached(&self, mode: Mode) -> Option<LockGuard> {
-        self.local.start(mode)
+        self.local.start(mode, self.client.cache_mode)
     }
 
     /// Name of the lock.

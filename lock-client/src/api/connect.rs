@@ -19,11 +19,13 @@ use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
 use crate::shell::clock::Clock;
 use crate::shell::connection::clerk::{ClerkThread, Join, Link, Start};
+use crate::shell::connection::cluster::{Cluster, ClusterIdentity};
 use crate::shell::connection::search::Search;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::Releaser;
 use crate::shell::platform::host_name;
 use crate::shell::shared::Shared;
+use crate::shell::state::{Observer, StateChange};
 
 /// Longest name of a client or host in the protocol.
 const IDENTITY_MAX_BYTES: usize = 255;
@@ -44,6 +46,8 @@ pub struct Builder {
     flush_limit: Duration,
     limits: CacheLimits,
     tls: Option<Tls>,
+    cluster: Option<ClusterIdentity>,
+    observer: Option<Observer>,
     link: Option<Arc<Link>>,
     pub(crate) thread: Option<ClerkThread>,
 }
@@ -65,6 +69,8 @@ impl Builder {
                 caching: Caching::Adaptive,
             },
             tls: None,
+            cluster: None,
+            observer: None,
             link: None,
             thread: None,
         }
@@ -192,7 +198,28 @@ impl Builder {
         self
     }
 
-    /// Uses the connection and the thread of `client`, with its endpoints and its certificate. The
+    /// Keeps the session in the same cluster as the other sessions with this identity. Use it for the
+    /// session that follows a lost one, and in a child of `fork()`. By default, each session belongs to
+    /// the cluster that opened it.
+    ///
+    /// A client believes no server of another cluster. It moves only if its leases have ended, no known
+    /// address answers for its cluster, and more than half of its endpoints belong to one new cluster.
+    /// Its sessions are then lost.
+    #[must_use]
+    pub fn cluster(mut self, identity: &ClusterIdentity) -> Self {
+        self.cluster = Some(identity.clone());
+        self
+    }
+
+    /// Sets a function that is called when the session is open, and at each change of its
+    /// [`state`](LockClient::state). It runs on the thread that renews the lease, so it must not block.
+    #[must_use]
+    pub fn on_state_change(mut self, observer: impl Fn(&StateChange) + Send + Sync + 'static) -> Self {
+        self.observer = Some(Observer(Arc::new(observer)));
+        self
+    }
+
+    /// Uses the connection and the thread of `client`, with its endpoints, cluster and certificate. The
     /// new client has a session of its own, with its own name, lease, cache and places in queues. It
     /// does not keep `client` alive, and does not end with it.
     ///
@@ -238,13 +265,15 @@ impl Builder {
             return Ok(link.in_this_process()?);
         }
         let endpoints = self.endpoints.iter().map(|endpoint| endpoint.trim().parse()).collect::<Result<_, _>>()?;
-        Ok(Arc::new(Link::new(endpoints, self.tls.clone(), self.thread.clone())?))
+        let cluster = Cluster::new(endpoints, self.tls.clone(), self.cluster.clone().unwrap_or_default());
+        Ok(Arc::new(Link::new(cluster, self.thread.clone())?))
     }
 
     /// What the clerk's thread does when the session is open or has failed.
     fn start(&self, link: Arc<Link>, answer: oneshot::Sender<Result<LockClient, ConnectError>>) -> Start {
         let releaser = Releaser::on_demand(self.flush_limit);
         let (recoverer, limits) = (Recoverer::new(self.recovery_hook(), self.recovery_limit), self.limits);
+        let observer = self.observer.clone();
         Box::new(move |opened| {
             let client = opened.map(|(session, context, runtime)| {
                 tracing::debug!(session = %session.id(), "opened a session");
@@ -254,7 +283,7 @@ impl Builder {
             let shared = client.as_ref().ok().map(|client| Arc::clone(client.shared()));
             // If the caller has dropped the future, this drops the client, which ends the session.
             drop(answer.send(client));
-            shared
+            shared.map(|shared| (shared, observer))
         })
     }
 

@@ -12,6 +12,7 @@ mod listings;
 pub(crate) mod members;
 pub(crate) mod once;
 mod operators;
+pub(crate) mod releasing;
 pub(crate) mod semaphores;
 mod sets;
 pub(crate) mod watch;

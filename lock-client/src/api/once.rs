@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use lock_protocol::{Holder, LockServiceClient, Mark, Marked, Mode, PERMIT_REVISION, Period, SetMark};
 
 use crate::api::client::LockClient;
+use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
@@ -102,6 +103,11 @@ impl Run {
     /// The guard of the job's lock. Stop the job when it becomes invalid.
     pub fn guard(&self) -> &LockGuard {
         &self.guard
+    }
+
+    /// Like [`LockGuard::finish`].
+    pub fn finish(self) -> Releasing {
+        self.guard.finish()
     }
 
     /// The period of this run.

@@ -1,6 +1,8 @@
 //! Semaphores and their permits.
 
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -8,12 +10,14 @@ use lock_protocol::{
 };
 
 use crate::api::client::LockClient;
+use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
-use crate::shell::locks::acquire::with_timeout;
-use crate::shell::permits::{HeldPermit, acquire_permit};
+use crate::shell::locks::acquire::timeout_reason;
+use crate::shell::permits::held::{HeldPermit, acquire_permit};
 use crate::shell::sync::atomic::Ordering;
+use crate::shell::validity::{self, Loss};
 
 /// Why a permit was not acquired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +33,13 @@ pub enum PermitError {
     /// A cause that can also keep a client from acquiring a lock.
     #[error("{}", describe(.0))]
     Acquire(AcquireError),
+}
+
+impl PermitError {
+    /// See [`AcquireError::is_unavailable`].
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, PermitError::Acquire(error) if error.is_unavailable())
+    }
 }
 
 fn describe(error: &AcquireError) -> String {
@@ -105,7 +116,7 @@ impl Semaphore {
     /// # Errors
     /// See [`PermitError`].
     pub async fn acquire(&self) -> Result<Permit, PermitError> {
-        self.client.shared().confine(AcquireError::SessionLost.into(), self.wait()).await
+        self.client.shared().confine(AcquireError::SessionLost.into(), self.wait(&AtomicBool::default())).await
     }
 
     /// Acquires a permit if it fits and no other request waits. Otherwise returns `None`.
@@ -118,7 +129,8 @@ impl Semaphore {
         let tried = async {
             let waited = shared.timeout(QUERY_TIMEOUT);
             let reason = "no primary reported whether one is free";
-            shared.within(waited, self.ask(false)).await.unwrap_or(Err(AcquireError::Timeout { waited, reason }.into()))
+            let answer = shared.within(waited, self.ask(false, &AtomicBool::default())).await;
+            answer.unwrap_or(Err(AcquireError::Timeout { waited, reason }.into()))
         };
         shared.confine(AcquireError::SessionLost.into(), tried).await
     }
@@ -128,20 +140,28 @@ impl Semaphore {
     /// # Errors
     /// See [`PermitError`].
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
-        with_timeout(self.client.shared(), timeout, async { Ok(self.wait().await) }).await?
+        let (shared, was_queued) = (self.client.shared(), AtomicBool::default());
+        let limited = async {
+            let acquired = shared.within(timeout, self.wait(&was_queued)).await;
+            acquired.unwrap_or_else(|| {
+                let reason = timeout_reason(shared, was_queued.load(Ordering::Relaxed));
+                Err(AcquireError::Timeout { waited: timeout, reason }.into())
+            })
+        };
+        shared.confine(AcquireError::SessionLost.into(), limited).await
     }
 
-    async fn wait(&self) -> Result<Permit, PermitError> {
+    async fn wait(&self, was_queued: &AtomicBool) -> Result<Permit, PermitError> {
         let refused = || PermitError::Unsupported("the server did not queue a request that may wait".into());
-        self.ask(true).await?.ok_or_else(refused)
+        self.ask(true, was_queued).await?.ok_or_else(refused)
     }
 
-    async fn ask(&self, wait: bool) -> Result<Option<Permit>, PermitError> {
+    async fn ask(&self, wait: bool, was_queued: &AtomicBool) -> Result<Option<Permit>, PermitError> {
         let shared = self.client.shared();
         if !shared.permits.is_enabled.load(Ordering::Relaxed) {
             Box::pin(self.enable()).await?;
         }
-        let held = acquire_permit(shared, &self.name, self.size, wait).await?;
+        let held = acquire_permit(shared, &self.name, self.size, wait, was_queued).await?;
         Ok(held.map(|held| Permit { held, semaphore: self.clone() }))
     }
 
@@ -218,6 +238,11 @@ impl Permit {
         self.held.valid_for()
     }
 
+    /// Like [`crate::LockGuard::loss`].
+    pub fn loss(&self) -> Option<Loss> {
+        self.held.loss()
+    }
+
     /// Like [`crate::LockGuard::is_inherited`].
     pub fn is_inherited(&self) -> bool {
         self.semaphore.client.is_inherited()
@@ -225,13 +250,13 @@ impl Permit {
 
     /// Resolves when the permit is invalid, like [`crate::LockGuard::lost`].
     pub async fn lost(&self) {
-        let shared = self.semaphore.client.shared();
-        let invalid = async {
-            shared.lease.until(|| !self.is_valid()).await;
-            Ok(())
-        };
-        // In a forked process the permit is invalid, too.
-        shared.confine((), invalid).await.ok();
+        validity::lost(&self.semaphore.client.shared().lease, || self.is_valid()).await;
+    }
+
+    /// Like [`crate::LockGuard::finish`].
+    pub fn finish(self) -> Releasing {
+        let Permit { held, semaphore } = self;
+        Releasing::new(held.release().map(|(_, release)| (Arc::clone(semaphore.client.shared()), release)))
     }
 
     /// Releases the permit like a drop, and waits until the server has confirmed that.

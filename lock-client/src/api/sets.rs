@@ -1,13 +1,14 @@
 //! Acquiring several locks in one step.
 
 use std::borrow::Borrow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{LockName, LockSet, Mode};
 
 use crate::api::client::LockClient;
 use crate::error::AcquireError;
-use crate::shell::locks::acquire::with_timeout;
+use crate::shell::locks::acquire::{Wanted, attempt, has_local_user, with_timeout};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::sets::{self, Cells};
 
@@ -43,8 +44,10 @@ impl LockClient {
         &self,
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
     ) -> Result<Vec<LockGuard>, AcquireError> {
-        let locals = self.locals(locks)?;
-        self.shared().confine(AcquireError::SessionLost, sets::acquire_all(self.shared(), locals)).await
+        let (_wanted, locals) = self.locals(locks)?;
+        self.shared()
+            .confine(AcquireError::SessionLost, sets::acquire_all(self.shared(), locals, self.cache_mode))
+            .await
     }
 
     /// Like [`LockClient::acquire_all`], but waits at most `timeout`.
@@ -56,20 +59,41 @@ impl LockClient {
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
         timeout: Duration,
     ) -> Result<Vec<LockGuard>, AcquireError> {
-        let locals = self.locals(locks)?;
+        let (_wanted, locals) = self.locals(locks)?;
         let shared = self.shared();
-        with_timeout(shared, timeout, sets::acquire_all(shared, locals)).await
+        with_timeout(shared, &locals, timeout, sets::acquire_all(shared, Arc::clone(&locals), self.cache_mode)).await
     }
 
+    /// Like [`LockClient::acquire_all`], but returns `None` if one of the locks is in use. It waits as
+    /// long as [`LockClient::try_acquire_fast`].
+    ///
+    /// # Errors
+    /// See [`LockClient::try_acquire`].
+    pub async fn try_acquire_all<N: AsRef<str>>(
+        &self,
+        locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
+    ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
+        let (_wanted, locals) = self.locals(locks)?;
+        let shared = self.shared();
+        if has_local_user(shared, &locals) {
+            return Ok(None);
+        }
+        attempt(shared, &locals, sets::acquire_all(shared, Arc::clone(&locals), self.cache_mode)).await
+    }
+
+    /// The first part of the result must be dropped after the second.
     fn locals<N: AsRef<str>>(
         &self,
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
-    ) -> Result<Cells, AcquireError> {
+    ) -> Result<(Vec<Wanted<'_>>, Cells), AcquireError> {
         let named = locks.into_iter().map(|lock| {
             let (name, mode) = lock.borrow();
             Ok((LockName::new(name)?, *mode))
         });
         let set = LockSet::new(named.collect::<Result<Vec<_>, AcquireError>>()?)?;
-        set.iter().map(|(name, mode)| Ok((self.local(name.as_str())?, mode))).collect()
+        let wanted = set.iter().map(|(name, _)| self.wanted(name.as_str())).collect::<Result<Vec<_>, _>>()?;
+        let locals =
+            wanted.iter().zip(set.iter()).map(|(wanted, (_, mode))| (Arc::clone(wanted.local()), mode)).collect();
+        Ok((wanted, locals))
     }
 }

@@ -40,6 +40,8 @@
 //!   the changes of an exclusive user, and that user has already stopped.
 //! - **A value ends with its user (L27).** When the last user of a grant with a value stops, the
 //!   client releases the grant. If another local user waits, the client asks for a new grant.
+//! - **A token that was read is not used again (C3).** A waiter without explicit caching is not served
+//!   by such a grant, unless it joins shared users. The client releases the grant and asks again.
 //! - **No waiter starves (L14).** Waiters are served in their order, and a waiting exclusive user
 //!   stops later shared ones. A lock that yields serves only users that waited already: at most
 //!   [`YIELD_STARTS_MAX`], within [`YIELD_STARTS_NS`]. The first user after a grant is served in
@@ -48,6 +50,7 @@
 
 mod answers;
 mod cached_use;
+mod closing;
 mod effect;
 mod forced;
 mod give_back;
@@ -57,6 +60,7 @@ mod promise;
 mod questions;
 pub(crate) mod reuse;
 mod sets;
+pub(crate) mod uses;
 
 use std::collections::VecDeque;
 
@@ -68,6 +72,7 @@ pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
 use promise::StaleUsers;
 use reuse::Reuse;
 pub(crate) use sets::SetId;
+use uses::Uses;
 
 /// Most local users that a lock serves while other sessions wait for it. A greater number would
 /// delay those sessions. With a smaller number, the lock would move between sessions more often.
@@ -126,6 +131,10 @@ struct LocalWaiter<W> {
     mode: Mode,
     /// The lock set that it waits for, if it wants more than this lock.
     set: Option<SetId>,
+    /// It must not get a grant whose token the program has read.
+    needs_unread_token: bool,
+    /// Boot time at which it began to wait, ns.
+    since_ns: u64,
     waiter: W,
 }
 
@@ -162,6 +171,7 @@ pub struct CachedLock<W> {
     /// Boot time, ns.
     last_used_ns: u64,
     reuse: Reuse,
+    uses: Uses,
     /// The session ends: a late answer may bring a grant, but no user gets it.
     closed: bool,
 }
@@ -188,6 +198,7 @@ impl<W> CachedLock<W> {
             uncounted: FencingToken(0),
             last_used_ns: 0,
             reuse: Reuse::default(),
+            uses: Uses::default(),
             closed: false,
         }
     }
@@ -228,8 +239,12 @@ impl<W> CachedLock<W> {
 
     /// A local user wants the lock. An effect of this step or of a later one answers it.
     pub fn wait(&mut self, mode: Mode, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        let id = self.next_id();
-        self.waiters.push_back(LocalWaiter { id, mode, set: None, waiter });
+        self.enqueue(mode, None, waiter, step)
+    }
+
+    fn enqueue(&mut self, mode: Mode, set: Option<SetId>, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
+        let (id, needs_unread_token) = (self.next_id(), self.uses.is_transient);
+        self.waiters.push_back(LocalWaiter { id, mode, set, needs_unread_token, since_ns: step.now_ns, waiter });
         self.settle(step);
         id
     }
@@ -254,6 +269,11 @@ impl<W> CachedLock<W> {
 
     /// Does everything that the state allows: serves waiters, asks for the lock, or gives it back.
     pub fn settle(&mut self, step: &mut Step<'_, W>) {
+        self.advance(step);
+        self.note_contention(step.now_ns);
+    }
+
+    fn advance(&mut self, step: &mut Step<'_, W>) {
         self.expire_promise(step.now_ns);
         self.end_assembly(step);
         self.serve(step);
@@ -292,14 +312,13 @@ impl<W> CachedLock<W> {
                 let (grant, yielding) = (*grant, *yielding);
                 let unserved = self.waiters.front().map(|waiter| waiter.mode);
                 match yielding {
-                    _ if self.has_value() => self.flush(grant, None, step),
+                    _ if self.has_value() || self.is_unwanted(grant) => self.flush(grant, None, step),
                     Some(yielding) if yielding.to == Some(Mode::Shared) && unserved != Some(Mode::Exclusive) => {
                         self.flush(grant, Some(Mode::Shared), step);
                     }
                     Some(_) => self.flush(grant, None, step),
-                    // The waiter wants the lock exclusively, and the session has it shared. The
-                    // client releases it first, because a session never waits for a lock that it
-                    // holds (L15).
+                    // The waiter needs a stronger mode or a new token. The client releases the lock
+                    // first, because a session never waits for a lock that it holds (L15).
                     None if unserved.is_some() => self.flush(grant, None, step),
                     None => {}
                 }
@@ -337,7 +356,8 @@ impl<W> CachedLock<W> {
             let free = self.is_free_for(front.mode);
             let State::Held { grant, yielding } = &mut self.state else { return };
             let is_meant = front.set.is_none() || front.set == self.assembling;
-            if !free || !grant.mode.covers(front.mode) || !is_meant {
+            let is_spent = front.needs_unread_token && self.users == 0 && grant.token.0 <= self.uses.read;
+            if !free || !grant.mode.covers(front.mode) || !is_meant || is_spent {
                 return;
             }
             if let Some(yielding) = yielding
@@ -350,7 +370,8 @@ impl<W> CachedLock<W> {
                 yielding.starts_left = yielding.starts_left.saturating_sub(1);
                 yielding.owes_first = false;
             }
-            let Some(LocalWaiter { mode, waiter, .. }) = self.waiters.pop_front() else { return };
+            let Some(LocalWaiter { mode, since_ns, waiter, .. }) = self.waiters.pop_front() else { return };
+            self.uses.waited_ns = step.now_ns.saturating_sub(since_ns);
             self.assembling = None;
             grant.used = true;
             self.reuse.end_trial(true);
@@ -417,41 +438,6 @@ impl<W> CachedLock<W> {
             self.flush(grant, None, step);
         }
         idle
-    }
-
-    /// The session ends. The waiters get an error, and a grant that was used is flushed if
-    /// `flushes` is true. The client forgets every other grant, because the end of the session
-    /// frees it.
-    pub fn close(&mut self, term: u64, flushes: bool, step: &mut Step<'_, W>) {
-        let upgrader = self.upgrader.take();
-        if let Some(Upgrader { guard, .. }) = upgrader {
-            self.end_cached(guard.term, guard.token);
-        }
-        self.suspend(term);
-        self.closed = true;
-        let waiters = self.waiters.drain(..).map(|waiter| waiter.waiter);
-        let all = waiters.chain(upgrader.map(|upgrader| upgrader.waiter));
-        step.effects.extend(all.map(|waiter| Effect::End { waiter }));
-        self.assembling = None;
-        self.expire_promise(step.now_ns);
-        match self.state {
-            State::Held { grant, .. } if grant.used && flushes && !self.has_users() => self.flush(grant, None, step),
-            State::Held { grant, .. } if grant.used && flushes => {}
-            State::Flushing { .. } if flushes => {}
-            State::Forced { .. } if flushes => self.settle(step),
-            // A hook that blocks cannot be stopped, so it counts as a user until it returns.
-            State::Flushing { grant: Grant { token, .. }, .. } | State::Forced { hook: Some(token), .. } => {
-                self.make_stale(1);
-                self.state = State::Ending { hook: (self.promised_ns > 0).then_some(token) };
-            }
-            State::Held { grant: Grant { used: true, .. }, .. } | State::Forced { .. } => {
-                self.state = State::Ending { hook: None };
-            }
-            State::Ending { .. } => {}
-            // If these were forgotten, the client would answer a revoke with a second release.
-            State::Releasing { .. } | State::Downgrading { .. } | State::Upgrading { .. } => {}
-            _ => self.state = State::Unknown,
-        }
     }
 }
 

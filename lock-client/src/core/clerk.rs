@@ -112,6 +112,17 @@ impl<L: Locks> Clerk<L> {
                 self.connection = Some(Connection::new(now_ns, sessions.collect(), self.known_server(), self.spread()));
                 Ok(())
             }
+            ClerkEvent::Replaced => {
+                self.sessions.all().for_each(|entry| entry.locks.end(Stage::Lost));
+                self.view = None;
+                return self.on_event(now, ClerkEvent::Connected);
+            }
+            ClerkEvent::Written(releases) => {
+                for (session, release) in releases {
+                    self.sessions.get(session).into_iter().for_each(|entry| entry.locks.on_written(release));
+                }
+                return;
+            }
             ClerkEvent::Disconnected(failure) => {
                 if failure.is_timeout {
                     self.route.on_silence();
@@ -192,7 +203,8 @@ impl<L: Locks> Clerk<L> {
         }
         visited(locks);
         let deadline_ns = Some(locks.session()).filter(|lease| lease.is_live()).map(|lease| lease.deadline_ns());
-        let next_ns = [exchange_ns, deadline_ns, locks.promise_end_ns()].into_iter().flatten().min();
+        let next_ns =
+            [exchange_ns, deadline_ns, locks.promise_end_ns(), locks.cooling_ns()].into_iter().flatten().min();
         self.sessions.plan(session, next_ns);
         if let Err(departure) = result {
             self.depart(departure, spread);

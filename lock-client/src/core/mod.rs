@@ -3,8 +3,10 @@
 pub(crate) mod cache;
 pub(crate) mod clerk;
 pub(crate) mod clock;
+pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod exchange;
+pub(crate) mod heat;
 pub(crate) mod opening;
 pub(crate) mod outbox;
 pub(crate) mod permit_watch;

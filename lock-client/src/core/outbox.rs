@@ -47,6 +47,8 @@ pub struct Outbox {
     unsent: BTreeSet<RequestNumber>,
     /// Unsent requests that were in a batch before. The server may have executed them.
     doubtful: BTreeSet<RequestNumber>,
+    /// Unanswered releases that were written to a socket.
+    written: BTreeSet<RequestNumber>,
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
     names_in_flight: BTreeSet<LockName>,
     /// Queued acquires to repeat. Their numbers may be below the floor.
@@ -68,6 +70,7 @@ impl Outbox {
             unanswered: BTreeMap::new(),
             unsent: BTreeSet::new(),
             doubtful: BTreeSet::new(),
+            written: BTreeSet::new(),
             batches: BTreeMap::new(),
             names_in_flight: BTreeSet::new(),
             again: BTreeMap::new(),
@@ -157,9 +160,22 @@ impl Outbox {
         Some(Batch { id, floor, requests })
     }
 
+    /// This release was written to the socket.
+    pub fn on_written(&mut self, number: RequestNumber) {
+        if self.unanswered.contains_key(&number) {
+            self.written.insert(number);
+        }
+    }
+
+    /// Whether this release has left the process, or was withdrawn.
+    pub fn is_written(&self, number: RequestNumber) -> bool {
+        self.written.contains(&number) || !self.unanswered.contains_key(&number)
+    }
+
     /// The server answered every request of the batch.
     pub fn on_answered(&mut self, id: BatchId) {
         for number in self.batches.remove(&id).unwrap_or_default() {
+            self.written.remove(&number);
             if let Some(command) = self.unanswered.remove(&number) {
                 for name in command.names() {
                     self.names_in_flight.remove(name);

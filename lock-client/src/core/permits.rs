@@ -168,6 +168,16 @@ impl<W> Permits<W> {
         promises.find(|(_, until_ns)| *until_ns > now_ns)
     }
 
+    /// Whether a user has a permit, valid or not.
+    pub(crate) fn has_users(&self) -> bool {
+        self.wanted.values().any(|wanted| matches!(wanted.state, PermitState::Granted { .. } | PermitState::Forced))
+    }
+
+    /// Whether a release has no answer.
+    pub(crate) fn is_releasing(&self) -> bool {
+        !self.releases.is_empty()
+    }
+
     /// The latest release of this semaphore that has no answer.
     pub(crate) fn last_release(&self, name: &LockName) -> Option<Release> {
         let all = (name.clone(), RequestNumber(0))..=(name.clone(), RequestNumber(u64::MAX));

@@ -100,6 +100,15 @@ pub(crate) trait Locks {
     /// Earliest boot time at which a lock's promise to its stale users ends, ns.
     fn promise_end_ns(&self) -> Option<u64>;
 
+    /// Earliest boot time at which a hot lock may have become cold, ns.
+    fn cooling_ns(&self) -> Option<u64>;
+
+    /// Releases some of the hot locks that have become cold.
+    fn cool(&self, now_ns: u64);
+
+    /// This release was written to the socket.
+    fn on_written(&self, release: RequestNumber);
+
     /// Releases some of the cached locks that were idle for too long or exceed the cache's limit.
     fn sweep(&self);
 
@@ -180,6 +189,9 @@ pub(crate) fn on_time(locks: &impl Locks, now: Clocks) {
     if locks.promise_end_ns().is_some_and(|end_ns| end_ns <= now.boot_ns) {
         locks.settle_all();
     }
+    if locks.cooling_ns().is_some_and(|cooling_ns| cooling_ns <= now.boot_ns) {
+        locks.cool(now.boot_ns);
+    }
 }
 
 /// Takes in the answer to a keep-alive. Returns whether it brought a revoke that the client did not
@@ -204,6 +216,13 @@ fn on_lease_change(locks: &impl Locks, change: LeaseChange) {
         locks.settle_all();
         locks.tell(SessionEvent::Resumed);
     }
+}
+
+/// Ends all guards and waiters, but keeps each lock while it has a guard (C5).
+pub(crate) fn interrupt(locks: &impl Locks) {
+    let term = locks.end_guards();
+    locks.step_all(|lock, step| lock.interrupt(term, step));
+    locks.on_locks_closed();
 }
 
 /// Begins to close the session: ends all guards and waiters. If `flushes` is true, flushes the

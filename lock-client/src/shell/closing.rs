@@ -102,6 +102,40 @@ impl Shared {
         self.end_flushed().await
     }
 
+    /// Ends guards and waiters, but keeps each lock while it has a guard (C5).
+    pub(crate) fn interrupt(&self) {
+        if self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst) == Stage::Open as u8 {
+            session_events::interrupt(self);
+            self.wake_permits();
+        }
+    }
+
+    /// Flushes and releases the locks without a guard. If other locks or permits remain, the session
+    /// ends only on this side, so that its lease and its lock delay apply (C5).
+    pub(crate) async fn close_unused(&self) -> Result<(), CloseError> {
+        self.interrupt();
+        let is_in_use = self.has_permit_users() || self.table.locals().iter().any(|local| local.look(has_stale_users));
+        if self.is_over() || !is_in_use {
+            return self.close().await;
+        }
+        self.step_all(CachedLock::uncache);
+        let released = async {
+            self.until_no_lock(|cache| !cache.is_wanted() && !cache.is_unknown()).await;
+            self.until_permits_released().await;
+        };
+        let waited = self.lease_length();
+        let is_released = self.within(waited, released).await.is_some();
+        if !is_released {
+            self.check_flushed()?;
+        }
+        self.end(Stage::Closed);
+        match self.stage() {
+            Stage::Lost => Err(CloseError::SessionLost),
+            _ if is_released => Ok(()),
+            _ => Err(CloseError::Unconfirmed(QueryError::NoPrimary { waited, last: None })),
+        }
+    }
+
     /// Ends the session at the server. There must be nothing left to flush.
     async fn end_flushed(&self) -> Result<(), CloseError> {
         self.leave_server(self.recoverer.is_required().then_some(SessionEnd::Flushed)).await
@@ -160,10 +194,7 @@ impl Shared {
         self.until_permits_unused().await;
         let lease = self.lease_length();
         if self.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
-            let unflushed = self.unflushed();
-            if let Some(first) = unflushed.first().cloned() {
-                return Err(CloseError::Unflushed { count: unflushed.len(), first });
-            }
+            self.check_flushed()?;
         }
         Ok(self.stage())
     }
@@ -188,9 +219,13 @@ impl Shared {
         }
     }
 
-    fn unflushed(&self) -> Vec<String> {
-        let flushing = self.table.locals().into_iter().filter(|local| local.look(|cache| cache.is_flushing()));
-        flushing.map(|local| local.name().to_string()).collect()
+    /// Returns an error if the revoke hook of a lock has not succeeded yet.
+    fn check_flushed(&self) -> Result<(), CloseError> {
+        let mut flushing = self.table.locals().into_iter().filter(|local| local.look(CachedLock::is_flushing));
+        match flushing.next() {
+            Some(first) => Err(CloseError::Unflushed { count: 1 + flushing.count(), first: first.name().to_string() }),
+            None => Ok(()),
+        }
     }
 
     /// Ends the session of a client without handles as soon as its last guard is dropped.

@@ -8,7 +8,7 @@
 //!
 //! - [`Lease::live_term`] loads the term before the deadline. So it never returns a new term because
 //!   of an old deadline.
-//! - [`Lease::valid_for`] loads the deadline before the term. So an extended deadline never makes a
+//! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term. So an extended deadline never makes a
 //!   guard of an old term valid.
 //!
 //! If real time runs ahead of boot time, guards become invalid at once. The clerk ends the lease
@@ -145,13 +145,6 @@ impl Lease {
         (now_ns < self.deadline_ns()).then_some((term, now_ns))
     }
 
-    /// How long a guard of this lease term is valid from now on. Zero if it is invalid.
-    pub(crate) fn valid_for(&self, term: u64) -> Duration {
-        let deadline_ns = self.deadline_ns();
-        let now = self.clock.now();
-        valid_for(term, self.term(), deadline_ns, self.lead_max_ns.load(Ordering::Acquire), now)
-    }
-
     /// How long the lease is in force from now on. Zero if it is not.
     pub(crate) fn left(&self) -> Duration {
         self.left_and_deadline().0
@@ -160,7 +153,7 @@ impl Lease {
     /// [`Lease::left`], and the boot time at which it ends, ns.
     pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
         let deadline_ns = self.deadline_ns();
-        (valid_for(0, 0, deadline_ns, self.lead_max_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
+        (left(deadline_ns, self.lead_max_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
     }
 
     /// Waits until the condition holds. It is checked after each notification of `changed`.
@@ -199,10 +192,9 @@ impl Lease {
     }
 }
 
-/// How long a guard is valid from now on. `guard` is its lease term, `term` the current one. A
-/// `deadline_ns` of 0 means that the lease is not in force.
-fn valid_for(guard: u64, term: u64, deadline_ns: u64, lead_max_ns: i64, now: Clocks) -> Duration {
-    if guard != term || now.lead_ns() > lead_max_ns {
+/// How long the lease is in force from now on. A `deadline_ns` of 0 means that it is not.
+fn left(deadline_ns: u64, lead_max_ns: i64, now: Clocks) -> Duration {
+    if now.lead_ns() > lead_max_ns {
         return Duration::ZERO;
     }
     Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns))
@@ -211,6 +203,12 @@ fn valid_for(guard: u64, term: u64, deadline_ns: u64, lead_max_ns: i64, now: Clo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Lease {
+        pub(crate) fn valid_for(&self, term: u64) -> Duration {
+            crate::shell::validity::time_left(self, Some(term), |_| true)
+        }
+    }
 
     #[test]
     fn a_guard_of_an_earlier_term_stays_dead_when_the_lease_is_extended_again() {
@@ -284,6 +282,6 @@ mod tests {
     #[test]
     fn real_time_that_runs_too_far_ahead_makes_a_guard_invalid() {
         let now = Clocks::now();
-        assert_eq!(valid_for(0, 0, u64::MAX, now.lead_ns() - 1_000_000, now), Duration::ZERO);
+        assert_eq!(left(u64::MAX, now.lead_ns() - 1_000_000, now), Duration::ZERO);
     }
 }

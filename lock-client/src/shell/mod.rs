@@ -14,6 +14,8 @@ pub(crate) mod permits;
 pub(crate) mod platform;
 pub(crate) mod shared;
 pub(crate) mod simulated;
+pub(crate) mod state;
 pub(crate) mod sync;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod validity;

@@ -66,6 +66,8 @@ pub(crate) struct Signals {
     /// Notified after each step of a lock. The step may have ended a flush, or shown that the lock
     /// is in use.
     pub(crate) stepped: Arc<Notify>,
+    /// Notified when a release was written to the socket.
+    pub(crate) written: Arc<Notify>,
 }
 
 /// What all sessions of one clerk share.
@@ -94,8 +96,11 @@ impl Shared {
         let hasher = NameHasher::new(clock.is_simulated());
         let lease = Arc::new(Lease::new(clock));
         lease.extend(session.deadline_ns(), session.lead_max_ns());
-        let signals =
-            Signals { work: WorkSignal::new(session.id(), Arc::clone(&context.inbox)), stepped: Arc::default() };
+        let signals = Signals {
+            work: WorkSignal::new(session.id(), Arc::clone(&context.inbox)),
+            stepped: Arc::default(),
+            written: Arc::default(),
+        };
         Arc::new_cyclic(|me| Shared {
             opened: session.as_opened(),
             table: Table::new(Arc::clone(&lease), hasher),

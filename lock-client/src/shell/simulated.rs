@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use wire::Endpoint;
 
+use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{CachedLock, GuardKey};
 use crate::core::clerk::{Clerk, ClerkEffect, ClerkEvent};
 use crate::core::clock::Clocks;
@@ -24,11 +25,11 @@ use crate::error::{AcquireError, CloseError};
 use crate::shell::clock::Clock;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::{Flush, Job, Releaser};
-use crate::shell::locks::acquire::acquire;
+use crate::shell::locks::acquire::Acquire;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::locks::sets;
-use crate::shell::permits::{HeldPermit, acquire_permit};
+use crate::shell::permits::held::{HeldPermit, acquire_permit};
 use crate::shell::shared::{ClerkContext, Shared};
 use wire::route::Route;
 
@@ -46,6 +47,7 @@ pub struct SimulatedClient {
     context: ClerkContext,
     clerk: Clerk<Shared>,
     jobs: UnboundedReceiver<Job>,
+    cache_mode: CacheMode,
 }
 
 /// A further session on the connection of a [`SimulatedClient`]. It has no hooks.
@@ -70,7 +72,7 @@ impl Companion {
 
     /// As [`crate::LockClient::acquire`].
     pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
-        acquire_owned(Arc::clone(&self.0), name.clone(), mode).boxed()
+        acquire_owned(Arc::clone(&self.0), name.clone(), mode, CacheMode::Explicit).boxed()
     }
 
     /// As [`crate::LockClient::abandon`].
@@ -79,9 +81,14 @@ impl Companion {
     }
 }
 
-async fn acquire_owned(shared: Arc<Shared>, name: LockName, mode: Mode) -> Result<LockGuard, AcquireError> {
+async fn acquire_owned(
+    shared: Arc<Shared>,
+    name: LockName,
+    mode: Mode,
+    cache_mode: CacheMode,
+) -> Result<LockGuard, AcquireError> {
     let lock = shared.table.local(name.as_str(), shared.weak())?;
-    acquire(&shared, &lock, mode).await
+    Acquire { shared: &shared, local: &lock, mode, cache_mode }.unlimited().await
 }
 
 /// What the owner of a simulated client has to do.
@@ -155,7 +162,12 @@ impl SimulatedClient {
         let shared = Shared::new(session, releaser, recoverer, limits, &context, Clock::simulated(now));
         let mut clerk = Clerk::new(now, endpoint, route);
         clerk.add(Arc::clone(&shared), nonce);
-        SimulatedClient { shared, context, clerk, jobs: work.into_queue() }
+        SimulatedClient { shared, context, clerk, jobs: work.into_queue(), cache_mode: CacheMode::Explicit }
+    }
+
+    /// Sets the cache mode of later acquires, like [`crate::LockClient::with_cache_mode`].
+    pub fn set_cache_mode(&mut self, cache_mode: CacheMode) {
+        self.cache_mode = cache_mode;
     }
 
     /// Serves another session on the same connection, with the same clocks.
@@ -209,16 +221,16 @@ impl SimulatedClient {
 
     /// As [`crate::LockClient::acquire`].
     pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
-        acquire_owned(Arc::clone(&self.shared), name.clone(), mode).boxed()
+        acquire_owned(Arc::clone(&self.shared), name.clone(), mode, self.cache_mode).boxed()
     }
 
     /// As [`crate::LockClient::acquire_all`].
     pub fn acquire_all(&self, set: &LockSet) -> BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>> {
-        let (shared, set) = (Arc::clone(&self.shared), set.clone());
+        let (shared, set, cache_mode) = (Arc::clone(&self.shared), set.clone(), self.cache_mode);
         let acquire = async move {
             let locks = set.iter().map(|(name, mode)| Ok((shared.table.local(name.as_str(), shared.weak())?, mode)));
             let locks = locks.collect::<Result<_, AcquireError>>()?;
-            sets::acquire_all(&shared, locks).await
+            sets::acquire_all(&shared, locks, cache_mode).await
         };
         acquire.boxed()
     }
@@ -231,7 +243,7 @@ impl SimulatedClient {
         wait: bool,
     ) -> BoxFuture<'static, Result<Option<HeldPermit>, AcquireError>> {
         let (shared, name) = (Arc::clone(&self.shared), name.clone());
-        async move { acquire_permit(&shared, &name, size, wait).await }.boxed()
+        async move { acquire_permit(&shared, &name, size, wait, &Default::default()).await }.boxed()
     }
 
     /// As [`crate::LockClient::close`], without a limit for the time that the hooks or the server

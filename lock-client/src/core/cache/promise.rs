@@ -19,6 +19,8 @@ pub(super) struct StaleUsers {
     term: u64,
     /// Boot time at which the last promise ends, ns.
     until_ns: u64,
+    /// They count after `until_ns`, too, because a close waits for them (C5).
+    is_awaited: bool,
 }
 
 impl<W> CachedLock<W> {
@@ -51,13 +53,19 @@ impl<W> CachedLock<W> {
     /// Boot time until which stale users may rely on the grant, ns. `None` if there are none. The
     /// caller must call [`CachedLock::settle`] at this time.
     pub fn stale_until_ns(&self) -> Option<u64> {
-        self.stale.map(|stale| stale.until_ns)
+        self.stale.map(|stale| if stale.is_awaited { u64::MAX } else { stale.until_ns })
+    }
+
+    /// Sets whether the stale users count until they drop their guards, whatever their promise.
+    pub(super) fn wait_for_stale_users(&mut self, is_awaited: bool) {
+        self.stale = self.stale.map(|stale| StaleUsers { is_awaited, ..stale });
     }
 
     /// Counts this number of users of the current lease term as stale, if they have a promise.
     pub(super) fn make_stale(&mut self, count: u32) {
         if count > 0 && self.promised_ns > 0 && !mutant::is(Mutant::BreaksPromise) {
-            let stale = self.stale.get_or_insert(StaleUsers { count: 0, term: self.term, until_ns: 0 });
+            let stale =
+                self.stale.get_or_insert(StaleUsers { count: 0, term: self.term, until_ns: 0, is_awaited: false });
             stale.count += count;
             stale.until_ns = stale.until_ns.max(self.promised_ns);
         }
@@ -78,7 +86,7 @@ impl<W> CachedLock<W> {
 
     /// Forgets the stale users if their promise has ended.
     pub(super) fn expire_promise(&mut self, now_ns: u64) {
-        self.stale.take_if(|stale| stale.until_ns <= now_ns);
+        self.stale.take_if(|stale| !stale.is_awaited && stale.until_ns <= now_ns);
     }
 
     /// Forgets the promise if no user or hook can rely on it.

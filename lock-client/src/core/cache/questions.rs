@@ -1,6 +1,6 @@
 //! What the shell can ask about a lock without changing it.
 
-use lock_protocol::{LockName, Mode};
+use lock_protocol::{LockName, Mode, RequestNumber};
 
 use super::{CachedLock, State};
 
@@ -21,8 +21,18 @@ impl<W> CachedLock<W> {
         match self.state {
             State::Held { .. } => self.has_users(),
             State::Asking { queued, .. } => queued,
-            State::Gathering { .. } | State::Flushing { .. } | State::Forced { .. } => true,
+            // The set is an earlier waiter only for the users behind it.
+            State::Gathering { .. } => self.waiters.len() > 1,
+            State::Flushing { .. } | State::Forced { .. } => true,
             _ => false,
+        }
+    }
+
+    /// The number of the release that has no answer.
+    pub fn releasing(&self) -> Option<RequestNumber> {
+        match self.state {
+            State::Releasing { number, .. } => Some(number),
+            _ => None,
         }
     }
 

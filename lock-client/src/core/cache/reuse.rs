@@ -57,7 +57,7 @@ impl Score {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reuse {
     /// Token of the last grant that had a trial, or 0.
-    tried: u64,
+    pub(super) tried: u64,
     is_on_trial: bool,
     has_won: bool,
     /// The result of a trial that counts for the score, until the shell takes it.

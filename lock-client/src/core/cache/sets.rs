@@ -23,10 +23,7 @@ impl<W> CachedLock<W> {
     /// A local user wants the lock as part of a set. The caller adds the user to the queues of all
     /// locks of the set before it does anything else with these locks.
     pub fn join(&mut self, set: SetId, mode: Mode, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        let id = self.next_id();
-        self.waiters.push_back(LocalWaiter { id, mode, set: Some(set), waiter });
-        self.settle(step);
-        id
+        self.enqueue(mode, Some(set), waiter, step)
     }
 
     /// Whether the lock is ready for the request of the set: the set is first in the queue, and the

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, SessionEnd, SessionId,
+    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, RequestNumber, SessionEnd, SessionId,
     SessionNotices, SessionProof, Submission, ViewSummary,
 };
 use wire::Endpoint;
@@ -48,6 +48,10 @@ impl Pause {
 pub enum ClerkEvent {
     /// The connection is open.
     Connected,
+    /// Like `Connected`, but the server belongs to a cluster that has replaced that of the sessions.
+    Replaced,
+    /// These releases were written to the socket.
+    Written(Vec<(SessionId, RequestNumber)>),
     /// The connection was not made, or has ended.
     Disconnected(Failure),
     /// The answer to [`ClerkEffect::Attach`]: whether each of its sessions may still exist.

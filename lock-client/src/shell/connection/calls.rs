@@ -1,5 +1,6 @@
 //! Calls of the program to the primary: queries, values and watches. They use the clerk's connection.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -35,6 +36,9 @@ const KEEP_ALIVES_MAX: usize = 24;
 pub(crate) struct Calls {
     /// The primary, while the client is connected to it.
     pub(crate) server: watch::Sender<Option<Server>>,
+    /// The clerk has left a server, and has no new primary yet. Unlike `server`, it is false while the
+    /// first session is being attached.
+    is_disconnected: AtomicBool,
     /// Permits for queries, at most [`QUESTIONS_MAX`].
     pub(crate) questions: Semaphore,
     /// Permits for watches that wait for changes, at most [`FETCHES_MAX`].
@@ -49,11 +53,21 @@ impl Calls {
     pub(crate) fn new() -> Self {
         Calls {
             server: watch::Sender::new(None),
+            is_disconnected: AtomicBool::new(false),
             questions: Semaphore::new(QUESTIONS_MAX),
             fetches: Semaphore::new(FETCHES_MAX),
             keep_alives: Semaphore::new(KEEP_ALIVES_MAX),
             next_value: AtomicU64::new(1),
         }
+    }
+
+    pub(crate) fn set_server(&self, server: Option<Server>) {
+        self.is_disconnected.store(server.is_none(), Ordering::Relaxed);
+        self.server.send_replace(server);
+    }
+
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.is_disconnected.load(Ordering::Relaxed)
     }
 }
 

@@ -13,7 +13,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use wire::route::Route;
-use wire::{Endpoint, Tls};
 
 use crate::core::clerk::Clerk;
 use crate::core::clock::Clocks;
@@ -22,16 +21,18 @@ use crate::error::ConnectError;
 use crate::fork::Origin;
 use crate::shell::background::Background;
 use crate::shell::connection::Connection;
+use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::search::Search;
 use crate::shell::drop_wait::mark_clerk;
 use crate::shell::shared::{ClerkContext, Shared};
+use crate::shell::state::{Observer, Observers};
 use crate::shell::sync::Mutex;
 
 /// Makes the state of a session that was opened, and passes the result to the program.
 pub(crate) type Start =
     Box<dyn FnOnce(Result<(Session, &ClerkContext, Arc<Background>), ConnectError>) -> Started + Send>;
-/// The session to serve.
-type Started = Option<Arc<Shared>>;
+/// The session to serve, and the program's function for changes of its state.
+type Started = Option<(Arc<Shared>, Option<Observer>)>;
 
 /// The request for a session. The clerk drops it without an answer if its thread ends first.
 pub(crate) struct Join {
@@ -43,8 +44,7 @@ pub(crate) struct Join {
 /// has sessions.
 #[derive(Debug)]
 pub(crate) struct Link {
-    endpoints: Vec<Endpoint>,
-    pub(crate) tls: Option<Tls>,
+    pub(crate) cluster: Arc<Cluster>,
     pub(crate) origin: Origin,
     /// The thread that runs the clerk. Without it, the clerk has one of its own.
     thread: Option<ClerkThread>,
@@ -78,14 +78,14 @@ fn spawn<F: Future<Output = ()>>(
 }
 
 impl Link {
-    pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, thread: Option<ClerkThread>) -> io::Result<Self> {
-        Ok(Link { endpoints, tls, origin: Origin::current()?, thread, joins: Mutex::new(None) })
+    pub(crate) fn new(cluster: Arc<Cluster>, thread: Option<ClerkThread>) -> io::Result<Self> {
+        Ok(Link { cluster, origin: Origin::current()?, thread, joins: Mutex::new(None) })
     }
 
     /// This link, or a new one to the same cluster if a fork has copied this one.
     pub(crate) fn in_this_process(self: &Arc<Self>) -> io::Result<Arc<Self>> {
         match self.origin.is_forked() {
-            true => Link::new(self.endpoints.clone(), self.tls.clone(), None).map(Arc::new),
+            true => Link::new(self.cluster.copy(), None).map(Arc::new),
             false => Ok(Arc::clone(self)),
         }
     }
@@ -108,7 +108,7 @@ impl Link {
 
     /// Starts a thread for this session. It also serves the requests of `later`.
     fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
-        let route = Route::new(self.endpoints.clone()).ok_or(ConnectError::NoEndpoint)?;
+        let route = self.cluster.route().ok_or(ConnectError::NoEndpoint)?;
         let link = Arc::clone(self);
         let work = move |runtime| run(route, link, runtime, first, later);
         match &self.thread {
@@ -128,29 +128,43 @@ async fn run(
 ) {
     mark_clerk();
     // Boxed, so that a connection does not keep the memory of the search.
-    let (opened, found) = match Box::pin(search.run(&mut route, link.tls.clone())).await {
+    let (opened, found) = match Box::pin(search.run(&mut route, &link.cluster)).await {
         Ok(found) => found,
         Err(error) => return drop(start(Err(error))),
     };
     let context = ClerkContext::new(tokio::runtime::Handle::current());
     let mut core = Clerk::new(Clocks::now(), found.0.clone(), route);
-    let mut connection = Connection::new(found, link.tls.clone(), Arc::clone(&context.calls));
-    let begin = |core: &mut Clerk<Shared>, start: Start, opened: Result<(Session, u128), ConnectError>| {
+    let mut connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
+    let begin = |core: &mut Clerk<Shared>,
+                 observers: &mut Observers,
+                 start: Start,
+                 opened: Result<(Session, u128), ConnectError>| {
         let nonce = opened.as_ref().map_or(0, |(_, nonce)| *nonce);
         let shared = start(opened.map(|(session, _)| (session, &context, Arc::clone(&runtime))));
-        shared.into_iter().for_each(|shared| core.add(shared, nonce));
+        let Some((shared, observer)) = shared else { return };
+        observer.into_iter().for_each(|observer| observers.add(Arc::clone(&shared), observer));
+        core.add(shared, nonce);
     };
-    begin(&mut core, start, Ok(opened));
+    let mut observers = Observers::default();
+    begin(&mut core, &mut observers, start, Ok(opened));
     let mut opens = FuturesUnordered::new();
     let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
     loop {
         context.inbox.take(|session| core.on_work(session));
         let now = Clocks::now();
-        let visited = |shared: &Shared| match shared.is_over() {
-            true => connection.forget(shared.session_id()),
-            false => shared.recoverer.carry_out(shared.weak()),
+        let visited = |shared: &Shared| {
+            link.cluster.on_lease(shared.session.lock().deadline_ns());
+            match shared.is_over() {
+                true => connection.forget(shared.session_id()),
+                false => shared.recoverer.carry_out(shared.weak()),
+            }
+            observers.check(shared.session_id(), || connection.describe());
         };
+        let was_disconnected = context.calls.is_disconnected();
         core.act(now, visited).into_iter().for_each(|effect| connection.carry_out(effect));
+        if context.calls.is_disconnected() != was_disconnected {
+            observers.check_all(|| connection.describe());
+        }
         if !core.is_needed() && opens.is_empty() {
             // The runtime must run once more to close the sockets. Handles can keep it for a long time.
             drop((connection, joins));
@@ -165,7 +179,7 @@ async fn run(
             biased;
             event = connection.event() => core.on_event(Clocks::now(), event),
             Some((opened, join)) = opens.next() => match (opened, join) {
-                (Some(opened), Join { start, .. }) => begin(&mut core, start, opened),
+                (Some(opened), Join { start, .. }) => begin(&mut core, &mut observers, start, opened),
                 // The session needs a connection of its own. After an error, the caller asks again.
                 (None, join) => drop(link.start(join, mpsc::unbounded_channel().1)),
             },

@@ -5,13 +5,18 @@ use std::time::{Duration, Instant};
 use lock_protocol::LockServiceClient;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use wire::{Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::clerk::Pause;
+use crate::shell::connection::written::{Releases, Reporting};
 
 /// Deadline that tarpc gets. It must never expire: each call has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
+/// Most calls that a server accepts on one connection. It counts a cancelled call until the
+/// cancellation arrives. With this limit, tarpc sends the cancellation before a further call (C7).
+const CALLS_MAX: usize = 256;
 /// Timeout for each round trip of a dial that no other server can replace, or that delays no other
 /// dial.
 pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,6 +46,10 @@ pub(crate) struct Ends {
     task: Task,
     /// [`wire::REVISION`] of the server.
     pub(crate) revision: u32,
+    /// Id of the server's cluster, or 0 if it has none yet.
+    pub(crate) cluster: u128,
+    /// Receives the releases that were written. The clerk takes it.
+    pub(crate) written: Option<mpsc::UnboundedReceiver<Releases>>,
 }
 
 impl Ends {
@@ -79,16 +88,19 @@ pub(crate) async fn dial_service(
 ) -> Result<(LockServiceClient, Ends), wire::DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    let (connection, ..) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
+    let (connection, cluster, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
     let revision = connection.revision();
-    let new = LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
+    let (transport, written) = Reporting::new(wire::transport(connection));
+    let mut config = tarpc::client::Config::default();
+    config.max_in_flight_requests = CALLS_MAX;
+    let new = LockServiceClient::new(config, transport);
     let dispatch = new.dispatch;
     let task = Task::spawn(async move {
         if let Err(error) = dispatch.await {
             tracing::debug!(%error, "the connection to the server broke");
         }
     });
-    Ok((new.client, Ends { task, revision }))
+    Ok((new.client, Ends { task, revision, cluster, written: Some(written) }))
 }
 
 /// Sleeps for a random time. A timer of zero would wait for the runtime's next millisecond.

@@ -3,11 +3,13 @@
 
 pub(crate) mod calls;
 pub(crate) mod clerk;
+pub(crate) mod cluster;
 pub(crate) mod dial;
 pub(crate) mod inbox;
 mod other_member;
 mod released_member;
 pub(crate) mod search;
+mod written;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,13 +18,16 @@ use futures::future::{BoxFuture, FutureExt, TryFutureExt, pending};
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof};
 use tarpc::client::RpcError;
-use wire::{DialError, Endpoint, Tls};
+use tokio::sync::mpsc::UnboundedReceiver;
+use wire::{DialError, Endpoint};
 
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
 use crate::shell::connection::calls::Calls;
-use crate::shell::connection::dial::{Ends, Server, broke, context, dial_service, pause_for};
+use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::dial::{Ends, Server, broke, context, pause_for};
 use crate::shell::connection::other_member::OtherMember;
 use crate::shell::connection::released_member::{Callbacks, Dialled};
+use crate::shell::connection::written::Releases;
 
 /// Result of a call or a dial.
 enum Done {
@@ -34,7 +39,12 @@ enum Done {
 /// The connection to one server.
 pub(crate) struct Connection {
     endpoint: Endpoint,
-    tls: Option<Tls>,
+    cluster: Arc<Cluster>,
+    /// Id of the cluster that has opened the sessions.
+    cluster_id: u128,
+    /// The last server that the clerk has left, and why.
+    departure: String,
+    written: Option<UnboundedReceiver<Releases>>,
     program: Arc<Calls>,
     server: Option<Server>,
     calls: FuturesUnordered<BoxFuture<'static, Done>>,
@@ -47,11 +57,22 @@ impl Connection {
     /// An open connection. `program` gets the server while that is the primary.
     pub(crate) fn new(
         (endpoint, service, ends): (Endpoint, LockServiceClient, Ends),
-        tls: Option<Tls>,
+        cluster: Arc<Cluster>,
         program: Arc<Calls>,
     ) -> Self {
         let (calls, other) = (FuturesUnordered::new(), OtherMember::default());
-        let mut connection = Connection { endpoint, tls, program, server: None, calls, callbacks: None, other };
+        let mut connection = Connection {
+            endpoint,
+            cluster,
+            cluster_id: ends.cluster,
+            departure: String::new(),
+            written: None,
+            program,
+            server: None,
+            calls,
+            callbacks: None,
+            other,
+        };
         connection.on_connected(service, ends);
         connection
     }
@@ -64,27 +85,43 @@ impl Connection {
                 None => pending().await,
             }
         };
+        let written = async { self.written.as_mut()?.recv().await };
         let done = tokio::select! {
             biased;
+            Some(releases) = written => return ClerkEvent::Written(releases),
             event = callback => return event,
             Some(done) = self.calls.next() => done,
             view = self.other.view() => return ClerkEvent::OtherView(view),
         };
         match done {
             Done::Event(event) => {
-                if matches!(event, ClerkEvent::Notices(Ok(_))) {
-                    self.fetch_notices();
+                match &event {
+                    ClerkEvent::Notices(Ok(_)) => self.fetch_notices(),
+                    ClerkEvent::Members(Some((_, view))) => self.cluster.on_view(view),
+                    _ => {}
                 }
                 event
             }
             Done::Connected(service, ends) => {
+                let is_same = std::mem::replace(&mut self.cluster_id, ends.cluster) == ends.cluster;
                 self.on_connected(service, ends);
-                ClerkEvent::Connected
+                if is_same { ClerkEvent::Connected } else { ClerkEvent::Replaced }
             }
             Done::Callbacks(dialled) => {
                 let callbacks = self.callbacks.get_or_insert_with(Callbacks::new);
                 ClerkEvent::Attached(dialled.map(|dialled| callbacks.serve(dialled)))
             }
+        }
+    }
+
+    /// Describes the connection for a log.
+    pub(crate) fn describe(&self) -> String {
+        let endpoint = &self.endpoint;
+        match (self.cluster.take_move(), self.program.is_disconnected()) {
+            (Some(moved), _) => format!("{endpoint}: {moved}"),
+            (None, true) if self.server.is_some() => format!("the server is {endpoint}"),
+            (None, true) => self.departure.clone(),
+            (None, false) => format!("the primary is {endpoint}"),
         }
     }
 
@@ -97,17 +134,18 @@ impl Connection {
         match effect {
             ClerkEffect::Disconnect { endpoint, answer } => {
                 tracing::debug!(%endpoint, %answer, "looking for the primary");
-                self.program.server.send_replace(None);
+                self.departure = format!("{endpoint}: {answer}");
+                self.program.set_server(None);
                 (self.server, self.calls, self.callbacks) = (None, FuturesUnordered::new(), None);
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
                 let other = std::mem::take(&mut self.other);
-                self.calls.push(dial(other, endpoint.clone(), self.tls.clone(), pause, timeout).boxed());
+                self.calls.push(dial(other, endpoint.clone(), Arc::clone(&self.cluster), pause, timeout).boxed());
                 self.endpoint = endpoint;
             }
             ClerkEffect::Attach(proofs) => self.attach(proofs),
             ClerkEffect::Serve => {
-                self.program.server.send_replace(self.server.clone());
+                self.program.set_server(self.server.clone());
                 if self.callbacks.is_none() {
                     self.fetch_notices();
                 }
@@ -117,7 +155,7 @@ impl Connection {
                 Ok(ClerkEvent::Submitted { session, batch, answer: service.submit(context(), submission).await? })
             }),
             ClerkEffect::Renew(keep_alives) if self.callbacks.is_some() => {
-                let (member, program) = ((self.endpoint.clone(), self.tls.clone()), Arc::clone(&self.program));
+                let (member, program) = ((self.endpoint.clone(), Arc::clone(&self.cluster)), Arc::clone(&self.program));
                 self.run(|service| released_member::renew(service, member, program, keep_alives).map_ok(Done::Event));
             }
             ClerkEffect::Renew(keep_alives) => {
@@ -132,13 +170,14 @@ impl Connection {
                 Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
             }),
             ClerkEffect::AskOther { endpoint, pause, timeout } => {
-                self.other.ask(endpoint, self.tls.clone(), pause, timeout);
+                self.other.ask(endpoint, Arc::clone(&self.cluster), pause, timeout);
             }
             ClerkEffect::LeaveOther => self.other = OtherMember::default(),
         }
     }
 
-    fn on_connected(&mut self, service: LockServiceClient, ends: Ends) {
+    fn on_connected(&mut self, service: LockServiceClient, mut ends: Ends) {
+        self.written = ends.written.take();
         self.callbacks = (ends.revision < ATTACH_REVISION).then(Callbacks::new);
         self.server = Some(Server { endpoint: self.endpoint.clone(), service, revision: ends.revision });
         self.run(async move |_| {
@@ -152,7 +191,7 @@ impl Connection {
             return self.call(async move |service| service.attach(context(), proofs).await.map(ClerkEvent::Attached));
         };
         proofs.iter().for_each(|proof| callbacks.close(proof.session));
-        let member = (self.endpoint.clone(), self.tls.clone());
+        let member = (self.endpoint.clone(), self.cluster.tls.clone());
         self.run(|service| released_member::dial_callbacks(service, member, proofs).map_ok(Done::Callbacks));
     }
 
@@ -179,14 +218,16 @@ impl Connection {
     }
 }
 
-async fn dial(other: OtherMember, endpoint: Endpoint, tls: Option<Tls>, pause: Pause, timeout: Duration) -> Done {
+async fn dial(other: OtherMember, endpoint: Endpoint, cluster: Arc<Cluster>, pause: Pause, timeout: Duration) -> Done {
     let began = Instant::now();
-    if let Some((service, ends)) = other.connection_to(&endpoint, pause.most).await {
+    if let Some((service, ends)) = other.connection_to(&endpoint, pause.most).await
+        && cluster.check(ends.cluster).is_ok()
+    {
         return Done::Connected(service, ends);
     }
     let waited = began.elapsed();
     pause_for(Pause { least: pause.least.saturating_sub(waited), most: pause.most.saturating_sub(waited) }).await;
-    match dial_service(&endpoint, tls.as_ref(), timeout).await {
+    match cluster.dial(&endpoint, timeout).await {
         Ok((service, ends)) => Done::Connected(service, ends),
         Err(error) => {
             let is_timeout = matches!(error, DialError::Timeout(_));

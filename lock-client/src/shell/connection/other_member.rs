@@ -1,14 +1,16 @@
 //! Asks another member for its view, while the client's server does not answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, pending};
 use lock_protocol::{LockServiceClient, ViewSummary};
 use tokio::time::timeout;
-use wire::{Endpoint, Tls};
+use wire::Endpoint;
 
 use crate::core::clerk::Pause;
-use crate::shell::connection::dial::{Ends, context, dial_service, pause_for};
+use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::dial::{Ends, context, pause_for};
 
 /// An open connection to a member.
 struct Connection {
@@ -32,12 +34,12 @@ pub(crate) struct OtherMember {
 
 impl OtherMember {
     /// Asks the member after the pause. `limit` applies to each round trip.
-    pub(crate) fn ask(&mut self, endpoint: Endpoint, tls: Option<Tls>, pause: Pause, limit: Duration) {
+    pub(crate) fn ask(&mut self, endpoint: Endpoint, cluster: Arc<Cluster>, pause: Pause, limit: Duration) {
         let open = self.connection.take().filter(|connection| connection.endpoint == endpoint);
         let member = endpoint.clone();
         let question = async move {
             pause_for(pause).await;
-            ask(open, endpoint, tls, limit).await
+            ask(open, endpoint, cluster, limit).await
         };
         self.question = Some((member, question.boxed()));
     }
@@ -67,11 +69,11 @@ impl OtherMember {
     }
 }
 
-async fn ask(open: Option<Connection>, endpoint: Endpoint, tls: Option<Tls>, limit: Duration) -> MemberAnswer {
+async fn ask(open: Option<Connection>, endpoint: Endpoint, cluster: Arc<Cluster>, limit: Duration) -> MemberAnswer {
     let connection = match open {
         Some(connection) => connection,
         None => {
-            let (service, ends) = dial_service(&endpoint, tls.as_ref(), limit).await.ok()?;
+            let (service, ends) = cluster.dial(&endpoint, limit).await.ok()?;
             Connection { endpoint, service, ends }
         }
     };
@@ -81,20 +83,19 @@ async fn ask(open: Option<Connection>, endpoint: Endpoint, tls: Option<Tls>, lim
 
 #[cfg(test)]
 mod tests {
-    use test_cluster::fake::Cluster;
-
     use super::*;
 
     #[tokio::test]
     async fn a_dial_takes_over_the_question_to_its_server_only_if_it_has_time_to_wait() {
-        let cluster = Cluster::start(2);
+        let cluster = test_cluster::fake::Cluster::start(2);
         let [asked, other] = [0, 1].map(|member| cluster.addresses()[member].parse::<Endpoint>().expect("an address"));
         let long = Duration::from_secs(30);
         for (dialled, limit, takes_over) in
             [(&asked, long, true), (&asked, Duration::ZERO, false), (&other, long, false)]
         {
             let mut member = OtherMember::default();
-            member.ask(asked.clone(), None, Pause::new(Duration::from_millis(10), Duration::ZERO), long);
+            let own = Cluster::new(vec![asked.clone()], None, Default::default());
+            member.ask(asked.clone(), own, Pause::new(Duration::from_millis(10), Duration::ZERO), long);
             assert_eq!(member.connection_to(dialled, limit).await.is_some(), takes_over, "{dialled} {limit:?}");
         }
     }

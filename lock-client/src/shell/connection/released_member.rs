@@ -18,7 +18,8 @@ use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::clerk::{ClerkEvent, Failure};
 use crate::shell::connection::calls::Calls;
-use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Task, broke, context, dial_service};
+use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Task, broke, context};
 
 /// Most callback connections that are dialled at the same time.
 const DIALS_AT_ONCE: usize = 32;
@@ -102,12 +103,12 @@ pub(crate) async fn dial_callbacks(
 /// gets further connections.
 pub(crate) async fn renew(
     service: LockServiceClient,
-    (endpoint, tls): (Endpoint, Option<Tls>),
+    (endpoint, cluster): (Endpoint, Arc<Cluster>),
     calls: Arc<Calls>,
     keep_alives: Vec<KeepAlive>,
 ) -> Result<ClerkEvent, String> {
     let on_own_connection = async |keep_alives: &[KeepAlive]| {
-        let dialled = dial_service(&endpoint, tls.as_ref(), DIAL_TIMEOUT_MAX).await;
+        let dialled = cluster.dial(&endpoint, DIAL_TIMEOUT_MAX).await;
         let (service, _ends) = dialled.map_err(|error| error.to_string())?;
         keep_alive_each(&service, keep_alives).await
     };

@@ -6,13 +6,14 @@
 //! The client does not know the round trip yet, so it cannot tell a slow link from a dead host. If a
 //! dial takes long, it dials the next server too, and uses the first connection that opens.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_protocol::{ATTACH_REVISION, LockServiceClient, OpenWith, SessionOptions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use wire::route::{Route, Tried};
-use wire::{DialError, Endpoint, Tls};
+use wire::{DialError, Endpoint};
 
 use crate::core::clerk::Pause;
 use crate::core::clock::Clocks;
@@ -20,9 +21,8 @@ use crate::core::opening::{OpenStep, Opening};
 use crate::core::session::Session;
 use crate::error::ConnectError;
 use crate::shell::connection::calls::Calls;
-use crate::shell::connection::dial::{
-    DIAL_TIMEOUT_MAX, Ends, SLOW_DIAL_TIMEOUT, Server, broke, context, dial_service, pause_for,
-};
+use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Ends, SLOW_DIAL_TIMEOUT, Server, broke, context, pause_for};
 
 /// Time after which the client also dials the next server. The timeout of a dial doubles each time
 /// that it expires, up to [`DIAL_TIMEOUT_MAX`]. Together they limit the dials that run at the same time.
@@ -56,7 +56,7 @@ impl Search {
     pub(crate) async fn run(
         mut self,
         route: &mut Route,
-        tls: Option<Tls>,
+        cluster: &Arc<Cluster>,
     ) -> Result<(OpenedSession, (Endpoint, LockServiceClient, Ends)), ConnectError> {
         let started = self.started;
         let mut dials = JoinSet::new();
@@ -67,7 +67,7 @@ impl Search {
             if left <= pause {
                 return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
             }
-            dials.spawn(dial(next.clone(), tls.clone(), pause, dial_timeout));
+            dials.spawn(dial(next.clone(), Arc::clone(cluster), pause, dial_timeout));
             let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
             else {
                 route.on_failure(&next, DialError::Timeout(NEXT_DIAL).to_string(), None);
@@ -89,6 +89,11 @@ impl Search {
             }
             match step.unwrap_or_else(|_| OpenStep::Again { answer: UNANSWERED.to_owned(), hint: None }) {
                 OpenStep::Opened(session, nonce) => {
+                    // Another session of this client may have found another cluster first.
+                    if let Err(answer) = cluster.on_opened(ends.cluster, session.deadline_ns()) {
+                        route.on_failure(&endpoint, answer, None);
+                        continue;
+                    }
                     route.on_success();
                     route.on_dialled(dial_time);
                     return Ok(((session, nonce), (endpoint, service, ends)));
@@ -142,9 +147,9 @@ impl Search {
 }
 
 /// Dials after the pause, which is shortened at random.
-async fn dial(endpoint: Endpoint, tls: Option<Tls>, pause: Duration, timeout: Duration) -> Dialled {
+async fn dial(endpoint: Endpoint, cluster: Arc<Cluster>, pause: Duration, timeout: Duration) -> Dialled {
     pause_for(Pause::new(pause, Duration::ZERO)).await;
     let started = Instant::now();
-    let dialled = dial_service(&endpoint, tls.as_ref(), timeout).await;
+    let dialled = cluster.dial(&endpoint, timeout).await;
     (endpoint, dialled, started.elapsed())
 }

@@ -1,4 +1,7 @@
 //! Acquiring one lock: at once if it is cached and free, otherwise by waiting.
+//!
+//! A try or a timed wait reports "in use" only if a local user or the server has said so. Otherwise
+//! the service is unavailable (C6).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -6,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::{Either, select};
 use lock_protocol::Mode;
-use tokio::sync::oneshot;
 
 use crate::core::cache::WaiterId;
-use crate::error::AcquireError;
+use crate::core::cache::uses::CacheMode;
+use crate::core::session::nanoseconds;
+use crate::error::{AcquireError, IN_USE};
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 
 /// How long [`crate::LockClient::try_acquire`] waits after the server reported that the lock is in
@@ -41,115 +45,182 @@ impl Drop for Waiting<'_> {
     }
 }
 
-pub(crate) async fn acquire(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
-    match local.start(mode) {
-        Some(guard) => Ok(guard),
-        None => shared.confine(AcquireError::SessionLost, wait(shared, local, mode)).await,
+/// Removes a lock from the table when an acquire ends without it (C7).
+pub(crate) struct Wanted<'a> {
+    shared: &'a Shared,
+    local: Option<Arc<LocalLock>>,
+}
+
+impl<'a> Wanted<'a> {
+    pub(crate) fn new(shared: &'a Shared, local: Arc<LocalLock>) -> Self {
+        Wanted { shared, local: Some(local) }
+    }
+
+    pub(crate) fn local(&self) -> &Arc<LocalLock> {
+        self.local.as_ref().expect("taken by drop only")
     }
 }
 
-async fn wait(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
-    let (reply, answer) = oneshot::channel();
-    shared.enter()?;
-    let mut waiting = Waiting { shared, local, waiter: None };
-    waiting.waiter = Some(local.wait(mode, reply)?);
-    let answer = answer.await;
-    waiting.waiter = None;
-    answer.unwrap_or(Err(AcquireError::Closed))
-}
-
-pub(crate) async fn acquire_timeout(
-    shared: &Shared,
-    local: &Arc<LocalLock>,
-    mode: Mode,
-    timeout: Duration,
-) -> Result<LockGuard, AcquireError> {
-    match local.start(mode) {
-        Some(guard) => Ok(guard),
-        None => with_timeout(shared, timeout, wait(shared, local, mode)).await,
+impl Drop for Wanted<'_> {
+    fn drop(&mut self) {
+        // The table has one reference. A guard or another user would have a third.
+        if let Some(local) = self.local.take_if(|local| Arc::strong_count(local) == 2 && !local.is_inherited()) {
+            self.shared.table.remove_unknown(local);
+        }
     }
 }
 
-/// Runs an acquire for at most `timeout`.
+/// The acquire of one lock by one user.
+#[derive(Clone, Copy)]
+pub(crate) struct Acquire<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) local: &'a Arc<LocalLock>,
+    pub(crate) mode: Mode,
+    pub(crate) cache_mode: CacheMode,
+}
+
+impl Acquire<'_> {
+    /// Waits without a limit.
+    pub(crate) async fn unlimited(self) -> Result<LockGuard, AcquireError> {
+        match self.cached() {
+            Some(guard) => Ok(guard),
+            None => self.shared.confine(AcquireError::SessionLost, self.wait()).await,
+        }
+    }
+
+    /// Waits at most `timeout`.
+    pub(crate) async fn within(self, timeout: Duration) -> Result<LockGuard, AcquireError> {
+        match self.cached() {
+            Some(guard) => Ok(guard),
+            None => with_timeout(self.shared, &self.as_set(), timeout, self.wait()).await,
+        }
+    }
+
+    /// Returns `None` if the lock is in use.
+    pub(crate) async fn attempt(self) -> Result<Option<LockGuard>, AcquireError> {
+        match self.cached() {
+            Some(guard) => Ok(Some(guard)),
+            None => attempt(self.shared, &self.as_set(), self.wait()).await,
+        }
+    }
+
+    /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock.
+    pub(crate) async fn attempt_fast(self) -> Result<Option<LockGuard>, AcquireError> {
+        if has_local_user(self.shared, &self.as_set()) { Ok(None) } else { self.attempt().await }
+    }
+
+    #[inline]
+    fn cached(self) -> Option<LockGuard> {
+        self.local.start(self.mode, self.cache_mode)
+    }
+
+    fn as_set(self) -> [(Arc<LocalLock>, Mode); 1] {
+        [(Arc::clone(self.local), self.mode)]
+    }
+
+    async fn wait(self) -> Result<LockGuard, AcquireError> {
+        let Acquire { shared, local, mode, cache_mode } = self;
+        let (reply, answer) = Reply::channel(cache_mode);
+        shared.enter()?;
+        let mut waiting = Waiting { shared, local, waiter: None };
+        waiting.waiter = Some(local.wait(mode, reply)?);
+        let answer = answer.await;
+        waiting.waiter = None;
+        answer.unwrap_or(Err(AcquireError::Closed))
+    }
+}
+
+/// The locks of one acquire.
+type LocalLocks = [(Arc<LocalLock>, Mode)];
+
+/// Runs an acquire of these locks for at most `timeout`.
 pub(crate) async fn with_timeout<T>(
     shared: &Shared,
+    locals: &LocalLocks,
     timeout: Duration,
     acquire: impl Future<Output = Result<T, AcquireError>>,
 ) -> Result<T, AcquireError> {
-    let limited = async { shared.within(timeout, acquire).await.unwrap_or_else(|| Err(timed_out(shared, timeout))) };
+    let limited = async {
+        let began_ns = shared.lease.clock.boot_ns();
+        if let Some(acquired) = shared.within(timeout, acquire).await {
+            return acquired;
+        }
+        // A busy lock has a request under way whenever it changes its user. That is no outage.
+        let recent_ns = shared.lease.clock.boot_ns().saturating_sub(nanoseconds(shared.timeout(ROUND_TRIP_MAX)));
+        let reason = match has_local_user(shared, locals) {
+            true => IN_USE,
+            false => timeout_reason(shared, was_in_use(locals, began_ns.max(recent_ns))),
+        };
+        Err(AcquireError::Timeout { waited: timeout, reason })
+    };
     shared.confine(AcquireError::SessionLost, limited).await
 }
 
-/// Returns `None` only if a local user has the lock, or if the server reported that the lock is in
-/// use.
-pub(crate) async fn try_acquire(
+/// Runs an acquire of these locks as a try. Returns `None` if one of them is in use.
+pub(crate) async fn attempt<T>(
     shared: &Shared,
-    local: &Arc<LocalLock>,
-    mode: Mode,
-) -> Result<Option<LockGuard>, AcquireError> {
-    match local.start(mode) {
-        Some(guard) => Ok(Some(guard)),
-        None => shared.confine(AcquireError::SessionLost, try_uncached(shared, local, mode)).await,
-    }
-}
-
-/// Like [`try_acquire`], but does not wait for a local user that has the lock.
-pub(crate) async fn try_acquire_fast(
-    shared: &Shared,
-    local: &Arc<LocalLock>,
-    mode: Mode,
-) -> Result<Option<LockGuard>, AcquireError> {
-    if shared.lease.live_term().is_some() && local.look(|cache| cache.is_used_against(mode)) {
-        return Ok(None);
-    }
-    try_acquire(shared, local, mode).await
-}
-
-async fn try_uncached(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-    let (asked, report_wait) = (Instant::now(), shared.timeout(REPORT_WAIT_MAX));
-    let mut acquired = pin!(wait(shared, local, mode));
-    let is_reported = {
-        let in_use = pin!(in_use(shared, local));
-        match shared.within(report_wait, select(acquired.as_mut(), in_use)).await {
-            Some(Either::Left((acquired, _))) => return acquired.map(Some),
-            reported => reported.is_some(),
+    locals: &LocalLocks,
+    acquire: impl Future<Output = Result<T, AcquireError>>,
+) -> Result<Option<T>, AcquireError> {
+    let tried = async {
+        let (asked, report_wait) = (Instant::now(), shared.timeout(REPORT_WAIT_MAX));
+        let reports = async {
+            if !is_reported_in_use(shared, locals, report_wait).await {
+                return false;
+            }
+            let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
+            shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
+            // The user may have stopped meanwhile, so that the lock depends on another answer.
+            is_reported_in_use(shared, locals, report_wait.saturating_sub(asked.elapsed()).max(round_trip_max)).await
+        };
+        match select(pin!(acquire), pin!(reports)).await {
+            Either::Left((acquired, _)) => acquired.map(Some),
+            Either::Right(_) if has_local_user(shared, locals) => Ok(None),
+            Either::Right((true, _)) if outage(shared).is_none() => Ok(None),
+            Either::Right(_) => {
+                Err(AcquireError::Timeout { waited: asked.elapsed(), reason: timeout_reason(shared, false) })
+            }
         }
     };
-    if !is_reported {
-        let reason = unserved(shared).unwrap_or("no primary reported whether it is in use");
-        return Err(AcquireError::Timeout { waited: report_wait, reason });
-    }
-    let round_trip = asked.elapsed().min(shared.timeout(ROUND_TRIP_MAX));
-    match (shared.within(TRY_WAIT + round_trip, acquired).await, unserved(shared)) {
-        (Some(acquired), _) => acquired.map(Some),
-        (None, None) => Ok(None),
-        (None, Some(reason)) => Err(AcquireError::Timeout { waited: asked.elapsed(), reason }),
-    }
+    shared.confine(AcquireError::SessionLost, tried).await
 }
 
-/// Resolves when the lock is known to be in use or to have earlier waiters.
-async fn in_use(shared: &Shared, local: &LocalLock) {
-    loop {
-        let mut stepped = pin!(Arc::clone(&shared.signals.stepped).notified_owned());
-        stepped.as_mut().enable();
-        if local.look(|cache| cache.is_in_use()) {
-            return;
+/// Whether a local user has one of the locks in a conflicting mode.
+pub(crate) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
+    shared.lease.live_term().is_some()
+        && locals.iter().any(|(local, mode)| local.look(|cache| cache.is_used_against(*mode)))
+}
+
+fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
+    locals.iter().any(|(local, _)| local.look(|cache| cache.was_in_use_since(since_ns)))
+}
+
+/// Waits at most `limit` until one of the locks is known to be in use or to have earlier waiters.
+async fn is_reported_in_use(shared: &Shared, locals: &LocalLocks, limit: Duration) -> bool {
+    let since_ns = shared.lease.clock.boot_ns();
+    let reported = async {
+        loop {
+            let mut stepped = pin!(Arc::clone(&shared.signals.stepped).notified_owned());
+            stepped.as_mut().enable();
+            if was_in_use(locals, since_ns) {
+                return;
+            }
+            stepped.await;
         }
-        stepped.await;
-    }
+    };
+    shared.within(limit, reported).await.is_some()
 }
 
-/// The error of a wait that took too long, with the cause as far as the client knows it.
-fn timed_out(shared: &Shared, waited: Duration) -> AcquireError {
-    let reason = unserved(shared).unwrap_or("others hold it or were first in its queue");
-    AcquireError::Timeout { waited, reason }
+/// The cause of a timeout. `is_in_use` says that the server or a local user has reported that.
+pub(crate) fn timeout_reason(shared: &Shared, is_in_use: bool) -> &'static str {
+    outage(shared).unwrap_or(if is_in_use { IN_USE } else { "no primary reported whether it is in use" })
 }
 
 /// Why no server can report whether a lock is in use; `None` if one can.
-fn unserved(shared: &Shared) -> Option<&'static str> {
-    match (shared.lease.live_term(), shared.calls.server.borrow().is_some()) {
+fn outage(shared: &Shared) -> Option<&'static str> {
+    match (shared.lease.live_term(), shared.calls.is_disconnected()) {
         (None, _) => Some("the session is suspended, no primary answers its keep-alives"),
-        (Some(_), false) => Some("there is no connection to a primary"),
-        (Some(_), true) => None,
+        (Some(_), true) => Some("there is no connection to a primary"),
+        (Some(_), false) => None,
     }
 }

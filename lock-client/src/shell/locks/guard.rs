@@ -4,16 +4,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{FencingToken, LockName, LockServiceClient, LockValue, Mode, Publish, Published};
-use tokio::sync::oneshot;
+use lock_protocol::{FencingToken, LockName, LockServiceClient, LockValue, Mode, Publish, Published, RequestNumber};
 
+use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
 use crate::error::{AcquireError, PublishError, QueryError};
 use crate::shell::connection::calls::{QUERY_TIMEOUT, WATCH_REVISION};
 use crate::shell::connection::dial::context;
-use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
-use crate::shell::sync::atomic::{AtomicBool, Ordering};
+use crate::shell::sync::atomic::Ordering;
+use crate::shell::validity::{self, Loss, Validity};
 
 /// The use of a lock, until the guard is dropped or lost.
 ///
@@ -24,22 +25,34 @@ use crate::shell::sync::atomic::{AtomicBool, Ordering};
 pub struct LockGuard {
     local: Arc<LocalLock>,
     key: GuardKey,
-    /// Set when the guard is first found to be invalid, and never cleared.
-    dead: AtomicBool,
+    cache_mode: CacheMode,
+    validity: Validity,
     /// Whether dropping this guard ends a user of the lock. False after a release, and during an
     /// upgrade, whose waiter counts as the user instead.
     counts: bool,
 }
 
 impl LockGuard {
-    pub(crate) fn new(local: Arc<LocalLock>, key: GuardKey) -> Self {
-        LockGuard { local, key, dead: AtomicBool::new(false), counts: true }
+    pub(crate) fn new(local: Arc<LocalLock>, key: GuardKey, cache_mode: CacheMode) -> Self {
+        LockGuard { local, key, cache_mode, validity: Validity::default(), counts: true }
     }
 
     /// Fencing token of the grant. A later grant of this lock has a greater token. Local users of
     /// one grant have the *same* token. Send it with each write, and let the resource refuse
     /// smaller ones: see [`crate::FencedStore`].
+    ///
+    /// Without [`CacheMode::Explicit`], this call ends the grant after this use, so the next use has a
+    /// greater token.
+    #[inline]
     pub fn token(&self) -> FencingToken {
+        self.local.on_token_read(self.key.token);
+        self.key.token
+    }
+
+    /// Like [`LockGuard::token`], but a later use may have the same token in any [`CacheMode`]. Use it
+    /// for logs, not for fencing.
+    #[inline]
+    pub fn peek_token(&self) -> FencingToken {
         self.key.token
     }
 
@@ -62,7 +75,7 @@ impl LockGuard {
     /// The thread, process or machine can stop between this call and your next write, and the lease
     /// can end in that time. [`LockGuard::token`] protects such a write.
     pub fn is_valid(&self) -> bool {
-        !self.left(LocalLock::valid_for).is_zero()
+        !self.validity.check(|| self.local.valid_for(self.key)).is_zero()
     }
 
     /// Time for which the guard stays valid even if the lease is not renewed; zero if it is
@@ -72,18 +85,13 @@ impl LockGuard {
     /// this time has passed or the guard is dropped. [`crate::LockClient::close`] waits for that, too.
     /// Only an operator who takes the lock by force without waiting can break the promise.
     pub fn valid_for(&self) -> Duration {
-        self.left(LocalLock::promise)
+        self.validity.check(|| self.local.promise(self.key))
     }
 
-    fn left(&self, read: fn(&LocalLock, GuardKey) -> Duration) -> Duration {
-        if self.dead.load(Ordering::Relaxed) {
-            return Duration::ZERO;
-        }
-        let left = read(&self.local, self.key);
-        if left.is_zero() {
-            self.dead.store(true, Ordering::Relaxed);
-        }
-        left
+    /// Why the guard is invalid. `None` while it is valid.
+    pub fn loss(&self) -> Option<Loss> {
+        let is_forced = || self.local.is_forced(self.key.token);
+        (!self.is_valid()).then(|| Loss::of(self.local.lease(), self.local.shared().as_deref(), is_forced))
     }
 
     /// Whether this process has inherited the guard through `fork()`. Such a guard is invalid, and its
@@ -98,8 +106,19 @@ impl LockGuard {
     ///
     /// Use it if the users of one client must be told apart by their tokens.
     pub fn release(mut self) {
+        self.cache_mode = CacheMode::Never;
+    }
+
+    /// Like a drop, or like [`LockGuard::release`]. Returns the session and the request if the lock is
+    /// being released.
+    #[inline]
+    pub(crate) fn end(mut self, may_cache: bool) -> Option<(Arc<Shared>, RequestNumber)> {
         self.counts = false;
-        self.local.end_uncached(self.key);
+        if !self.local.end(self.key, if may_cache { self.cache_mode } else { CacheMode::Never }) {
+            return None;
+        }
+        let release = self.local.look(|cache| cache.releasing())?;
+        Some((self.local.shared()?, release))
     }
 
     /// Publishes a text of at most [`LockValue::MAX_BYTES`] with the lock, or replaces it. Watchers
@@ -164,7 +183,7 @@ impl LockGuard {
         if self.mode() == Mode::Exclusive {
             return Ok(self);
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, answer) = Reply::channel(self.cache_mode);
         let waiter = match self.local.upgrade(self.key, reply) {
             Upgrade::Done(key) => {
                 self.key = key;
@@ -191,13 +210,7 @@ impl LockGuard {
     /// Stop writing, then drop the guard. A lock that was taken by force is blocked for all clients
     /// until the drop, at most for the time of a lease.
     pub async fn lost(&self) {
-        let lease = self.local.lease();
-        let invalid = async {
-            lease.until(|| !self.is_valid()).await;
-            Ok(())
-        };
-        // In a forked process the guard is invalid, too.
-        lease.origin.confine((), invalid).await.ok();
+        validity::lost(self.local.lease(), || self.is_valid()).await;
     }
 }
 
@@ -230,7 +243,7 @@ impl Drop for Upgrading {
 impl Drop for LockGuard {
     fn drop(&mut self) {
         if self.counts {
-            self.local.end(self.key);
+            self.local.end(self.key, self.cache_mode);
         }
     }
 }

@@ -9,13 +9,14 @@
 //! Mutexes are taken in this order: locks by name, then the outbox.
 
 use std::fmt;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{self, AtomicBool};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use lock_protocol::{FencingToken, LockName, Mode};
 use tokio::sync::oneshot;
 
+use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, Step, Upgrade, WaiterId};
 use crate::core::outbox::Outbox;
 use crate::error::AcquireError;
@@ -27,10 +28,28 @@ use crate::shell::locks::sets;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
 use crate::shell::sync::{Mutex, MutexGuard};
+use crate::shell::validity;
 
 /// Answers a waiter. The guard is inside the channel: if the waiter has gone, the guard is dropped
 /// and frees the lock.
-pub(crate) type Reply = oneshot::Sender<Result<LockGuard, AcquireError>>;
+#[derive(Debug)]
+pub struct Reply {
+    sender: oneshot::Sender<Result<LockGuard, AcquireError>>,
+    cache_mode: CacheMode,
+}
+
+impl Reply {
+    /// The channel of a waiter whose guard gets this cache mode.
+    pub(crate) fn channel(cache_mode: CacheMode) -> (Self, oneshot::Receiver<Result<LockGuard, AcquireError>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Reply { sender, cache_mode }, receiver)
+    }
+
+    /// If the waiter has gone, this drops the answer, and so frees the lock.
+    fn send(self, answer: Result<LockGuard, AcquireError>) {
+        drop(self.sender.send(answer));
+    }
+}
 
 /// The result of a step, to be carried out when no mutex is held.
 pub(crate) struct Decided {
@@ -53,6 +72,11 @@ pub(crate) struct LocalLock {
     forced: AtomicU64,
     /// Only a hint, so it needs no scheduling point in the thread tests.
     is_pinned: AtomicBool,
+    /// The lock is cached only because it is hot. Also a hint.
+    is_hot: AtomicBool,
+    /// Greatest fencing token that the program has read. The read comes before the drop of its guard,
+    /// so the loan or the mutex orders it before the next use.
+    read: atomic::AtomicU64,
     loan: Loan,
     cache: Mutex<CachedLock<Reply>>,
 }
@@ -60,8 +84,9 @@ pub(crate) struct LocalLock {
 impl LocalLock {
     pub(crate) fn new(name: LockName, lease: Arc<Lease>, shared: Weak<Shared>) -> Self {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
-        let (forced, is_pinned) = (AtomicU64::new(0), AtomicBool::new(false));
-        LocalLock { name, lease, shared, forced, is_pinned, loan: Loan::default(), cache }
+        let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
+        let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
+        LocalLock { name, lease, shared, forced, is_pinned, is_hot, read, loan: Loan::default(), cache }
     }
 
     pub(crate) fn name(&self) -> &LockName {
@@ -80,35 +105,45 @@ impl LocalLock {
 
     /// How long the guard is valid from now on. Zero if it is invalid.
     pub(crate) fn valid_for(&self, guard: GuardKey) -> Duration {
-        if guard.token.0 <= self.forced.load(Ordering::Acquire) {
-            return Duration::ZERO;
-        }
-        self.lease.valid_for(guard.term)
+        validity::time_left(&self.lease, Some(guard.term), |_| !self.is_forced(guard.token))
+    }
+
+    /// Whether an operator has ended the grant.
+    pub(crate) fn is_forced(&self, token: FencingToken) -> bool {
+        token.0 <= self.forced.load(Ordering::Acquire)
     }
 
     /// Like [`LocalLock::valid_for`], and the client keeps the grant for that time (L28).
     pub(crate) fn promise(&self, guard: GuardKey) -> Duration {
-        self.promise_with(|cache, until_ns| guard.term == self.lease.term() && cache.promise(guard, until_ns))
+        validity::time_left(&self.lease, Some(guard.term), |until_ns| self.lock().promise(guard, until_ns))
     }
 
     /// How long the revoke hook may write under this grant from now on. Zero if it must stop.
     pub(crate) fn promise_hook(&self, token: FencingToken) -> Duration {
-        self.promise_with(|cache, until_ns| cache.promise_hook(token, until_ns))
+        validity::time_left(&self.lease, None, |until_ns| self.lock().promise_hook(token, until_ns))
     }
 
-    /// The core records the promise under its mutex. So it either knows the promise when the guard
-    /// dies, or it refuses the promise.
-    fn promise_with(&self, record: impl FnOnce(&mut CachedLock<Reply>, u64) -> bool) -> Duration {
-        let (left, until_ns) = self.lease.left_and_deadline();
-        if !left.is_zero() && record(&mut self.lock(), until_ns) { left } else { Duration::ZERO }
+    /// The program reads this fencing token (C3).
+    #[inline]
+    pub(crate) fn on_token_read(&self, token: FencingToken) {
+        if !self.is_token_read(token) {
+            self.read.fetch_max(token.0, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn is_token_read(&self, token: FencingToken) -> bool {
+        token.0 <= self.read.load(Ordering::Relaxed)
     }
 
     /// A guard, if the lock is cached and free.
     #[inline]
-    pub(crate) fn start(self: &Arc<Self>, mode: Mode) -> Option<LockGuard> {
+    pub(crate) fn start(self: &Arc<Self>, mode: Mode, cache_mode: CacheMode) -> Option<LockGuard> {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
-        Some(LockGuard::new(Arc::clone(self), GuardKey { token, mode, term }))
+        let guard = LockGuard::new(Arc::clone(self), GuardKey { token, mode, term }, cache_mode);
+        // The drop of a guard that is refused here ends the grant.
+        (cache_mode == CacheMode::Explicit || !self.is_token_read(token)).then_some(guard)
     }
 
     fn start_in_core(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
@@ -136,29 +171,50 @@ impl LocalLock {
         self.is_pinned.load(Ordering::Relaxed)
     }
 
-    /// A guard was dropped.
-    #[inline]
-    pub(crate) fn end(self: &Arc<Self>, guard: GuardKey) {
-        if self.is_inherited() {
-            return;
-        }
-        // The core must learn of a user whose lease term has ended (L10).
-        if guard.term < self.lease.lock_term() || !self.loan.give_back(guard) {
-            self.end_in_core(guard);
-        }
-        self.after_use();
+    pub(crate) fn is_hot(&self) -> bool {
+        self.is_hot.load(Ordering::Relaxed)
     }
 
-    fn end_in_core(self: &Arc<Self>, guard: GuardKey) {
+    /// A guard was dropped. Returns false if it is certain that no release follows from that.
+    #[inline]
+    pub(crate) fn end(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode) -> bool {
+        if self.is_inherited() {
+            return false;
+        }
+        match cache_mode {
+            CacheMode::Explicit if self.is_hot() => self.is_hot.store(false, Ordering::Relaxed),
+            CacheMode::Explicit => {}
+            CacheMode::Hot if !self.is_token_read(guard.token) => {}
+            CacheMode::Hot | CacheMode::Never => {
+                self.end_uncached(guard);
+                return true;
+            }
+        }
+        // The core must learn of a user whose lease term has ended (L10).
+        let needs_core = guard.term < self.lease.lock_term() || !self.loan.give_back(guard);
+        if needs_core {
+            self.end_in_core(guard, cache_mode);
+        }
+        self.after_use();
+        needs_core
+    }
+
+    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode) {
         let mut cache = self.lock();
+        cache.on_user(cache_mode);
         let done = cache.end_cached(guard.term, guard.token);
         if done
             && cache.is_undecided(guard)
             && let Some(shared) = self.shared()
         {
-            if shared.keeps(guard.token, cache.has_won_trial() || self.is_pinned()) {
+            if shared.keeps(self, &mut cache, guard.token, cache_mode) {
                 cache.begin_trial(guard.token);
-                return drop(cache);
+                self.is_hot.store(cache_mode == CacheMode::Hot, Ordering::Relaxed);
+                drop(cache);
+                if cache_mode == CacheMode::Hot {
+                    shared.on_hot(&self.name, guard.token);
+                }
+                return;
             }
             let (_, decided) = self.decide(&mut cache, &mut shared.outbox.lock(), CachedLock::give_up);
             drop(cache);
@@ -174,7 +230,7 @@ impl LocalLock {
     }
 
     /// Ends a use like [`LocalLock::end`], but does not keep the lock cached.
-    pub(crate) fn end_uncached(self: &Arc<Self>, guard: GuardKey) {
+    fn end_uncached(self: &Arc<Self>, guard: GuardKey) {
         if let Some(shared) = self.shared() {
             self.step(&shared, |cache, step| cache.end_uncached(guard.term, guard.token, step));
         }
@@ -228,7 +284,10 @@ impl LocalLock {
         // then visits every lock, so it finds this waiter, or the waiter sees the stage.
         self.step(&shared, |cache, step| match shared.ending() {
             Some(error) => Err(error),
-            None => Ok(cache.wait(mode, reply, step)),
+            None => {
+                cache.on_user(reply.cache_mode);
+                Ok(cache.wait(mode, reply, step))
+            }
         })
     }
 
@@ -320,6 +379,7 @@ impl LocalLock {
         if let Some((user, used_ns)) = self.loan.recall() {
             cache.on_recalled(user, used_ns);
         }
+        cache.on_token_read(FencingToken(self.read.load(Ordering::Relaxed)));
         let term = self.lease.lock_term();
         if cache.term() < term {
             // Users that only call `is_valid` also get the time that the lease had left.
@@ -331,13 +391,15 @@ impl LocalLock {
 
     fn carry_out(self: &Arc<Self>, shared: &Shared, effect: Effect<Reply>) {
         match effect {
-            // If the waiter has gone, `send` returns the guard, and its drop frees the lock.
-            Effect::Serve { waiter, guard } => drop(waiter.send(Ok(LockGuard::new(Arc::clone(self), guard)))),
-            Effect::Refuse { waiter, refusal } => drop(waiter.send(Err(refusal.into()))),
+            Effect::Serve { waiter, guard } => {
+                let guard = LockGuard::new(Arc::clone(self), guard, waiter.cache_mode);
+                waiter.send(Ok(guard));
+            }
+            Effect::Refuse { waiter, refusal } => waiter.send(Err(refusal.into())),
             Effect::Ready { set } => sets::on_ready(shared, set),
             // The waiter notices that the channel is closed.
             Effect::Dissolve { waiter } => drop(waiter),
-            Effect::End { waiter } => drop(waiter.send(Err(shared.ending().unwrap_or(AcquireError::Closed)))),
+            Effect::End { waiter } => waiter.send(Err(shared.ending().unwrap_or(AcquireError::Closed))),
             Effect::Flush { from, to, token } => {
                 let flush = Flush { local: Arc::clone(self), from, to, token };
                 if let Err(flush) = shared.releaser.flush(flush) {

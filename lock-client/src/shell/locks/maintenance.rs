@@ -119,6 +119,19 @@ impl Locks for Shared {
         }
     }
 
+    fn cooling_ns(&self) -> Option<u64> {
+        self.cache_policy.next_check_ns()
+    }
+
+    fn cool(&self, now_ns: u64) {
+        self.check_hot_locks(now_ns);
+    }
+
+    fn on_written(&self, release: RequestNumber) {
+        self.outbox.lock().on_written(release);
+        self.signals.written.notify_waiters();
+    }
+
     fn sweep(&self) {
         let mut limits = self.maintenance.limits;
         if self.maintenance.is_crowded.load(Ordering::Relaxed) {

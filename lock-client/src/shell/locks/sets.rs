@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use lock_protocol::{Command, LockSet, Mode};
-use tokio::sync::oneshot;
 use tokio::sync::oneshot::Receiver;
 
+use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{SetId, WaiterId};
 use crate::error::AcquireError;
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 
@@ -40,15 +40,20 @@ impl Default for Sets {
 }
 
 /// Acquires all of these locks. Returns the guards in the same order.
-pub(crate) async fn acquire_all(shared: &Shared, locals: Cells) -> Result<Vec<LockGuard>, AcquireError> {
+pub(crate) async fn acquire_all(
+    shared: &Shared,
+    locals: Cells,
+    cache_mode: CacheMode,
+) -> Result<Vec<LockGuard>, AcquireError> {
     loop {
         // If one of them is not free, the guards of the others are dropped.
-        if let Some(guards) = locals.iter().map(|(local, mode)| local.start(*mode)).collect::<Option<Vec<_>>>()
+        if let Some(guards) =
+            locals.iter().map(|(local, mode)| local.start(*mode, cache_mode)).collect::<Option<Vec<_>>>()
             && guards.iter().all(LockGuard::is_valid)
         {
             return Ok(guards);
         }
-        if let Some(guards) = wait(shared, &locals).await?
+        if let Some(guards) = wait(shared, &locals, cache_mode).await?
             && guards.iter().all(LockGuard::is_valid)
         {
             return Ok(guards);
@@ -62,11 +67,11 @@ pub(crate) async fn acquire_all(shared: &Shared, locals: Cells) -> Result<Vec<Lo
 }
 
 /// Waits for all locks of the set. Returns `None` if the set dissolved.
-async fn wait(shared: &Shared, locals: &Cells) -> Result<Option<Vec<LockGuard>>, AcquireError> {
+async fn wait(shared: &Shared, locals: &Cells, cache_mode: CacheMode) -> Result<Option<Vec<LockGuard>>, AcquireError> {
     let mut queueing = Queueing { shared, locals: Arc::clone(locals), id: None, waiters: Vec::new(), entered: 0 };
     // Waits for all answers at the same time. So if the server refuses one lock, the error is
     // returned at once, even if another lock stays in use for a long time.
-    let answers = queueing.join()?.into_iter();
+    let answers = queueing.join(cache_mode)?.into_iter();
     let answers = answers.map(|answer| async { answer.await.map_err(|_| None)?.map_err(Some) });
     match try_join_all(answers).await {
         Ok(guards) => Ok(Some(guards)),
@@ -86,7 +91,7 @@ struct Queueing<'a> {
 }
 
 impl Queueing<'_> {
-    fn join(&mut self) -> Result<Vec<LockReply>, AcquireError> {
+    fn join(&mut self, cache_mode: CacheMode) -> Result<Vec<LockReply>, AcquireError> {
         for _ in self.locals.iter() {
             self.shared.enter()?;
             self.entered += 1;
@@ -109,7 +114,8 @@ impl Queueing<'_> {
             }
             let mut outbox = self.shared.outbox.lock();
             for ((local, mode), cache) in self.locals.iter().zip(&mut caches) {
-                let (reply, answer) = oneshot::channel();
+                let (reply, answer) = Reply::channel(cache_mode);
+                cache.on_user(cache_mode);
                 answers.push(answer);
                 let (waiter, done) = local.decide(cache, &mut outbox, |cache, step| cache.join(id, *mode, reply, step));
                 self.waiters.push(waiter);

@@ -274,7 +274,6 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use lock_protocol::{FencingToken, Mode, Outcome};
-    use tokio::sync::oneshot;
 
     use super::*;
     use crate::core::cache::Step;
@@ -302,7 +301,7 @@ mod tests {
         let now_ns = lock * MS;
         table.lease.clock.set(Clocks { boot_ns: now_ns, real_ns: now_ns });
         let local = table.local(&format!("l{lock}"), &Weak::new()).expect("a name");
-        let (reply, _answer) = oneshot::channel();
+        let (reply, _answer) = crate::shell::locks::local_lock::Reply::channel(crate::CacheMode::Explicit);
         let mut effects = Vec::new();
         let mut cache = local.lock();
         cache.wait(Mode::Exclusive, reply, &mut Step { now_ns, live: true, outbox, effects: &mut effects });

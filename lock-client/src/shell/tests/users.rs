@@ -8,11 +8,12 @@ use shuttle::future::{block_on, yield_now};
 use shuttle::rand::{Rng, thread_rng};
 use tokio::sync::Notify;
 
+use crate::core::cache::uses::CacheMode;
 use super::oracle::Oracle;
 use crate::core::cache::tests::interleavings::Server;
 use crate::error::AcquireError;
 use crate::shell::hooks::releaser::{Job, Work};
-use crate::shell::locks::acquire::acquire;
+use crate::shell::locks::acquire::Acquire;
 use crate::shell::locks::guard::{LockGuard, UpgradeError};
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::sets;
@@ -153,10 +154,12 @@ async fn use_lock(bench: &Bench, mode: Mode) {
 
 /// Acquires the lock alone or as a set of one.
 async fn one_or_all(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
+    let modes = [CacheMode::Explicit, CacheMode::Explicit, CacheMode::Hot, CacheMode::Never];
+    let cache_mode = modes[thread_rng().gen_range(0..modes.len())];
     if thread_rng().gen_range(0..3) > 0 {
-        return acquire(shared, local, mode).await;
+        return Acquire { shared, local, mode, cache_mode }.unlimited().await;
     }
-    let guards = sets::acquire_all(shared, Arc::new([(Arc::clone(local), mode)])).await?;
+    let guards = sets::acquire_all(shared, Arc::new([(Arc::clone(local), mode)]), cache_mode).await?;
     Ok(guards.into_iter().next().expect("one for each"))
 }
 

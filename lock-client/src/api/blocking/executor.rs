@@ -1,0 +1,42 @@
+//! Runs a future on the calling thread.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
+use std::time::Instant;
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Blocks the thread until the future is ready.
+pub(super) fn block_on<F: Future>(future: F) -> F::Output {
+    block_until(None, future).expect("the wait has no deadline")
+}
+
+/// Like [`block_on`], but returns `None` at the deadline.
+pub(crate) fn block_until<F: Future>(deadline: Option<Instant>, future: F) -> Option<F::Output> {
+    // Within a task, tokio's channels stop being ready after some operations, until the task
+    // yields. This call cannot yield, so its operations must not count.
+    let mut future = std::pin::pin!(tokio::task::coop::unconstrained(future));
+    // A cached lock is ready at once. It needs no waker.
+    if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        return Some(output);
+    }
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+    let mut context = Context::from_waker(&waker);
+    loop {
+        // An unpark before the park makes the park return at once.
+        match (future.as_mut().poll(&mut context), deadline) {
+            (Poll::Ready(output), _) => return Some(output),
+            (Poll::Pending, None) => std::thread::park(),
+            (Poll::Pending, Some(deadline)) => {
+                std::thread::park_timeout(deadline.checked_duration_since(Instant::now())?)
+            }
+        }
+    }
+}

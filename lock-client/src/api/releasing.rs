@@ -1,0 +1,95 @@
+//! The wait until a release has left the process (C2).
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lock_protocol::RequestNumber;
+
+use crate::api::blocking::block_until;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::shared::Shared;
+
+/// Longest wait for the write of a release. The clerk's thread needs some microseconds for it, unless
+/// the machine is overloaded or earlier requests have no answer.
+const WAIT_MAX: Duration = Duration::from_millis(5);
+
+impl LockGuard {
+    /// Frees the lock like a drop. The result can wait until the release is written to the socket.
+    /// Then the lock becomes free even if the process is killed.
+    #[inline]
+    pub fn finish(self) -> Releasing {
+        Releasing::new(self.end(true))
+    }
+
+    /// Like [`LockGuard::finish`], but frees the lock like [`LockGuard::release`].
+    pub fn finish_uncached(self) -> Releasing {
+        Releasing::new(self.end(false))
+    }
+}
+
+/// A release on its way to the socket; see [`LockGuard::finish`]. Dropping this value does not stop the
+/// release.
+///
+/// A wait ends at most 5 ms after the use. There is no wait if the lock stays cached, if a revoke hook
+/// must run first, or if the client has no connection.
+#[derive(Debug, Default)]
+pub struct Releasing(Option<Unwritten>);
+
+#[derive(Debug)]
+struct Unwritten {
+    shared: Arc<Shared>,
+    release: RequestNumber,
+    deadline: Instant,
+}
+
+impl Releasing {
+    #[inline]
+    pub(crate) fn new(release: Option<(Arc<Shared>, RequestNumber)>) -> Self {
+        Releasing(release.map(|(shared, release)| Unwritten { shared, release, deadline: Instant::now() + WAIT_MAX }))
+    }
+
+    /// Whether a wait would end at once.
+    #[inline]
+    pub fn is_done(&self) -> bool {
+        self.0.as_ref().is_none_or(Unwritten::is_done)
+    }
+
+    /// Blocks the thread until the release is written.
+    #[inline]
+    pub fn wait(self) {
+        if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
+            block_until(Some(unwritten.deadline), unwritten.done());
+        }
+    }
+
+    /// Waits until the release is written. Works under any executor.
+    pub async fn written(self) {
+        if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
+            let (shared, left) = (&unwritten.shared, unwritten.deadline.saturating_duration_since(Instant::now()));
+            shared.confine((), async { shared.within(left, unwritten.done()).await.ok_or(()) }).await.ok();
+        }
+    }
+}
+
+impl Unwritten {
+    fn is_done(&self) -> bool {
+        let shared = &self.shared;
+        shared.lease.origin.is_forked()
+            || shared.is_over()
+            || shared.calls.is_disconnected()
+            || shared.outbox.lock().is_written(self.release)
+            || Instant::now() >= self.deadline
+    }
+
+    async fn done(&self) {
+        loop {
+            let mut written = pin!(Arc::clone(&self.shared.signals.written).notified_owned());
+            written.as_mut().enable();
+            if self.is_done() {
+                return;
+            }
+            written.await;
+        }
+    }
+}

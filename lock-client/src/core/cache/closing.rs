@@ -1,0 +1,60 @@
+//! A lock at the end of its session.
+
+use super::{CachedLock, Effect, Grant, State, Step, Upgrader};
+
+impl<W> CachedLock<W> {
+    /// The first step of a close that waits for running work (C5). The guards are invalid, and the
+    /// waiters get an error. The client keeps a grant until its guards are dropped, or until
+    /// [`CachedLock::close`].
+    pub fn interrupt(&mut self, term: u64, step: &mut Step<'_, W>) {
+        if self.closed {
+            return;
+        }
+        self.end_waiters(step);
+        // Only a user with a promise becomes stale. This promise has ended already.
+        self.keep_until(1);
+        self.suspend(term);
+        self.wait_for_stale_users(true);
+        self.settle(step);
+    }
+
+    /// The session ends. The waiters get an error, and a grant that was used is flushed if
+    /// `flushes` is true. The client forgets every other grant, because the end of the session
+    /// frees it.
+    pub fn close(&mut self, term: u64, flushes: bool, step: &mut Step<'_, W>) {
+        self.end_waiters(step);
+        self.suspend(term);
+        self.wait_for_stale_users(false);
+        self.expire_promise(step.now_ns);
+        match self.state {
+            State::Held { grant, .. } if grant.used && flushes && !self.has_users() => self.flush(grant, None, step),
+            State::Held { grant, .. } if grant.used && flushes => {}
+            State::Flushing { .. } if flushes => {}
+            State::Forced { .. } if flushes => self.settle(step),
+            // A hook that blocks cannot be stopped, so it counts as a user until it returns.
+            State::Flushing { grant: Grant { token, .. }, .. } | State::Forced { hook: Some(token), .. } => {
+                self.make_stale(1);
+                self.state = State::Ending { hook: (self.promised_ns > 0).then_some(token) };
+            }
+            State::Held { grant: Grant { used: true, .. }, .. } | State::Forced { .. } => {
+                self.state = State::Ending { hook: None };
+            }
+            State::Ending { .. } => {}
+            // If these were forgotten, the client would answer a revoke with a second release.
+            State::Releasing { .. } | State::Downgrading { .. } | State::Upgrading { .. } => {}
+            _ => self.state = State::Unknown,
+        }
+    }
+
+    fn end_waiters(&mut self, step: &mut Step<'_, W>) {
+        let upgrader = self.upgrader.take();
+        if let Some(Upgrader { guard, .. }) = upgrader {
+            self.end_cached(guard.term, guard.token);
+        }
+        self.closed = true;
+        let waiters = self.waiters.drain(..).map(|waiter| waiter.waiter);
+        let all = waiters.chain(upgrader.map(|upgrader| upgrader.waiter));
+        step.effects.extend(all.map(|waiter| Effect::End { waiter }));
+        self.assembling = None;
+    }
+}

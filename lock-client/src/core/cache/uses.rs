@@ -1,0 +1,101 @@
+//! What a lock knows of its recent uses: their cache mode, the tokens that they have read, and what
+//! they waited for.
+
+use lock_protocol::FencingToken;
+
+use super::{CachedLock, Grant, State, Step};
+
+/// A hot lock is released when no use has begun for this time, ns.
+pub(crate) const HOT_IDLE_NS: u64 = 200_000_000;
+
+/// Whether a lock stays cached after a use; see [`crate::LockClient::with_cache_mode`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CacheMode {
+    /// The lock stays cached within the limits of [`crate::Builder::cache`]. The uses of one grant
+    /// share its token.
+    #[default]
+    Explicit,
+    /// The lock stays cached only while the client uses its locks again at a high rate: about 100
+    /// times a second, or as fast as the cluster answers. The client releases it after 200 ms without
+    /// a use.
+    ///
+    /// A use that reads [`crate::LockGuard::token`] ends the grant, and a use does not get a grant
+    /// whose token was read. Only shared uses that overlap have the same token.
+    Hot,
+    /// The client releases the lock after the use. Tokens are as with `Hot`.
+    Never,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Uses {
+    /// The latest user has no explicit caching. The client keeps an idle grant only if it has decided
+    /// that.
+    pub(super) is_transient: bool,
+    /// Greatest fencing token that the program has read, or 0.
+    pub(super) read: u64,
+    /// Time for which the latest served waiter has waited, ns.
+    pub(super) waited_ns: u64,
+    /// After the last step, local waiters knew that the lock was in use.
+    is_contended: bool,
+    /// Latest boot time at which they knew that, ns.
+    contended_ns: Option<u64>,
+}
+
+impl<W> CachedLock<W> {
+    /// Sets the cache mode of the user that waits or stops next.
+    #[inline]
+    pub fn on_user(&mut self, cache_mode: CacheMode) {
+        self.uses.is_transient = cache_mode != CacheMode::Explicit;
+    }
+
+    /// The program has read this fencing token.
+    #[inline]
+    pub fn on_token_read(&mut self, token: FencingToken) {
+        self.uses.read = self.uses.read.max(token.0);
+    }
+
+    /// Whether the client has no reason to keep this grant, which has no user.
+    pub(super) fn is_unwanted(&self, grant: Grant) -> bool {
+        self.uses.is_transient && self.reuse.tried != grant.token.0 && self.waiters.is_empty()
+    }
+
+    /// Checks a grant that is cached because it is hot. Returns the boot time of the next check, ns, or
+    /// `None` if the grant is not hot any more.
+    pub(crate) fn cool(&mut self, token: FencingToken, step: &mut Step<'_, W>) -> Option<u64> {
+        if self.reuse.tried != token.0 {
+            return None;
+        }
+        let cold_ns = self.last_used_ns.saturating_add(HOT_IDLE_NS);
+        if cold_ns > step.now_ns {
+            return Some(cold_ns);
+        }
+        self.uncache(step);
+        None
+    }
+
+    /// Takes back the decision to keep the grant. The client releases an idle grant, and otherwise
+    /// decides again at the end of the use.
+    pub(crate) fn uncache(&mut self, step: &mut Step<'_, W>) {
+        (self.reuse.tried, self.uses.is_transient) = (0, true);
+        self.settle(step);
+    }
+
+    /// Time for which the latest served waiter has waited, ns. A second call returns 0.
+    pub(crate) fn take_waited_ns(&mut self) -> u64 {
+        std::mem::take(&mut self.uses.waited_ns)
+    }
+
+    /// Whether the lock is in use, or its waiters knew at or after this boot time that it was (C6).
+    pub fn was_in_use_since(&self, since_ns: u64) -> bool {
+        self.is_in_use() || self.uses.contended_ns.is_some_and(|contended_ns| contended_ns >= since_ns)
+    }
+
+    /// To be called after each step. A flush does not count, because it takes no time without a hook.
+    pub(super) fn note_contention(&mut self, now_ns: u64) {
+        let is_contended =
+            !self.waiters.is_empty() && self.is_in_use() && !matches!(self.state, State::Flushing { .. });
+        if std::mem::replace(&mut self.uses.is_contended, is_contended) || is_contended {
+            self.uses.contended_ns = Some(now_ns);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Keeps a client with its cluster (C4). Each connection for sessions comes from [`Cluster::dial`].
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use lock_protocol::{LockServiceClient, ViewSummary};
+use wire::route::Route;
+use wire::{DialError, Endpoint, Tls};
+
+use crate::core::cluster::{Fingerprint, replacement};
+use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, dial_service};
+use crate::shell::platform;
+use crate::shell::sync::unpoisoned;
+
+/// Most addresses of members that are stored. A cluster has fewer.
+const MEMBERS_MAX: usize = 16;
+/// Attempts to lock the list of members. Another thread holds it only to copy it.
+const LOCK_ATTEMPTS: usize = 1000;
+
+/// The cluster that a client belongs to; see [`crate::Builder::cluster`]. It is unknown until the first
+/// session is open. Clones share it, and a child of `fork()` keeps what its parent knew.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterIdentity(Arc<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The cluster's [`Fingerprint`], or 0.
+    id: AtomicU64,
+    /// Boot time at which the last lease in this cluster ends, ns.
+    lease_end_ns: AtomicU64,
+    /// The members that a primary has reported.
+    members: Mutex<Vec<String>>,
+}
+
+impl ClusterIdentity {
+    fn id(&self) -> Option<Fingerprint> {
+        Some(Fingerprint(self.0.id.load(Ordering::SeqCst))).filter(|id| id.0 != 0)
+    }
+
+    /// Replaces the id if it is `old`. Returns whether this call has done that.
+    fn replace(&self, old: Option<Fingerprint>, new: Fingerprint) -> bool {
+        self.0.id.compare_exchange(old.map_or(0, |old| old.0), new.0, Ordering::SeqCst, Ordering::SeqCst).is_ok()
+    }
+
+    fn has_lease(&self) -> bool {
+        platform::boot_ns() < self.0.lease_end_ns.load(Ordering::SeqCst)
+    }
+
+    /// `None` in a child of `fork()` if a thread of the parent held the mutex at the fork.
+    fn members(&self) -> Option<MutexGuard<'_, Vec<String>>> {
+        (0..LOCK_ATTEMPTS).find_map(|_| self.0.members.try_lock().inspect_err(|_| std::thread::yield_now()).ok())
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.members().map(|members| members.clone()).unwrap_or_default()
+    }
+}
+
+/// How a client reaches its cluster.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    endpoints: Vec<Endpoint>,
+    pub(crate) tls: Option<Tls>,
+    identity: ClusterIdentity,
+    /// Describes a move to another cluster, until it is reported.
+    moved: Mutex<Option<String>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, identity: ClusterIdentity) -> Arc<Self> {
+        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None) })
+    }
+
+    /// The same cluster, for a child of `fork()`.
+    pub(crate) fn copy(&self) -> Arc<Self> {
+        Cluster::new(self.endpoints.clone(), self.tls.clone(), self.identity.clone())
+    }
+
+    /// A search among all known addresses. `None` if no endpoint is configured.
+    pub(crate) fn route(&self) -> Option<Route> {
+        let mut route = Route::new(self.endpoints.clone())?;
+        route.on_members(self.identity.addresses().iter().map(String::as_str));
+        Some(route)
+    }
+
+    /// Like [`dial_service`], but fails if the server belongs to no cluster or to another one. If that
+    /// cluster has replaced the client's, the client moves to it.
+    pub(crate) async fn dial(
+        &self,
+        endpoint: &Endpoint,
+        timeout: Duration,
+    ) -> Result<(LockServiceClient, Ends), DialError> {
+        let (service, ends) = dial_service(endpoint, self.tls.as_ref(), timeout).await?;
+        if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(ends.cluster))
+            && own != other
+            && !self.identity.has_lease()
+            && Box::pin(self.replacement(own)).await == Some(other)
+            && !self.identity.has_lease()
+            && self.identity.replace(Some(own), other)
+        {
+            self.identity.members().into_iter().for_each(|mut members| members.clear());
+            let moved =
+                format!("the client has moved to cluster {:032x}, which has replaced its former one", ends.cluster);
+            tracing::warn!(%endpoint, "{moved}");
+            *unpoisoned(self.moved.lock()) = Some(moved);
+        }
+        self.check(ends.cluster).map_err(DialError::Refused)?;
+        Ok((service, ends))
+    }
+
+    /// Returns an error if the client must not believe a server with this cluster id.
+    pub(crate) fn check(&self, cluster: u128) -> Result<(), String> {
+        match (Fingerprint::of(cluster), self.identity.id()) {
+            (None, _) => Err("it belongs to no cluster yet".to_owned()),
+            (Some(other), Some(own)) if other != own => {
+                Err(format!("it belongs to another cluster ({cluster:032x}) than this client"))
+            }
+            (Some(_), _) => Ok(()),
+        }
+    }
+
+    /// A server with this cluster id has opened a session. The first such cluster is the client's.
+    pub(crate) fn on_opened(&self, cluster: u128, lease_end_ns: u64) -> Result<(), String> {
+        if let Some(id) = Fingerprint::of(cluster) {
+            self.identity.replace(None, id);
+        }
+        self.check(cluster).map(|()| self.on_lease(lease_end_ns))
+    }
+
+    /// A session has a lease until this boot time, ns.
+    pub(crate) fn on_lease(&self, end_ns: u64) {
+        self.identity.0.lease_end_ns.fetch_max(end_ns, Ordering::SeqCst);
+    }
+
+    /// The primary has reported its view.
+    pub(crate) fn on_view(&self, view: &ViewSummary) {
+        let addresses = view.members.iter().take(MEMBERS_MAX).map(|member| member.address.clone()).collect();
+        if let Some(mut members) = self.identity.members() {
+            *members = addresses;
+        }
+    }
+
+    /// Describes the last move to another cluster. A second call returns `None`.
+    pub(crate) fn take_move(&self) -> Option<String> {
+        unpoisoned(self.moved.lock()).take()
+    }
+
+    /// Asks all known addresses whether another cluster has replaced `own`.
+    async fn replacement(&self, own: Fingerprint) -> Option<Fingerprint> {
+        let mut configured: Vec<&Endpoint> = Vec::new();
+        for endpoint in &self.endpoints {
+            if !configured.contains(&endpoint) {
+                configured.push(endpoint);
+            }
+        }
+        let mut members: Vec<Endpoint> = self.identity.addresses().iter().flat_map(|text| text.parse()).collect();
+        members.retain(|member| !configured.contains(&member));
+        let (configured, members) = join(self.ids(configured), self.ids(members.iter().collect())).await;
+        replacement(own, &configured, &members)
+    }
+
+    async fn ids(&self, endpoints: Vec<&Endpoint>) -> Vec<Option<Fingerprint>> {
+        let mut dials = Vec::new();
+        for endpoint in endpoints {
+            dials.push(dial_service(endpoint, self.tls.as_ref(), SLOW_DIAL_TIMEOUT));
+        }
+        join_all(dials).await.into_iter().map(|dialled| Fingerprint::of(dialled.ok()?.1.cluster)).collect()
+    }
+}

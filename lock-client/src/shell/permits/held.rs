@@ -1,0 +1,164 @@
+//! One permit, from its acquire to its release.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber};
+
+use crate::core::permits::{PermitState, Release};
+use crate::error::AcquireError;
+use crate::shell::shared::Shared;
+use crate::shell::validity::{self, Loss, Validity};
+
+/// An acquire that the client knows. Its drop releases the permit.
+#[derive(Debug)]
+struct PermitRequest {
+    shared: Arc<Shared>,
+    acquire: RequestNumber,
+}
+
+impl PermitRequest {
+    /// Does nothing the second time.
+    fn end(&self) -> Option<Release> {
+        let shared = &self.shared;
+        if shared.lease.origin.is_forked() {
+            return None;
+        }
+        let release = shared.permits.core.lock().end(self.acquire, &mut shared.outbox.lock())?;
+        shared.signals.work.notify_one();
+        if shared.ending().is_some() {
+            shared.permits.changed.notify_waiters();
+        }
+        Some(release)
+    }
+
+    fn is(&self, state: &PermitState) -> bool {
+        !self.shared.lease.origin.is_forked() && self.shared.permits.core.lock().state(self.acquire) == Some(state)
+    }
+
+    /// Waits for the answer. A grant is returned only while the lease is in force, with the lease
+    /// term. The term is read before the stage, because a close sets the stage before it begins a
+    /// new term.
+    async fn answer(&self) -> Result<(PermitState, u64), AcquireError> {
+        poll_fn(|context| {
+            let mut permits = self.shared.permits.core.lock();
+            let term = self.shared.lease.live_term().map(|(term, _)| term);
+            if let Some(error) = self.shared.ending() {
+                return Poll::Ready(Err(error));
+            }
+            match (permits.state(self.acquire), term) {
+                (None | Some(PermitState::Asked | PermitState::Queued), _)
+                | (Some(PermitState::Granted { .. }), None) => {
+                    permits.wait(self.acquire, context.waker().clone());
+                    Poll::Pending
+                }
+                (Some(state), term) => Poll::Ready(Ok((state.clone(), term.unwrap_or_default()))),
+            }
+        })
+        .await
+    }
+}
+
+impl Drop for PermitRequest {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// Records at its drop whether the server has queued the request.
+struct QueueReport<'a>(&'a PermitRequest, &'a AtomicBool);
+
+impl Drop for QueueReport<'_> {
+    fn drop(&mut self) {
+        self.1.store(self.0.is(&PermitState::Queued), Ordering::Relaxed);
+    }
+}
+
+/// Acquires a permit. Returns `None` if it would have to wait and `wait` is false. If the future is
+/// dropped, `was_queued` says whether the server had queued the request.
+pub(crate) async fn acquire_permit(
+    shared: &Arc<Shared>,
+    name: &LockName,
+    size: PermitSize,
+    wait: bool,
+    was_queued: &AtomicBool,
+) -> Result<Option<HeldPermit>, AcquireError> {
+    // Repeats only if an operator takes the permit before its user has it.
+    loop {
+        // A try must not overtake a release, or it would find the semaphore full.
+        let release = if wait { None } else { shared.permits.core.lock().last_release(name) };
+        if let Some(release) = release {
+            shared.until_released(&release).await;
+        }
+        if let Some(error) = shared.ending() {
+            return Err(error);
+        }
+        let acquire = shared.permits.core.lock().acquire(name, size, wait, &mut shared.outbox.lock());
+        let request = PermitRequest { shared: Arc::clone(shared), acquire };
+        shared.signals.work.notify_one();
+        let report = QueueReport(&request, was_queued);
+        let answer = request.answer().await?;
+        drop(report);
+        match answer {
+            (PermitState::Granted { token, slot }, term) => {
+                return Ok(Some(HeldPermit { request, token, slot, term, validity: Validity::default() }));
+            }
+            (PermitState::Full, _) => return Ok(None),
+            (PermitState::Limited(limit), _) => return Err(AcquireError::Limit(limit)),
+            (PermitState::Denied(reason), _) => return Err(AcquireError::Denied(reason)),
+            (PermitState::Forced | PermitState::Asked | PermitState::Queued, _) => {}
+        }
+    }
+}
+
+/// A granted permit. Its drop releases it.
+#[derive(Debug)]
+pub struct HeldPermit {
+    request: PermitRequest,
+    /// Fencing token of the permit.
+    pub token: FencingToken,
+    /// Slot of the permit.
+    pub slot: u32,
+    term: u64,
+    validity: Validity,
+}
+
+impl HeldPermit {
+    /// As [`crate::Permit::valid_for`].
+    pub fn valid_for(&self) -> Duration {
+        self.validity.check(|| self.left(true))
+    }
+
+    /// As [`crate::Permit::is_valid`].
+    pub fn is_valid(&self) -> bool {
+        !self.validity.check(|| self.left(false)).is_zero()
+    }
+
+    /// As [`crate::Permit::loss`].
+    pub fn loss(&self) -> Option<Loss> {
+        let shared = &self.request.shared;
+        (!self.is_valid()).then(|| Loss::of(&shared.lease, Some(shared), || self.request.is(&PermitState::Forced)))
+    }
+
+    /// How long the permit is valid from now on, whatever earlier calls have returned. If `promises` is
+    /// true, the client keeps the session for that time.
+    pub fn left(&self, promises: bool) -> Duration {
+        let PermitRequest { shared, acquire } = &self.request;
+        validity::time_left(&shared.lease, Some(self.term), |until_ns| {
+            let mut permits = shared.permits.core.lock();
+            let is_granted = matches!(permits.state(*acquire), Some(PermitState::Granted { .. }));
+            if is_granted && promises {
+                permits.promise(*acquire, until_ns);
+            }
+            is_granted
+        })
+    }
+
+    /// Like a drop. Returns the release that was sent.
+    pub(crate) fn release(self) -> Option<Release> {
+        self.request.end()
+    }
+}
