@@ -33,6 +33,8 @@
 //! stay available. `mount/durability.rs` handles all requests for durability, `mount/handles.rs`
 //! reports lost changes, and `mount/isolation.rs` frees the locks of a mount that cannot use the store.
 //!
+//! A slow or full bucket delays only the operations that need it: see `mount/log.rs`.
+//!
 //! # Limits
 //!
 //! `docs/yfs.md` lists them for users.

@@ -7,31 +7,48 @@
 //!
 //! One request reads and verifies any blocks. The checksum is a CRC-32C of the block's place and data.
 //! An object is written once and its name is never reused, so a repeated or late request is harmless.
+//! Each request is repeated a few times if it makes no progress, or if the server fails.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use parking_lot::Mutex;
 
 use super::credentials::Credentials;
+use super::transport::{Connector, SILENCE_MAX};
 use crate::model::change::{BucketAddress, ExtentId, MountId};
-use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, OPERATION_TIMEOUT};
+use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS};
 
 const STORED_BYTES: usize = BLOCK_BYTES + size_of::<u32>();
 /// Name of the object that marks the bucket.
 const ID: &str = "id";
 /// Shortest time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
+/// Time without progress after which the first attempt of a request fails. It doubles for each further attempt,
+/// because the server may just be slow. Three attempts fit into the timeout of an operation.
+const SILENCE_FIRST: Duration = Duration::from_secs(3);
+/// Pause after the first attempt. It also doubles.
+const PAUSE_FIRST: Duration = Duration::from_millis(100);
+/// Attempts of one request.
+const ATTEMPTS: u32 = 4;
+/// Single deletions that are under way.
+const DELETES_AT_ONCE: usize = 16;
+/// Parts of the answers by which servers report a lack of space.
+const FULL: [&str; 2] = ["507 Insufficient Storage", "QuotaExceeded"];
 
 #[derive(Debug)]
 pub(crate) struct Bucket {
     pub(crate) address: BucketAddress,
+    /// For requests about one object. It repeats none of them.
     objects: AmazonS3,
+    /// For listings and `DeleteObjects`, on which no program waits.
+    batches: AmazonS3,
     /// The folder of the file system.
     root: Path,
     warned_at: Mutex<Option<Instant>>,
@@ -46,6 +63,18 @@ pub(crate) enum ReadError {
     Failed(String),
 }
 
+/// Why an object was not stored.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct WriteError(String);
+
+impl WriteError {
+    /// Whether the bucket has no space. The S3 client has the status of an answer only in its text.
+    pub(crate) fn is_full(&self) -> bool {
+        is_full(&self.0)
+    }
+}
+
 impl Bucket {
     /// Prepares requests for the file system `id`. It sends none.
     pub(crate) fn new(address: &BucketAddress, id: u128, credentials: Option<&Credentials>) -> Result<Self, String> {
@@ -55,49 +84,72 @@ impl Bucket {
         // This fails if an earlier call has installed it.
         drop(rustls::crypto::ring::default_provider().install_default());
         let is_plain = address.endpoint.starts_with("http://");
-        let options = ClientOptions::new().with_timeout(OPERATION_TIMEOUT).with_allow_http(is_plain);
-        // A host without certificates can use plain HTTP.
-        let options = options.with_no_system_certificates(is_plain && *credentials != Credentials::Cloud);
         let builder = AmazonS3Builder::new()
-            .with_client_options(options)
-            .with_retry(RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() })
+            .with_client_options(ClientOptions::new().with_allow_http(is_plain))
+            .with_http_connector(Connector {
+                needs_certificates: !is_plain || matches!(credentials, Credentials::Cloud),
+            })
             .with_endpoint(&address.endpoint)
             .with_region(&address.region)
             .with_bucket_name(&address.name);
-        let objects = credentials.add_to(builder).build().map_err(|error| describe(address, &error))?;
+        let retry = |max_retries| RetryConfig { max_retries, ..RetryConfig::default() };
+        let objects = credentials.add_to(builder.clone()).with_retry(retry(0)).with_disable_bulk_delete(true).build();
+        let objects = objects.map_err(|error| describe(address, &error))?;
+        let batches = builder.with_credentials(Arc::clone(objects.credentials())).with_retry(retry(2)).build();
+        let batches = batches.map_err(|error| describe(address, &error))?;
         let root = Path::parse(format!("{}/{id:032x}", address.prefix)).map_err(|error| describe(address, &error))?;
-        Ok(Bucket { address: address.clone(), objects, root, warned_at: Mutex::default() })
+        Ok(Bucket { address: address.clone(), objects, batches, root, warned_at: Mutex::default() })
     }
 
     /// Marks the bucket as that of the file system, and tries each kind of request.
     pub(crate) async fn prepare(&self) -> Result<(), String> {
         let (probe, failed) = (self.path("probe"), |error| self.describe(&error));
-        self.objects.put(&probe, "yfs\n".into()).await.map_err(failed)?;
-        self.objects.list(Some(&self.root)).next().await.transpose().map_err(failed)?;
-        self.objects.delete(&probe).await.map_err(failed)?;
-        self.objects.put(&self.path(ID), "yfs\n".into()).await.map_err(failed)?;
+        self.write_note("probe", "yfs\n".into()).await?;
+        self.batches.list(Some(&self.root)).next().await.transpose().map_err(failed)?;
+        self.delete_one(&probe).await?;
+        self.write_note(ID, "yfs\n".into()).await?;
         self.check().await
     }
 
     /// Checks that the bucket answers and belongs to the file system.
     pub(crate) async fn check(&self) -> Result<(), String> {
-        self.objects.get_range(&self.path(ID), 0..1).await.map(drop).map_err(|error| self.describe(&error))
+        let path = self.path(ID);
+        repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| self.describe(&error))
     }
 
-    pub(crate) async fn put(&self, extent: ExtentId, data: &[u8]) -> Result<(), String> {
+    /// Reads a small object beside the extents. `None` if the server says that it does not exist.
+    pub(crate) async fn read_note(&self, name: &str) -> Result<Option<Bytes>, String> {
+        let path = &self.path(name);
+        match repeat(|| async move { self.objects.get(path).await?.bytes().await }).await {
+            Ok(text) => Ok(Some(text)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.describe(&error)),
+        }
+    }
+
+    /// Creates or replaces a small object beside the extents.
+    pub(crate) async fn write_note(&self, name: &str, text: String) -> Result<(), String> {
+        self.write(&self.path(name), text.into()).await
+    }
+
+    async fn write(&self, path: &Path, data: PutPayload) -> Result<(), String> {
+        repeat(|| self.objects.put(path, data.clone())).await.map(drop).map_err(|error| self.describe(&error))
+    }
+
+    pub(crate) async fn put(&self, extent: ExtentId, data: &[u8]) -> Result<(), WriteError> {
         let mut stored = Vec::with_capacity(data.len() / BLOCK_BYTES * STORED_BYTES);
         for (number, block) in (0..).zip(data.chunks(BLOCK_BYTES)) {
             stored.extend_from_slice(block);
             stored.extend(checksum(extent, number, block));
         }
-        self.objects.put(&self.path_of(extent), stored.into()).await.map(drop).map_err(|error| self.describe(&error))
+        self.write(&self.path_of(extent), stored.into()).await.map_err(WriteError)
     }
 
     /// Reads blocks of an extent, at most up to its end.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
         let offset = |block: u32| u64::from(block.min(EXTENT_MAX_BLOCKS)) * STORED_BYTES as u64;
-        let range = offset(first)..offset(first.saturating_add(count));
-        let stored = self.objects.get_range(&self.path_of(extent), range).await.map_err(|error| match error {
+        let (path, range) = (self.path_of(extent), offset(first)..offset(first.saturating_add(count)));
+        let stored = repeat(|| self.objects.get_range(&path, range.clone())).await.map_err(|error| match error {
             object_store::Error::NotFound { .. } => ReadError::Lost(extent),
             error => ReadError::Failed(self.describe(&error)),
         })?;
@@ -113,22 +165,32 @@ impl Bucket {
 
     /// All extents of the file system in the bucket. Other objects are left out.
     pub(crate) fn list(&self) -> impl Stream<Item = Result<ExtentId, String>> {
-        self.objects.list(Some(&self.root)).filter_map(|found| {
+        self.batches.list(Some(&self.root)).filter_map(|found| {
             let extent = found.map(|found| self.extent_at(&found.location)).map_err(|error| self.describe(&error));
             std::future::ready(extent.transpose())
         })
     }
 
+    /// Deletes extents. If `DeleteObjects` fails, it deletes each alone, because some servers lack that request.
     pub(crate) async fn delete(&self, extents: &[ExtentId]) -> Result<(), String> {
-        let paths: Vec<_> = extents.iter().map(|extent| Ok(self.path_of(*extent))).collect();
-        let mut results = self.objects.delete_stream(futures::stream::iter(paths).boxed());
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.describe(&error)),
+        let paths: Vec<Path> = extents.iter().map(|extent| self.path_of(*extent)).collect();
+        if paths.len() > 1 {
+            let results = self.batches.delete_stream(futures::stream::iter(paths.clone()).map(Ok).boxed());
+            if results.all(|result| std::future::ready(result.is_ok())).await {
+                return Ok(());
             }
         }
+        for some in paths.chunks(DELETES_AT_ONCE) {
+            futures::future::try_join_all(some.iter().map(|path| self.delete_one(path))).await?;
+        }
         Ok(())
+    }
+
+    async fn delete_one(&self, path: &Path) -> Result<(), String> {
+        match repeat(|| self.objects.delete(path)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.describe(&error)),
+        }
     }
 
     /// Logs a problem, unless another one was logged a moment ago.
@@ -157,6 +219,28 @@ impl Bucket {
     fn describe(&self, error: &object_store::Error) -> String {
         describe(&self.address, error)
     }
+}
+
+/// Makes the attempts of a request. The S3 client has its own kinds of errors for the answers that are final, such
+/// as 403 and 404.
+async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
+    let mut attempt = 0;
+    loop {
+        match SILENCE_MAX.scope(SILENCE_FIRST * (1 << attempt), request()).await {
+            Err(error @ object_store::Error::Generic { .. })
+                if attempt + 1 < ATTEMPTS && !is_full(&error.to_string()) =>
+            {
+                tracing::debug!("a request to the bucket is repeated: {error}");
+            }
+            result => return result,
+        }
+        tokio::time::sleep(PAUSE_FIRST * (1 << attempt)).await;
+        attempt += 1;
+    }
+}
+
+fn is_full(error: &str) -> bool {
+    FULL.iter().any(|part| error.contains(part))
 }
 
 fn checksum(extent: ExtentId, number: u32, block: &[u8]) -> [u8; 4] {

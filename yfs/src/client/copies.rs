@@ -29,12 +29,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_millis(100);
 /// Pause before an extent that too few members have is stored again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Longest pause before a request to the bucket is repeated.
-const BUCKET_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// Most reads that are under way. A member accepts 256 calls on a connection, and writes need some.
 const READS_MAX: usize = 64;
-/// Stands for the bucket among the copies of an extent.
-const IN_BUCKET: CopyId = 0;
 
 /// Connections to all members.
 #[derive(Debug)]
@@ -215,17 +211,8 @@ impl Copies {
     }
 
     /// Stores an extent at all members, and repeats this until a majority has it. Returns the ids of
-    /// the directories that have it. An extent of the bucket goes there instead.
+    /// the directories that have it.
     pub(crate) async fn put(&self, extent: ExtentId, data: &Bytes) -> Vec<CopyId> {
-        if let Some(bucket) = self.bucket_of(extent) {
-            let mut pause = RETRY_PAUSE;
-            while let Err(problem) = bucket.put(extent, data).await {
-                bucket.warn(&format!("changes wait: {problem}"));
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(BUCKET_PAUSE_MAX);
-            }
-            return vec![IN_BUCKET];
-        }
         let mut limit = ANSWER_TIMEOUT;
         loop {
             let (slots, majority) = (self.slots(), self.majority());

@@ -1,12 +1,19 @@
 //! The keys for a bucket. There is no default, because the S3 client would then ask the cloud's
 //! metadata address.
+//!
+//! The file with the keys is read again while they are in use, so they can change without a restart.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::CredentialProvider;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use parking_lot::Mutex;
 
+/// Age of the keys after which a request reads their file again.
+const AGE_MAX: Duration = Duration::from_secs(1);
 /// The value of `--bucket-credentials` that is not a file.
 const CLOUD: &str = "cloud";
 /// The variables by which a cloud gives an identity to a container.
@@ -19,15 +26,21 @@ const CLOUD_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
 ];
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum Credentials {
-    Keys {
-        id: String,
-        secret: String,
-        token: Option<String>,
-    },
+    Keys(Arc<KeyFile>),
     /// The identity of this instance or container.
     Cloud,
+}
+
+/// A file with keys. Its `Debug` output has no secrets.
+#[derive(Debug)]
+pub(crate) struct KeyFile {
+    path: PathBuf,
+    /// The last valid keys, and the time of the last look at the file.
+    keys: Mutex<(Arc<AwsCredential>, Instant)>,
+    /// What was wrong at that look.
+    problem: Mutex<Option<String>>,
 }
 
 impl Credentials {
@@ -36,12 +49,50 @@ impl Credentials {
         if source.as_os_str() == CLOUD {
             return Ok(Credentials::Cloud);
         }
-        let text = std::fs::read_to_string(source).map_err(|error| error.to_string());
-        text.and_then(|text| Credentials::parse(&text)).map_err(|problem| format!("{}: {problem}", source.display()))
+        let keys = Mutex::new((Arc::new(KeyFile::read(source)?), Instant::now()));
+        Ok(Credentials::Keys(Arc::new(KeyFile { path: source.into(), keys, problem: Mutex::default() })))
+    }
+
+    pub(super) fn add_to(&self, builder: AmazonS3Builder) -> AmazonS3Builder {
+        match self {
+            Credentials::Keys(file) => builder.with_credentials(Arc::<KeyFile>::clone(file)),
+            Credentials::Cloud => {
+                CLOUD_VARIABLES.into_iter().fold(builder, |builder, (name, key)| match std::env::var(name) {
+                    Ok(value) => builder.with_config(key, value),
+                    Err(_) => builder,
+                })
+            }
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for KeyFile {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let (keys, read_at) = &mut *self.keys.lock();
+        // A pipe can be read only once.
+        if read_at.elapsed() >= AGE_MAX && self.path.is_file() {
+            *read_at = Instant::now();
+            let problem = KeyFile::read(&self.path).map(|new| *keys = Arc::new(new)).err();
+            let before = std::mem::replace(&mut *self.problem.lock(), problem.clone());
+            if let Some(line) = problem.filter(|line| before.as_ref() != Some(line)) {
+                tracing::warn!("the earlier keys of the bucket stay in use: {line}");
+            }
+        }
+        Ok(Arc::clone(keys))
+    }
+}
+
+impl KeyFile {
+    fn read(path: &Path) -> Result<AwsCredential, String> {
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        text.and_then(|text| KeyFile::parse(&text)).map_err(|problem| format!("{}: {problem}", path.display()))
     }
 
     /// Accepts an env file, and a credentials file of AWS with one profile. No error contains a value.
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<AwsCredential, String> {
         let mut values = BTreeMap::new();
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
             if line.is_empty() || line.starts_with(['#', ';', '[']) {
@@ -61,27 +112,7 @@ impl Credentials {
         if ![&id, &secret].into_iter().chain(&token).all(|key| key.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err("a key contains a space or a character that is not ASCII".into());
         }
-        Ok(Credentials::Keys { id, secret, token })
-    }
-
-    pub(super) fn add_to(&self, builder: AmazonS3Builder) -> AmazonS3Builder {
-        match self {
-            Credentials::Keys { id, secret, token } => token
-                .iter()
-                .fold(builder.with_access_key_id(id).with_secret_access_key(secret), AmazonS3Builder::with_token),
-            Credentials::Cloud => {
-                CLOUD_VARIABLES.into_iter().fold(builder, |builder, (name, key)| match std::env::var(name) {
-                    Ok(value) => builder.with_config(key, value),
-                    Err(_) => builder,
-                })
-            }
-        }
-    }
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Credentials::Cloud { CLOUD } else { "keys" })
+        Ok(AwsCredential { key_id: id, secret_key: secret, token })
     }
 }
 
@@ -93,12 +124,9 @@ mod tests {
 
     #[test]
     fn env_files_and_files_of_aws_are_read_and_incomplete_ones_are_refused() {
-        let keys = Ok(Credentials::Keys { id: "a".into(), secret: "b/c=".into(), token: None });
-        assert_eq!(
-            Credentials::parse("# keys\r\nexport AWS_ACCESS_KEY_ID=\"a\"\r\nAWS_SECRET_ACCESS_KEY=b/c=\r\n"),
-            keys
-        );
-        assert_eq!(Credentials::parse("[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n"), keys);
+        let keys = Ok(AwsCredential { key_id: "a".into(), secret_key: "b/c=".into(), token: None });
+        assert_eq!(KeyFile::parse("# keys\r\nexport AWS_ACCESS_KEY_ID=\"a\"\r\nAWS_SECRET_ACCESS_KEY=b/c=\r\n"), keys);
+        assert_eq!(KeyFile::parse("[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n"), keys);
         for (text, problem) in [
             ("", "AWS_ACCESS_KEY_ID is missing"),
             ("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=", "AWS_SECRET_ACCESS_KEY is missing"),
@@ -106,14 +134,14 @@ mod tests {
             ("[a]\nx=1\n[b]\nx=2", "line 4 repeats"),
             ("AWS_ACCESS_KEY_ID=a # id\nAWS_SECRET_ACCESS_KEY=b", "a key contains a space"),
         ] {
-            assert!(Credentials::parse(text).is_err_and(|line| line.starts_with(problem)), "{text}");
+            assert!(KeyFile::parse(text).is_err_and(|line| line.starts_with(problem)), "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn no_file_selects_the_identity_of_the_cloud(text in "(AWS_ACCESS_KEY_ID|AWS_SECRET_ACCESS_KEY|cloud|[= \"\nä]){0,12}") {
-            prop_assert!(Credentials::parse(&text) != Ok(Credentials::Cloud));
+        fn no_file_gives_empty_keys(text in "(AWS_ACCESS_KEY_ID|AWS_SECRET_ACCESS_KEY|cloud|[= \"\nä]){0,12}") {
+            prop_assert!(!KeyFile::parse(&text).is_ok_and(|keys| keys.key_id.is_empty() || keys.secret_key.is_empty()));
         }
     }
 }

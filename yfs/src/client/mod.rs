@@ -6,3 +6,4 @@ pub(crate) mod credentials;
 pub(crate) mod member;
 pub(crate) mod primary;
 pub(crate) mod reader;
+mod transport;

@@ -19,8 +19,10 @@ pub(crate) const EXTENT_MIN_BLOCKS: u32 = 4;
 pub(crate) const EXTENT_MAX_BLOCKS: u32 = 64;
 /// Largest size of all extended attributes of an inode in bytes. They are loaded together.
 pub(crate) const ATTRIBUTES_MAX_BYTES: usize = 64 << 10;
-/// Size of a data block in bytes. Three blocks fit into a record.
+/// Size of a data block in bytes.
 pub(crate) const BLOCK_BYTES: usize = 16 << 10;
+/// Blocks that one record changes. They fit into a command of the store.
+pub(crate) const BLOCKS_PER_RECORD: usize = 3;
 /// Memory for the file system in each store member, in bytes. It contains everything except
 /// extents. A store with a database does not have this limit.
 pub(crate) const SPACE_BYTES: u64 = 256 << 20;

@@ -118,6 +118,16 @@ impl Cache {
         Cache { token, inode, attributes, ranges, entries: Entries::default(), blocks, filled }
     }
 
+    /// Joins blocks for a new extent. `None` if one is not cached, is a hole, or is not completely in the file.
+    pub(super) fn to_extent(&self, first: u32, count: u32) -> Option<(u32, Bytes)> {
+        let mut data = Vec::with_capacity(count as usize * BLOCK_BYTES);
+        for (index, block) in (1..).zip(first..first + count) {
+            data.extend_from_slice(&self.blocks.get(block).filter(|bytes| !bytes.is_empty())?);
+            data.resize(index * BLOCK_BYTES, 0);
+        }
+        (start_of(first + count) <= self.inode.size).then(|| (first, data.into()))
+    }
+
     /// Drops all cached blocks. The store must have them.
     pub(crate) fn forget_blocks(&mut self) {
         let forgotten = self.blocks.forgotten + 1;

@@ -40,7 +40,7 @@ impl Session {
             });
             edit.finish();
             // Otherwise one command would contain many steps.
-            self.log.flush(self.last_record(held.ino())).await.map_err(|_| INTERRUPTED)?;
+            self.flush_file(held.ino()).await.map_err(|_| INTERRUPTED)?;
         }
         Ok(())
     }

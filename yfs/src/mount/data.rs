@@ -11,10 +11,10 @@ use super::privileges::Caller;
 use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
 use crate::model::inode::Ino;
-use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS, FILE_MAX_BYTES};
+use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS, FILE_MAX_BYTES};
 
-/// Blocks that one record changes. They fit into a command of the store.
-const BLOCKS_PER_RECORD: usize = 3;
+/// Size of a window of a file.
+const WINDOW_BYTES: u64 = EXTENT_MAX_BLOCKS as u64 * BLOCK_BYTES as u64;
 
 /// Where a write begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +59,7 @@ impl Session {
 
     /// Writes all of the data.
     pub(crate) async fn write(&self, ino: Ino, start: Start, data: &Bytes, writer: Writer) -> Result<(), Errno> {
-        self.log.room().await?;
-        self.check_space()?;
-        let held = self.hold_data(ino, Mode::Exclusive).await?;
-        let offset = if let Start::At(offset) = start { offset } else { held.cache().inode.size };
-        let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_MAX_BYTES).ok_or(Errno::FBIG)?;
+        let (held, offset, end) = self.hold_for_write(ino, start, data.len()).await?;
         if data.is_empty() {
             return Ok(());
         }
@@ -116,18 +112,41 @@ impl Session {
         Ok(())
     }
 
+    /// Holds a file when the log has room for a write. Also returns where the write begins and ends.
+    async fn hold_for_write(&self, ino: Ino, start: Start, length: usize) -> Result<(Held, u64, u64), Errno> {
+        loop {
+            self.log.room().await?;
+            self.check_space()?;
+            let held = self.hold_data(ino, Mode::Exclusive).await?;
+            let size = held.cache().inode.size;
+            let offset = if let Start::At(offset) = start { offset } else { size };
+            let end = offset.checked_add(length as u64).filter(|end| *end <= FILE_MAX_BYTES).ok_or(Errno::FBIG)?;
+            // Small writes that fill a window count too, so that they cannot put a large file into the database.
+            let fills_window = end > size && end / WINDOW_BYTES > offset / WINDOW_BYTES;
+            let needs_extent = fills_window || length as u64 >= start_of(EXTENT_MIN_BLOCKS);
+            if !needs_extent || self.log.has_extent_room()? {
+                return Ok((held, offset, end));
+            }
+            drop(held);
+            self.log.extent_room().await?;
+        }
+    }
+
     /// Moves data from the memory of the store to extents. This happens when writes reach a multiple of
     /// the largest extent's size, so that a file that is written in small steps also goes to the disks.
     async fn move_to_extents(&self, held: &Held, offset: u64, end: u64) {
-        let extent = u64::from(EXTENT_MAX_BLOCKS) * BLOCK_BYTES as u64;
-        let filled = end / extent * extent;
-        if filled <= offset {
+        let filled = end / WINDOW_BYTES * WINDOW_BYTES;
+        if filled <= offset || self.log.has_extent_room() != Ok(true) {
             return;
         }
-        let first = block_of(filled - extent);
-        // Another mount may have written some of these blocks.
-        let loaded = self.load_blocks(held, first, first + EXTENT_MAX_BLOCKS - 1, false).await;
-        if loaded.and(held.check()).is_err() {
+        let first = block_of(filled - WINDOW_BYTES);
+        // Another mount may have written some of these blocks. Only a store with a database is tidied later.
+        if !self.copies.has_database()
+            && self.load_blocks(held, first, first + EXTENT_MAX_BLOCKS - 1, false).await.is_err()
+        {
+            return;
+        }
+        if held.check().is_err() {
             return;
         }
         let runs = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);

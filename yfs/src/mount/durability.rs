@@ -24,8 +24,8 @@ impl Mount {
 impl Session {
     async fn store_changes(&self, ino: Ino) -> Result<(), Errno> {
         // FUSE does not deliver `syncfs`, so the root directory stands for the whole mount.
-        let last = if ino == Ino::ROOT { self.log.last_change() } else { self.last_record(ino) };
-        self.log.flush(last).await.map_err(|_| INTERRUPTED)?;
+        let flushed = if ino == Ino::ROOT { self.log.flush_all().await } else { self.flush_file(ino).await };
+        flushed.map_err(|_| INTERRUPTED)?;
         // Another mount stores its changes before it shares the lock.
         self.hold(ino, Mode::Shared).await?.check()
     }

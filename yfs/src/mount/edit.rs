@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::cache::Written;
 use super::held::Held;
 use super::holes::Filled;
+use super::pending::NewExtents;
 use super::privileges::CAPABILITIES;
 use super::session::Session;
 use crate::model::change::{Change, ExtentId, Record};
@@ -21,15 +22,14 @@ pub(crate) struct Edit<'a> {
     session: &'a Session,
     held: Vec<&'a Held>,
     changes: Vec<Change>,
-    /// Data of new extents.
-    extents: Vec<Bytes>,
+    extents: NewExtents,
 }
 
 impl<'a> Edit<'a> {
     /// Starts the edit of these inodes, which are locked exclusively.
     pub(crate) fn new(session: &'a Session, held: impl IntoIterator<Item = &'a Held>) -> Self {
         let held: Vec<&Held> = held.into_iter().collect();
-        Edit { session, held, changes: Vec::new(), extents: Vec::new() }
+        Edit { session, held, changes: Vec::new(), extents: NewExtents::default() }
     }
 
     /// Creates an inode. Its cache already has the first state.
@@ -133,7 +133,8 @@ impl<'a> Edit<'a> {
         // The log sets the number of the extent.
         let extent = ExtentId { mount: self.session.mount, number: 0 };
         self.changes.push(Change::Refer { ino: held.ino(), first, count, extent, copies: Vec::new() });
-        self.extents.push(data);
+        self.extents.data.push(data);
+        self.extents.size_before = held.cache().inode.size;
     }
 
     /// Replaces data by zeros. The blocks at both ends must be known.

@@ -45,6 +45,8 @@ struct Opened {
     can_write: bool,
     /// The loss that the handle still has to report.
     loss: Option<Loss>,
+    /// The bucket had no space for a write to the file, and the handle has not reported this.
+    is_refused: bool,
     /// For a directory, the place before which its listing ends.
     listing_end: Option<u64>,
 }
@@ -66,7 +68,7 @@ impl Handles {
         table.last += 1;
         let has_loss = table.unreported.contains(&ino) || ino == Ino::ROOT && table.is_new_to_root;
         let (id, loss) = (HandleId(table.last), has_loss.then_some(Loss::BeforeOpen));
-        table.open.insert(id, Opened { ino, can_write, loss, listing_end: None });
+        table.open.insert(id, Opened { ino, can_write, loss, is_refused: false, listing_end: None });
         id
     }
 
@@ -112,6 +114,19 @@ impl Handles {
         for (ino, name) in files.iter().take(NAMED_MAX) {
             tracing::error!("lost changes: inode {ino} {name:?}");
         }
+    }
+
+    /// Notes that the bucket had no space for data of a file. The data is not lost.
+    pub(crate) fn on_refused(&self, ino: Ino) {
+        for opened in self.0.lock().open.values_mut().filter(|opened| opened.ino == ino && opened.can_write) {
+            opened.is_refused = true;
+        }
+    }
+
+    /// Returns `NOSPC` once after [`Handles::on_refused`].
+    pub(crate) fn report_refusal(&self, id: HandleId) -> Result<(), Errno> {
+        let is_refused = self.0.lock().open.get_mut(&id).is_some_and(|opened| std::mem::take(&mut opened.is_refused));
+        if is_refused { Err(Errno::NOSPC) } else { Ok(()) }
     }
 
     /// Returns an error once for each loss.

@@ -45,6 +45,15 @@ pub(crate) struct Held {
     cache: Arc<Mutex<Cache>>,
 }
 
+/// The cache of one grant, without the right to use it. Blocks from the store can be added to it at any time:
+/// it keeps those that have changed, and no operation uses it after another mount may have changed the file.
+#[derive(Debug)]
+pub(super) struct Grant {
+    pub(super) ino: Ino,
+    pub(super) token: Token,
+    pub(super) cache: Arc<Mutex<Cache>>,
+}
+
 impl Node {
     pub(super) fn new(ino: Ino, lock: Lock) -> Self {
         let (cache, loading) = (Mutex::default(), tokio::sync::Mutex::default());
@@ -88,6 +97,10 @@ impl Held {
     /// The cached state. Do not keep it across an await.
     pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {
         self.cache.lock()
+    }
+
+    pub(super) fn grant(&self) -> Grant {
+        Grant { ino: self.ino(), token: self.token(), cache: Arc::clone(&self.cache) }
     }
 
     pub(crate) fn inode(&self) -> Inode {

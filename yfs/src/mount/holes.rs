@@ -78,7 +78,7 @@ impl Session {
 
     /// Asks about a held inode, after the store has all its changes.
     pub(super) async fn fetch_stored(&self, held: &Held, ask: Ask) -> Result<StoreAnswer, Errno> {
-        self.log.flush(self.last_record(held.ino())).await.map_err(|_| INTERRUPTED)?;
+        self.flush_file(held.ino()).await.map_err(|_| INTERRUPTED)?;
         self.fetch(held, ask).await
     }
 }

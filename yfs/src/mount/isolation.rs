@@ -64,7 +64,7 @@ pub(super) async fn show_waits(session: &Session, settings: &MountSettings) -> I
         let nothing = Command::Claim { mount: session.mount, locks: Vec::new() };
         let reaches_store =
             needs_probe && matches!(timeout(EVIDENCE_FOR, session.store.execute(&nothing)).await, Ok(Ok(_)));
-        // If the bucket is down for all mounts, they keep their changes, too.
+        // A mount of an older version is also stuck if the bucket is down. It must then keep its changes.
         let reaches_bucket = async || matches!(timeout(EVIDENCE_FOR, session.copies.check_bucket()).await, Ok(Ok(())));
         if !reaches_store || !session.has_long_waits() || !reaches_bucket().await {
             (guard, client) = (None, None);

@@ -275,7 +275,11 @@ impl Filesystem for FileSystem {
     }
 
     fn fsync(&self, _: &Request, number: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.answer(reply, async move |mount| mount.sync(ino(number), HandleId(handle.0)).await);
+        self.answer(reply, async move |mount| {
+            mount.sync(ino(number), HandleId(handle.0)).await?;
+            // A synchronous write does not report this, because a write that fails with `NOSPC` has no effect.
+            mount.handles.report_refusal(HandleId(handle.0))
+        });
     }
 
     fn opendir(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {

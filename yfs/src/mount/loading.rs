@@ -1,5 +1,6 @@
 //! Loads the data of files into the cache, and reads ahead.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use futures::future::{join, try_join_all};
 use rustix::io::Errno;
 use tokio::time::{sleep, timeout};
 
-use super::held::Held;
+use super::held::{Grant, Held};
 use super::session::Session;
 use crate::model::blocks::block_of;
 use crate::model::change::ExtentId;
@@ -23,9 +24,19 @@ const AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before members are asked again for a part of a file.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
+/// What a load does if an extent is not available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// It asks again, because a program waits.
+    Program,
+    /// It fails. The file is not held, so the extent may be gone.
+    Background,
+}
+
 impl Session {
     /// Loads the blocks from `first` to `last` that are not known.
     pub(super) async fn load_blocks(&self, held: &Held, first: u32, last: u32, reads_ahead: bool) -> Result<(), Errno> {
+        let grant = held.grant();
         loop {
             let (start, ahead, size) = {
                 let cache = held.cache();
@@ -41,7 +52,9 @@ impl Session {
             let starts = std::iter::successors(Some(start), |start| Some((start + 1).next_multiple_of(BLOCKS_MAX)));
             let (needed, later): (Vec<u32>, _) = starts.take_while(|start| *start < end).partition(|at| *at <= last);
             let load = |starts: Vec<u32>| {
-                let part = |start: u32| self.load_part(held, start, (start + 1).next_multiple_of(BLOCKS_MAX).min(end));
+                let part = |start: u32| {
+                    self.load_part(&grant, start, (start + 1).next_multiple_of(BLOCKS_MAX).min(end), Patience::Program)
+                };
                 try_join_all(starts.into_iter().map(part))
             };
             let began = Instant::now();
@@ -54,45 +67,56 @@ impl Session {
     }
 
     /// Loads the blocks from `first` up to `end`, unless the cache drops its blocks meanwhile.
-    async fn load_part(&self, held: &Held, first: u32, end: u32) -> Result<(), Errno> {
-        let (count, forgotten) = (end - first, held.cache().blocks.forgotten);
-        let ask = Ask::Blocks { ino: held.ino(), first, count };
-        let StoreAnswer::Blocks(mut blocks) = self.fetch(held, ask).await? else { return Err(Errno::IO) };
-        blocks.retain(|(block, _)| held.cache().blocks.get(*block).is_none());
-        let follows = |(number, block): &(u32, Block), (next_number, next): &(u32, Block)| {
-            matches!(block, Block::In(extent, index) if *next == Block::In(*extent, index + 1))
-                && *next_number == number + 1
+    pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, patience: Patience) -> Result<(), Errno> {
+        let (count, forgotten) = (end - first, grant.cache.lock().blocks.forgotten);
+        let ask = Ask::Blocks { ino: grant.ino, first, count };
+        let StoreAnswer::Blocks(mut blocks) = self.fetch_under(grant, ask).await? else { return Err(Errno::IO) };
+        blocks.retain(|(block, _)| grant.cache.lock().blocks.get(*block).is_none());
+        // One request reads all that is needed of an extent, even if some blocks in between are not.
+        let mut spans: BTreeMap<ExtentId, (u32, u32)> = BTreeMap::new();
+        for (_, block) in &blocks {
+            if let Block::In(extent, index) = *block {
+                let (from, to) = spans.entry(extent).or_insert((index, index));
+                (*from, *to) = (index.min(*from), index.max(*to));
+            }
+        }
+        let read = |(extent, (from, to)): (ExtentId, (u32, u32))| async move {
+            Ok::<_, Errno>((extent, (from, self.read_extent(extent, from, (to - from + 1) as usize, patience).await?)))
         };
-        let runs: Vec<_> = blocks.chunk_by(follows).map(|run| self.read_run(run)).collect();
-        let blocks = try_join_all(runs).await?.concat();
-        let mut cache = held.cache();
+        let read: BTreeMap<_, _> = try_join_all(spans.into_iter().map(read)).await?.into_iter().collect();
+        let in_extent = |extent: ExtentId, index: u32| {
+            let (from, data) = &read[&extent];
+            let start = (index - from) as usize * BLOCK_BYTES;
+            data.slice(start..start + BLOCK_BYTES)
+        };
+        let blocks = blocks.into_iter().map(|(number, block)| match block {
+            Block::Here(bytes) => (number, bytes, false),
+            Block::In(extent, index) => (number, in_extent(extent, index), true),
+        });
+        let mut cache = grant.cache.lock();
         if cache.blocks.forgotten == forgotten {
-            cache.blocks.add(first, count, blocks);
+            cache.blocks.add(first, count, blocks.collect());
             self.count_blocks(count as usize);
         }
         Ok(())
     }
 
-    /// Returns the bytes of one block of the database, or of consecutive blocks of an extent, and whether each
-    /// is in an extent.
-    async fn read_run(&self, run: &[(u32, Block)]) -> Result<Vec<(u32, Bytes, bool)>, Errno> {
-        match &run[0] {
-            (number, Block::Here(bytes)) => Ok(vec![(*number, bytes.clone(), false)]),
-            &(number, Block::In(extent, first)) => {
-                let data = self.read_extent(extent, first, run.len()).await?;
-                let bytes = |index: usize| data.slice(index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES);
-                Ok((number..).zip(0..run.len()).map(|(number, index)| (number, bytes(index), true)).collect())
-            }
-        }
-    }
-
     /// Reads blocks of an extent. Members that restart are asked again.
-    async fn read_extent(&self, extent: ExtentId, first: u32, count: usize) -> Result<Bytes, Errno> {
+    async fn read_extent(
+        &self,
+        extent: ExtentId,
+        first: u32,
+        count: usize,
+        patience: Patience,
+    ) -> Result<Bytes, Errno> {
         let began = Instant::now();
         loop {
             let data = self.copies.get(extent, first, count as u32).await;
             if let Some(data) = data.filter(|data| data.len() == count * BLOCK_BYTES) {
                 return Ok(data);
+            }
+            if patience == Patience::Background {
+                return Err(Errno::IO);
             }
             if began.elapsed() >= OPERATION_TIMEOUT {
                 tracing::error!(?extent, "this part of a file is not available");

@@ -3,9 +3,14 @@
 //! One task writes the log to the store: at once if an operation waits for it, otherwise after
 //! [`WRITE_BACK`]. It sends records in commits of limited size. If the answer to a commit is lost,
 //! it sends the same commit again, and the store ignores what it has already executed. New extents
-//! are stored at the members at once. A record is sent only after the members have its extents.
+//! are stored at once. A record is sent only after the members or the bucket have its extents.
+//!
+//! # A slow or full bucket
+//!
+//! No accepted change depends on the bucket. If an upload fails, or holds up other work, its record is diverted to
+//! the members (see `pending.rs`), and `tidying.rs` moves the data later. Only writes that need a new extent wait for
+//! the bucket or fail, and they do so before they change anything.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,12 +21,17 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
 
 use super::handles::Handles;
 use super::held::INTERRUPTED;
+pub(crate) use super::pending::RecordNumber;
+use super::pending::{Diverted, Extent, NewExtents, Pending};
+use super::tidying::Untidy;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
-use crate::model::change::{Change, Command, CopyId, Denial, Done, ExtentId, MountId, Record, Used};
+use crate::model::change::{Change, CopyId, Denial, Done, MountId, Record, Used};
+use crate::model::inode::Ino;
 use crate::model::limits::{COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES, WRITE_BACK};
 
 /// Size at which the log is written without a wait: half of the largest request.
@@ -31,36 +41,41 @@ const FULL_BYTES: usize = COMMAND_MAX_BYTES * COMMANDS_MAX / 2;
 const EXTENTS_AT_ONCE: usize = 8;
 /// The same for a bucket, whose requests take longer.
 const OBJECTS_AT_ONCE: usize = 32;
+/// Stands for the bucket among the copies of an extent.
+const IN_BUCKET: CopyId = 0;
 
 /// Pause before extents are stored again, because a member was replaced or has just started.
 const COPIES_PAUSE: Duration = Duration::from_millis(100);
-
-/// Number of a record in the log of its mount. The first is 1.
-pub(crate) type RecordNumber = u64;
+/// Pause before a failed upload to the bucket is repeated.
+const BUCKET_PAUSE: Duration = Duration::from_secs(2);
+/// Longest wait behind the uploads of other files to the bucket. A healthy bucket is faster than a diversion.
+const OTHER_UPLOADS_WAIT: Duration = Duration::from_secs(1);
+/// Longest wait for a file's own uploads to the bucket. It allows one repeated request, and leaves most of an
+/// operation's time for the diversion.
+const OWN_UPLOADS_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(crate) struct Log {
-    mount: MountId,
+    /// New extents go to a bucket.
+    has_bucket: bool,
     /// They report the records that are lost.
     handles: Arc<Handles>,
-    pending: Mutex<Pending>,
+    /// It learns which data was diverted.
+    untidy: Arc<Untidy>,
+    state: Mutex<State>,
     work: Notify,
     /// There are extents to store.
     new_extents: Notify,
-    /// The members have stored another extent.
-    stored: Notify,
+    /// Another record may be ready to be sent.
+    ready: Notify,
     progress: watch::Sender<Progress>,
     /// Used space, as of the last answer.
     used: Mutex<Used>,
 }
 
-#[derive(Debug, Default)]
-struct Pending {
-    /// The records that the store has not confirmed.
-    records: VecDeque<Entry>,
-    bytes: usize,
-    /// Number of the last record.
-    last: RecordNumber,
+#[derive(Debug)]
+struct State {
+    pending: Pending,
     /// Number of the last record that must survive the mount. Later ones only concern open files and
     /// their locks.
     last_change: RecordNumber,
@@ -68,92 +83,63 @@ struct Pending {
     waits_since: Option<Instant>,
     /// The session has ended, so each further record is lost.
     is_closed: bool,
-    /// Number of the last extent. Extents are numbered in the order of their records, because the
-    /// store's members remove unused extents up to the last one that they know.
-    last_extent: u64,
-    /// Extents that are still to be sent to the members.
-    to_store: VecDeque<Extent>,
     /// An operation waits until the records up to this one are in the store.
     wanted: RecordNumber,
 }
-
-/// A record with what it needs to be committed.
-#[derive(Debug)]
-struct Entry {
-    record: Record,
-    /// The extents to which it refers. The members must have them first.
-    extents: Vec<Extent>,
-    /// Size of record and extents in bytes.
-    bytes: usize,
-}
-
-/// An extent with its data.
-type Extent = (ExtentId, Bytes);
 
 /// How much of the log the store has.
 #[derive(Clone, Debug, Default)]
 struct Progress {
     written: RecordNumber,
     failure: Option<String>,
+    /// The bucket has refused an upload for lack of space, and has accepted none since.
+    is_bucket_full: bool,
 }
 
 impl Log {
-    pub(crate) fn new(mount: MountId, handles: Arc<Handles>) -> Self {
+    pub(super) fn new(mount: MountId, has_bucket: bool, handles: Arc<Handles>, untidy: Arc<Untidy>) -> Self {
+        // A copy of a store repeats the numbers of mounts. Its extents must still get new names.
+        let pending = Pending::new(mount, rand::random::<u64>() >> 2);
         Log {
-            mount,
+            has_bucket,
             handles,
-            pending: Mutex::default(),
+            untidy,
+            state: Mutex::new(State { pending, last_change: 0, waits_since: None, is_closed: false, wanted: 0 }),
             work: Notify::new(),
             new_extents: Notify::new(),
-            stored: Notify::new(),
+            ready: Notify::new(),
             progress: watch::Sender::default(),
             used: Mutex::default(),
         }
     }
 
-    /// Adds a record and returns its number. `data` are its new extents, in the order of the
-    /// changes that refer to them.
-    pub(crate) fn append(&self, mut record: Record, data: Vec<Bytes>) -> RecordNumber {
-        let bytes = record.size_bytes() + data.iter().map(Bytes::len).sum::<usize>();
-        let mut pending = self.pending.lock();
-        pending.last += 1;
-        if !record
-            .changes
-            .iter()
-            .all(|change| matches!(change, Change::Open(_) | Change::Close(_) | Change::Ranges(..)))
-        {
-            pending.last_change = pending.last;
+    /// Adds a record and returns its number.
+    pub(crate) fn append(&self, record: Record, extents: NewExtents) -> RecordNumber {
+        let is_note = |change: &Change| matches!(change, Change::Open(_) | Change::Close(_) | Change::Ranges(..));
+        let (is_change, has_extents) = (!record.changes.iter().all(is_note), !extents.data.is_empty());
+        let mut state = self.state.lock();
+        let was_empty = state.pending.is_empty();
+        let number = state.pending.append(record, extents);
+        if is_change {
+            state.last_change = number;
         }
-        if pending.is_closed {
-            self.handles.on_lost(&[record]);
-            return pending.last;
+        if state.is_closed {
+            self.handles.on_lost(&state.pending.take_all());
+            return number;
         }
-        let new = record.changes.iter_mut().filter_map(|change| match change {
-            Change::Refer { extent, .. } => Some(extent),
-            _ => None,
-        });
-        let name = |(extent, data): (&mut ExtentId, Bytes)| {
-            pending.last_extent += 1;
-            *extent = ExtentId { mount: self.mount, number: pending.last_extent };
-            (*extent, data)
-        };
-        let extents: Vec<Extent> = new.zip(data).map(name).collect();
-        if !extents.is_empty() {
-            pending.to_store.extend(extents.iter().cloned());
+        if has_extents {
             self.new_extents.notify_one();
         }
-        pending.waits_since.get_or_insert_with(Instant::now);
-        pending.records.push_back(Entry { record, extents, bytes });
-        pending.bytes += bytes;
-        if pending.records.len() == 1 || pending.bytes >= FULL_BYTES {
+        state.waits_since.get_or_insert_with(Instant::now);
+        if was_empty || state.pending.bytes() >= FULL_BYTES {
             self.work.notify_one();
         }
-        pending.last
+        number
     }
 
     /// Adds a record that needs no locks.
     pub(crate) fn append_note(&self, change: Change) -> RecordNumber {
-        self.append(Record { locks: Vec::new(), changes: vec![change] }, Vec::new())
+        self.append(Record { locks: Vec::new(), changes: vec![change] }, NewExtents::default())
     }
 
     /// Whether the log has ended.
@@ -161,9 +147,11 @@ impl Log {
         self.progress.borrow().failure.is_some()
     }
 
-    /// Time for which there have been records without any progress.
+    /// Time for which the members have not taken the records. A wait for the bucket does not count.
     pub(crate) fn stalled_for(&self) -> Duration {
-        self.pending.lock().waits_since.map_or(Duration::ZERO, |since| since.elapsed())
+        let state = self.state.lock();
+        let since = state.waits_since.filter(|_| !(self.has_bucket && state.pending.is_blocked()));
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Number of the last record that is in the store.
@@ -171,34 +159,69 @@ impl Log {
         self.progress.borrow().written
     }
 
-    /// Waits until the records up to this one are in the store.
-    pub(crate) async fn flush(&self, upto: RecordNumber) -> Result<(), Errno> {
+    /// Waits until the records up to this one are in the store, for the sake of one file.
+    pub(crate) async fn flush(&self, ino: Ino, upto: RecordNumber) -> Result<(), Errno> {
+        self.flush_for(upto, |uploading| uploading == ino).await
+    }
+
+    /// Waits until all changes of data, names and attributes are in the store.
+    pub(crate) async fn flush_all(&self) -> Result<(), Errno> {
+        let last = self.state.lock().last_change;
+        self.flush_for(last, |_| true).await
+    }
+
+    async fn flush_for(&self, upto: RecordNumber, is_needed: impl Fn(Ino) -> bool) -> Result<(), Errno> {
+        if self.has_bucket && upto > self.written() {
+            let needs_upload = self.state.lock().pending.uploading(upto).into_iter().any(is_needed);
+            let limit = if needs_upload { OWN_UPLOADS_WAIT } else { OTHER_UPLOADS_WAIT };
+            if timeout(limit, self.flush_patiently(upto)).await.is_err() {
+                self.divert(upto, false);
+            }
+        }
+        self.flush_patiently(upto).await
+    }
+
+    /// Like [`Log::flush`], but waits for the bucket as long as it takes. The caller must hold no inode.
+    pub(super) async fn flush_patiently(&self, upto: RecordNumber) -> Result<(), Errno> {
         if upto > self.written() {
-            let mut pending = self.pending.lock();
-            pending.wanted = pending.wanted.max(upto);
-            drop(pending);
+            let mut state = self.state.lock();
+            state.wanted = state.wanted.max(upto);
+            drop(state);
             self.work.notify_one();
         }
         self.until(|progress| progress.written >= upto).await
     }
 
-    /// Number of the last record that changes data, names or attributes.
-    pub(crate) fn last_change(&self) -> RecordNumber {
-        self.pending.lock().last_change
-    }
-
-    /// Waits until all changes of data, names and attributes are in the store.
-    pub(crate) async fn flush_all(&self) -> Result<(), Errno> {
-        self.flush(self.last_change()).await
-    }
-
-    /// Waits until there is room for another operation.
+    /// Waits until there is room for another operation. Uploads to a bucket do not take this room.
     pub(crate) async fn room(&self) -> Result<(), Errno> {
         if self.is_ended() {
             return Err(INTERRUPTED);
         }
-        let has_room = |_: &Progress| self.pending.lock().bytes < PENDING_MAX_BYTES;
-        self.until(has_room).await.map_err(|_| INTERRUPTED)
+        let bytes = |pending: &Pending| if self.has_bucket { pending.record_bytes } else { pending.bytes() };
+        self.until(|_| bytes(&self.state.lock().pending) < PENDING_MAX_BYTES).await.map_err(|_| INTERRUPTED)
+    }
+
+    /// Whether there is room for another extent. Fails if the bucket is full.
+    pub(super) fn has_extent_room(&self) -> Result<bool, Errno> {
+        if self.is_bucket_full() { Err(Errno::NOSPC) } else { Ok(self.is_below_limit()) }
+    }
+
+    /// Waits until [`Log::has_extent_room`] is true or fails. The caller must hold no inode.
+    pub(super) async fn extent_room(&self) -> Result<(), Errno> {
+        self.until(|progress| progress.is_bucket_full || self.is_below_limit()).await.map_err(|_| INTERRUPTED)
+    }
+
+    fn is_below_limit(&self) -> bool {
+        self.state.lock().pending.bytes() < PENDING_MAX_BYTES
+    }
+
+    pub(super) fn is_bucket_full(&self) -> bool {
+        self.progress.borrow().is_bucket_full
+    }
+
+    /// Whether the bucket has failed to take an extent in time, and has not caught up.
+    pub(super) fn is_bucket_behind(&self) -> bool {
+        self.state.lock().pending.has_abandoned()
     }
 
     /// The store has reported its used space.
@@ -209,7 +232,7 @@ impl Log {
     /// Used space, including what is not in the store yet.
     pub(crate) fn used(&self) -> Used {
         let used = *self.used.lock();
-        Used { memory: used.memory + self.pending.lock().bytes as u64, ..used }
+        Used { memory: used.memory + self.state.lock().pending.bytes() as u64, ..used }
     }
 
     /// Resolves when the store has refused a record, with the reason.
@@ -222,10 +245,14 @@ impl Log {
     /// Ends the log. The records that are not in the store are lost, and so are later ones.
     pub(crate) fn end(&self) {
         self.fail("the session has ended".into());
-        let mut pending = self.pending.lock();
-        (pending.bytes, pending.is_closed) = (0, true);
-        let lost: Vec<Record> = pending.records.drain(..).map(|entry| entry.record).collect();
-        self.handles.on_lost(&lost);
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        self.handles.on_lost(&state.pending.take_all());
+    }
+
+    /// Ends the log, because the store does not accept changes of this session.
+    pub(crate) fn fail(&self, reason: String) {
+        self.progress.send_modify(|progress| progress.failure = progress.failure.take().or(Some(reason)));
     }
 
     async fn until(&self, is_reached: impl Fn(&Progress) -> bool) -> Result<(), Errno> {
@@ -247,11 +274,8 @@ impl Log {
     async fn commit(&self, store: &StoreClient) {
         loop {
             self.due().await;
-            let commits = self.commits();
-            if commits.is_empty() {
-                self.stored.notified().await;
-                continue;
-            }
+            self.unblocked().await;
+            let commits = self.state.lock().pending.commits();
             let encoded: Vec<Bytes> = commits.iter().map(|(commit, _)| commit.clone()).collect();
             let results = loop {
                 match store.execute_all(encoded.clone()).await {
@@ -268,8 +292,9 @@ impl Log {
                     }
                     Err(Denial::FewCopies(extent)) => {
                         tracing::warn!(?extent, "too few members of the store have an extent; it is stored again");
-                        self.forget_copies();
-                        tokio::time::sleep(COPIES_PAUSE).await;
+                        self.state.lock().pending.forget_copies();
+                        self.new_extents.notify_one();
+                        sleep(COPIES_PAUSE).await;
                         break;
                     }
                     other => {
@@ -280,70 +305,20 @@ impl Log {
         }
     }
 
-    /// Ends the log, because the store does not accept changes of this session.
-    pub(crate) fn fail(&self, reason: String) {
-        self.progress.send_modify(|progress| progress.failure = progress.failure.take().or(Some(reason)));
-    }
-
-    /// Stores the extents at the members, and notes in the records which members have them. Extents are
-    /// stored at once, even if the log is not due yet.
-    async fn store_extents(&self, copies: &Copies) -> Infallible {
-        let mut running = FuturesUnordered::new();
-        let at_once = if copies.bucket().is_some() { OBJECTS_AT_ONCE } else { EXTENTS_AT_ONCE };
-        loop {
-            while running.len() < at_once
-                && let Some((extent, data)) = self.next_extent()
-            {
-                running.push(async move { (extent, copies.put(extent, &data).await) });
-            }
-            tokio::select! {
-                Some((extent, copies)) = running.next() => self.on_stored(extent, &copies),
-                () = self.new_extents.notified() => {}
-            }
-        }
-    }
-
-    fn next_extent(&self) -> Option<Extent> {
-        self.pending.lock().to_store.pop_front()
-    }
-
-    fn on_stored(&self, stored: ExtentId, by: &[CopyId]) {
-        for change in self.pending.lock().records.iter_mut().flat_map(|entry| &mut entry.record.changes) {
-            if let Change::Refer { extent, copies, .. } = change
-                && *extent == stored
-            {
-                *copies = by.to_vec();
-            }
-        }
-        self.stored.notify_one();
-    }
-
-    /// A member was replaced, so all extents have to be stored again.
-    fn forget_copies(&self) {
-        let mut pending = self.pending.lock();
-        for change in pending.records.iter_mut().flat_map(|entry| &mut entry.record.changes) {
-            if let Change::Refer { copies, .. } = change {
-                copies.clear();
-            }
-        }
-        pending.to_store = pending.records.iter().flat_map(|entry| entry.extents.iter().cloned()).collect();
-        self.new_extents.notify_one();
-    }
-
     /// Waits until the log has to be written.
     async fn due(&self) {
         loop {
             let (is_empty, is_due) = {
                 let written = self.written();
-                let pending = self.pending.lock();
-                (pending.records.is_empty(), pending.wanted > written || pending.bytes >= FULL_BYTES)
+                let state = self.state.lock();
+                (state.pending.is_empty(), state.wanted > written || state.pending.bytes() >= FULL_BYTES)
             };
             match (is_empty, is_due) {
                 (true, _) => self.work.notified().await,
                 (false, true) => return,
                 // The oldest record has just woken this task, or was added during the last commit.
                 (false, false) => {
-                    if tokio::time::timeout(WRITE_BACK, self.work.notified()).await.is_err() {
+                    if timeout(WRITE_BACK, self.work.notified()).await.is_err() {
                         return;
                     }
                 }
@@ -351,40 +326,81 @@ impl Log {
         }
     }
 
-    /// Encodes the oldest records as commits. Returns each commit with the number of its records.
-    fn commits(&self) -> Vec<(Bytes, usize)> {
-        let mut number = self.written() + 1;
-        let pending = self.pending.lock();
-        let mut rest =
-            pending.records.iter().map(|entry| &entry.record).take_while(|record| has_copies(record)).peekable();
-        let mut commits = Vec::new();
-        while commits.len() < COMMANDS_MAX && rest.peek().is_some() {
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            while let Some(record) =
-                rest.next_if(|record| records.is_empty() || bytes + record.size_bytes() <= COMMAND_MAX_BYTES)
-            {
-                bytes += record.size_bytes();
-                records.push(record.clone());
+    /// Waits until the oldest record can be sent.
+    async fn unblocked(&self) {
+        while self.state.lock().pending.is_blocked() {
+            let is_silent = timeout(OTHER_UPLOADS_WAIT, self.ready.notified()).await.is_err();
+            if self.has_bucket {
+                self.state.lock().waits_since = Some(Instant::now());
+                if is_silent {
+                    let last = self.state.lock().pending.last_independent();
+                    self.divert(last, false);
+                }
             }
-            let count = records.len();
-            let commit = Command::Commit { mount: self.mount, number, records };
-            number += count as u64;
-            commits.push((Bytes::from(postcard::to_stdvec(&commit).expect("a commit can be encoded")), count));
         }
-        commits
     }
 
     fn on_written(&self, count: usize) {
-        let mut pending = self.pending.lock();
-        let written: usize = pending.records.drain(..count).map(|entry| entry.bytes).sum();
-        pending.bytes -= written;
-        pending.waits_since = (!pending.records.is_empty()).then(Instant::now);
-        drop(pending);
-        self.progress.send_modify(|progress| progress.written += count as u64);
+        let mut state = self.state.lock();
+        let written = state.pending.on_confirmed(count);
+        state.waits_since = (!state.pending.is_empty()).then(Instant::now);
+        drop(state);
+        self.progress.send_modify(|progress| progress.written = written);
     }
-}
 
-/// Whether the members have all extents of a record.
-fn has_copies(record: &Record) -> bool {
-    !record.changes.iter().any(|change| matches!(change, Change::Refer { copies, .. } if copies.is_empty()))
+    /// Stores the extents at once, even if the log is not due yet.
+    async fn store_extents(&self, copies: &Copies) -> Infallible {
+        let mut running = FuturesUnordered::new();
+        let at_once = if self.has_bucket { OBJECTS_AT_ONCE } else { EXTENTS_AT_ONCE };
+        let next = || self.state.lock().pending.to_store.pop_front();
+        loop {
+            while running.len() < at_once
+                && let Some(extent) = next()
+            {
+                running.push(self.store_extent(copies, extent));
+            }
+            tokio::select! {
+                Some(()) = running.next() => {}
+                () = self.new_extents.notified() => {}
+            }
+        }
+    }
+
+    async fn store_extent(&self, copies: &Copies, (extent, data): Extent) {
+        let Some(bucket) = copies.bucket_of(extent) else {
+            let by = copies.put(extent, &data).await;
+            self.state.lock().pending.on_stored(extent, &by);
+            return self.ready.notify_one();
+        };
+        while let Err(failure) = bucket.put(extent, &data).await {
+            bucket.warn(&format!("changes wait: {failure}"));
+            self.progress.send_modify(|progress| progress.is_bucket_full |= failure.is_full());
+            self.divert(RecordNumber::MAX, failure.is_full());
+            sleep(BUCKET_PAUSE).await;
+        }
+        let is_used = self.state.lock().pending.on_stored(extent, &[IN_BUCKET]);
+        self.progress.send_modify(|progress| progress.is_bucket_full = false);
+        self.ready.notify_one();
+        if !is_used {
+            // If this fails, the primary finds the object with its next listing.
+            drop(bucket.delete(&[extent]).await);
+        }
+    }
+
+    /// Sends the data that the bucket does not have yet to the members, for the records up to this one.
+    fn divert(&self, upto: RecordNumber, is_full: bool) {
+        let mut state = self.state.lock();
+        let diverted = state.pending.divert(upto);
+        for &Diverted { ino, first, count, is_new } in &diverted {
+            self.untidy.note(ino, first, first + count - 1);
+            if is_full && is_new {
+                self.handles.on_refused(ino);
+            }
+        }
+        drop(state);
+        if !diverted.is_empty() {
+            tracing::debug!("the members keep {} extents until the bucket takes them", diverted.len());
+            self.ready.notify_one();
+        }
+    }
 }

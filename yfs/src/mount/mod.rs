@@ -22,6 +22,7 @@ pub(crate) mod numbers;
 pub(crate) mod open_files;
 mod operations;
 pub(crate) mod page_cache;
+mod pending;
 pub(crate) mod privileges;
 pub(crate) mod rename;
 mod replies;

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::cache::Cache;
 use super::file_locks::Owners;
 use super::handles::{HandleId, Handles};
-use super::held::{Held, INTERRUPTED, Locked, Node};
+use super::held::{Grant, Held, INTERRUPTED, Locked, Node};
 use super::keeper::Mount;
 use super::kernel_cache::KernelCache;
 use super::listing::{Listing, PREFETCHES_MAX};
@@ -70,7 +70,7 @@ pub(crate) struct Session {
     pub(super) prefetches: Arc<Semaphore>,
     /// The entries that large directories had when their listings began.
     pub(super) listings: Mutex<HashMap<HandleId, Arc<Listing>>>,
-    pub(super) untidy: Untidy,
+    pub(super) untidy: Arc<Untidy>,
     /// The lease has ended and may still be renewed.
     pub(super) is_suspended: Arc<AtomicBool>,
     /// Each operation that has waited long for a lock has a clone.
@@ -82,6 +82,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(owner: &Mount, locks: LockClient, mount: MountId, prefix: String, lock_cluster: u128) -> Self {
+        let (has_bucket, untidy) = (owner.copies.bucket().is_some(), Arc::<Untidy>::default());
         Session {
             store: Arc::clone(&owner.store),
             copies: Arc::clone(&owner.copies),
@@ -93,13 +94,13 @@ impl Session {
             mount,
             prefix,
             lock_cluster,
-            log: Arc::new(Log::new(mount, Arc::clone(&owner.handles))),
+            log: Arc::new(Log::new(mount, has_bucket, Arc::clone(&owner.handles), Arc::clone(&untidy))),
             numbers: Numbers::default(),
             lock_owners: Mutex::default(),
             unlocked: Notify::new(),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
             listings: Mutex::default(),
-            untidy: Untidy::default(),
+            untidy,
             is_suspended: Arc::default(),
             long_waits: Arc::default(),
             nodes: Mutex::default(),
@@ -123,10 +124,13 @@ impl Session {
         self.copies.free_bytes().saturating_sub(DISK_RESERVE_BYTES)
     }
 
-    /// Free space for the data of large files. A bucket does not report any, so it counts as 1 PiB.
+    /// Free space for the data of large files. A bucket does not report any, so it counts as 1 PiB until it is full.
     pub(crate) fn free_data_bytes(&self) -> u64 {
-        let is_full = self.check_space().is_err();
-        if self.copies.bucket().is_some() && !is_full { 1 << 50 } else { self.free_bytes() }
+        match self.copies.bucket().filter(|_| self.check_space().is_ok()) {
+            Some(_) if self.log.is_bucket_full() => 0,
+            Some(_) => 1 << 50,
+            None => self.free_bytes(),
+        }
     }
 
     /// Whether single blocks should go to the disk, because the memory of the store is half full.
@@ -302,7 +306,12 @@ impl Session {
 
     /// Asks the store about a held inode.
     pub(crate) async fn fetch(&self, held: &Held, ask: Ask) -> Result<StoreAnswer, Errno> {
-        let answers = self.ask(vec![(held.ino(), held.token())], vec![ask]).await?;
+        self.fetch_under(&held.grant(), ask).await
+    }
+
+    /// Asks the store about an inode that may not be held any more.
+    pub(super) async fn fetch_under(&self, grant: &Grant, ask: Ask) -> Result<StoreAnswer, Errno> {
+        let answers = self.ask(vec![(grant.ino, grant.token)], vec![ask]).await?;
         answers.into_iter().next().ok_or(Errno::IO)
     }
 
@@ -325,19 +334,19 @@ impl Session {
             self.pages.begin_drop(ino);
             // The store learns that the inode is in use. Another mount can then remove the name, but not
             // the inode.
-            self.flush(self.open_files.note(ino)).await?;
+            self.flush(ino, self.open_files.note(ino)).await?;
             self.pages.dropped_or_blocked(ino).await;
         }
         let Some(node) = self.nodes.lock().get(&ino).cloned() else { return Ok(()) };
-        self.flush(node.last_record.load(Ordering::Acquire)).await?;
+        self.flush(ino, node.last_record.load(Ordering::Acquire)).await?;
         if revocation.to.is_none() {
             *node.cache.lock() = None;
         }
         Ok(())
     }
 
-    async fn flush(&self, upto: u64) -> Result<(), FlushError> {
-        self.log.flush(upto).await.map_err(|_| FlushError::new("the store does not accept this mount's changes"))
+    async fn flush(&self, ino: Ino, upto: RecordNumber) -> Result<(), FlushError> {
+        self.log.flush(ino, upto).await.map_err(|_| FlushError::new("the store does not accept this mount's changes"))
     }
 
     /// A program opens a held inode.
@@ -349,6 +358,11 @@ impl Session {
     /// The last record in the log that changes an inode, or 0.
     pub(crate) fn last_record(&self, ino: Ino) -> RecordNumber {
         self.nodes.lock().get(&ino).map_or(0, |node| node.last_record.load(Ordering::Acquire))
+    }
+
+    /// Waits until the store has all changes of an inode.
+    pub(super) async fn flush_file(&self, ino: Ino) -> Result<(), Errno> {
+        self.log.flush(ino, self.last_record(ino)).await
     }
 
     /// Notes that data blocks were cached.
@@ -383,7 +397,7 @@ impl Session {
         let held = self.hold(ino, mode).await?;
         let are_overdue = held.cache().blocks.are_overdue;
         // The blocks can be dropped only if the store has them. No other operation changes the file now.
-        if are_overdue && self.log.flush(self.last_record(ino)).await.is_ok() {
+        if are_overdue && self.flush_file(ino).await.is_ok() {
             held.cache().forget_blocks();
         }
         Ok(held)

@@ -1,8 +1,8 @@
 //! Moves data out of the store's database, and out of extents that are mostly unused.
 //!
-//! The mount notes the windows of large files that it changes. Later it locks the file, asks the store
-//! which blocks waste space, and writes them to new extents. This changes neither data nor attributes,
-//! so nothing is lost if it is interrupted.
+//! The mount notes the windows of large files that it changes. Later it asks the store which blocks waste
+//! space, and writes them to new extents. This changes neither data nor attributes, so nothing is lost if it is
+//! interrupted. It does not hold the file while it waits for the store or the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -15,7 +15,8 @@ use rustix::io::Errno;
 use tokio::time::sleep;
 
 use super::edit::Edit;
-use super::held::Held;
+use super::held::{Held, INTERRUPTED};
+use super::loading::Patience;
 use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
 use crate::model::inode::Ino;
@@ -43,7 +44,7 @@ struct Noted {
 }
 
 impl Untidy {
-    fn note(&self, ino: Ino, first: u32, last: u32) {
+    pub(super) fn note(&self, ino: Ino, first: u32, last: u32) {
         let (mut files, now) = (self.0.lock(), Instant::now());
         let new = || Noted { windows: BTreeSet::new(), tidied: 0, first_change: now, last_change: now };
         let noted = files.entry(ino).or_insert_with(new);
@@ -92,7 +93,7 @@ impl Session {
     pub(super) async fn keep_tidy(&self) -> Infallible {
         let mut last = Ino::ROOT;
         loop {
-            let Some((ino, window)) = self.untidy.take(last, false) else {
+            let Some((ino, window)) = self.can_move().then(|| self.untidy.take(last, false)).flatten() else {
                 sleep(LOOK).await;
                 continue;
             };
@@ -105,15 +106,21 @@ impl Session {
 
     /// Tidies all files without a pause, before the mount ends.
     pub(super) async fn tidy_all(&self) {
-        while let Some((ino, window)) = self.untidy.take(Ino::ROOT, true).filter(|_| !self.log.is_ended()) {
+        while let Some((ino, window)) = self.untidy.take(Ino::ROOT, true).filter(|_| self.can_move()) {
             self.tidy(ino, window).await;
         }
         self.log.flush_all().await.unwrap_or_default();
     }
 
+    /// Whether a new extent would be stored soon.
+    fn can_move(&self) -> bool {
+        !self.log.is_ended() && !self.log.is_bucket_behind() && self.log.has_extent_room() == Ok(true)
+    }
+
     async fn tidy(&self, ino: Ino, window: u32) {
         match self.rewrite(ino, window).await {
             Err(Errno::STALE) => drop(self.untidy.0.lock().remove(&ino)),
+            Err(INTERRUPTED) => self.untidy.note(ino, window * EXTENT_MAX_BLOCKS, window * EXTENT_MAX_BLOCKS),
             Err(error) => tracing::debug!(%ino, window, %error, "a part of a file stays where it is"),
             Ok(()) => {}
         }
@@ -121,31 +128,31 @@ impl Session {
     }
 
     async fn rewrite(&self, ino: Ino, window: u32) -> Result<(), Errno> {
-        self.log.room().await?;
         self.check_space()?;
-        // Programs wait while the file is held, so most of its changes are stored before.
-        self.log.flush(self.last_record(ino)).await?;
-        let held = self.hold_data(ino, Mode::Exclusive).await?;
-        let answer = self.fetch_stored(&held, Ask::Untidy { ino, window }).await?;
-        let StoreAnswer::Untidy(pieces) = answer else { return Err(Errno::IO) };
-        let mut extents = Vec::new();
-        for (first, count) in pieces {
-            self.load_blocks(&held, first, first + count - 1, false).await?;
-            let mut data = Vec::with_capacity(count as usize * BLOCK_BYTES);
-            for (index, block) in (1..).zip(first..first + count) {
-                data.extend_from_slice(&held.cache().blocks.get(block).ok_or(Errno::IO)?);
-                data.resize(index * BLOCK_BYTES, 0);
-            }
-            extents.push((first, data.into()));
-        }
+        let grant = self.hold_data(ino, Mode::Exclusive).await?.grant();
+        self.log.flush_patiently(self.last_record(ino)).await?;
+        let StoreAnswer::Untidy(pieces) = self.fetch_under(&grant, Ask::Untidy { ino, window }).await? else {
+            return Err(Errno::IO);
+        };
+        let (Some((first, _)), Some((last, count))) = (pieces.first(), pieces.last()) else { return Ok(()) };
+        self.load_part(&grant, *first, last + count, Patience::Background).await?;
+        let held = self.hold(ino, Mode::Exclusive).await?;
         held.check()?;
-        self.write_extents(&held, extents);
+        let changed = held.cache().inode.changed;
+        // Each change of a file advances this time. So the cache has all changes if it has the last one.
+        let cache = Some(grant.cache.lock()).filter(|cache| cache.inode.changed == changed);
+        let extents =
+            cache.and_then(|cache| pieces.iter().map(|(first, count)| cache.to_extent(*first, *count)).collect());
+        match extents {
+            Some(extents) => self.write_extents(&held, extents),
+            None => self.untidy.note(ino, *first, *first),
+        }
         Ok(())
     }
 
     /// Moves the cached end of a closed file to an extent at once, so that it does not reach the database.
     pub(super) fn tidy_closed(&self, ino: Ino) {
-        if !self.untidy.0.lock().contains_key(&ino) || self.check_space().is_err() {
+        if !self.untidy.0.lock().contains_key(&ino) || !self.can_move() || self.check_space().is_err() {
             return;
         }
         let Some(held) = self.hold_cached(ino, Mode::Exclusive).filter(|held| held.check().is_ok()) else { return };

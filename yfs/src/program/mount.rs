@@ -11,7 +11,8 @@ use rsm_service::StopSignals;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::runtime::Handle;
-use wire::Endpoint;
+use tokio::signal::unix::{SignalKind, signal};
+use wire::{Endpoint, Tls};
 
 use super::flags::MountFlags;
 use super::{PROGRAM, umount_helper};
@@ -65,6 +66,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     let credentials = flags.credentials.read()?;
     let settings = MountSettings { locks, store, locks_tls, store_tls, credentials, lease, place };
     let mut signals = StopSignals::new()?;
+    read_certificates_on_hangup(&settings)?;
     let source = source(&settings);
     let mount = tokio::select! {
         mount = start(settings) => mount?,
@@ -77,6 +79,18 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         _ = signals.next() => Err("the program was stopped before it had written them".into()),
     };
     served.and(stopped.map_err(|error| format!("the last changes may be lost: {error}")))
+}
+
+/// SIGHUP means the same as for a member. Without a handler, it would end the mount and lose its changes.
+fn read_certificates_on_hangup(settings: &MountSettings) -> Result<(), String> {
+    let mut hangups = signal(SignalKind::hangup()).map_err(|error| format!("signals cannot be handled: {error}"))?;
+    let certificates = [settings.locks_tls.clone(), settings.store_tls.clone()];
+    drop(tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            certificates.iter().flatten().for_each(Tls::read_again);
+        }
+    }));
+    Ok(())
 }
 
 async fn start(settings: MountSettings) -> Result<Arc<Mount>, String> {

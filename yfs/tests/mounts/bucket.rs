@@ -22,28 +22,37 @@ const MIB: u64 = 1 << 20;
 
 /// The server for all running tests, if `YFS_TEST_BUCKET` is set.
 pub(crate) fn shared_server() -> Option<Arc<S3Server>> {
+    std::env::var_os("YFS_TEST_BUCKET").filter(|value| !value.is_empty()).map(|_| running_server())
+}
+
+/// The server for all running tests that need no server of their own.
+pub(crate) fn running_server() -> Arc<S3Server> {
     static SERVER: Mutex<Weak<S3Server>> = Mutex::new(Weak::new());
-    std::env::var_os("YFS_TEST_BUCKET").filter(|value| !value.is_empty())?;
     let mut shared = SERVER.lock().expect("the server has started");
     let server = shared.upgrade().unwrap_or_else(|| Arc::new(S3Server::start(&std::env::temp_dir())));
     *shared = Arc::downgrade(&server);
-    Some(server)
+    server
+}
+
+/// Whether a long test with a server can run.
+pub(crate) fn can_run(test: &str) -> bool {
+    if test_bucket::program().is_none() {
+        eprintln!("SKIPPED {test}: it needs `weed`, the program of SeaweedFS, in PATH");
+        return false;
+    }
+    can_run_long(test)
 }
 
 /// Starts a server for one test, if that can run.
 fn own_server(test: &str) -> Option<S3Server> {
-    if test_bucket::program().is_none() {
-        eprintln!("SKIPPED {test}: it needs `weed`, the program of SeaweedFS, in PATH");
-        return None;
-    }
-    can_run_long(test).then(|| S3Server::start(&std::env::temp_dir()))
+    can_run(test).then(|| S3Server::start(&std::env::temp_dir()))
 }
 
 /// The test's own access to the bucket.
-struct Objects(AmazonS3, tokio::runtime::Runtime);
+pub(crate) struct Objects(AmazonS3, tokio::runtime::Runtime);
 
 impl Objects {
-    fn of(server: &S3Server) -> Self {
+    pub(crate) fn of(server: &S3Server) -> Self {
         drop(rustls::crypto::ring::default_provider().install_default());
         let builder = AmazonS3Builder::new()
             .with_client_options(ClientOptions::new().with_no_system_certificates(true).with_allow_http(true))
@@ -54,7 +63,7 @@ impl Objects {
         Objects(builder.build().expect("valid"), tokio::runtime::Runtime::new().expect("started"))
     }
 
-    fn names(&self) -> BTreeSet<String> {
+    pub(crate) fn names(&self) -> BTreeSet<String> {
         self.1.block_on(self.0.list(None).map_ok(|found| found.location.to_string()).try_collect()).expect("listed")
     }
 
@@ -135,10 +144,11 @@ fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
     kill_process(pid, Signal::STOP).expect("paused");
     file.write_all(&data).expect("cached");
     std::thread::scope(|scope| {
-        let reads = ["before", "during"].map(|name| scope.spawn(move || fs::read(path(2, name)).map(drop)));
+        let read = scope.spawn(|| fs::read(path(2, "before")));
         store(&path(2, "own/small"), b"2").expect("small files need no bucket");
-        assert_eq!(file.sync_all().map_err(|error| error.raw_os_error()), Err(Some(libc::EIO)));
-        reads.into_iter().for_each(|read| assert!(read.join().expect("it ends").is_err()));
+        file.sync_all().expect("the members take the data");
+        assert!(fs::read(path(2, "during")).expect("read") == data);
+        assert_eq!(read.join().expect("it ends").map_err(|error| error.raw_os_error()), Err(Some(libc::EIO)));
     });
     let log = || fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
     wait_until("the log names the cause", || log().contains("changes wait: the bucket s3://test"));
@@ -146,7 +156,6 @@ fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
     kill_process(pid, Signal::CONT).expect("resumed");
     std::thread::sleep(Duration::from_secs(1));
     link.set_cut(false);
-    wait_until("the changes are stored", || file.sync_all().is_ok());
     assert!(["before", "during"].iter().all(|name| fs::read(path(2, name)).expect("read") == data));
     assert!(!log().contains("lost"), "{}", log());
     assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");

@@ -5,6 +5,7 @@
 //! `YFS_TEST_BUCKET=1` keeps the extents of all tests in a bucket. It needs `weed` in `PATH`.
 
 mod bucket;
+mod bucket_faults;
 mod cluster;
 mod coherence;
 mod command_line;

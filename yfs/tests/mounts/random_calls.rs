@@ -4,19 +4,26 @@
 //! state after one of these calls, and at least the state after the last call that reported
 //! durability. The local folder is rebuilt up to that call, and the next round continues from there.
 //!
-//! `YFS_TEST_SEED=N` runs one other seed.
+//! A second test does the same while a proxy disturbs the bucket. Single failed requests and short outages must
+//! change no result, except that a write to a full bucket fails without any effect.
+//!
+//! `YFS_TEST_SEED=N` runs one other seed. `YFS_TEST_SECONDS=N` continues the second test with further seeds for
+//! that time, and adds long outages. `YFS_TEST_PAUSE_MS=N` pauses after each call.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
 use rustix::fs::{self as sys, FallocateFlags, FlockOperation, Mode, OFlags, RenameFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
+use test_bucket::{Fault, Proxy, random_rule};
 use test_size::short_or_long;
 
+use crate::bucket_faults::Disturbed;
 use crate::cluster::{Cluster, Mount, wait_until};
 use crate::coherence::checksum;
 use crate::conventions::send;
@@ -159,14 +166,16 @@ struct World {
     files: [Option<File>; SLOTS],
     /// The local folder, which needs no durability and is removed with this value.
     local: Option<tempfile::TempDir>,
+    /// The bucket may be full for a while.
+    can_be_full: bool,
 }
 
 impl World {
     /// A local folder after these steps.
     fn local_after(steps: &[Step]) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut world =
-            World { roots: [(); 2].map(|()| dir.path().into()), files: Default::default(), local: Some(dir) };
+        let roots = [(); 2].map(|()| dir.path().into());
+        let mut world = World { roots, files: Default::default(), local: Some(dir), can_be_full: false };
         steps.iter().for_each(|step| drop(world.apply(step)));
         world
     }
@@ -208,10 +217,15 @@ impl World {
                 let pattern: Vec<u8> = (1..=251).cycle().skip(first_byte.into()).take(251).collect();
                 let data = &pattern.repeat(length as usize / 251 + 1)[..length as usize];
                 // The position after an append is a documented limit.
-                let written = match offset.or(sys::fcntl_getfl(file)?.contains(OFlags::APPEND).then_some(0)) {
-                    Some(offset) => rustix::io::pwrite(file, data, offset)?,
-                    None => rustix::io::write(file, data)?,
+                let offset = offset.or(sys::fcntl_getfl(file)?.contains(OFlags::APPEND).then_some(0));
+                let write = |done: usize| match offset {
+                    Some(offset) => rustix::io::pwrite(file, &data[done..], offset + done as u64),
+                    None => rustix::io::write(file, &data[done..]),
                 };
+                let mut written = self.with_space(|| write(0))?;
+                while self.can_be_full && written < data.len() {
+                    written += self.with_space(|| write(written))?;
+                }
                 if syncs {
                     self.sync(file)?;
                 }
@@ -228,7 +242,7 @@ impl World {
             Call::Send(offset) => return sys::fstat(file).and_then(|_| send(file, offset)).map(|data| summary(&data)),
             Call::Seek(to) => return sys::seek(file, to).map(|position| position.to_string()),
             Call::Truncate(size) => sys::ftruncate(file, size)?,
-            Call::Allocate(flags, offset, length) => sys::fallocate(file, flags, offset, length)?,
+            Call::Allocate(flags, offset, length) => self.with_space(|| sys::fallocate(file, flags, offset, length))?,
             Call::SetMode(mode) => sys::fchmod(file, Mode::from(mode))?,
             Call::SetAttribute(flags, value) => sys::fsetxattr(file, "user.value", &value.to_le_bytes(), flags)?,
             Call::Inspect => return Ok(describe(&reopened(file), true)),
@@ -245,7 +259,17 @@ impl World {
     }
 
     fn sync(&self, file: &File) -> Result<(), Errno> {
-        if self.local.is_some() { Ok(()) } else { sys::fsync(file) }
+        if self.local.is_some() { Ok(()) } else { self.with_space(|| sys::fsync(file)) }
+    }
+
+    /// Repeats a call while the bucket is full.
+    fn with_space<T>(&self, call: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
+        let mut result = Err(Errno::NOSPC);
+        wait_until("the bucket has space", || {
+            result = call();
+            !self.can_be_full || !matches!(result, Err(Errno::NOSPC))
+        });
+        result
     }
 
     fn close(&mut self, slot: usize) {
@@ -325,6 +349,7 @@ impl Run {
         {
             *length %= ATOMIC_BYTES;
         }
+        std::thread::sleep(Duration::from_millis(variable("YFS_TEST_PAUSE_MS").unwrap_or(0)));
         self.compare((slot, call))
     }
 
@@ -367,23 +392,63 @@ impl Run {
             self.compare((slot, Call::Close));
         }
     }
+
+    /// Reads all files while the bucket answers no request. Each read gives the right bytes or an error.
+    fn read_in_outage(&self, proxy: &Proxy) {
+        proxy.set_rule(|_| Some(Fault::Hang));
+        std::thread::scope(|scope| {
+            for (root, name) in self.tested.roots.iter().flat_map(|root| FILES.map(|name| (root, name))) {
+                let Ok(expected) = fs::read(self.local.roots[0].join(name)) else { continue };
+                scope.spawn(move || match fs::read(root.join(name)) {
+                    Ok(found) => assert!(found == expected, "seed {}: {name} has wrong data", self.seed),
+                    Err(error) => assert_eq!(error.raw_os_error(), Some(libc::EIO), "seed {}: {name}", self.seed),
+                });
+            }
+        });
+    }
 }
 
-fn run(seed: u64) {
-    let Some(cluster) = Cluster::small("random calls") else { return };
-    let start = |number: usize| Mount::start(&cluster, &format!("random-{number}"), &["--lease", "3"]);
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|value| value.parse().expect("a number"))
+}
+
+/// Disturbs one request in eight. One in fifty begins an outage of 3 s.
+fn disturb(proxy: &Proxy, seed: u64) {
+    let mut single = random_rule(seed, 8, &Fault::TRANSIENT);
+    let mut begins =
+        random_rule(!seed, 50, &[Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL]);
+    let mut outage: Option<(Fault, Instant)> = None;
+    proxy.set_rule(move |request| {
+        outage =
+            outage.filter(|(_, began)| began.elapsed().as_secs() < 3).or_else(|| Some((begins()?, Instant::now())));
+        let lasting = outage.map(|(fault, _)| fault).filter(|fault| *fault != Fault::FULL || request.method == "PUT");
+        lasting.or_else(&mut single)
+    });
+}
+
+fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
+    let lease = if proxy.is_some() { "10" } else { "3" };
+    let start = |number: usize| Mount::start(cluster, &format!("random-{number}"), &["--lease", lease]);
     let mut mounts = vec![start(0), start(1)];
-    let tested =
-        World { roots: [0, 1].map(|number| mounts[number].dir.clone()), files: Default::default(), local: None };
+    let roots = [0, 1].map(|number| mounts[number].dir.clone());
+    let tested = World { roots, files: Default::default(), local: None, can_be_full: proxy.is_some() };
     let dice = Dice(Pcg64Mcg::seed_from_u64(seed));
     let mut run = Run { seed, dice, tested, local: World::local_after(&[]), steps: Vec::new() };
-    for _ in 0..short_or_long(1, 3) {
-        for _ in 0..short_or_long(600, 1000) {
+    let (rounds, calls) = if proxy.is_some() { (2, 500) } else { short_or_long((1, 600), (3, 1000)) };
+    for round in 0..rounds {
+        proxy.inspect(|proxy| disturb(proxy, seed * rounds + round));
+        for _ in 0..calls {
             run.step(None);
         }
         let victim = run.dice.below(2) as usize;
         run.crash(victim, mounts.remove(victim));
+        // A mount does not start without its bucket.
+        proxy.inspect(|proxy| proxy.heal());
         mounts.insert(victim, start(victim));
+    }
+    if let Some(proxy) = proxy.filter(|_| variable("YFS_TEST_SECONDS").is_some()) {
+        run.read_in_outage(proxy);
+        proxy.heal();
     }
     for mount in 0..2 {
         assert_eq!(run.tested.state(mount), run.local.state(mount), "seed {seed}");
@@ -393,8 +458,24 @@ fn run(seed: u64) {
 
 #[test]
 fn random_calls_and_kills_give_the_results_of_a_local_folder() {
-    match std::env::var("YFS_TEST_SEED") {
-        Ok(seed) => run(seed.parse().expect("a number")),
-        Err(_) => (1..=short_or_long(1, 2)).for_each(run),
+    for seed in variable("YFS_TEST_SEED").map_or(1..=short_or_long(1, 2), |seed| seed..=seed) {
+        let Some(cluster) = Cluster::small("random calls") else { return };
+        run(&cluster, None, seed);
+    }
+}
+
+#[test]
+fn random_calls_with_bucket_faults_give_the_results_of_a_local_folder() {
+    let end = Instant::now() + Duration::from_secs(variable("YFS_TEST_SECONDS").unwrap_or(0));
+    for seed in variable("YFS_TEST_SEED").unwrap_or(1).. {
+        let Some(test) = Disturbed::start("random calls with bucket faults", "1") else { return };
+        run(&test.cluster, Some(&test.proxy), seed);
+        assert_eq!(test.cluster.ask(&["check", "--data"]), "no errors\n");
+        let counts = test.proxy.counts();
+        assert!(counts.faults > 0, "seed {seed}");
+        eprintln!("seed {seed} has passed: {} faults in {:?}", counts.faults, counts.requests);
+        if Instant::now() >= end {
+            return;
+        }
     }
 }

@@ -1,0 +1,100 @@
+//! HTTP for the S3 client, with a timeout that measures missing progress.
+//!
+//! A request fails if no byte is sent or received for a while. So a large request on a slow link can finish,
+//! and a request that hangs is noticed early.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::model::limits::OPERATION_TIMEOUT;
+
+/// Bytes of a request that count as one step of progress.
+const STEP_BYTES: usize = 32 << 10;
+
+tokio::task_local! {
+    /// Longest time without progress for the requests of a future. The default is [`OPERATION_TIMEOUT`].
+    pub(super) static SILENCE_MAX: Duration;
+}
+
+#[derive(Debug)]
+pub(super) struct Connector {
+    /// Whether the certificates of the system are loaded. A host without any can use plain HTTP.
+    pub(super) needs_certificates: bool,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let allows_plain = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|value| value == "true");
+        let builder = reqwest::Client::builder().user_agent("yfs").http1_only().https_only(!allows_plain);
+        let builder = if self.needs_certificates { builder } else { builder.tls_certs_only([]) };
+        let failed = |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
+        Ok(HttpClient::new(Transport(builder.build().map_err(failed)?)))
+    }
+}
+
+#[derive(Debug)]
+struct Transport(reqwest::Client);
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let limit = SILENCE_MAX.try_with(|limit| *limit).unwrap_or(OPERATION_TIMEOUT);
+        let progress = Arc::new(Notify::new());
+        let mut exchange = Box::pin(self.exchange(request, &progress));
+        loop {
+            tokio::select! {
+                biased;
+                answer = &mut exchange => return answer,
+                () = progress.notified() => {}
+                () = sleep(limit) => {
+                    let silence = io::Error::other(format!("no progress for {limit:?}"));
+                    return Err(HttpError::new(HttpErrorKind::Timeout, silence));
+                }
+            }
+        }
+    }
+}
+
+impl Transport {
+    /// Sends a request and reads its whole answer.
+    async fn exchange(&self, request: HttpRequest, progress: &Arc<Notify>) -> Result<HttpResponse, HttpError> {
+        let failed = |error: reqwest::Error| HttpError::new(HttpErrorKind::Request, error.without_url());
+        let (head, body) = request.into_parts();
+        let (body, sent) = (body.collect().await?.to_bytes(), Arc::clone(progress));
+        let mut request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);
+        request = if body.len() <= STEP_BYTES {
+            request.body(body)
+        } else {
+            // The connection takes the next step when it has room for it.
+            let steps = (0..body.len()).step_by(STEP_BYTES);
+            let has_length = [(reqwest::header::CONTENT_LENGTH, body.len().into())].into_iter().collect();
+            request.headers(has_length).body(reqwest::Body::wrap_stream(futures::stream::iter(steps.map(
+                move |start| {
+                    sent.notify_one();
+                    Ok::<Bytes, Infallible>(body.slice(start..body.len().min(start + STEP_BYTES)))
+                },
+            ))))
+        };
+        let (mut response, mut pieces) = (request.send().await.map_err(failed)?, Vec::new());
+        progress.notify_one();
+        while let Some(piece) = response.chunk().await.map_err(failed)? {
+            progress.notify_one();
+            pieces.push(piece);
+        }
+        let mut answer = HttpResponse::new(pieces.concat().into());
+        *answer.status_mut() = response.status();
+        *answer.headers_mut() = std::mem::take(response.headers_mut());
+        Ok(answer)
+    }
+}

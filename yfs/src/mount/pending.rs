@@ -1,0 +1,282 @@
+//! The records of a mount that the store has not confirmed, in order. This has no I/O: see `log.rs`.
+//!
+//! A record can be sent when its extents are stored. If the bucket does not take them, the record can be
+//! *diverted*: it then carries the data itself, to the database of the members. This keeps the order of the records.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::model::blocks::start_of;
+use crate::model::change::{Change, Command, CopyId, ExtentId, MountId, Record};
+use crate::model::inode::{Ino, Inode};
+use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, COMMAND_MAX_BYTES, COMMANDS_MAX};
+
+/// Number of an operation in the log of its mount. The first is 1.
+pub(crate) type RecordNumber = u64;
+
+/// An extent with its data.
+pub(super) type Extent = (ExtentId, Bytes);
+
+/// The data of a record's new extents.
+#[derive(Debug, Default)]
+pub(crate) struct NewExtents {
+    /// In the order of the changes that refer to them.
+    pub(super) data: Vec<Bytes>,
+    /// Size of the file before the record, in bytes.
+    pub(super) size_before: u64,
+}
+
+/// Blocks that go to the database, or stay there, although they belong into an extent.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Diverted {
+    pub(super) ino: Ino,
+    pub(super) first: u32,
+    pub(super) count: u32,
+    /// A program has written them. Otherwise the mount only tried to move them.
+    pub(super) is_new: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Pending {
+    mount: MountId,
+    entries: VecDeque<Entry>,
+    /// Number of the oldest entries that the store may have executed. They must not change.
+    sent: usize,
+    /// Number of records that the store has confirmed. It differs from the number of operations.
+    confirmed: u64,
+    /// Number of the last operation.
+    last: RecordNumber,
+    /// Number of the last extent. Extents are numbered in the order of their records, because the
+    /// store's members remove unused extents up to the last one that they know.
+    last_extent: u64,
+    /// Extents whose upload has not begun.
+    pub(super) to_store: VecDeque<Extent>,
+    /// Sizes of the extents of diverted records, until the bucket takes them. They limit the data that is
+    /// diverted during an outage, and show when it ends.
+    abandoned: HashMap<ExtentId, usize>,
+    /// Size of the records in bytes.
+    pub(super) record_bytes: usize,
+    /// Size of the extents of the records, and of the abandoned ones, in bytes.
+    pub(super) extent_bytes: usize,
+}
+
+/// A record with what it needs to be committed.
+#[derive(Debug)]
+struct Entry {
+    /// The last operation that is complete with this record.
+    number: RecordNumber,
+    record: Record,
+    /// The extents to which it refers. The members or the bucket must have them first.
+    extents: Vec<Extent>,
+    /// See [`NewExtents::size_before`].
+    size_before: u64,
+}
+
+impl Pending {
+    /// The numbers of the extents follow `last_extent`.
+    pub(super) fn new(mount: MountId, last_extent: u64) -> Self {
+        let (entries, to_store, abandoned) = Default::default();
+        let (record_bytes, extent_bytes) = (0, 0);
+        Pending {
+            mount,
+            entries,
+            sent: 0,
+            confirmed: 0,
+            last: 0,
+            last_extent,
+            to_store,
+            abandoned,
+            record_bytes,
+            extent_bytes,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.record_bytes + self.extent_bytes
+    }
+
+    /// Whether the bucket has still not taken an extent of a diverted record.
+    pub(super) fn has_abandoned(&self) -> bool {
+        !self.abandoned.is_empty()
+    }
+
+    /// Whether the oldest record waits for its extents.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.entries.front().is_some_and(|entry| !entry.is_ready())
+    }
+
+    /// Adds the record of an operation, and names its extents.
+    pub(super) fn append(&mut self, mut record: Record, new: NewExtents) -> RecordNumber {
+        self.last += 1;
+        let unnamed = record.changes.iter_mut().filter_map(|change| match change {
+            Change::Refer { extent, .. } => Some(extent),
+            _ => None,
+        });
+        let name = |(extent, data): (&mut ExtentId, Bytes)| {
+            self.last_extent += 1;
+            self.extent_bytes += data.len();
+            *extent = ExtentId { mount: self.mount, number: self.last_extent };
+            (*extent, data)
+        };
+        let extents: Vec<Extent> = unnamed.zip(new.data).map(name).collect();
+        self.to_store.extend(extents.iter().cloned());
+        self.record_bytes += record.size_bytes();
+        self.entries.push_back(Entry { number: self.last, record, extents, size_before: new.size_before });
+        self.last
+    }
+
+    /// Notes which members have an extent. Returns `false` if no record refers to it.
+    pub(super) fn on_stored(&mut self, stored: ExtentId, by: &[CopyId]) -> bool {
+        if let Some(bytes) = self.abandoned.remove(&stored) {
+            self.extent_bytes -= bytes;
+            return false;
+        }
+        self.set_copies(|extent| extent == stored, by);
+        true
+    }
+
+    /// A member was replaced, so all extents have to be stored again.
+    pub(super) fn forget_copies(&mut self) {
+        self.set_copies(|_| true, &[]);
+        self.to_store = self.entries.iter().flat_map(|entry| entry.extents.iter().cloned()).collect();
+    }
+
+    fn set_copies(&mut self, is_meant: impl Fn(ExtentId) -> bool, by: &[CopyId]) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.extents.iter().any(|(id, _)| is_meant(*id))) {
+            self.record_bytes -= entry.record.size_bytes();
+            for change in &mut entry.record.changes {
+                if let Change::Refer { extent, copies, .. } = change
+                    && is_meant(*extent)
+                {
+                    *copies = by.to_vec();
+                }
+            }
+            self.record_bytes += entry.record.size_bytes();
+        }
+    }
+
+    /// The files whose new data is not stored yet, up to an operation.
+    pub(super) fn uploading(&self, upto: RecordNumber) -> BTreeSet<Ino> {
+        let entries = self.entries.iter().take_while(|entry| entry.number <= upto);
+        entries.filter(|entry| !entry.is_ready()).filter_map(|entry| Some(entry.update()?.0)).collect()
+    }
+
+    /// The last change that needs none of the uploads, or 0.
+    pub(super) fn last_independent(&self) -> RecordNumber {
+        let uploading = self.uploading(self.last);
+        let is_independent = |entry: &&Entry| {
+            entry.update().is_some() && !entry.record.locks.iter().any(|(ino, _)| uploading.contains(ino))
+        };
+        self.entries.iter().rev().find(is_independent).map_or(0, |entry| entry.number)
+    }
+
+    /// Lets the records up to an operation be sent without the extents that are not stored.
+    pub(super) fn divert(&mut self, upto: RecordNumber) -> Vec<Diverted> {
+        let mut diverted = Vec::new();
+        for mut entry in self.entries.split_off(self.sent) {
+            if entry.number > upto || entry.is_ready() {
+                self.entries.push_back(entry);
+                continue;
+            }
+            self.record_bytes -= entry.record.size_bytes();
+            let update = entry.update().map(|(_, inode)| inode.clone());
+            let mut blocks = Vec::new();
+            entry.record.changes.retain(|change| {
+                let Change::Refer { ino, first, count, extent, copies } = change else { return true };
+                let Some((_, data)) = entry.extents.iter().find(|(id, _)| id == extent && copies.is_empty()) else {
+                    return true;
+                };
+                self.abandoned.insert(*extent, data.len());
+                diverted.push(Diverted { ino: *ino, first: *first, count: *count, is_new: update.is_some() });
+                let pieces = (0..data.len()).step_by(BLOCK_BYTES).map(|start| data.slice(start..start + BLOCK_BYTES));
+                blocks.extend((*first..).zip(pieces).map(|(block, bytes)| (*ino, block, bytes)));
+                false
+            });
+            entry.extents.retain(|(id, _)| !self.abandoned.contains_key(id));
+            // Without an update, the record only moves data that the store has.
+            let parts = update.map(|inode| entry.parts(&inode, &blocks)).unwrap_or_default();
+            for entry in parts.into_iter().chain([entry]) {
+                self.record_bytes += entry.record.size_bytes();
+                self.entries.push_back(entry);
+            }
+        }
+        diverted
+    }
+
+    /// Encodes the oldest records as commits. Returns each commit with the number of its records.
+    pub(super) fn commits(&mut self) -> Vec<(Bytes, usize)> {
+        let mut rest = self.entries.iter().take_while(|entry| entry.is_ready()).map(|entry| &entry.record).peekable();
+        let (mut commits, mut taken) = (Vec::new(), 0);
+        while commits.len() < COMMANDS_MAX && rest.peek().is_some() {
+            let (mut records, mut bytes) = (Vec::new(), 0);
+            while let Some(record) =
+                rest.next_if(|record| records.is_empty() || bytes + record.size_bytes() <= COMMAND_MAX_BYTES)
+            {
+                bytes += record.size_bytes();
+                records.push(record.clone());
+            }
+            let count = records.len();
+            let commit = Command::Commit { mount: self.mount, number: self.confirmed + taken as u64 + 1, records };
+            taken += count;
+            commits.push((Bytes::from(postcard::to_stdvec(&commit).expect("a commit can be encoded")), count));
+        }
+        self.sent = self.sent.max(taken);
+        commits
+    }
+
+    /// The store has confirmed the oldest records. Returns the last operation that it has.
+    pub(super) fn on_confirmed(&mut self, count: usize) -> RecordNumber {
+        (self.sent, self.confirmed) = (self.sent - count, self.confirmed + count as u64);
+        let mut written = 0;
+        for entry in self.entries.drain(..count) {
+            self.record_bytes -= entry.record.size_bytes();
+            self.extent_bytes -= entry.extents.iter().map(|(_, data)| data.len()).sum::<usize>();
+            written = entry.number;
+        }
+        written
+    }
+
+    /// Removes all records.
+    pub(super) fn take_all(&mut self) -> Vec<Record> {
+        let empty = Pending { last: self.last, ..Pending::new(self.mount, self.last_extent) };
+        std::mem::replace(self, empty).entries.into_iter().map(|entry| entry.record).collect()
+    }
+}
+
+impl Entry {
+    /// Whether all its extents are stored.
+    fn is_ready(&self) -> bool {
+        let lacks_copies = |change: &Change| matches!(change, Change::Refer { copies, .. } if copies.is_empty());
+        self.extents.is_empty() || !self.record.changes.iter().any(lacks_copies)
+    }
+
+    /// An inode that it changes. Each change of data, names or attributes also updates an inode.
+    fn update(&self) -> Option<(Ino, &Inode)> {
+        self.record.changes.iter().find_map(|change| match change {
+            Change::Update(ino, inode) => Some((*ino, inode)),
+            _ => None,
+        })
+    }
+
+    /// Returns the records that write these blocks before this record. After each, the size of the file covers
+    /// exactly the data that is written.
+    fn parts(&self, inode: &Inode, blocks: &[(Ino, u32, Bytes)]) -> Vec<Entry> {
+        // A program loses its capabilities with the first change of its content.
+        let attributes = self.record.changes.iter().filter(|change| matches!(change, Change::Attribute(..)));
+        let part = |some: &[(Ino, u32, Bytes)]| {
+            let (ino, last, _) = some[some.len() - 1];
+            let size = inode.size.min(self.size_before.max(start_of(last + 1)));
+            let blocks = some.iter().cloned().map(|(ino, block, bytes)| Change::Block { ino, block, bytes });
+            let update = Change::Update(ino, Inode { size, ..inode.clone() });
+            let changes = attributes.clone().cloned().chain(blocks).chain([update]).collect();
+            let record = Record { locks: self.record.locks.clone(), changes };
+            Entry { number: self.number - 1, record, extents: Vec::new(), size_before: 0 }
+        };
+        blocks.chunks(BLOCKS_PER_RECORD).map(part).collect()
+    }
+}

@@ -1,0 +1,199 @@
+//! A slow or full bucket costs time, never files. A proxy before a real S3 server disturbs the requests.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustix::process::Signal;
+use test_bucket::{Fault, Proxy, Request, S3Server};
+
+use crate::bucket::{self, Objects, store};
+use crate::cluster::{Cluster, Mount, wait_until};
+use crate::space::random_bytes;
+
+const MIB: u64 = 1 << 20;
+
+/// A store with one member, whose bucket is behind a proxy.
+pub(crate) struct Disturbed {
+    pub(crate) cluster: Cluster,
+    pub(crate) proxy: Proxy,
+    server: Arc<S3Server>,
+    prefix: String,
+}
+
+impl Disturbed {
+    /// `None` if the test cannot run.
+    pub(crate) fn start(test: &str, mounts: &str) -> Option<Self> {
+        let server = bucket::can_run(test).then(bucket::running_server)?;
+        let (proxy, prefix) = (Proxy::before(&server.endpoint()), test.replace(' ', "-"));
+        let (bucket, endpoint) = (format!("s3://test/{prefix}"), proxy.endpoint());
+        let arguments = ["--replicas", "1", "--mounts", mounts, "--bucket", &bucket, "--endpoint", &endpoint];
+        Some(Disturbed { cluster: Cluster::without_bucket(&arguments), proxy, server, prefix })
+    }
+
+    fn path(&self, mount: usize, name: &str) -> PathBuf {
+        self.cluster.mount(mount).join(name)
+    }
+
+    /// Number of extents in the bucket.
+    fn extents(&self) -> usize {
+        let names = Objects::of(&self.server).names().into_iter();
+        names.filter(|name| name.starts_with(&format!("{}/", self.prefix)) && is_extent(name)).count()
+    }
+
+    fn extent_bytes(&self) -> u64 {
+        self.cluster.status()["space"]["extent_used_bytes"].as_u64().expect("a number")
+    }
+
+    fn assert_nothing_is_lost(&self) {
+        self.proxy.heal();
+        let log = fs::read_to_string(self.cluster.dir().join("mount-1.log")).expect("read");
+        assert!(!log.contains("lost"), "{log}");
+        assert_eq!(self.cluster.ask(&["check", "--data"]), "no errors\n");
+    }
+}
+
+fn is_extent(name: &str) -> bool {
+    name.rsplit('/').next().is_some_and(|number| number.parse::<u64>().is_ok())
+}
+
+fn is_upload(request: &Request) -> bool {
+    request.method == "PUT" && is_extent(&request.target)
+}
+
+fn has(path: &Path, data: &[u8]) -> bool {
+    fs::read(path).expect("read") == data
+}
+
+fn is_no_space(result: io::Result<()>) -> bool {
+    result.is_err_and(|error| error.raw_os_error() == Some(libc::ENOSPC))
+}
+
+#[test]
+fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
+    let Some(test) = Disturbed::start("a silent upload", "2") else { return };
+    // In the second round, the other mount can still read the bucket.
+    for (round, mut silent) in [("one", 1), ("all", u32::MAX)] {
+        test.proxy.set_rule(move |request| {
+            let hangs = is_upload(request) && silent > 0;
+            silent -= u32::from(hangs);
+            hangs.then_some(Fault::Hang)
+        });
+        let (data, [one, other]) = (random_bytes(1, 8 * MIB + 5), [1, 2].map(|mount| test.path(mount, round)));
+        fs::create_dir(&one).and_then(|()| fs::write(one.join("large"), &data)).expect("written");
+        (0..100).for_each(|number| fs::write(one.join(number.to_string()), [number]).expect("written"));
+        assert_eq!(fs::read_dir(&other).expect("listed").count(), 101);
+        assert!(has(&other.join("large"), &data));
+        assert!((0..100).all(|number| has(&other.join(number.to_string()), &[number])));
+    }
+    test.assert_nothing_is_lost();
+    wait_until("the data has moved to the bucket", || test.extent_bytes() == 16 * MIB);
+}
+
+#[test]
+fn a_read_without_an_answer_is_repeated() {
+    let Some(test) = Disturbed::start("a silent read", "2") else { return };
+    for (seed, fault) in (0..).zip([Fault::Hang, Fault::StallAnswer]) {
+        let data = random_bytes(seed, MIB / 4);
+        store(&test.path(1, "file"), &data).expect("stored");
+        test.proxy.fail_once(fault, |request| request.method == "GET" && is_extent(&request.target));
+        assert!(has(&test.path(2, "file"), &data));
+        assert_eq!(test.proxy.counts().faults, seed + 1);
+    }
+}
+
+#[test]
+fn a_slow_answer_that_makes_progress_is_not_repeated() {
+    let Some(test) = Disturbed::start("a slow read", "2") else { return };
+    let data = random_bytes(1, MIB / 4);
+    store(&test.path(1, "file"), &data).expect("stored");
+    let is_read = |request: &Request| request.method == "GET" && is_extent(&request.target);
+    test.proxy.set_rule(move |request| is_read(request).then_some(Fault::Throttle(40_000)));
+    assert!(has(&test.path(2, "file"), &data));
+    assert_eq!(test.proxy.counts().faults, 1);
+}
+
+#[test]
+fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
+    let Some(test) = Disturbed::start("a full bucket", "2") else { return };
+    let data = random_bytes(1, 2 * MIB);
+    store(&test.path(1, "old"), &data).expect("stored");
+    test.proxy.set_rule(|request| is_upload(request).then_some(Fault::FULL));
+    let mut accepted = File::create(test.path(1, "accepted")).expect("created");
+    accepted.write_all(&data[..MIB as usize / 2]).expect("the mount does not know yet that the bucket is full");
+    store(&test.path(1, "small"), b"1").expect("small files need no bucket");
+    assert!(is_no_space(accepted.sync_all()) && is_no_space(fs::write(test.path(1, "refused"), &data)));
+    assert!(has(&test.path(2, "accepted"), &data[..MIB as usize / 2]) && has(&test.path(2, "refused"), b""));
+    assert_eq!(rustix::fs::statvfs(test.cluster.mount(1)).expect("known").f_bavail, 0);
+    fs::remove_file(test.path(1, "old")).expect("removed");
+    wait_until("the objects of the removed file are deleted", || test.extents() == 0);
+
+    test.assert_nothing_is_lost();
+    wait_until("large writes work again", || store(&test.path(1, "refused"), &data).is_ok());
+    wait_until("the accepted data has moved to the bucket", || test.extent_bytes() == 2 * MIB + MIB / 2);
+}
+
+#[test]
+fn small_files_work_while_the_bucket_is_down() {
+    let Some(test) = Disturbed::start("a bucket that is down", "2") else { return };
+    test.proxy.set_rule(|_| Some(Fault::Hang));
+    let data = random_bytes(1, 80 << 10);
+    for line in data.chunks(1 << 10) {
+        let file = File::options().create(true).append(true).open(test.path(1, "log"));
+        file.and_then(|mut file| file.write_all(line)).expect("appended");
+    }
+    // These writes fill the log up to its limit for extents.
+    fs::write(test.path(1, "large"), vec![7; 31 * MIB as usize]).expect("written");
+    for number in 0..10 {
+        store(&test.path(1, "small"), &[number]).expect("stored");
+        assert!(has(&test.path(2, "small"), &[number]));
+    }
+    assert!(has(&test.path(2, "log"), &data));
+    fs::remove_file(test.path(1, "large")).expect("removed");
+    test.assert_nothing_is_lost();
+    wait_until("the data has moved to the bucket", || test.extent_bytes() == 80 << 10);
+}
+
+#[test]
+fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
+    let Some(test) = Disturbed::start("new keys", "1") else { return };
+    let keys = test.cluster.dir().join("keys");
+    let valid = fs::read_to_string(bucket::CREDENTIALS).expect("read");
+    fs::write(&keys, &valid).expect("written");
+    let mount = Mount::start(&test.cluster, "own", &["--bucket-credentials", &keys.to_string_lossy()]);
+    // The server knows one key. The proxy lets it expire until the mount signs with another one.
+    let mut has_seen_new = false;
+    test.proxy.set_rule(move |request| {
+        has_seen_new |= request.header("authorization").is_some_and(|value| value.contains("Credential=new/"));
+        (!has_seen_new).then_some(Fault::Refuse(400, "ExpiredToken"))
+    });
+    let data = random_bytes(1, MIB);
+    fs::write(mount.dir.join("file"), &data).expect("written");
+    let log = || fs::read_to_string(test.cluster.dir().join("own.log")).expect("read");
+    for (text, logged) in [
+        (valid.as_str(), "ExpiredToken"),
+        ("AWS_ACCESS_KEY_ID=new", "AWS_SECRET_ACCESS_KEY is missing"),
+        ("AWS_ACCESS_KEY_ID=new\nAWS_SECRET_ACCESS_KEY=unknown", "403"),
+    ] {
+        fs::write(&keys, text).expect("written");
+        wait_until(logged, || log().contains(logged));
+        mount.signal(Signal::HUP);
+    }
+    fs::write(&keys, &valid).expect("written");
+    wait_until("the data is in the bucket", || test.extent_bytes() == MIB);
+    assert!(has(&mount.dir.join("file"), &data) && has(&test.path(1, "file"), &data));
+}
+
+#[test]
+fn a_server_without_delete_objects_can_be_used() {
+    let Some(test) = Disturbed::start("no DeleteObjects", "1") else { return };
+    test.proxy.set_rule(|request| (request.method == "POST").then_some(Fault::Refuse(400, "NotImplemented")));
+    store(&test.path(1, "file"), &random_bytes(1, 3 * MIB)).expect("stored");
+    assert!(test.extents() >= 3);
+    fs::remove_file(test.path(1, "file")).expect("removed");
+    wait_until("the objects are deleted", || test.extents() == 0);
+    // `yfs bucket set` also deletes an object.
+    let (bucket, endpoint) = (format!("s3://test/{}", test.prefix), test.proxy.endpoint());
+    Cluster::without_bucket(&["--replicas", "1", "--mounts", "1", "--bucket", &bucket, "--endpoint", &endpoint]);
+}
