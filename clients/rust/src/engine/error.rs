@@ -1,6 +1,7 @@
-//! One error type for all calls, with a kind for each exception class of a library.
+//! One error type for all calls.
 
 use std::fmt;
+use std::time::Duration;
 
 use lock_client::{AcquireError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError};
 
@@ -9,7 +10,7 @@ use lock_client::{AcquireError, CloseError, ConnectError, LockName, OnceError, P
 pub enum ErrorKind {
     /// An argument or a variable is wrong.
     Invalid,
-    /// The lock was not acquired within the timeout.
+    /// The lock was not acquired within the timeout. [`Error::is_in_use`] and [`Error::is_unavailable`] say why.
     Timeout,
     /// No primary answered.
     Unavailable,
@@ -25,33 +26,149 @@ pub enum ErrorKind {
     Other,
 }
 
+/// Why a lock or permit is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Loss {
+    /// The program has released it.
+    Released,
+    /// Its maximum hold has passed.
+    MaxHold,
+    /// It belongs to the process that forked this one.
+    Forked,
+    /// The program has closed the client.
+    Closed,
+    /// The cluster has ended the session.
+    SessionLost,
+    /// The lease ended before a primary renewed it.
+    LeaseEnded,
+    /// An operator took it by force.
+    Forced,
+}
+
+impl Loss {
+    /// The name in lower case, with underscores.
+    pub fn as_str(self) -> &'static str {
+        self.words().0
+    }
+
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Loss::Released => ("released", "it was released"),
+            Loss::MaxHold => ("max_hold", "its maximum hold has passed"),
+            Loss::Forked => ("forked", "it belongs to the process that forked this one"),
+            Loss::Closed => ("closed", "its client is closed"),
+            Loss::SessionLost => ("session_lost", "its session has ended"),
+            Loss::LeaseEnded => ("lease_ended", "its lease has ended before a primary renewed it"),
+            Loss::Forced => ("forced", "an operator took it by force"),
+        }
+    }
+}
+
+impl From<lock_client::Loss> for Loss {
+    fn from(loss: lock_client::Loss) -> Self {
+        match loss {
+            lock_client::Loss::LeaseEnded => Loss::LeaseEnded,
+            lock_client::Loss::Closed => Loss::Closed,
+            lock_client::Loss::Forced => Loss::Forced,
+            lock_client::Loss::Inherited => Loss::Forked,
+            _ => Loss::SessionLost,
+        }
+    }
+}
+
 /// A failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// Selects the exception class.
-    pub kind: ErrorKind,
-    /// Names the cause.
-    pub message: String,
+    kind: ErrorKind,
+    message: String,
+    name: Option<LockName>,
+    /// Whether a timeout has ended a wait that got no answer.
+    is_outage: bool,
+    loss: Option<Loss>,
 }
 
 impl Error {
+    /// What the caller can do about the error.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// The text that `Display` writes.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Name of the lock, semaphore or job. For a lock set, it is the first name.
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_ref().map(LockName::as_str)
+    }
+
+    /// Whether a wait has ended without the lock, for any reason.
+    pub fn is_timeout(&self) -> bool {
+        self.kind == ErrorKind::Timeout
+    }
+
+    /// Whether a request got no answer. A wait that ends during an outage is both this and a timeout.
+    pub fn is_unavailable(&self) -> bool {
+        self.kind == ErrorKind::Unavailable || self.is_outage
+    }
+
+    /// Whether a wait has ended because a server or a local user said that the lock is in use.
+    pub fn is_in_use(&self) -> bool {
+        self.is_timeout() && !self.is_outage
+    }
+
+    /// Why the lock is invalid, for an error of the kind [`ErrorKind::Lost`].
+    pub fn loss(&self) -> Option<Loss> {
+        self.loss
+    }
+
     /// Takes the text of any error or message.
+    #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
-        Error { kind, message: message.to_string() }
+        Error { kind, message: message.to_string(), name: None, is_outage: false, loss: None }
     }
 
     /// An argument or a variable is wrong.
+    #[doc(hidden)]
     pub fn invalid(message: impl fmt::Display) -> Self {
         Error::new(ErrorKind::Invalid, message)
     }
 
-    /// Begins the message with the name of a lock, semaphore or job.
-    pub(crate) fn about(self, name: &LockName) -> Self {
-        Error::new(self.kind, format!("'{name}': {self}"))
+    /// A revoke hook has called its own client. The call could wait for that hook.
+    #[doc(hidden)]
+    pub fn in_hook() -> Self {
+        Error::invalid("a revoke hook must not take locks of its own client or close it, because that can deadlock")
+    }
+
+    pub(crate) fn timeout(waited: Duration, reason: &'static str, is_outage: bool) -> Self {
+        Error { is_outage, ..Error::new(ErrorKind::Timeout, AcquireError::Timeout { waited, reason }) }
+    }
+
+    pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
+        let what = if is_permit { "permit of" } else { "lock" };
+        let message = format!("the {what} '{name}' is lost: {}", loss.words().1);
+        Error { kind: ErrorKind::Lost, message, name: Some(name.clone()), is_outage: false, loss: Some(loss) }
     }
 
     pub(crate) fn closed() -> Self {
         AcquireError::Closed.into()
+    }
+
+    /// Begins the message with the name of a lock, semaphore or job.
+    pub(crate) fn about(self, name: &LockName) -> Self {
+        self.about_set(name, 0)
+    }
+
+    /// Begins the message with the first name of a lock set, and the number of its other names.
+    pub(crate) fn about_set(self, first: &LockName, others: usize) -> Self {
+        let others = if others == 0 { String::new() } else { format!(" and {others} more") };
+        Error { message: format!("'{first}'{others}: {self}"), name: Some(first.clone()), ..self }
+    }
+
+    pub(crate) fn with_message(self, message: impl fmt::Display) -> Self {
+        Error { message: message.to_string(), ..self }
     }
 }
 
@@ -78,7 +195,7 @@ impl From<ConnectError> for Error {
 impl From<AcquireError> for Error {
     fn from(error: AcquireError) -> Self {
         let kind = match error {
-            AcquireError::Timeout { .. } => ErrorKind::Timeout,
+            AcquireError::Timeout { waited, reason } => return Error::timeout(waited, reason, error.is_unavailable()),
             AcquireError::SessionLost => ErrorKind::Lost,
             AcquireError::Closed => ErrorKind::Closed,
             AcquireError::Name(_) | AcquireError::Set(_) => ErrorKind::Invalid,

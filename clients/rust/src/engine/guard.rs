@@ -1,12 +1,12 @@
-//! The guards of the Rust client that a [`crate::engine::Held`] can stand for.
+//! The guards of the Rust client that a [`super::Held`] can stand for.
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::{LockGuard, Permit, Run};
+use lock_client::{LockGuard, Permit, Releasing, Run};
 
-use crate::engine::Error;
+use super::Error;
 
 pub(crate) enum Guard {
     Lock(LockGuard),
@@ -15,11 +15,20 @@ pub(crate) enum Guard {
 }
 
 impl Guard {
-    pub(crate) fn is_valid(&self) -> bool {
+    /// `None` for a permit.
+    pub(crate) fn lock(&self) -> Option<&LockGuard> {
         match self {
-            Guard::Lock(guard) => guard.is_valid(),
-            Guard::Permit(permit) => permit.is_valid(),
-            Guard::Run(run) => run.guard().is_valid(),
+            Guard::Lock(guard) => Some(guard),
+            Guard::Permit(_) => None,
+            Guard::Run(run) => Some(run.guard()),
+        }
+    }
+
+    pub(crate) fn loss(&self) -> Option<lock_client::Loss> {
+        match self {
+            Guard::Lock(guard) => guard.loss(),
+            Guard::Permit(permit) => permit.loss(),
+            Guard::Run(run) => run.guard().loss(),
         }
     }
 
@@ -40,11 +49,7 @@ impl Guard {
     }
 
     pub(crate) async fn publish(&self, value: String) -> Result<(), Error> {
-        match self {
-            Guard::Lock(guard) => Ok(guard.publish(value).await?),
-            Guard::Permit(_) => Err(Error::invalid("a permit has no value")),
-            Guard::Run(run) => Ok(run.guard().publish(value).await?),
-        }
+        Ok(self.lock().ok_or_else(|| Error::invalid("a permit has no value"))?.publish(value).await?)
     }
 
     pub(crate) async fn succeeded(&self) -> Result<(), Error> {
@@ -69,11 +74,18 @@ impl Owned {
         }
     }
 
-    /// Frees the lock without keeping it cached. Permits and runs are never cached.
-    pub(crate) fn release_uncached(self) {
-        if let Some(Guard::Lock(guard)) = Arc::into_inner(self.into_shared()) {
-            guard.release();
-        }
+    /// Frees the lock. It stays cached only if `may_cache` is set. Permits and runs are never cached.
+    pub(crate) fn finish(self, may_cache: bool) -> Releasing {
+        let guard = match self {
+            Owned::Alone(guard) => Some(guard),
+            Owned::Lent(guard) => Arc::into_inner(guard),
+        };
+        guard.map_or_else(Releasing::default, |guard| match guard {
+            Guard::Lock(guard) if may_cache => guard.finish(),
+            Guard::Lock(guard) => guard.finish_uncached(),
+            Guard::Permit(permit) => permit.finish(),
+            Guard::Run(run) => run.finish(),
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The use of a lock or permit, for languages in which a value has no single owner.
+//! The use of a lock or permit, which any thread can end.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use lock_client::{LockClient, LockName, Mode, Period, lease_margin};
+use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
-use crate::engine::guard::{Guard, Owned};
-use crate::engine::sessions::Sessions;
-use crate::engine::timer::Timer;
-use crate::engine::{Error, ErrorKind, Mutex, ProcessLocal};
+use super::blocks::Blocks;
+use super::guard::{Guard, Owned};
+use super::timer::Timer;
+use super::{Error, Loss, Mutex, ProcessLocal};
 
 /// The use of a lock or permit, until it is released, lost or dropped.
 pub struct Held {
@@ -27,10 +27,10 @@ pub struct Held {
 }
 
 struct State {
-    /// `None` after the release. Only `calls` borrow it.
-    guard: Option<Owned>,
-    /// Whether the session keeps the lock cached after the release.
-    cache: bool,
+    /// After the release, why the lock is invalid.
+    using: Result<Using, Loss>,
+    /// The write of the release.
+    releasing: Releasing,
     /// Running calls on the guard. The release drops their futures (B2).
     calls: Vec<Weak<Mutex<Call>>>,
     /// Keeps the thread of the maximum hold alive.
@@ -39,50 +39,44 @@ struct State {
     expiry: Option<tokio::task::AbortHandle>,
 }
 
+struct Using {
+    /// Only `calls` borrow it.
+    guard: Owned,
+    blocks: Arc<Blocks>,
+    /// Whether `blocks` counts this use.
+    is_block: bool,
+}
+
 struct Call {
-    /// `None` after the release.
-    future: Option<BoxFuture<'static, Result<(), Error>>>,
+    /// After the release, why the lock is invalid.
+    future: Result<BoxFuture<'static, Result<(), Error>>, Loss>,
     waker: Waker,
 }
 
 impl Held {
-    pub(crate) fn new(guard: Guard, cache: bool) -> Self {
+    pub(super) fn new(guard: Guard, blocks: Arc<Blocks>) -> Self {
+        let of_lock = |lock: &LockGuard, period| (lock.name().clone(), lock.peek_token(), lock.mode(), None, period);
         let (name, token, mode, slot, period) = match &guard {
-            Guard::Lock(lock) => (lock.name(), lock.token(), lock.mode(), None, None),
-            Guard::Permit(permit) => (permit.name(), permit.token(), Mode::Shared, Some(permit.slot()), None),
-            Guard::Run(run) => (run.guard().name(), run.guard().token(), Mode::Exclusive, None, Some(run.period())),
+            Guard::Lock(lock) => of_lock(lock, None),
+            Guard::Permit(permit) => (permit.name().clone(), permit.token(), Mode::Shared, Some(permit.slot()), None),
+            Guard::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
-        let (name, token) = (name.clone(), token.0);
-        let state = State { guard: Some(Owned::Alone(guard)), cache, calls: Vec::new(), timer: None, expiry: None };
-        Held { name, token, mode, slot, period, deadline: None, state: ProcessLocal::new(Arc::new(Mutex::new(state))) }
-    }
-
-    /// Applies the maximum hold of a request, if it has one.
-    pub(crate) fn limited(
-        mut self,
-        max_hold: Option<Duration>,
-        session: &LockClient,
-        sessions: &Sessions,
-    ) -> Result<Self, Error> {
-        if let Some(max_hold) = max_hold {
-            self.limit(max_hold, session.lease(), sessions.timer()?);
-        }
-        Ok(self)
+        let using = Ok(Using { guard: Owned::Alone(guard), blocks, is_block: false });
+        let state = State { using, releasing: Releasing::default(), calls: Vec::new(), timer: None, expiry: None };
+        let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
+        Held { name, token: token.0, mode, slot, period, deadline: None, state }
     }
 
     /// Makes the lock invalid after `max_hold`, and releases it one margin later (B3).
-    fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
-        let Some(state) = self.state.get() else { return };
-        let deadline = Instant::now() + max_hold;
+    pub(super) fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
+        let (Some(state), Some(deadline)) = (self.state.get(), Instant::now().checked_add(max_hold)) else { return };
+        let Some(end) = deadline.checked_add(lease_margin(lease)) else { return };
         self.deadline = Some(deadline);
         let weak = Arc::downgrade(state);
         let expiry = timer.spawn(async move {
-            tokio::time::sleep_until((deadline + lease_margin(lease)).into()).await;
+            tokio::time::sleep_until(end.into()).await;
             if let Some(state) = weak.upgrade() {
-                let mut state = state.lock();
-                // The next user needs a greater token than the one that may still write.
-                state.cache = false;
-                state.release();
+                state.lock().release(Loss::MaxHold);
             }
         });
         let mut state = state.lock();
@@ -94,8 +88,15 @@ impl Held {
         &self.name
     }
 
-    /// Fencing token of the grant.
+    /// Fencing token of the grant, for the program. Without explicit caching, no later use of an
+    /// exclusive lock gets this grant (C3).
     pub fn token(&self) -> u64 {
+        self.with_using(|using| using.guard.lock().map(LockGuard::token));
+        self.token
+    }
+
+    /// The token for a message or a copy. The read has no effect.
+    pub fn peek_token(&self) -> u64 {
         self.token
     }
 
@@ -119,55 +120,89 @@ impl Held {
         self.state.get().is_none()
     }
 
-    /// See [`lock_client::LockGuard::is_valid`].
+    /// See [`LockGuard::is_valid`].
     pub fn is_valid(&self) -> bool {
-        self.state.get().is_some_and(|state| self.is_valid_in(&state.lock()))
+        self.cause().is_none()
     }
 
-    fn is_valid_in(&self, state: &State) -> bool {
-        state.guard.as_ref().is_some_and(|guard| guard.is_valid()) && !self.is_overdue()
+    /// Why the lock is invalid. `None` if it is valid.
+    fn cause(&self) -> Option<Loss> {
+        self.state.get().map_or(Some(Loss::Forked), |state| self.cause_in(&state.lock()))
     }
 
-    fn is_overdue(&self) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= Instant::now())
+    fn cause_in(&self, state: &State) -> Option<Loss> {
+        match &state.using {
+            Err(loss) => Some(*loss),
+            Ok(_) if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) => Some(Loss::MaxHold),
+            Ok(using) => using.guard.loss().map(Loss::from),
+        }
     }
 
-    /// See [`lock_client::LockGuard::valid_for`].
+    /// Returns `None` after the release, and in a forked child.
+    fn with_using<T>(&self, use_it: impl FnOnce(&mut Using) -> T) -> Option<T> {
+        self.state.get()?.lock().using.as_mut().ok().map(use_it)
+    }
+
+    /// See [`LockGuard::valid_for`].
     pub fn valid_for(&self) -> Duration {
-        let left = self.state.get().and_then(|state| Some(state.lock().guard.as_ref()?.valid_for()));
-        let left = left.unwrap_or_default();
+        let left = self.with_using(|using| using.guard.valid_for()).unwrap_or_default();
         self.deadline.map_or(left, |deadline| left.min(deadline.saturating_duration_since(Instant::now())))
     }
 
     /// The error for a lock that is invalid.
     pub fn loss(&self) -> Error {
-        let cause = if self.is_inherited() {
-            "it belongs to the process that forked this one"
-        } else if self.is_overdue() {
-            "its maximum hold has passed"
-        } else {
-            "it was released, its lease or its session has ended, or an operator took it by force"
-        };
-        let what = if self.slot.is_some() { "permit of" } else { "lock" };
-        Error::new(ErrorKind::Lost, format!("the {what} '{}' is lost: {cause}", self.name))
+        self.error(self.cause().unwrap_or(Loss::Released))
     }
 
-    /// Frees the lock.
+    fn error(&self, loss: Loss) -> Error {
+        Error::lost(&self.name, self.slot.is_some(), loss)
+    }
+
+    /// Lets a close wait until this use is released, or until [`Held::end_block`] (C5). Returns false if
+    /// a close has begun. The block must not run then.
+    pub fn begin_block(&self) -> bool {
+        self.with_using(|using| std::mem::replace(&mut using.is_block, true) || using.blocks.begin()).unwrap_or(true)
+    }
+
+    /// Makes the use a bare guard again.
+    pub fn end_block(&self) {
+        self.with_using(|using| std::mem::take(&mut using.is_block).then(|| using.blocks.end()));
+    }
+
+    /// Frees the lock. It does not wait until the release has left the process.
     ///
     /// # Errors
     /// The lock was invalid before this call.
     pub fn release(&self) -> Result<(), Error> {
-        let was_valid = self.state.get().is_some_and(|state| {
+        let cause = self.state.get().map_or(Some(Loss::Forked), |state| {
             let mut state = state.lock();
-            let was_valid = self.is_valid_in(&state);
-            state.cache &= was_valid;
-            state.release();
-            was_valid
+            let cause = self.cause_in(&state);
+            state.release(cause.unwrap_or(Loss::Released));
+            cause
         });
-        if was_valid { Ok(()) } else { Err(self.loss()) }
+        cause.map_or(Ok(()), |loss| Err(self.error(loss)))
     }
 
-    /// See [`lock_client::LockGuard::publish`].
+    /// Whether the release has not left the process yet. False if the lock stays cached.
+    pub fn is_sending(&self) -> bool {
+        self.state.get().is_some_and(|state| !state.lock().releasing.is_done())
+    }
+
+    /// Resolves when the release has left the process, after at most 5 ms (C2).
+    pub fn sent(&self) -> impl Future<Output = ()> + use<> {
+        self.take_releasing().written()
+    }
+
+    /// Like [`Held::sent`], but blocks the thread.
+    pub fn wait_sent(&self) {
+        self.take_releasing().wait();
+    }
+
+    pub(crate) fn take_releasing(&self) -> Releasing {
+        self.state.get().map(|state| std::mem::take(&mut state.lock().releasing)).unwrap_or_default()
+    }
+
+    /// See [`LockGuard::publish`].
     pub fn publish(&self, value: String) -> impl Future<Output = Result<(), Error>> + use<> {
         self.call(|guard| async move { guard.publish(value).await }.boxed())
     }
@@ -201,44 +236,63 @@ impl Held {
     where
         F: FnOnce(Arc<Guard>) -> BoxFuture<'static, Result<(), Error>>,
     {
-        let call = Arc::new(Mutex::new(Call { future: None, waker: Waker::noop().clone() }));
+        let call = Arc::new(Mutex::new(Call { future: Err(Loss::Forked), waker: Waker::noop().clone() }));
         if let Some(state) = self.state.get() {
             let mut state = state.lock();
-            let guard = state.guard.take().map(Owned::into_shared);
-            state.guard = guard.clone().map(Owned::Lent);
-            call.lock().future = guard.filter(|_| self.is_valid_in(&state)).map(start);
+            call.lock().future = match self.cause_in(&state) {
+                Some(loss) => Err(loss),
+                None => state.lend().map(start),
+            };
             state.calls.retain(|call| call.strong_count() > 0);
             state.calls.push(Arc::downgrade(&call));
         }
-        let loss = self.loss();
+        let (name, is_permit) = (self.name.clone(), self.slot.is_some());
         poll_fn(move |context| {
             let mut call = call.lock();
             call.waker.clone_from(context.waker());
-            call.future.as_mut().map_or_else(|| Poll::Ready(Err(loss.clone())), |future| future.poll_unpin(context))
+            match &mut call.future {
+                Ok(future) => future.poll_unpin(context),
+                Err(loss) => Poll::Ready(Err(Error::lost(&name, is_permit, *loss))),
+            }
         })
     }
 }
 
 impl State {
-    fn release(&mut self) {
+    fn lend(&mut self) -> Result<Arc<Guard>, Loss> {
+        let (guard, using) = match std::mem::replace(&mut self.using, Err(Loss::Released)) {
+            Ok(using) => {
+                let guard = using.guard.into_shared();
+                (Ok(Arc::clone(&guard)), Ok(Using { guard: Owned::Lent(guard), ..using }))
+            }
+            Err(loss) => (Err(loss), Err(loss)),
+        };
+        self.using = using;
+        guard
+    }
+
+    /// Ends the use, unless it has ended.
+    fn release(&mut self, loss: Loss) {
+        let loss = self.using.as_ref().err().copied().unwrap_or(loss);
+        let Ok(using) = std::mem::replace(&mut self.using, Err(loss)) else { return };
         for call in self.calls.drain(..).filter_map(|call| call.upgrade()) {
             let mut call = call.lock();
-            call.future = None;
+            call.future = Err(loss);
             call.waker.wake_by_ref();
         }
         if let Some(expiry) = self.expiry.take() {
             expiry.abort();
         }
-        if let Some(guard) = self.guard.take()
-            && !self.cache
-        {
-            guard.release_uncached();
+        // After a loss, the next user needs a greater token than the one that may still write.
+        self.releasing = using.guard.finish(loss == Loss::Released);
+        if using.is_block {
+            using.blocks.end();
         }
     }
 }
 
 impl Drop for State {
     fn drop(&mut self) {
-        self.release();
+        self.release(Loss::Released);
     }
 }

@@ -1,9 +1,8 @@
-//! What libraries for other languages need on top of [`lock_client`].
+//! What this crate shares with the libraries for other languages. It is internal, and can change in
+//! any version.
 //!
-//! A [`Client`] opens its session at first use, and opens another one after a loss or a `fork()`.
-//! Guards of an earlier session stay invalid. All waits are futures that own their data and run
-//! under any executor. No thread of this crate calls into the other language: the language takes
-//! [`Revocations`] from a queue.
+//! [`Sessions`] opens a session at first use, and another one after a loss. Guards of an earlier
+//! session stay invalid. All futures run under any executor.
 //!
 //! # Invariants
 //!
@@ -11,31 +10,32 @@
 //!   [`ProcessLocal`] contains all such values.
 //! - B2: [`Held::release`] frees the lock before it returns, even if futures still refer to it.
 //! - B3: A lock with a maximum hold is invalid for one margin before the client releases it.
-//! - B4: At most one revoke hook of a session runs at a time, and the session keeps the lock until
-//!   that hook has returned.
+//! - B5: A close either waits for a block, or the block does not begin.
 
-mod client;
+mod acquire;
+mod blocks;
 mod error;
 mod guard;
 mod held;
 mod mutex;
 mod once;
-mod permits;
 mod process_local;
 mod request;
-mod revocations;
+mod session;
 mod sessions;
 mod settings;
+mod status;
 mod timer;
 mod watch;
 
-pub use client::Client;
-pub use error::{Error, ErrorKind};
+pub use error::{Error, ErrorKind, Loss};
 pub use held::Held;
 pub use mutex::Mutex;
 pub use once::{Job, Turn};
 pub use process_local::ProcessLocal;
 pub use request::{Request, Wait};
-pub use revocations::{PendingRevocation, Revocations};
+pub(crate) use session::Session;
+pub use sessions::{Hook, Sessions};
 pub use settings::{Options, Settings, duration};
-pub use watch::{Update, Watch};
+pub use status::{Event, EventKind, Listener, State};
+pub use watch::{Update, Watching};

@@ -20,6 +20,11 @@ impl<T> ProcessLocal<T> {
         // `detected_fork` reports a fork only once, so it gets a copy.
         self.value.as_ref().filter(|_| !self.origin.clone().detected_fork())
     }
+
+    /// Like [`ProcessLocal::get`].
+    pub fn get_mut(&mut self) -> Option<&mut T> {
+        self.value.as_mut().filter(|_| !self.origin.clone().detected_fork())
+    }
 }
 
 impl<T> Drop for ProcessLocal<T> {

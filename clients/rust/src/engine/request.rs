@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode};
+use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, PermitError};
 
-use crate::engine::{Error, ErrorKind};
+use super::{Error, ErrorKind};
 
 /// What a program asks for.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// At least one lock. Several locks are acquired in one step.
     pub locks: Vec<(LockName, Mode)>,
-    /// Whether the session keeps the locks cached after their use.
-    pub cache: bool,
+    /// Whether the session keeps the locks cached after their use. `None` leaves it to the client.
+    pub cache: Option<bool>,
     /// Longest use of the locks.
     pub max_hold: Option<Duration>,
 }
@@ -43,10 +43,9 @@ impl Request {
 
     /// Begins the message of an error with the names of the locks.
     pub(crate) fn named(&self, error: Error) -> Error {
-        match self.locks.as_slice() {
-            [] => error,
-            [(name, _)] => error.about(name),
-            [(first, _), rest @ ..] => Error::new(error.kind, format!("'{first}' and {} more: {error}", rest.len())),
+        match self.locks.split_first() {
+            Some(((first, _), others)) => error.about_set(first, others.len()),
+            None => error,
         }
     }
 }
@@ -58,7 +57,7 @@ pub enum Wait {
     Unlimited,
     /// At most this time, including the search for a primary.
     AtMost(Duration),
-    /// Only until it is known that the lock is in use. This is possible for a single lock only.
+    /// Only until it is known that the lock is in use.
     Try,
 }
 
@@ -70,12 +69,24 @@ impl Wait {
 
     /// Converts the error of one attempt. A timeout names the whole wait, which can span sessions.
     pub(crate) fn error(self, error: AcquireError) -> Error {
-        match (error, self) {
+        match (&error, self) {
             (AcquireError::Timeout { reason, .. }, Wait::AtMost(waited)) => {
-                AcquireError::Timeout { waited, reason }.into()
+                Error::timeout(waited, reason, error.is_unavailable())
             }
-            (error @ AcquireError::Timeout { .. }, Wait::Try) => Error::new(ErrorKind::Unavailable, error),
-            (error, _) => error.into(),
+            (AcquireError::Timeout { .. }, _) => Error::new(ErrorKind::Unavailable, error),
+            _ => error.into(),
+        }
+    }
+
+    /// Like [`Wait::error`], with a message about a permit.
+    pub(crate) fn permit_error(self, error: PermitError) -> Error {
+        match error {
+            PermitError::Acquire(timeout @ AcquireError::Timeout { waited, reason }) => {
+                let waited = if let Wait::AtMost(limit) = self { limit } else { waited };
+                self.error(timeout).with_message(PermitError::Acquire(AcquireError::Timeout { waited, reason }))
+            }
+            PermitError::Acquire(error) => error.into(),
+            error => Error::new(ErrorKind::Other, error),
         }
     }
 }

@@ -5,49 +5,99 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use lock_client::{AcquireError, LockClient};
+use lock_client::{AcquireError, CloseError, LockClient, SessionState};
 use tokio::sync::watch;
 
-use crate::engine::revocations::RevokeHook;
-use crate::engine::timer::Timer;
-use crate::engine::{Error, ErrorKind, Mutex, Revocations, Settings, Wait};
+use super::blocks::{Block, Blocks};
+use super::session::Session;
+use super::status::Reporter;
+use super::timer::Timer;
+use super::{Error, ErrorKind, EventKind, Listener, Mutex, Settings, State, Wait};
+
+/// Longest wait of a close for running blocks. A shorter lease limits it, too.
+const BLOCKS_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// Sets the revoke hook of a new session.
+pub type Hook = Arc<dyn Fn(&LockClient) + Send + Sync>;
 
 /// One attempt to open a session. All callers that need a session meanwhile share its result.
-type Attempt = Shared<BoxFuture<'static, Result<LockClient, Error>>>;
+type Attempt = Shared<BoxFuture<'static, Result<Arc<Session>, Error>>>;
 
 enum Stage {
     /// The next call opens a session.
     Idle,
     Opening(Attempt),
-    Open(LockClient),
+    Open(Arc<Session>),
 }
 
-pub(crate) struct Sessions {
+/// A client in one process.
+pub struct Sessions {
     settings: Arc<Settings>,
     stage: Mutex<Stage>,
     /// True when the program has begun to close the client. No session is opened after that.
     is_closed: watch::Sender<bool>,
-    /// `None` without a hook, and after the close, which ends the queue.
-    hook: Mutex<Option<RevokeHook>>,
-    pub(crate) revocations: Revocations,
+    /// `None` without a hook, and after the close.
+    hook: Mutex<Option<Hook>>,
+    reporter: Reporter,
+    pub(super) blocks: Arc<Blocks>,
     timer: Mutex<Option<Arc<Timer>>>,
 }
 
 impl Sessions {
-    pub(crate) fn new(settings: Arc<Settings>) -> Self {
-        let (hook, revocations) = RevokeHook::new();
+    /// Makes a client without a session or a thread.
+    pub fn new(settings: Arc<Settings>, hook: Option<Hook>, listener: Listener) -> Self {
         Sessions {
-            hook: Mutex::new(settings.has_revoke_hook.then_some(hook)),
             settings,
             stage: Mutex::new(Stage::Idle),
             is_closed: watch::Sender::new(false),
-            revocations,
+            hook: Mutex::new(hook),
+            reporter: Reporter::new(listener),
+            blocks: Arc::default(),
             timer: Mutex::new(None),
         }
     }
 
+    /// Opens a session unless one is open.
+    ///
+    /// # Errors
+    /// No primary has opened a session within the connect timeout, or the client is closed.
+    pub async fn connect(&self) -> Result<(), Error> {
+        self.call(|session| async move {
+            match session.client.state() {
+                SessionState::Lost | SessionState::Closed => Err(AcquireError::SessionLost.into()),
+                _ => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// Never waits. After a failed attempt to open a session, this begins the next one. Otherwise a
+    /// program that gets no work while its health check fails would stay disconnected.
+    pub fn state(&self) -> State {
+        let is_opening = matches!(*self.stage.lock(), Stage::Opening(_));
+        let session = if is_opening { self.open().now_or_never().and_then(Result::ok) } else { self.current() };
+        match session.map(|session| session.client.state()) {
+            _ if self.check_not_closed().is_err() => State::Closed,
+            Some(SessionState::Connected) => State::Connected,
+            Some(SessionState::Lost | SessionState::Closed) => State::Idle,
+            None if !is_opening => State::Idle,
+            _ => State::Disconnected,
+        }
+    }
+
+    /// Lets a close wait for the caller (C5).
+    #[inline]
+    pub(crate) fn enter_block(&self) -> Result<Block<'_>, Error> {
+        self.blocks.enter().ok_or_else(Error::closed)
+    }
+
+    /// The open session.
+    pub(crate) fn current(&self) -> Option<Arc<Session>> {
+        self.with_open(|session| Some(Arc::clone(session)))
+    }
+
     /// Calls `use_it` if a session is open.
-    pub(crate) fn with_open<T>(&self, use_it: impl FnOnce(&LockClient) -> Option<T>) -> Option<T> {
+    pub(super) fn with_open<T>(&self, use_it: impl FnOnce(&Arc<Session>) -> Option<T>) -> Option<T> {
         match &*self.stage.lock() {
             Stage::Open(session) => use_it(session),
             Stage::Idle | Stage::Opening(_) => None,
@@ -55,12 +105,12 @@ impl Sessions {
     }
 
     /// Returns the open session, or opens a new one.
-    pub(crate) async fn open(&self) -> Result<LockClient, Error> {
+    pub(super) async fn open(&self) -> Result<Arc<Session>, Error> {
         let attempt = {
             let mut stage = self.stage.lock();
             self.check_not_closed()?;
             match &*stage {
-                Stage::Open(session) => return Ok(session.clone()),
+                Stage::Open(session) => return Ok(Arc::clone(session)),
                 // An attempt can fail after its callers have left. Its error may be long out of date.
                 Stage::Opening(attempt) if !has_failed(attempt) => attempt.clone(),
                 Stage::Idle | Stage::Opening(_) => {
@@ -72,35 +122,42 @@ impl Sessions {
         };
         let mut is_closed = self.is_closed.subscribe();
         let session = tokio::select! {
-            session = attempt.clone() => session?,
+            session = attempt.clone() => session.inspect_err(|error| self.report_outage(error))?,
             _ = is_closed.wait_for(|is_closed| *is_closed) => return Err(Error::closed()),
         };
         let mut stage = self.stage.lock();
         self.check_not_closed()?;
         if matches!(&*stage, Stage::Opening(current) if current.ptr_eq(&attempt)) {
-            *stage = Stage::Open(session.clone());
+            *stage = Stage::Open(Arc::clone(&session));
         }
         Ok(session)
     }
 
-    pub(crate) fn check_not_closed(&self) -> Result<(), Error> {
+    fn report_outage(&self, error: &Error) {
+        if error.is_unavailable() {
+            self.reporter.report(EventKind::Disconnected, format_args!("the client has no session: {error}"));
+        }
+    }
+
+    pub(super) fn check_not_closed(&self) -> Result<(), Error> {
         if *self.is_closed.borrow() { Err(Error::closed()) } else { Ok(()) }
     }
 
     fn attempt(&self) -> Result<Attempt, Error> {
-        let (builder, hook) = (self.settings.builder()?, self.hook.lock().clone());
+        let opened = Session::open(self.settings.builder()?, self.settings.cache, self.reporter.clone());
+        let hook = self.hook.lock().clone();
         let attempt = async move {
-            let session = builder.connect().await?;
+            let session = opened.await?;
             if let Some(hook) = hook {
-                hook.set_for(&session);
+                hook(&session.client);
             }
-            Ok(session)
+            Ok(Arc::new(session))
         };
         Ok(attempt.boxed().shared())
     }
 
     /// Calls `call` with the current session, and again with a new one if that session has ended.
-    pub(crate) async fn call<T, F>(&self, call: impl Fn(LockClient) -> F) -> Result<T, Error>
+    pub(super) async fn call<T, F>(&self, call: impl Fn(Arc<Session>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -108,11 +165,11 @@ impl Sessions {
     }
 
     /// Like [`Sessions::call`], but a wait that began at `started` also limits the search for a primary.
-    pub(crate) async fn call_within<T, F>(
+    pub(super) async fn call_within<T, F>(
         &self,
         wait: Wait,
         started: Instant,
-        call: impl Fn(LockClient) -> F,
+        call: impl Fn(Arc<Session>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -122,7 +179,7 @@ impl Sessions {
                 Wait::AtMost(limit) => self.open_within(limit, started).await?,
                 Wait::Unlimited | Wait::Try => self.open().await?,
             };
-            match call(session.clone()).await {
+            match call(Arc::clone(&session)).await {
                 Err(error) if is_end_of_session(&error) => {
                     self.check_not_closed()?;
                     self.forget(&session);
@@ -132,25 +189,29 @@ impl Sessions {
         }
     }
 
-    async fn open_within(&self, limit: Duration, started: Instant) -> Result<LockClient, Error> {
-        if let Some(session) = self.with_open(|session| Some(session.clone())) {
+    async fn open_within(&self, limit: Duration, started: Instant) -> Result<Arc<Session>, Error> {
+        if let Some(session) = self.current() {
             return Ok(session);
         }
+        self.check_not_closed()?;
         let opened = self.timer()?.within(limit.saturating_sub(started.elapsed()), self.open()).await;
-        opened.ok_or(AcquireError::Timeout { waited: limit, reason: "no primary has opened a session yet" })?
+        opened.ok_or_else(|| {
+            let error = Error::timeout(limit, "no primary has opened a session yet", true);
+            self.report_outage(&error);
+            error
+        })?
     }
 
     /// Lets the next call open a new session, unless another caller has done that already.
-    pub(crate) fn forget(&self, ended: &LockClient) {
+    pub(super) fn forget(&self, ended: &Arc<Session>) {
         let mut stage = self.stage.lock();
-        let is_current = matches!(&*stage, Stage::Open(session) if session.session() == ended.session());
-        if is_current && self.check_not_closed().is_ok() {
+        if matches!(&*stage, Stage::Open(session) if Arc::ptr_eq(session, ended)) && self.check_not_closed().is_ok() {
             *stage = Stage::Idle;
         }
     }
 
     /// Takes the current session away. A later call opens a new one, unless the client is closed.
-    pub(crate) fn take(&self) -> Option<LockClient> {
+    fn take(&self) -> Option<Arc<Session>> {
         let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Idle);
         match stage {
             Stage::Open(session) => Some(session),
@@ -158,11 +219,65 @@ impl Sessions {
         }
     }
 
-    /// Opens no further session, and returns the current one.
-    pub(crate) fn begin_close(&self) -> Option<LockClient> {
+    /// Opens no further session. [`Sessions::close`] begins with this.
+    pub fn refuse_calls(&self) {
         self.is_closed.send_replace(true);
+        self.blocks.begin_close();
         *self.hook.lock() = None;
-        self.with_open(|session| Some(session.clone()))
+    }
+
+    /// Makes all guards invalid, waits for running blocks, flushes all locks and ends the session (C5).
+    /// Later calls fail.
+    ///
+    /// # Errors
+    /// After a failed flush, the session still exists, and `close` can be called again.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.refuse_calls();
+        let closed = match self.current() {
+            Some(session) => self.close_after_blocks(&session).await?,
+            None => Ok(()),
+        };
+        if !matches!(closed, Err(CloseError::Unflushed { .. })) {
+            self.take();
+            self.reporter.report(EventKind::Closed, "the client is closed");
+        }
+        unless_lost(closed)
+    }
+
+    async fn close_after_blocks(&self, session: &Session) -> Result<Result<(), CloseError>, Error> {
+        let (client, blocks) = (&session.client, &self.blocks);
+        client.begin_close();
+        let limit = client.lease().min(BLOCKS_WAIT_MAX);
+        if blocks.running() == 0 || self.timer()?.within(limit, blocks.all_ended()).await.is_some() {
+            return Ok(client.close().await);
+        }
+        let message = "still use their locks, which stay taken until the lease ends";
+        self.reporter.report(EventKind::Abandoned, format_args!("{limit:?} after the close began, blocks {message}"));
+        Ok(client.close_unused().await)
+    }
+
+    /// Ends the session before the process exits, with or without the revoke hook. It does not wait for
+    /// blocks. A later call opens a new session.
+    pub fn end_session(&self, flush: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+        let session = self.take();
+        async move {
+            let Some(session) = session else { return Ok(()) };
+            if flush { unless_lost(session.client.close().await) } else { Ok(session.client.abandon_now().await?) }
+        }
+    }
+
+    /// Lets the session end with its last guard. A later call opens a new session.
+    pub fn detach_session(&self) {
+        self.take();
+    }
+
+    /// For test helpers: ends the session as if it had expired. A later call opens a new session.
+    ///
+    /// # Errors
+    /// No primary confirmed the end.
+    pub async fn lose_locks(&self) -> Result<(), Error> {
+        let Some(session) = self.take() else { return Ok(()) };
+        unless_lost(session.lose().await)
     }
 
     /// Starts the timer's thread at its first use.
@@ -173,10 +288,15 @@ impl Sessions {
     }
 }
 
+/// A lost session is no error for its end, because it has nothing to give back.
+fn unless_lost(ended: Result<(), CloseError>) -> Result<(), Error> {
+    ended.or_else(|error| if error == CloseError::SessionLost { Ok(()) } else { Err(error.into()) })
+}
+
 fn has_failed(attempt: &Attempt) -> bool {
     matches!(attempt.clone().now_or_never(), Some(Err(_)))
 }
 
-pub(crate) fn is_end_of_session(error: &Error) -> bool {
-    matches!(error.kind, ErrorKind::Lost | ErrorKind::Closed)
+pub(super) fn is_end_of_session(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Lost | ErrorKind::Closed)
 }

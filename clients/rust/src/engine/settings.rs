@@ -4,9 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lock_client::input::{Endpoints, or_variable, path, text};
-use lock_client::{Builder, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, Tls, TlsFiles};
+use lock_client::{
+    Builder, CacheMode, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, Tls, TlsFiles,
+};
 
-use crate::engine::Error;
+use super::Error;
 
 /// Where `lock-server dev` listens.
 const DEV_CLUSTER: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -36,8 +38,10 @@ pub struct Options {
     pub tls_ca: Option<PathBuf>,
     /// Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`.
     pub tls_cluster: Option<String>,
-    /// Whether the program takes [`crate::engine::Revocations`].
+    /// Whether the program has a revoke hook.
     pub has_revoke_hook: bool,
+    /// Whether the client keeps locks after their use. Default: only hot locks, or all if it has a hook.
+    pub cache: Option<bool>,
 }
 
 /// Checked settings, from which any number of sessions can be opened.
@@ -46,7 +50,9 @@ pub struct Settings {
     builder: Builder,
     /// Each session reads the files again, because a [`Tls`] has a mutex (B1).
     tls: Option<TlsFiles>,
-    pub(crate) has_revoke_hook: bool,
+    has_revoke_hook: bool,
+    /// Caching of requests that do not choose one.
+    pub(super) cache: CacheMode,
 }
 
 impl Settings {
@@ -55,7 +61,9 @@ impl Settings {
     /// # Errors
     /// The error names the wrong argument, variable or file.
     pub fn new(options: &Options) -> Result<Self, Error> {
-        let mut builder = LockClient::builder(endpoints(options)?).name(&options.name);
+        // All sessions share the identity, also those of a forked child (C4).
+        let cluster = ClusterIdentity::default();
+        let mut builder = LockClient::builder(endpoints(options)?).name(&options.name).cluster(&cluster);
         if let Some(lease_s) = options.lease_s {
             builder = builder.lease(within("the lease", lease_s, LEASE_MIN, LEASE_MAX)?);
         }
@@ -66,8 +74,18 @@ impl Settings {
             builder = builder.connect_timeout(duration("the connect timeout", timeout_s)?);
         }
         let tls = tls_files(options).map_err(Error::invalid)?;
-        let settings = Settings { builder, tls, has_revoke_hook: options.has_revoke_hook };
+        let cache = match (options.cache, options.has_revoke_hook) {
+            (Some(false), _) => CacheMode::Never,
+            (Some(true), _) | (None, true) => CacheMode::Explicit,
+            (None, false) => CacheMode::Hot,
+        };
+        let settings = Settings { builder, tls, has_revoke_hook: options.has_revoke_hook, cache };
         settings.builder().map(|_| settings)
+    }
+
+    /// See [`Options::has_revoke_hook`].
+    pub fn has_revoke_hook(&self) -> bool {
+        self.has_revoke_hook
     }
 
     pub(crate) fn builder(&self) -> Result<Builder, Error> {

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use crate::engine::{Error, ErrorKind};
+use super::{Error, ErrorKind};
 
 /// The thread ends when this value is dropped.
 #[derive(Debug)]

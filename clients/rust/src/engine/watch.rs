@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use lock_client::{LockChange, LockClient, LockName, WatchEvent, WatchedLock, WatchedState};
-use tokio::sync::Mutex;
+use lock_client::{LockChange, LockName, WatchEvent, WatchedLock, WatchedState};
 
-use crate::engine::sessions::{Sessions, is_end_of_session};
-use crate::engine::{Error, ErrorKind, ProcessLocal};
+use super::session::Session;
+use super::sessions::is_end_of_session;
+use super::{Error, Sessions};
 
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,8 +15,8 @@ pub enum Update {
     State(Vec<WatchedLock>),
     /// One lock has changed.
     Change {
-        /// `granted`, `downgraded`, `published`, `released`, `lost`, `waiting` or `left`.
-        kind: &'static str,
+        /// What has changed.
+        change: LockChange,
         /// The lock after the change.
         lock: WatchedLock,
     },
@@ -27,14 +27,12 @@ pub enum Update {
 }
 
 /// A watch of one lock or of a prefix.
-pub struct Watch(ProcessLocal<Arc<Mutex<Watching>>>);
-
-struct Watching {
+pub struct Watching {
     sessions: Arc<Sessions>,
     name: String,
     is_prefix: bool,
     /// `None` before the first event, and after the end of a session.
-    current: Option<(LockClient, lock_client::Watch)>,
+    current: Option<(Arc<Session>, lock_client::Watch)>,
     state: WatchedState,
     /// Whether `Silent` was reported, and `Resumed` not yet.
     is_silent: bool,
@@ -44,29 +42,25 @@ struct Watching {
     has_resumed: bool,
 }
 
-impl Watch {
-    pub(crate) fn new(sessions: Arc<Sessions>, name: String, is_prefix: bool) -> Result<Self, Error> {
+impl Watching {
+    /// Watches one lock, or all locks whose names begin with `name`.
+    ///
+    /// # Errors
+    /// The name of the one lock is not valid.
+    pub fn new(sessions: Arc<Sessions>, name: String, is_prefix: bool) -> Result<Self, Error> {
         if !is_prefix {
             LockName::new(&name).map_err(Error::invalid)?;
         }
         let (current, state) = (None, WatchedState::default());
         let (is_silent, has_begun, has_resumed) = (false, false, false);
-        let watching = Watching { sessions, name, is_prefix, current, state, is_silent, has_begun, has_resumed };
-        Ok(Watch(ProcessLocal::new(Arc::new(Mutex::new(watching)))))
+        Ok(Watching { sessions, name, is_prefix, current, state, is_silent, has_begun, has_resumed })
     }
 
     /// Waits for the next update. The first one is the state. Dropping the future loses no update.
-    pub fn next(&self) -> impl Future<Output = Result<Update, Error>> + use<> {
-        let watching = self.0.get().cloned();
-        async move {
-            let forked = || Error::new(ErrorKind::Closed, "the watch belongs to the process that forked this one");
-            watching.ok_or_else(forked)?.lock().await.next().await
-        }
-    }
-}
-
-impl Watching {
-    async fn next(&mut self) -> Result<Update, Error> {
+    ///
+    /// # Errors
+    /// No primary has reported the first state, the access rules do not allow the watch, or the client is closed.
+    pub async fn next(&mut self) -> Result<Update, Error> {
         if std::mem::take(&mut self.has_resumed) {
             return Ok(Update::Resumed);
         }
@@ -82,7 +76,7 @@ impl Watching {
                     event => event?,
                 },
                 None => match self.sessions.open().await {
-                    Err(error) if error.kind == ErrorKind::Unavailable && self.has_begun => WatchEvent::Silent,
+                    Err(error) if error.is_unavailable() && self.has_begun => WatchEvent::Silent,
                     session => {
                         self.start(session?)?;
                         continue;
@@ -95,8 +89,9 @@ impl Watching {
         }
     }
 
-    fn start(&mut self, session: LockClient) -> Result<(), Error> {
-        let watch = if self.is_prefix { session.watch(&self.name) } else { session.watch_exact(&self.name)? };
+    fn start(&mut self, session: Arc<Session>) -> Result<(), Error> {
+        let client = &session.client;
+        let watch = if self.is_prefix { client.watch(&self.name) } else { client.watch_exact(&self.name)? };
         self.current = Some((session, watch));
         Ok(())
     }
@@ -112,23 +107,11 @@ impl Watching {
             WatchEvent::Change(event) => {
                 self.state.apply(&event);
                 let lock = self.state.locks.get(&event.name).cloned();
-                Some(Update::Change { kind: kind(&event.change), lock: lock.unwrap_or(WatchedLock::free(event.name)) })
+                Some(Update::Change { change: event.change, lock: lock.unwrap_or(WatchedLock::free(event.name)) })
             }
             WatchEvent::Silent => (!std::mem::replace(&mut self.is_silent, true)).then_some(Update::Silent),
             WatchEvent::Resumed => std::mem::take(&mut self.is_silent).then_some(Update::Resumed),
             _ => None,
         }
-    }
-}
-
-fn kind(change: &LockChange) -> &'static str {
-    match change {
-        LockChange::Granted(_) => "granted",
-        LockChange::Downgraded { .. } => "downgraded",
-        LockChange::Published { .. } => "published",
-        LockChange::Released { .. } => "released",
-        LockChange::Lost { .. } => "lost",
-        LockChange::Waiting(_) => "waiting",
-        LockChange::Left { .. } => "left",
     }
 }

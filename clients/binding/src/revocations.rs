@@ -7,6 +7,7 @@ use std::future::ready;
 use std::sync::{Arc, mpsc as blocking};
 
 use lock_client::{FlushError, LockClient, Revocation};
+use plumeria::engine::Hook;
 use tokio::sync::{Mutex, mpsc};
 
 /// A lock that waits for the revoke hook. Dropping it counts as a failure of the hook.
@@ -36,21 +37,16 @@ impl Revocations {
     }
 }
 
-/// The sending end.
-#[derive(Clone, Debug)]
-pub(crate) struct RevokeHook(mpsc::UnboundedSender<PendingRevocation>);
-
-impl RevokeHook {
-    pub(crate) fn new() -> (Self, Revocations) {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        (RevokeHook(sender), Revocations(Arc::new(Mutex::new(receiver))))
-    }
-
-    pub(crate) fn set_for(self, session: &LockClient) {
+/// Makes a queue, which ends when its hook and all sessions with that hook are dropped.
+pub(crate) fn queue() -> (Hook, Revocations) {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let hook = move |session: &LockClient| {
+        let sender = sender.clone();
         session.on_revoke(move |revocation| {
             let (flushed, answer) = blocking::channel();
-            drop(self.0.send(PendingRevocation { revocation, flushed }));
+            drop(sender.send(PendingRevocation { revocation, flushed }));
             ready(answer.recv().map_err(|_| FlushError::new("the hook failed")))
         });
-    }
+    };
+    (Arc::new(hook), Revocations(Arc::new(Mutex::new(receiver))))
 }

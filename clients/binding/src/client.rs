@@ -1,0 +1,160 @@
+//! A client that survives `fork()`, and whose futures own their data.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use lock_client::{LockName, PermitSize, WatchedLock};
+use plumeria::engine::{Sessions, Watching};
+
+use crate::revocations;
+use crate::v2::{
+    Error, Events, Held, Job, Mutex, ProcessLocal, Request, Revocations, Settings, State, Turn, Wait, Watch,
+};
+
+/// A client. The other language must not fork while it is inside a method of this type.
+pub struct Client {
+    settings: Arc<Settings>,
+    /// Only threads of the other language lock this mutex, so it is free in a forked child.
+    local: Mutex<ProcessLocal<Local>>,
+    /// Stays set in a forked child.
+    is_closed: AtomicBool,
+}
+
+/// The part of a client that belongs to one process (B1).
+struct Local {
+    sessions: Arc<Sessions>,
+    revocations: Revocations,
+    events: Events,
+}
+
+impl Local {
+    fn new(settings: &Arc<Settings>) -> Self {
+        let ((hook, revocations), events) = (revocations::queue(), Events::default());
+        let sessions =
+            Sessions::new(Arc::clone(settings), settings.has_revoke_hook().then_some(hook), events.listener());
+        Local { sessions: Arc::new(sessions), revocations, events }
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        self.events.end();
+    }
+}
+
+impl Client {
+    /// Makes a client without a session or a thread.
+    pub fn new(settings: Settings) -> Self {
+        let settings = Arc::new(settings);
+        let local = Mutex::new(ProcessLocal::new(Local::new(&settings)));
+        Client { settings, local, is_closed: AtomicBool::new(false) }
+    }
+
+    fn with_local<T>(&self, read: impl FnOnce(&Local) -> T) -> T {
+        let mut slot = self.local.lock();
+        if let Some(local) = slot.get() {
+            return read(local);
+        }
+        let local = Local::new(&self.settings);
+        if self.is_closed.load(Ordering::Relaxed) {
+            local.sessions.refuse_calls();
+            local.events.end();
+        }
+        let result = read(&local);
+        *slot = ProcessLocal::new(local);
+        result
+    }
+
+    fn sessions(&self) -> Arc<Sessions> {
+        self.with_local(|local| Arc::clone(&local.sessions))
+    }
+
+    /// See [`Sessions::connect`].
+    pub fn connect(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        let sessions = self.sessions();
+        async move { sessions.connect().await }
+    }
+
+    /// See [`Sessions::state`].
+    pub fn state(&self) -> State {
+        self.sessions().state()
+    }
+
+    /// See [`Sessions::acquire_cached`].
+    pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
+        self.local.lock().get()?.sessions.acquire_cached(request)
+    }
+
+    /// See [`Sessions::acquire`].
+    pub fn acquire(&self, request: Request, wait: Wait) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
+        let (sessions, started) = (self.sessions(), Instant::now());
+        async move { sessions.acquire(&request, wait, started).await }
+    }
+
+    /// See [`Sessions::acquire_permit`].
+    pub fn acquire_permit(
+        &self,
+        name: LockName,
+        size: PermitSize,
+        max_hold: Option<Duration>,
+        wait: Wait,
+    ) -> impl Future<Output = Result<Held, Error>> + use<> {
+        let (sessions, started) = (self.sessions(), Instant::now());
+        async move { sessions.acquire_permit(&name, size, max_hold, wait, started).await }
+    }
+
+    /// See [`Sessions::run_once`].
+    pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
+        let sessions = self.sessions();
+        async move { sessions.run_once(&job).await.map(Turn::from) }
+    }
+
+    /// See [`Sessions::inspect`].
+    pub fn inspect(&self, name: LockName) -> impl Future<Output = Result<WatchedLock, Error>> + use<> {
+        let sessions = self.sessions();
+        async move { sessions.inspect(&name).await }
+    }
+
+    /// Watches one lock, or all locks whose names begin with `name`.
+    ///
+    /// # Errors
+    /// The name of the one lock is not valid.
+    pub fn watch(&self, name: String, is_prefix: bool) -> Result<Watch, Error> {
+        Watching::new(self.sessions(), name, is_prefix).map(Watch::new)
+    }
+
+    /// The locks of this process that wait for the revoke hook.
+    pub fn revocations(&self) -> Revocations {
+        self.with_local(|local| local.revocations.clone())
+    }
+
+    /// The changes of the sessions of this process.
+    pub fn events(&self) -> Events {
+        self.with_local(|local| local.events.clone())
+    }
+
+    /// See [`Sessions::close`]. Calls are refused from now on, even before the first poll.
+    pub fn close(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.is_closed.store(true, Ordering::Relaxed);
+        let sessions = self.sessions();
+        sessions.refuse_calls();
+        async move { sessions.close().await }
+    }
+
+    /// See [`Sessions::end_session`].
+    pub fn end_session(&self, flush: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.sessions().end_session(flush)
+    }
+
+    /// See [`Sessions::detach_session`].
+    pub fn detach_session(&self) {
+        self.sessions().detach_session();
+    }
+
+    /// See [`Sessions::lose_locks`].
+    pub fn lose_locks(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        let sessions = self.sessions();
+        async move { sessions.lose_locks().await }
+    }
+}

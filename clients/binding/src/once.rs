@@ -1,0 +1,57 @@
+//! The periods of jobs from floating-point times, and their turns as plain values.
+
+use std::time::{Duration, SystemTime};
+
+use lock_client::Period;
+use plumeria::engine;
+
+use crate::v2::{Error, Held};
+
+/// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
+const ROUNDING: Duration = Duration::from_micros(1);
+
+/// The period that contains the present time. Periods count from `offset` after the start of 1970 in UTC.
+///
+/// # Errors
+/// The length is out of range.
+pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {
+    Period::containing(SystemTime::now(), length.saturating_add(ROUNDING), offset.saturating_add(ROUNDING))
+        .map_err(Error::invalid)
+}
+
+/// The period between two times in seconds since 1970, rounded to whole ms.
+///
+/// # Errors
+/// A time is negative or not finite, or the length is out of range.
+pub fn between(start_s: f64, end_s: f64) -> Result<Period, Error> {
+    let ms = |seconds: f64| match seconds.is_finite() && seconds >= 0.0 {
+        true => Ok((seconds * 1000.0).round() as u64),
+        false => Err(Error::invalid(format!("a period begins and ends after 1970, not at {seconds} s"))),
+    };
+    Period::new(ms(start_s)?, ms(end_s)?).map_err(Error::invalid)
+}
+
+/// Whether the caller runs a job.
+pub enum Turn {
+    /// The caller must run the job, call [`Held::succeeded`] after a success, and release the lock.
+    Run(Held),
+    /// The caller must not run the job.
+    Skip {
+        /// `done` if the period has had its run, or `active` if a run has not ended.
+        status: &'static str,
+        /// Client name, host and process id of that run, if the cluster has reported them.
+        by: Option<(String, String, u32)>,
+    },
+}
+
+impl From<engine::Turn> for Turn {
+    fn from(turn: engine::Turn) -> Self {
+        match turn {
+            engine::Turn::Run(held) => Turn::Run(held),
+            engine::Turn::Done(mark) => Turn::Skip { status: "done", by: Some((mark.client, mark.host, mark.pid)) },
+            engine::Turn::Active(holder) => {
+                Turn::Skip { status: "active", by: holder.map(|holder| (holder.client, holder.host, holder.pid)) }
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Acquiring locks and permits, in as many sessions as it takes.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lock_client::{LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, WatchedLock};
+
+use super::guard::Guard;
+use super::session::Session;
+use super::{Error, ErrorKind, Held, Request, Sessions, Wait};
+
+impl Sessions {
+    /// Acquires a single lock if it is cached and free. Never waits.
+    pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
+        let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
+        let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
+        Some(Held::new(Guard::Lock(guard), Arc::clone(&self.blocks)))
+    }
+
+    /// Acquires the locks, ordered by name. If the session is lost meanwhile, the wait goes on in
+    /// a new session. Dropping the future leaves the queue.
+    ///
+    /// # Errors
+    /// The kind is `Timeout` if the wait has ended, and after a try only if a lock is in use.
+    pub async fn acquire(&self, request: &Request, wait: Wait, started: Instant) -> Result<Vec<Held>, Error> {
+        let attempt = |session: Arc<Session>| async move {
+            let guards = locks(session.caching(request.cache), &request.locks, wait, started).await?;
+            let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
+            guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold)).collect()
+        };
+        self.call_within(wait, started, attempt).await.map_err(|error| request.named(error))
+    }
+
+    /// Acquires a permit, in the same way as [`Sessions::acquire`] acquires a lock.
+    ///
+    /// # Errors
+    /// See [`Sessions::acquire`].
+    pub async fn acquire_permit(
+        &self,
+        name: &LockName,
+        size: PermitSize,
+        max_hold: Option<Duration>,
+        wait: Wait,
+        started: Instant,
+    ) -> Result<Held, Error> {
+        let attempt = |session: Arc<Session>| async move {
+            let permit = permit(&session.client, name, size, wait, started).await;
+            let permit = permit.map_err(|error| wait.permit_error(error))?;
+            let permit = permit.ok_or_else(|| Error::new(ErrorKind::Timeout, "no permit is free"))?;
+            self.hold(Guard::Permit(Box::new(permit)), &session, max_hold)
+        };
+        self.call_within(wait, started, attempt).await.map_err(|error| error.about(name))
+    }
+
+    /// Returns the holders and waiters of a lock, with their values.
+    ///
+    /// # Errors
+    /// No primary answered, or the access rules do not allow the question.
+    pub async fn inspect(&self, name: &LockName) -> Result<WatchedLock, Error> {
+        // A name sorts before all longer names that begin with it.
+        let read =
+            |session: Arc<Session>| async move { Ok(session.client.values_page(name.as_str(), None, 1).await?.0) };
+        let first = self.call(read).await?.pop().filter(|lock| lock.name == *name);
+        Ok(first.unwrap_or_else(|| WatchedLock::free(name.clone())))
+    }
+
+    pub(super) fn hold(&self, guard: Guard, session: &Session, max_hold: Option<Duration>) -> Result<Held, Error> {
+        let mut held = Held::new(guard, Arc::clone(&self.blocks));
+        if let Some(max_hold) = max_hold {
+            held.limit(max_hold, session.client.lease(), self.timer()?);
+        }
+        Ok(held)
+    }
+}
+
+/// Returns `None` if a try found a lock in use.
+async fn locks(
+    client: &LockClient,
+    locks: &[(LockName, Mode)],
+    wait: Wait,
+    started: Instant,
+) -> Result<Option<Vec<LockGuard>>, Error> {
+    let locks: Vec<_> = locks.iter().map(|(name, mode)| (name.as_str(), *mode)).collect();
+    let one = |guard| vec![guard];
+    let acquired = match (locks.as_slice(), wait) {
+        ([(name, mode)], Wait::Try) => client.try_acquire_fast(name, *mode).await.map(|guard| guard.map(one)),
+        ([(name, mode)], Wait::Unlimited) => client.acquire(name, *mode).await.map(one).map(Some),
+        ([(name, mode)], Wait::AtMost(limit)) => {
+            client.acquire_timeout(name, *mode, limit.saturating_sub(started.elapsed())).await.map(one).map(Some)
+        }
+        (_, Wait::Try) => client.try_acquire_all(&locks).await,
+        (_, Wait::Unlimited) => client.acquire_all(&locks).await.map(Some),
+        (_, Wait::AtMost(limit)) => {
+            client.acquire_all_timeout(&locks, limit.saturating_sub(started.elapsed())).await.map(Some)
+        }
+    };
+    acquired.map_err(|error| wait.error(error))
+}
+
+async fn permit(
+    client: &LockClient,
+    name: &LockName,
+    size: PermitSize,
+    wait: Wait,
+    started: Instant,
+) -> Result<Option<Permit>, PermitError> {
+    let semaphore = client.semaphore(name.as_str(), size.limit())?.with_weight(size.weight())?;
+    match wait {
+        Wait::Try => semaphore.try_acquire().await,
+        Wait::Unlimited => semaphore.acquire().await.map(Some),
+        Wait::AtMost(limit) => semaphore.acquire_timeout(limit.saturating_sub(started.elapsed())).await.map(Some),
+    }
+}

@@ -1,0 +1,72 @@
+//! The running blocks of a client, for which a close waits (C5).
+//!
+//! A block first counts itself and then reads the flag. A close first sets the flag and then reads the
+//! count. Both are in one word, so one of the two sees the other (B5).
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::Notify;
+
+/// The bit that says that a close has begun.
+const CLOSING: usize = 1 << (usize::BITS - 1);
+
+#[derive(Debug, Default)]
+pub(super) struct Blocks {
+    /// Number of running blocks, and [`CLOSING`].
+    word: AtomicUsize,
+    ended: Notify,
+}
+
+/// A running block. Drop it after its guards.
+pub(crate) struct Block<'a>(&'a Blocks);
+
+impl Drop for Block<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+impl Blocks {
+    /// Returns `None` if a close has begun.
+    #[inline]
+    pub(super) fn enter(&self) -> Option<Block<'_>> {
+        let (may_run, block) = (self.begin(), Block(self));
+        may_run.then_some(block)
+    }
+
+    /// Counts a block until [`Blocks::end`]. Returns false if a close has begun. The block must then
+    /// end without running.
+    #[inline]
+    pub(super) fn begin(&self) -> bool {
+        self.word.fetch_add(1, Ordering::AcqRel) & CLOSING == 0
+    }
+
+    #[inline]
+    pub(super) fn end(&self) {
+        if self.word.fetch_sub(1, Ordering::AcqRel) == CLOSING + 1 {
+            self.ended.notify_waiters();
+        }
+    }
+
+    pub(super) fn begin_close(&self) {
+        self.word.fetch_or(CLOSING, Ordering::AcqRel);
+    }
+
+    pub(super) fn running(&self) -> usize {
+        self.word.load(Ordering::Acquire) & !CLOSING
+    }
+
+    /// Resolves when no block runs. Call [`Blocks::begin_close`] first.
+    pub(super) async fn all_ended(&self) {
+        loop {
+            let mut ended = pin!(self.ended.notified());
+            ended.as_mut().enable();
+            if self.running() == 0 {
+                return;
+            }
+            ended.await;
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! One session: its caching, and the changes that it reports.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use lock_client::{Builder, CacheMode, CloseError, ConnectError, LockClient, SessionState, StateChange};
+
+use super::EventKind;
+use super::status::Reporter;
+
+pub(crate) struct Session {
+    /// Caches explicitly.
+    pub(super) client: LockClient,
+    /// Caches as the settings say.
+    usual: LockClient,
+    uncached: LockClient,
+    history: Arc<History>,
+}
+
+/// What a session has reported.
+struct History {
+    is_suspended: AtomicBool,
+    is_lost: AtomicBool,
+    reporter: Reporter,
+}
+
+impl Session {
+    pub(super) async fn open(builder: Builder, usual: CacheMode, reporter: Reporter) -> Result<Self, ConnectError> {
+        let history = Arc::new(History { is_suspended: false.into(), is_lost: false.into(), reporter });
+        let recorder = Arc::clone(&history);
+        let client = builder.on_state_change(move |change| recorder.on_change(change)).connect().await?;
+        let (usual, uncached) = (client.with_cache_mode(usual), client.with_cache_mode(CacheMode::Never));
+        Ok(Session { client, usual, uncached, history })
+    }
+
+    /// The handle for a request with this option `cache` (C1).
+    #[inline]
+    pub(crate) fn caching(&self, cache: Option<bool>) -> &LockClient {
+        match cache {
+            None => &self.usual,
+            Some(true) => &self.client,
+            Some(false) => &self.uncached,
+        }
+    }
+
+    /// Ends the session as if it had expired.
+    pub(super) async fn lose(&self) -> Result<(), CloseError> {
+        let message = format!("session {} is lost, because a test has ended it", self.client.session());
+        // The first poll of the call makes the guards invalid, so the report comes after that.
+        futures::future::join(self.client.abandon_now(), async { self.history.on_lost(&message) }).await.0
+    }
+}
+
+impl History {
+    fn on_change(&self, change: &StateChange) {
+        let kind = match change.state {
+            SessionState::Connected if self.is_suspended.swap(false, Ordering::Relaxed) => EventKind::Resumed,
+            SessionState::Connected => EventKind::Connected,
+            SessionState::Disconnected => EventKind::Disconnected,
+            SessionState::Suspended => {
+                self.is_suspended.store(true, Ordering::Relaxed);
+                EventKind::Suspended
+            }
+            SessionState::Lost => return self.on_lost(&change.message),
+            // The client reports its close itself, because it may have no session.
+            _ => return,
+        };
+        self.reporter.report(kind, &change.message);
+    }
+
+    fn on_lost(&self, message: &str) {
+        if !self.is_lost.swap(true, Ordering::Relaxed) {
+            self.reporter.report(EventKind::Lost, message);
+        }
+    }
+}

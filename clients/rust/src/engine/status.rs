@@ -1,0 +1,117 @@
+//! The state of a client, and the changes that it reports (C9).
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::Mutex;
+
+/// What a health check can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The client has no session, and no call needs one.
+    Idle,
+    /// A primary answers.
+    Connected,
+    /// The client has a session or wants one, but no primary answers.
+    Disconnected,
+    /// The program has closed the client.
+    Closed,
+}
+
+impl State {
+    /// The name in lower case, which is the same in all languages.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            State::Idle => "idle",
+            State::Connected => "connected",
+            State::Disconnected => "disconnected",
+            State::Closed => "closed",
+        }
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// A change of the session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// Selects the level in the log.
+    pub kind: EventKind,
+    /// One line for the log.
+    pub message: String,
+}
+
+/// What has happened to the session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// A primary answers.
+    Connected,
+    /// No primary answers.
+    Disconnected,
+    /// The lease has ended, and all guards are invalid.
+    Suspended,
+    /// The lease was renewed after its end.
+    Resumed,
+    /// The cluster has ended the session.
+    Lost,
+    /// A close has stopped waiting for blocks, whose locks stay taken until the lease ends.
+    Abandoned,
+    /// The client is closed. This is the last event.
+    Closed,
+}
+
+impl EventKind {
+    /// The name in lower case.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            EventKind::Connected => "connected",
+            EventKind::Disconnected => "disconnected",
+            EventKind::Suspended => "suspended",
+            EventKind::Resumed => "resumed",
+            EventKind::Lost => "lost",
+            EventKind::Abandoned => "abandoned",
+            EventKind::Closed => "closed",
+        }
+    }
+
+    /// Whether the level in the log is "warning". Otherwise it is "info".
+    pub fn is_warning(self) -> bool {
+        !matches!(self, EventKind::Connected | EventKind::Resumed | EventKind::Closed)
+    }
+}
+
+/// Gets each event. It can run on the thread that renews the lease, so it must not block.
+pub type Listener = Box<dyn Fn(Event) + Send + Sync>;
+
+/// Passes the events of all sessions of a client to its listener.
+#[derive(Clone)]
+pub(super) struct Reporter(Arc<Reports>);
+
+struct Reports {
+    listener: Listener,
+    last: Mutex<Option<EventKind>>,
+}
+
+impl Reporter {
+    pub(super) fn new(listener: Listener) -> Self {
+        Reporter(Arc::new(Reports { listener, last: Mutex::new(None) }))
+    }
+
+    /// Reports an outage only once, although each call that fails in it notices it. Reports nothing after
+    /// the close.
+    pub(super) fn report(&self, kind: EventKind, message: impl fmt::Display) {
+        let mut last = self.0.last.lock();
+        if !matches!(
+            (*last, kind),
+            (Some(EventKind::Closed), _) | (Some(EventKind::Disconnected), EventKind::Disconnected)
+        ) {
+            *last = Some(kind);
+            (self.0.listener)(Event { kind, message: message.to_string() });
+        }
+    }
+}
