@@ -1,0 +1,230 @@
+//! The client for programs without async. Each call blocks its thread, and needs no runtime.
+//!
+//! ```no_run
+//! # fn main() -> Result<(), plumeria::Error> {
+//! let client = plumeria::blocking::Client::new()?;
+//! let guard = client.lock("orders/42")?;
+//! println!("I hold {} with fencing token {}", guard.name(), guard.token());
+//! # Ok(()) }
+//! ```
+//!
+//! Each method has its description and its errors at its async twin.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use crate::engine::Wait;
+use crate::guard::Guards;
+use crate::{Builder, Error, Form, Job, Outcome, Request, State, Update, WatchedLock};
+
+/// The form of the guards of [`Client`].
+#[derive(Debug)]
+pub enum Blocking {}
+
+impl Form for Blocking {
+    const BLOCKS: bool = true;
+}
+
+/// A guard whose methods block.
+pub type Guard = crate::Guard<Blocking>;
+
+/// The guards of a lock set, whose methods block.
+pub type GuardSet = crate::GuardSet<Blocking>;
+
+/// See [`crate::Client`]. Clones are cheap, and share the session.
+#[derive(Clone, Debug)]
+pub struct Client(crate::Client);
+
+impl Client {
+    /// See [`crate::Client::new`].
+    pub fn new() -> Result<Self, Error> {
+        Client::builder().build_blocking()
+    }
+
+    /// Starts the settings of a client. End them with [`Builder::build_blocking`].
+    pub fn builder() -> Builder {
+        crate::Client::builder()
+    }
+
+    /// The async client with the same session.
+    pub fn as_async(&self) -> &crate::Client {
+        &self.0
+    }
+
+    /// See [`crate::Client::connect`].
+    pub fn connect(&self) -> Result<(), Error> {
+        block_on(self.0.connect())
+    }
+
+    /// See [`crate::Client::lock`].
+    pub fn lock<R: Request>(&self, request: R) -> Result<R::Guard<Blocking>, Error> {
+        let plan = request.plan();
+        match self.0.cached(&plan) {
+            Some(guard) => Ok(Guards::of_one(guard)),
+            None => block_on(self.0.acquire(plan, Wait::of(plan.terms.timeout))).map(Guards::of_all),
+        }
+    }
+
+    /// See [`crate::Client::try_lock`].
+    pub fn try_lock<R: Request>(&self, request: R) -> Result<Option<R::Guard<Blocking>>, Error> {
+        block_on(self.0.try_acquire(request.plan()))
+    }
+
+    /// See [`crate::Client::with_lock`].
+    pub fn with_lock<R: Request, T>(
+        &self,
+        request: R,
+        block: impl FnOnce(&R::Guard<Blocking>) -> T,
+    ) -> Result<T, Error> {
+        let guards = self.lock(request)?;
+        // In this order, a block that panics ends after its guards.
+        let (_running, guards) = (self.0.sessions()?.enter_block()?, guards);
+        let result = block(&guards);
+        guards.release_blocking().map(|()| result)
+    }
+
+    /// See [`crate::Client::run_once`].
+    pub fn run_once<T, E: From<Error>>(
+        &self,
+        job: &Job,
+        work: impl FnOnce(&Guard) -> Result<T, E>,
+    ) -> Result<Outcome<T>, E> {
+        let guard: Guard = match block_on(self.0.begin_run(job))? {
+            Ok(guard) => guard,
+            Err(skipped) => return Ok(skipped),
+        };
+        let value = work(&guard)?;
+        block_on(guard.succeeded())?;
+        guard.release()?;
+        Ok(Outcome::Ran(value))
+    }
+
+    /// See [`crate::Client::inspect`].
+    pub fn inspect(&self, name: impl AsRef<str>) -> Result<WatchedLock, Error> {
+        block_on(self.0.inspect(name))
+    }
+
+    /// See [`crate::Client::value`].
+    pub fn value(&self, name: impl AsRef<str>) -> Result<Option<String>, Error> {
+        block_on(self.0.value(name))
+    }
+
+    /// See [`crate::Client::watch`].
+    pub fn watch(&self, name: impl Into<String>) -> Result<Watch, Error> {
+        self.0.watch(name).map(Watch)
+    }
+
+    /// See [`crate::Client::watch_prefix`].
+    pub fn watch_prefix(&self, prefix: impl Into<String>) -> Result<Watch, Error> {
+        self.0.watch_prefix(prefix).map(Watch)
+    }
+
+    /// See [`crate::Client::state`].
+    pub fn state(&self) -> State {
+        self.0.state()
+    }
+
+    /// See [`crate::Client::close`].
+    pub fn close(&self) -> Result<(), Error> {
+        block_on(self.0.close())
+    }
+}
+
+impl From<crate::Client> for Client {
+    fn from(client: crate::Client) -> Self {
+        Client(client)
+    }
+}
+
+impl Guard {
+    /// Waits until the guard is invalid, and returns the cause.
+    pub fn lost(&self) -> Error {
+        block_on(self.until_lost())
+    }
+
+    /// Like `lost`, but returns `None` if the guard is still valid after `timeout`. Use it as the pause
+    /// between two rounds of work.
+    pub fn lost_within(&self, timeout: Duration) -> Option<Error> {
+        block_within(timeout, self.until_lost())
+    }
+
+    /// Publishes a text of at most 1 KiB with the lock. It disappears when the use ends.
+    pub fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
+        block_on(self.publish_value(value.as_ref()))
+    }
+
+    /// Like a drop, but returns an error if the guard was invalid.
+    pub fn release(self) -> Result<(), Error> {
+        self.release_blocking()
+    }
+}
+
+impl GuardSet {
+    /// Waits until one of the guards is invalid, and returns the cause.
+    pub fn lost(&self) -> Error {
+        block_on(self.until_lost())
+    }
+
+    /// Like `lost`, but returns `None` if all guards are still valid after `timeout`.
+    pub fn lost_within(&self, timeout: Duration) -> Option<Error> {
+        block_within(timeout, self.until_lost())
+    }
+
+    /// Like a drop, but returns an error if one of the guards was invalid.
+    pub fn release(self) -> Result<(), Error> {
+        self.release_blocking()
+    }
+}
+
+/// See [`crate::Watch`].
+#[derive(Debug)]
+pub struct Watch(crate::Watch);
+
+impl Watch {
+    /// See [`crate::Watch::next`].
+    #[allow(clippy::should_implement_trait, reason = "a watch has no end, and it has the name of its async twin")]
+    pub fn next(&mut self) -> Result<Update, Error> {
+        block_on(self.0.next())
+    }
+
+    /// Like [`Watch::next`], but returns `None` if no update comes within `timeout`.
+    pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Update>, Error> {
+        block_within(timeout, self.0.next()).transpose()
+    }
+
+    /// See [`crate::Watch::next_value`].
+    pub fn next_value(&mut self) -> Result<Option<String>, Error> {
+        block_on(self.0.next_value())
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    block_within(Duration::MAX, future).expect("the wait has no deadline")
+}
+
+/// Returns `None` if the future has not finished within `timeout`.
+fn block_within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let (waker, deadline) = (Waker::from(Arc::new(Unpark(thread::current()))), Instant::now().checked_add(timeout));
+    // Inside a task of tokio whose budget is used up, a channel would otherwise stay pending for ever.
+    let mut future = pin!(tokio::task::unconstrained(future));
+    loop {
+        if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(result);
+        }
+        match deadline {
+            Some(deadline) => thread::park_timeout(deadline.checked_duration_since(Instant::now())?),
+            None => thread::park(),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The async client.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use lock_client::{LockName, PermitSize, WatchedLock};
+
+use crate::engine::{self, ProcessLocal, Session, Sessions, Wait};
+use crate::guard::Guards;
+use crate::hook::HookId;
+use crate::request::{Plan, Terms, What};
+use crate::{Async, Builder, Error, ErrorKind, Form, Guard, Request, State, Watch};
+
+/// A client of the lock service. Make one for each process: clones are cheap, and share the session.
+///
+/// The session ends when the last clone and the last guard are dropped. That drop waits at most 50 ms for
+/// the cluster. Call [`Client::close`] if the client has a revoke hook, or if other tasks still work under
+/// its locks.
+#[derive(Clone)]
+pub struct Client(Arc<ProcessLocal<Inner>>);
+
+struct Inner {
+    sessions: Arc<Sessions>,
+    /// The first session, which is usually the only one. Threads reach its cache without sharing a mutex.
+    first: OnceLock<Arc<Session>>,
+    hook: Option<HookId>,
+}
+
+impl Client {
+    /// Makes a client with the settings of the `LOCK_` variables. It connects at its first use.
+    ///
+    /// # Errors
+    /// A variable is wrong, or a TLS file cannot be read.
+    pub fn new() -> Result<Self, Error> {
+        Client::builder().build()
+    }
+
+    /// Starts the settings of a client.
+    pub fn builder() -> Builder {
+        Builder::new()
+    }
+
+    pub(crate) fn of(sessions: Sessions, hook: Option<HookId>) -> Self {
+        Client(Arc::new(ProcessLocal::new(Inner { sessions: Arc::new(sessions), first: OnceLock::new(), hook })))
+    }
+
+    #[inline]
+    fn inner(&self) -> Result<&Inner, Error> {
+        self.0
+            .get()
+            .ok_or_else(|| Error::new(ErrorKind::Closed, "the client belongs to the process that forked this one"))
+    }
+
+    #[inline]
+    pub(crate) fn sessions(&self) -> Result<&Arc<Sessions>, Error> {
+        Ok(&self.inner()?.sessions)
+    }
+
+    /// For calls that can wait for the revoke hook.
+    pub(crate) fn sessions_outside_hook(&self) -> Result<&Arc<Sessions>, Error> {
+        let inner = self.inner()?;
+        if inner.hook.is_some_and(HookId::is_running) { Err(Error::in_hook()) } else { Ok(&inner.sessions) }
+    }
+
+    /// Opens the session now, so that a program can fail at its start if the cluster is missing.
+    ///
+    /// # Errors
+    /// No primary has opened a session within the connect timeout.
+    pub async fn connect(&self) -> Result<(), Error> {
+        self.sessions()?.connect().await
+    }
+
+    /// Acquires a lock, a lock set or a permit. If the session is lost meanwhile, the wait goes on in a new
+    /// one. Dropping the future leaves the queue.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use plumeria::{Lock, LockSet, Semaphore};
+    /// # async fn example(client: plumeria::Client) -> Result<(), plumeria::Error> {
+    /// let order = client.lock("orders/42").await?;
+    /// let rates = client.lock(Lock::shared("rates").timeout(Duration::from_secs(5))).await?;
+    /// let accounts = client.lock(LockSet::new(["accounts/7", "accounts/3"])).await?;
+    /// let permit = client.lock(Semaphore::new("encode", 4)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// After a timeout, [`Error::is_in_use`] and [`Error::is_unavailable`] tell a holder from an outage.
+    pub async fn lock<R: Request>(&self, request: R) -> Result<R::Guard<Async>, Error> {
+        let plan = request.plan();
+        match self.cached(&plan) {
+            Some(guard) => Ok(Guards::of_one(guard)),
+            // The box keeps the future small for a cached lock.
+            None => Box::pin(self.acquire(plan, Wait::of(plan.terms.timeout))).await.map(Guards::of_all),
+        }
+    }
+
+    /// Like [`Client::lock`], but returns `None` if the lock is in use. It ignores the request's timeout.
+    ///
+    /// # Errors
+    /// If no primary says whether the lock is in use, the error [is unavailable](Error::is_unavailable).
+    pub async fn try_lock<R: Request>(&self, request: R) -> Result<Option<R::Guard<Async>>, Error> {
+        self.try_acquire(request.plan()).await
+    }
+
+    /// Runs a block under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits
+    /// for the block. A loss does not stop the block: it must watch its guard.
+    ///
+    /// ```no_run
+    /// # async fn ship(token: u64) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(client: plumeria::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.with_lock("orders/42", async |guard| ship(guard.token()).await).await??;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The lock was not acquired, or it was lost before the block ended. In the second case, the error has
+    /// the kind [`ErrorKind::Lost`] and replaces the block's result.
+    pub async fn with_lock<R: Request, T>(
+        &self,
+        request: R,
+        block: impl AsyncFnOnce(&R::Guard<Async>) -> T,
+    ) -> Result<T, Error> {
+        let guards = self.lock(request).await?;
+        // In this order, a cancelled block ends after its guards.
+        let (_running, guards) = (self.sessions()?.enter_block()?, guards);
+        let result = block(&guards).await;
+        guards.release().await.map(|()| result)
+    }
+
+    /// Returns the holders and waiters of a lock, with their values.
+    ///
+    /// # Errors
+    /// The name is not valid, no primary answered, or the access rules do not allow the question.
+    pub async fn inspect(&self, name: impl AsRef<str>) -> Result<WatchedLock, Error> {
+        let name = LockName::new(name).map_err(Error::invalid)?;
+        self.sessions()?.inspect(&name).await.map_err(|error| error.about(&name))
+    }
+
+    /// Returns the text that the first holder of a lock has published.
+    ///
+    /// # Errors
+    /// See [`Client::inspect`].
+    pub async fn value(&self, name: impl AsRef<str>) -> Result<Option<String>, Error> {
+        Ok(crate::watch::value_of(&self.inspect(name).await?))
+    }
+
+    /// Watches the lock with exactly this name.
+    ///
+    /// # Errors
+    /// The name is not valid.
+    pub fn watch(&self, name: impl Into<String>) -> Result<Watch, Error> {
+        Watch::new(self.sessions()?, name.into(), false)
+    }
+
+    /// Watches all locks whose names begin with `prefix`.
+    ///
+    /// # Errors
+    /// The process has inherited the client through `fork()`.
+    pub fn watch_prefix(&self, prefix: impl Into<String>) -> Result<Watch, Error> {
+        Watch::new(self.sessions()?, prefix.into(), true)
+    }
+
+    /// The state of the connection, for a health check. It never waits.
+    pub fn state(&self) -> State {
+        self.sessions().map_or(State::Closed, |sessions| sessions.state())
+    }
+
+    /// Makes all guards invalid, waits for running blocks, runs the revoke hook and releases all locks. Later
+    /// calls fail.
+    ///
+    /// It waits for blocks at most one lease or 15 s, whichever is shorter. Locks that are still in use then
+    /// stay taken until the lease ends. So do not call it inside a block.
+    ///
+    /// # Errors
+    /// No primary confirmed the close, or the hook failed. In the second case, `close` can be called again.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.sessions_outside_hook()?.close().await
+    }
+
+    /// Acquires a single lock if it is cached and free.
+    #[inline]
+    pub(crate) fn cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
+        let (What::Lock(name, mode), None) = (plan.what, plan.terms.max_hold) else { return None };
+        let inner = self.0.get().filter(|inner| !inner.hook.is_some_and(HookId::is_running))?;
+        let acquire = |session: &Session| session.caching(plan.terms.cache).acquire_if_cached(name, mode);
+        let guard = inner.first.get().and_then(|first| acquire(first)).or_else(|| {
+            let current = inner.sessions.current()?;
+            inner.first.get_or_init(|| Arc::clone(&current));
+            acquire(&current)
+        });
+        guard.map(Guard::cached)
+    }
+
+    pub(crate) async fn try_acquire<F: Form, G: Guards<F>>(&self, plan: Plan<'_>) -> Result<Option<G>, Error> {
+        if let Some(guard) = self.cached(&plan) {
+            return Ok(Some(G::of_one(guard)));
+        }
+        match Box::pin(self.acquire(plan, Wait::Try)).await {
+            Err(error) if error.is_in_use() => Ok(None),
+            guards => guards.map(G::of_all).map(Some),
+        }
+    }
+
+    pub(crate) async fn acquire<F: Form>(&self, plan: Plan<'_>, wait: Wait) -> Result<Vec<Guard<F>>, Error> {
+        let (sessions, started) = (self.sessions_outside_hook()?, Instant::now());
+        let Terms { cache, max_hold, .. } = plan.terms;
+        let locks = match plan.what {
+            What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
+            What::Set(names) => engine::Request::set(names)?,
+            What::Permit { name, limit, weight } => {
+                let name = LockName::new(name).map_err(Error::invalid)?;
+                let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
+                return Ok(vec![Guard::held(sessions.acquire_permit(&name, size, max_hold, wait, started).await?)]);
+            }
+        };
+        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, wait, started).await?;
+        Ok(held.into_iter().map(Guard::held).collect())
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,347 @@
+//! The use of a lock, a permit or a lock set.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::select_all;
+use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
+
+use crate::engine::Held;
+use crate::{Error, Loss};
+
+/// Whether the methods of a guard are async or block: [`Async`] or [`Blocking`](crate::blocking::Blocking).
+pub trait Form: Send + Sync + 'static {
+    #[doc(hidden)]
+    const BLOCKS: bool;
+}
+
+/// The form of the guards of [`Client`](crate::Client).
+#[derive(Debug)]
+pub enum Async {}
+
+impl Form for Async {
+    const BLOCKS: bool = false;
+}
+
+/// The use of a lock or permit, until the guard is dropped or lost. Any thread or task can own it.
+///
+/// The drop of a blocking guard waits until the release has left the process, at most 5 ms. The drop of an
+/// async guard does not wait. Neither reports a loss, but `release` does.
+#[must_use = "the lock is released as soon as the guard is dropped"]
+pub struct Guard<F: Form = Async> {
+    /// `None` after the release, which consumes the guard.
+    using: Option<Use>,
+    form: PhantomData<F>,
+}
+
+enum Use {
+    /// A cached lock without a maximum hold. It needs no allocation and no mutex.
+    Cached(LockGuard),
+    Held(Box<Held>),
+}
+
+impl<F: Form> Guard<F> {
+    #[inline]
+    pub(crate) fn cached(guard: LockGuard) -> Self {
+        Guard { using: Some(Use::Cached(guard)), form: PhantomData }
+    }
+
+    pub(crate) fn held(held: Held) -> Self {
+        Guard { using: Some(Use::Held(Box::new(held))), form: PhantomData }
+    }
+
+    fn using(&self) -> &Use {
+        self.using.as_ref().expect("a released guard is not used")
+    }
+
+    /// Name of the lock, semaphore or job.
+    pub fn name(&self) -> &str {
+        self.lock_name().as_str()
+    }
+
+    fn lock_name(&self) -> &LockName {
+        match self.using() {
+            Use::Cached(guard) => guard.name(),
+            Use::Held(held) => held.name(),
+        }
+    }
+
+    /// The fencing token. A later exclusive use has a greater one, because this call ends the grant with
+    /// this use. With explicit caching, the uses of one client share a token instead.
+    pub fn token(&self) -> u64 {
+        match self.using() {
+            Use::Cached(guard) => guard.token().0,
+            Use::Held(held) => held.token(),
+        }
+    }
+
+    /// Mode in which the lock is used. A permit counts as shared.
+    pub fn mode(&self) -> Mode {
+        match self.using() {
+            Use::Cached(guard) => guard.mode(),
+            Use::Held(held) => held.mode(),
+        }
+    }
+
+    /// For a permit, the lowest number from 0 that no other permit of its semaphore had.
+    pub fn slot(&self) -> Option<u32> {
+        if let Use::Held(held) = self.using() { held.slot() } else { None }
+    }
+
+    /// For the run of a job, its period.
+    pub fn period(&self) -> Option<Period> {
+        if let Use::Held(held) = self.using() { held.period() } else { None }
+    }
+
+    /// Whether the lock is still held. An invalid guard stays invalid.
+    ///
+    /// The process can be paused between this call and its next write. [`Guard::token`] protects that write.
+    pub fn is_valid(&self) -> bool {
+        match self.using() {
+            Use::Cached(guard) => guard.is_valid(),
+            Use::Held(held) => held.is_valid(),
+        }
+    }
+
+    /// Time for which the guard stays valid even if the lease is not renewed. Zero if it is invalid. Use it
+    /// as the limit of an I/O timeout.
+    pub fn valid_for(&self) -> Duration {
+        match self.using() {
+            Use::Cached(guard) => guard.valid_for(),
+            Use::Held(held) => held.valid_for(),
+        }
+    }
+
+    /// Like [`Guard::is_valid`], for the operator `?`.
+    ///
+    /// # Errors
+    /// The guard is invalid. [`Error::loss`] has the cause.
+    pub fn check(&self) -> Result<(), Error> {
+        if self.is_valid() { Ok(()) } else { Err(self.loss()) }
+    }
+
+    fn loss(&self) -> Error {
+        match self.using() {
+            Use::Cached(guard) => Error::lost(guard.name(), false, guard.loss().map_or(Loss::Released, Loss::from)),
+            Use::Held(held) => held.loss(),
+        }
+    }
+
+    pub(crate) async fn until_lost(&self) -> Error {
+        match self.using() {
+            Use::Cached(guard) => guard.lost().await,
+            Use::Held(held) => held.lost().await,
+        }
+        self.loss()
+    }
+
+    pub(crate) async fn publish_value(&self, value: &str) -> Result<(), Error> {
+        self.check()?;
+        let published = match self.using() {
+            Use::Cached(guard) => guard.publish(value).await.map_err(Error::from),
+            Use::Held(held) => held.publish(value.to_owned()).await,
+        };
+        published.map_err(|error| self.explained(error))
+    }
+
+    /// Records the success of a run.
+    pub(crate) async fn succeeded(&self) -> Result<(), Error> {
+        let Use::Held(held) = self.using() else { return Ok(()) };
+        held.succeeded().await.map_err(|error| self.explained(error))
+    }
+
+    /// Prefers the loss, whose error has the cause.
+    fn explained(&self, error: Error) -> Error {
+        self.check().err().unwrap_or_else(|| error.about(self.lock_name()))
+    }
+
+    #[inline]
+    fn finish(&mut self) -> Releasing {
+        match self.using.take() {
+            Some(Use::Cached(guard)) => guard.finish(),
+            Some(Use::Held(held)) => {
+                drop(held.release());
+                held.take_releasing()
+            }
+            None => Releasing::default(),
+        }
+    }
+}
+
+impl Guard {
+    /// Resolves when the guard is invalid, with the cause. Stop the work, and then drop the guard.
+    pub async fn lost(&self) -> Error {
+        self.until_lost().await
+    }
+
+    /// Publishes a text of at most 1 KiB with the lock, such as the address of a leader. It disappears when
+    /// the use ends.
+    ///
+    /// # Errors
+    /// The lock is lost, the text is too long, or no primary answered. A permit has no value.
+    pub async fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
+        self.publish_value(value.as_ref()).await
+    }
+
+    /// Releases the lock, and waits until the release has left the process, at most 5 ms.
+    ///
+    /// # Errors
+    /// The guard was invalid before this call.
+    pub async fn release(self) -> Result<(), Error> {
+        Guards::release(self).await
+    }
+}
+
+impl<F: Form> Drop for Guard<F> {
+    #[inline]
+    fn drop(&mut self) {
+        let releasing = self.finish();
+        if F::BLOCKS && !releasing.is_done() {
+            releasing.wait();
+        }
+    }
+}
+
+/// It leaves out the token, because a program that has seen a token ends its grant.
+impl<F: Form> fmt::Debug for Guard<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Guard").field("name", &self.name()).field("mode", &self.mode()).finish_non_exhaustive()
+    }
+}
+
+/// The guards of a [`LockSet`](crate::LockSet), as a slice that is ordered by name.
+#[must_use = "the locks are released as soon as the set is dropped"]
+pub struct GuardSet<F: Form = Async>(Vec<Guard<F>>);
+
+impl<F: Form> GuardSet<F> {
+    /// The guard of the lock with this name.
+    pub fn get(&self, name: &str) -> Option<&Guard<F>> {
+        self.iter().find(|guard| guard.name() == name)
+    }
+
+    /// Whether all locks are still held.
+    pub fn is_valid(&self) -> bool {
+        self.iter().all(Guard::is_valid)
+    }
+
+    /// The shortest [`Guard::valid_for`].
+    pub fn valid_for(&self) -> Duration {
+        self.iter().map(Guard::valid_for).min().unwrap_or_default()
+    }
+
+    /// See [`Guard::check`].
+    ///
+    /// # Errors
+    /// One of the guards is invalid.
+    pub fn check(&self) -> Result<(), Error> {
+        self.iter().try_for_each(Guard::check)
+    }
+
+    pub(crate) async fn until_lost(&self) -> Error {
+        select_all(self.iter().map(|guard| guard.until_lost().boxed())).await.0
+    }
+}
+
+impl GuardSet {
+    /// Resolves when one of the guards is invalid, with the cause.
+    pub async fn lost(&self) -> Error {
+        self.until_lost().await
+    }
+
+    /// See [`Guard::release`].
+    ///
+    /// # Errors
+    /// One of the guards was invalid before this call.
+    pub async fn release(self) -> Result<(), Error> {
+        Guards::release(self).await
+    }
+}
+
+impl<F: Form> Deref for GuardSet<F> {
+    type Target = [Guard<F>];
+
+    fn deref(&self) -> &[Guard<F>] {
+        &self.0
+    }
+}
+
+impl<F: Form> Drop for GuardSet<F> {
+    fn drop(&mut self) {
+        if F::BLOCKS {
+            self.finish_all().for_each(Releasing::wait);
+        }
+    }
+}
+
+impl<F: Form> fmt::Debug for GuardSet<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}
+
+/// What a guard and a set of guards have in common. Other crates cannot name it.
+#[allow(unreachable_pub, reason = "it is the bound of an associated type")]
+pub trait Guards<F: Form>: Sized + Send + Sync {
+    fn of_one(guard: Guard<F>) -> Self;
+
+    fn of_all(guards: Vec<Guard<F>>) -> Self;
+
+    fn guards(&self) -> &[Guard<F>];
+
+    /// Releases all locks before it returns, so that their waits overlap.
+    fn finish_all(&mut self) -> impl Iterator<Item = Releasing> + Send;
+
+    fn release(mut self) -> impl Future<Output = Result<(), Error>> + Send {
+        async move {
+            let checked = self.guards().iter().try_for_each(Guard::check);
+            for releasing in self.finish_all().filter(|releasing| !releasing.is_done()) {
+                Box::pin(releasing.written()).await;
+            }
+            checked
+        }
+    }
+
+    /// For the blocking form, whose drop waits.
+    fn release_blocking(self) -> Result<(), Error> {
+        self.guards().iter().try_for_each(Guard::check)
+    }
+}
+
+impl<F: Form> Guards<F> for Guard<F> {
+    fn of_one(guard: Guard<F>) -> Self {
+        guard
+    }
+
+    fn of_all(mut guards: Vec<Guard<F>>) -> Self {
+        guards.pop().expect("a request has a lock")
+    }
+
+    fn guards(&self) -> &[Guard<F>] {
+        std::slice::from_ref(self)
+    }
+
+    fn finish_all(&mut self) -> impl Iterator<Item = Releasing> + Send {
+        std::iter::once(self.finish())
+    }
+}
+
+impl<F: Form> Guards<F> for GuardSet<F> {
+    fn of_one(guard: Guard<F>) -> Self {
+        GuardSet(vec![guard])
+    }
+
+    fn of_all(guards: Vec<Guard<F>>) -> Self {
+        GuardSet(guards)
+    }
+
+    fn guards(&self) -> &[Guard<F>] {
+        &self.0
+    }
+
+    fn finish_all(&mut self) -> impl Iterator<Item = Releasing> + Send {
+        self.0.iter_mut().map(Guard::finish).collect::<Vec<_>>().into_iter()
+    }
+}

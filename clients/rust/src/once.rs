@@ -1,0 +1,129 @@
+//! Jobs that run once per period.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lock_client::{Holder, LockName, Mark, Period};
+
+use crate::engine::{self, Turn};
+use crate::{Client, Error, Form, Guard};
+
+/// A job for [`Client::run_once`]. Its runs hold the lock with its name, so they never overlap.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Job {
+    name: String,
+    periods: Periods,
+    offset: Option<Duration>,
+    retry: bool,
+    max_hold: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Periods {
+    Every(Duration),
+    Between(SystemTime, SystemTime),
+}
+
+impl Job {
+    /// A job that runs once in each period of this length. Periods count from 1970 in UTC, by the clock of
+    /// this host.
+    pub fn every(name: impl Into<String>, period: Duration) -> Self {
+        Job { name: name.into(), periods: Periods::Every(period), offset: None, retry: false, max_hold: None }
+    }
+
+    /// A job that runs once in the period from `start` until `end`, such as a month or a local day.
+    pub fn between(name: impl Into<String>, start: SystemTime, end: SystemTime) -> Self {
+        Job { periods: Periods::Between(start, end), ..Job::every(name, Duration::ZERO) }
+    }
+
+    /// Shifts the periods of [`Job::every`].
+    pub fn offset(self, offset: Duration) -> Self {
+        Job { offset: Some(offset), ..self }
+    }
+
+    /// Whether another caller may run the job in the same period after a failure. By default, the start of
+    /// a run uses up its period.
+    pub fn retry(self, retry: bool) -> Self {
+        Job { retry, ..self }
+    }
+
+    /// See [`Lock::max_hold`](crate::Lock::max_hold).
+    pub fn max_hold(self, max_hold: Duration) -> Self {
+        Job { max_hold: Some(max_hold), ..self }
+    }
+
+    fn current_period(&self) -> Result<Period, Error> {
+        let ms = |time: SystemTime| match time.duration_since(UNIX_EPOCH) {
+            Ok(since) => Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
+            Err(_) => Err(Error::invalid("a period begins and ends after 1970")),
+        };
+        let period = match (self.periods, self.offset) {
+            (Periods::Every(length), offset) => {
+                Period::containing(SystemTime::now(), length, offset.unwrap_or_default())
+            }
+            (Periods::Between(start, end), None) => Period::new(ms(start)?, ms(end)?),
+            (Periods::Between(..), Some(_)) => {
+                return Err(Error::invalid("a job with a start and an end has no offset"));
+            }
+        };
+        period.map_err(Error::invalid)
+    }
+}
+
+/// Whether a job has run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome<T> {
+    /// This caller has run the job, with this result.
+    Ran(T),
+    /// The period has had its run. The mark names its client, host and process.
+    Done(Mark),
+    /// Another run has not ended. Its holder is missing if the cluster has not reported it.
+    Active(Option<Holder>),
+}
+
+impl Client {
+    /// Runs a job unless it has run in this period, on any host. It does not wait for another run. The job
+    /// is a block, as in [`Client::with_lock`].
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn write_report() -> Result<(), Box<dyn std::error::Error>> { Ok(()) }
+    /// # async fn example(client: plumeria::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let report = plumeria::Job::every("report", Duration::from_secs(3600));
+    /// client.run_once(&report, async |_guard| write_report().await).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The job's own error, or an error of the client. The kind [`Lost`](crate::ErrorKind::Lost) means that
+    /// the lock was lost before a successful job had ended.
+    pub async fn run_once<T, E: From<Error>>(
+        &self,
+        job: &Job,
+        work: impl AsyncFnOnce(&Guard) -> Result<T, E>,
+    ) -> Result<Outcome<T>, E> {
+        let guard = match self.begin_run(job).await? {
+            Ok(guard) => guard,
+            Err(skipped) => return Ok(skipped),
+        };
+        let result = work(&guard).await;
+        let recorded = if result.is_ok() { guard.succeeded().await } else { Ok(()) };
+        let released = guard.release().await;
+        let value = result?;
+        recorded.and(released)?;
+        Ok(Outcome::Ran(value))
+    }
+
+    /// Returns the guard of the run, or why the job is skipped.
+    pub(crate) async fn begin_run<F: Form, T>(&self, job: &Job) -> Result<Result<Guard<F>, Outcome<T>>, Error> {
+        let name = LockName::new(&job.name).map_err(Error::invalid)?;
+        let period = job.current_period().map_err(|error| error.about(&name))?;
+        let job = engine::Job { name, period, retry: job.retry, max_hold: job.max_hold };
+        Ok(match Box::pin(self.sessions_outside_hook()?.run_once(&job)).await? {
+            Turn::Run(held) if held.begin_block() => Ok(Guard::held(held)),
+            Turn::Run(_) => return Err(Error::closed().about(&job.name)),
+            Turn::Done(mark) => Err(Outcome::Done(mark)),
+            Turn::Active(holder) => Err(Outcome::Active(holder)),
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! What a program can acquire: a lock, a lock set or a permit.
+
+use std::time::Duration;
+
+use lock_client::Mode;
+
+use crate::guard::{Form, Guard, GuardSet, Guards};
+
+/// What [`Client::lock`](crate::Client::lock) can acquire: the name of an exclusive lock, a [`Lock`], a
+/// [`LockSet`] or a [`Semaphore`].
+pub trait Request {
+    /// A [`GuardSet`] for a lock set, and otherwise a [`Guard`].
+    type Guard<F: Form>: Guards<F>;
+
+    #[doc(hidden)]
+    fn plan(&self) -> Plan<'_>;
+}
+
+/// A request without its type. Other crates cannot name it, so they cannot implement [`Request`].
+#[allow(unreachable_pub, reason = "it is in the signature of a hidden method")]
+#[derive(Clone, Copy, Debug)]
+pub struct Plan<'a> {
+    pub(crate) what: What<'a>,
+    pub(crate) terms: Terms,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum What<'a> {
+    Lock(&'a str, Mode),
+    /// Each name, and whether its mode is shared.
+    Set(&'a [(String, bool)]),
+    Permit {
+        name: &'a str,
+        limit: u32,
+        weight: u32,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Terms {
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) max_hold: Option<Duration>,
+    pub(crate) cache: Option<bool>,
+}
+
+macro_rules! timeout_and_max_hold {
+    () => {
+        /// Longest wait, including the search for a primary. Zero is a try. Default: no limit.
+        #[must_use]
+        pub fn timeout(mut self, timeout: Duration) -> Self {
+            self.terms.timeout = Some(timeout);
+            self
+        }
+
+        /// Longest use. The guard is invalid after this time. A tenth of the lease later, the client
+        /// releases it, even if the program hangs. Default: no limit.
+        #[must_use]
+        pub fn max_hold(mut self, max_hold: Duration) -> Self {
+            self.terms.max_hold = Some(max_hold);
+            self
+        }
+    };
+}
+
+/// One lock with options.
+///
+/// ```
+/// # use std::time::Duration;
+/// let rates = plumeria::Lock::shared("rates").timeout(Duration::from_secs(5));
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct Lock<N = String> {
+    name: N,
+    mode: Mode,
+    terms: Terms,
+}
+
+impl<N: AsRef<str>> Lock<N> {
+    /// An exclusive lock.
+    pub fn new(name: N) -> Self {
+        Lock { name, mode: Mode::Exclusive, terms: Terms::default() }
+    }
+
+    /// A lock that any number of shared users can hold at the same time.
+    pub fn shared(name: N) -> Self {
+        Lock { mode: Mode::Shared, ..Lock::new(name) }
+    }
+
+    timeout_and_max_hold!();
+
+    /// Replaces [`Builder::cache`](crate::Builder::cache) for this use.
+    #[must_use]
+    pub fn cache(mut self, cache: bool) -> Self {
+        self.terms.cache = Some(cache);
+        self
+    }
+}
+
+/// Up to 64 locks that are acquired in one step. Their order causes no deadlock. A name that occurs twice
+/// has the stronger mode.
+///
+/// ```
+/// let transfer = plumeria::LockSet::new(["accounts/7", "accounts/3"]).and_shared("rates");
+/// ```
+#[derive(Clone, Debug)]
+pub struct LockSet {
+    names: Vec<(String, bool)>,
+    terms: Terms,
+}
+
+impl LockSet {
+    /// A set of exclusive locks.
+    pub fn new(names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        LockSet { names: names.into_iter().map(|name| (name.into(), false)).collect(), terms: Terms::default() }
+    }
+
+    /// A set of shared locks.
+    pub fn shared(names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        LockSet { names: names.into_iter().map(|name| (name.into(), true)).collect(), terms: Terms::default() }
+    }
+
+    /// Adds a shared lock.
+    #[must_use]
+    pub fn and_shared(mut self, name: impl Into<String>) -> Self {
+        self.names.push((name.into(), true));
+        self
+    }
+
+    timeout_and_max_hold!();
+
+    /// Replaces [`Builder::cache`](crate::Builder::cache) for this use.
+    #[must_use]
+    pub fn cache(mut self, cache: bool) -> Self {
+        self.terms.cache = Some(cache);
+        self
+    }
+}
+
+/// A permit of a semaphore. Permits are never cached. Semaphores and locks have separate names.
+#[derive(Clone, Copy, Debug)]
+pub struct Semaphore<N = String> {
+    name: N,
+    limit: u32,
+    weight: u32,
+    terms: Terms,
+}
+
+impl<N: AsRef<str>> Semaphore<N> {
+    /// The weights of all permits add up to at most `limit`.
+    pub fn new(name: N, limit: u32) -> Self {
+        Semaphore { name, limit, weight: 1, terms: Terms::default() }
+    }
+
+    /// The part of the limit that the permit takes. Default: 1.
+    #[must_use]
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.weight = weight;
+        self
+    }
+
+    timeout_and_max_hold!();
+}
+
+impl Request for str {
+    type Guard<F: Form> = Guard<F>;
+
+    #[inline]
+    fn plan(&self) -> Plan<'_> {
+        Plan { what: What::Lock(self, Mode::Exclusive), terms: Terms { timeout: None, max_hold: None, cache: None } }
+    }
+}
+
+impl Request for String {
+    type Guard<F: Form> = Guard<F>;
+
+    #[inline]
+    fn plan(&self) -> Plan<'_> {
+        self.as_str().plan()
+    }
+}
+
+impl<N: AsRef<str>> Request for Lock<N> {
+    type Guard<F: Form> = Guard<F>;
+
+    fn plan(&self) -> Plan<'_> {
+        Plan { what: What::Lock(self.name.as_ref(), self.mode), terms: self.terms }
+    }
+}
+
+impl Request for LockSet {
+    type Guard<F: Form> = GuardSet<F>;
+
+    fn plan(&self) -> Plan<'_> {
+        Plan { what: What::Set(&self.names), terms: self.terms }
+    }
+}
+
+impl<N: AsRef<str>> Request for Semaphore<N> {
+    type Guard<F: Form> = Guard<F>;
+
+    fn plan(&self) -> Plan<'_> {
+        Plan {
+            what: What::Permit { name: self.name.as_ref(), limit: self.limit, weight: self.weight },
+            terms: self.terms,
+        }
+    }
+}
+
+impl<R: Request + ?Sized> Request for &R {
+    type Guard<F: Form> = R::Guard<F>;
+
+    fn plan(&self) -> Plan<'_> {
+        (**self).plan()
+    }
+}

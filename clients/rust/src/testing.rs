@@ -1,0 +1,145 @@
+//! A throw-away cluster for the tests of your program.
+//!
+//! ```no_run
+//! # fn main() -> Result<(), plumeria::Error> {
+//! let cluster = plumeria::testing::Cluster::start(3)?;
+//! let client = cluster.builder().build_blocking()?;
+//! let guard = client.lock("orders/42")?;
+//! cluster.stop_member(1)?;
+//! assert!(guard.is_valid());
+//! cluster.lose_locks(&client)?;
+//! assert!(!guard.is_valid());
+//! # Ok(()) }
+//! ```
+//!
+//! It needs the program `lock-server` in `PATH`, or its path in the variable `PLUMERIA_SERVER`. Its functions
+//! block their thread, and work in async tests, too.
+
+use std::ffi::OsStr;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use crate::engine::Mutex;
+use crate::{Builder, Client, Error, ErrorKind, blocking};
+
+/// Real members on free ports of this host. They stop, and their data is removed, when this value is dropped
+/// or the process dies.
+#[derive(Debug)]
+pub struct Cluster {
+    endpoints: Vec<String>,
+    process: Mutex<Process>,
+}
+
+/// `lock-server dev --control`.
+#[derive(Debug)]
+struct Process {
+    child: Child,
+    answers: BufReader<ChildStdout>,
+}
+
+impl Cluster {
+    /// Starts 1 to 9 members, and waits until they serve.
+    ///
+    /// # Errors
+    /// The program is missing, or the cluster did not start.
+    pub fn start(members: u16) -> Result<Self, Error> {
+        let program = std::env::var_os("PLUMERIA_SERVER").filter(|program| !program.is_empty());
+        Cluster::start_with(program.unwrap_or_else(|| "lock-server".into()), members)
+    }
+
+    /// Like [`Cluster::start`], with the path of `lock-server`.
+    ///
+    /// # Errors
+    /// See [`Cluster::start`].
+    pub fn start_with(program: impl AsRef<OsStr>, members: u16) -> Result<Self, Error> {
+        let mut command = Command::new(&program);
+        command.args(["dev", "--base-port=0", "--control", &format!("--replicas={members}")]);
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let mut child = spawned.map_err(|error| {
+            let remedy = "install the Plumeria server, or set PLUMERIA_SERVER to its path";
+            failure(format!("'{}' cannot be started: {error}; {remedy}", program.as_ref().display()))
+        })?;
+        let answers = BufReader::new(child.stdout.take().expect("stdout is a pipe"));
+        let mut process = Process { child, answers };
+        let endpoints = process.read_line()?.split(',').map(str::to_owned).collect();
+        Ok(Cluster { endpoints, process: Mutex::new(process) })
+    }
+
+    /// The addresses of the members, in the order of their numbers.
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    /// Starts the settings of a client of this cluster.
+    pub fn builder(&self) -> Builder {
+        Client::builder().endpoints(&self.endpoints)
+    }
+
+    /// Kills a member. The first one has the number 1. Without a majority, the cluster is unavailable.
+    ///
+    /// # Errors
+    /// The cluster has no such member.
+    pub fn stop_member(&self, number: u16) -> Result<(), Error> {
+        self.process.lock().execute(&format!("stop {number}"))
+    }
+
+    /// Starts a stopped member again with its data, and waits until it answers.
+    ///
+    /// # Errors
+    /// The cluster has no such member, or the member did not start.
+    pub fn start_member(&self, number: u16) -> Result<(), Error> {
+        self.process.lock().execute(&format!("start {number}"))
+    }
+
+    /// Ends the session of an async or a blocking client as if it had expired. Its guards become invalid, no
+    /// revoke hook runs, and others can get its locks. Its next call opens a new session.
+    ///
+    /// If a guard has promised a time with `valid_for`, this waits until that time is over or the guard is
+    /// dropped.
+    ///
+    /// # Errors
+    /// No primary confirmed the end of the session.
+    pub fn lose_locks(&self, client: &impl AsRef<Client>) -> Result<(), Error> {
+        blocking::block_on(client.as_ref().sessions()?.lose_locks())
+    }
+}
+
+impl AsRef<Client> for Client {
+    fn as_ref(&self) -> &Client {
+        self
+    }
+}
+
+impl AsRef<Client> for blocking::Client {
+    fn as_ref(&self) -> &Client {
+        self.as_async()
+    }
+}
+
+impl Process {
+    fn execute(&mut self, command: &str) -> Result<(), Error> {
+        // If the process has ended, the read reports why.
+        drop(self.child.stdin.as_mut().map(|input| writeln!(input, "{command}")));
+        self.read_line()?.strip_prefix("error ").map_or(Ok(()), |problem| Err(failure(problem.to_owned())))
+    }
+
+    fn read_line(&mut self) -> Result<String, Error> {
+        let mut line = String::new();
+        if self.answers.read_line(&mut line).is_ok_and(|length| length > 0) {
+            return Ok(line.trim().to_owned());
+        }
+        drop(self.child.stderr.take().map(|mut messages| messages.read_to_string(&mut line)));
+        Err(failure(format!("the test cluster has ended: {}", line.trim())))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The wait closes stdin, at whose end the cluster stops.
+        drop(self.child.wait());
+    }
+}
+
+fn failure(message: String) -> Error {
+    Error::new(ErrorKind::Other, message)
+}
