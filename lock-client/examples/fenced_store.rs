@@ -5,8 +5,9 @@
 //! ```
 //!
 //! A program acquires the lock, reads a balance and is "stopped". An operator takes the lock by
-//! force, which has the same effect as the end of the lease. Another program withdraws money. Then
-//! the first program continues, and the store refuses its late write.
+//! force, which has the same effect as the end of the lease. Another program reads the balance.
+//! Then the first program continues, and the store refuses its late write, which the second program
+//! would overwrite. This works because both present their tokens when they read.
 
 use std::error::Error;
 
@@ -23,20 +24,21 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let guard = slow.acquire(NAME, Mode::Exclusive)?;
     let token = guard.token();
-    let seen = balance.write(token, |balance| *balance)?;
+    let seen = balance.read(token, |balance| *balance)?;
     println!("slow has token {token}, reads {seen}, and is stopped");
 
     let name = guard.name().clone();
     slow.force_release(ForceRelease { name, token, now: true })?;
     let other = quick.acquire(NAME, Mode::Exclusive)?;
-    balance.write(other.token(), |balance| *balance -= 80)?;
-    println!("quick has token {} and withdraws 80", other.token());
+    let current = balance.read(other.token(), |balance| *balance)?;
+    println!("quick has token {} and reads {current}", other.token());
 
     match balance.write(token, |balance| *balance = seen - 10) {
-        Ok(()) => return Err("the store accepted the late write, and 70 units too many".into()),
+        Ok(()) => return Err("the store accepted the late write, and will lose it".into()),
         Err(stale) => println!("slow continues and is refused: {stale}"),
     }
-    println!("the balance is {}", balance.read(other.token(), |balance| *balance)?);
+    balance.write(other.token(), |balance| *balance = current - 80)?;
+    println!("quick withdraws 80, and the balance is {}", balance.read(other.token(), |balance| *balance)?);
     drop((guard, other));
     slow.close()?;
     quick.close()?;

@@ -3,15 +3,15 @@
 //! A holder can be stopped between its last call of [`crate::LockGuard::is_valid`] and the arrival
 //! of its write: by the scheduler, a full network queue or a paused virtual machine. In that time
 //! its lease can end, and another holder can write. Neither the lock service nor the holder can
-//! prevent this. The resource can, because it sees both writes. Each grant of a lock has a greater
-//! fencing token than the one before, so the resource stores the greatest token that has written,
+//! prevent this. The resource can, because it sees both holders. Each grant of a lock has a greater
+//! fencing token than the one before, so the resource stores the greatest token that it has seen,
 //! and refuses smaller ones (Burrows, "The Chubby lock service for loosely-coupled distributed
 //! systems", OSDI 2006, section 2.4).
 //!
-//! The check and the write are one step. So the writes are in the order of the grants, and no write
-//! of an earlier grant follows one of a later grant. A late write that arrives *before* the next
-//! grant's first write is still accepted. If that matters, the next holder writes once before it
-//! reads; a [`FencedStore::write`] that changes nothing is enough.
+//! **A holder presents its token with each read and each write.** A check of the writes alone loses
+//! updates: 33 reads, 34 reads, 33 writes, 34 writes, and both writes pass. So a read also refuses
+//! the writes of earlier grants. It does not refuse their reads, because shared holders have
+//! different tokens. `docs/guides/fencing.md` has the same rule for databases.
 //!
 //! ```
 //! use lock_client::{FencedStore, FencingToken, StaleToken};
@@ -20,13 +20,13 @@
 //! // guard.token() of two grants of "accounts/7"
 //! let (slow, quick) = (FencingToken(33), FencingToken(34));
 //!
-//! let seen = balance.write(slow, |balance| *balance).expect("the first");
-//! // The holder of 33 is stopped for longer than its lease. The holder of 34 withdraws 80.
-//! balance.write(quick, |balance| *balance -= 80).expect("newer");
-//! // The first holder continues. Its write would restore the old balance.
-//! let late = balance.write(slow, |balance| *balance = seen - 10);
+//! let old = balance.read(slow, |balance| *balance).expect("the first");
+//! // The holder of 33 is stopped for longer than its lease. The holder of 34 reads.
+//! let current = balance.read(quick, |balance| *balance).expect("newer");
+//! // The first holder continues. The second one would overwrite its withdrawal.
+//! let late = balance.write(slow, |balance| *balance = old - 10);
 //! assert_eq!(late, Err(StaleToken { token: slow, greatest: quick }));
-//! assert_eq!(balance.read(quick, |balance| *balance), Ok(20));
+//! balance.write(quick, |balance| *balance = current - 80).expect("the newest");
 //! ```
 
 use std::sync::Mutex;
@@ -35,63 +35,84 @@ use lock_protocol::FencingToken;
 
 use crate::shell::sync::unpoisoned;
 
-/// The fencing token is older than one that has written.
+/// A conflicting holder with a greater fencing token has used the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("fencing token {token} is stale: {greatest} has written since")]
+#[error("fencing token {token} is stale: {greatest} has used the resource since")]
 pub struct StaleToken {
     /// Token of the refused access.
     pub token: FencingToken,
-    /// Greatest token that has written.
+    /// Greatest token that has written. For a refused write, the greatest that has read or written.
     pub greatest: FencingToken,
 }
 
-/// A resource that one lock protects, with the greatest fencing token that has written to it.
+/// A resource that one lock protects, with the greatest fencing tokens that have used it.
 ///
 /// Use one store for each lock, because tokens of different locks cannot be compared. If the
-/// resource outlives the process, store the greatest token with it, as durably as the resource, and
-/// pass it to [`FencedStore::with_greatest`].
+/// resource outlives the process, store [`FencedStore::greatest`] and [`FencedStore::seen`] as
+/// durably as the resource before you answer a holder, and pass them to [`FencedStore::with_tokens`].
 #[derive(Debug)]
 pub struct FencedStore<T> {
-    state: Mutex<(FencingToken, T)>,
+    state: Mutex<State<T>>,
+}
+
+#[derive(Debug)]
+struct State<T> {
+    /// Greatest token that has written.
+    written: FencingToken,
+    /// Greatest token that has read or written. It is at least `written`.
+    seen: FencingToken,
+    resource: T,
 }
 
 impl<T> FencedStore<T> {
-    /// A resource without writes. It accepts every token.
+    /// A resource that no holder has used. It accepts every token.
     pub fn new(resource: T) -> Self {
         FencedStore::with_greatest(resource, FencingToken(0))
     }
 
-    /// A resource that was stored together with the result of [`FencedStore::greatest`].
+    /// A resource that was stored with only the result of [`FencedStore::greatest`].
+    ///
+    /// Such a store has forgotten its reads. That is safe only if each holder that writes also reads
+    /// through [`FencedStore::write`]. Otherwise use [`FencedStore::with_tokens`].
     pub fn with_greatest(resource: T, greatest: FencingToken) -> Self {
-        FencedStore { state: Mutex::new((greatest, resource)) }
+        FencedStore::with_tokens(resource, greatest, greatest)
+    }
+
+    /// A resource that was stored with the results of [`FencedStore::greatest`] and [`FencedStore::seen`].
+    pub fn with_tokens(resource: T, greatest: FencingToken, seen: FencingToken) -> Self {
+        FencedStore { state: Mutex::new(State { written: greatest, seen: seen.max(greatest), resource }) }
     }
 
     /// Changes the resource under an exclusive lock. The store refuses smaller tokens from then on.
     ///
     /// # Errors
-    /// A greater token has written. Nothing was changed.
+    /// A greater token has read or written. Nothing was changed.
     pub fn write<R>(&self, token: FencingToken, write: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
         let mut state = unpoisoned(self.state.lock());
-        let (greatest, resource) = &mut *state;
-        check(token, *greatest)?;
-        *greatest = token;
-        Ok(write(resource))
+        check(token, state.seen)?;
+        (state.written, state.seen) = (token, token);
+        Ok(write(&mut state.resource))
     }
 
-    /// Reads the resource under a lock. This does not make the store refuse smaller tokens, because
-    /// shared holders have different tokens and may all read.
+    /// Reads the resource under a lock. The store refuses the writes of smaller tokens from then on.
     ///
     /// # Errors
     /// A greater token has written.
     pub fn read<R>(&self, token: FencingToken, read: impl FnOnce(&T) -> R) -> Result<R, StaleToken> {
-        let state = unpoisoned(self.state.lock());
-        check(token, state.0)?;
-        Ok(read(&state.1))
+        let mut state = unpoisoned(self.state.lock());
+        check(token, state.written)?;
+        state.seen = state.seen.max(token);
+        Ok(read(&state.resource))
     }
 
     /// Greatest token that has written; 0 if there was no write.
     pub fn greatest(&self) -> FencingToken {
-        unpoisoned(self.state.lock()).0
+        unpoisoned(self.state.lock()).written
+    }
+
+    /// Greatest token that has read or written; 0 if there was no access.
+    pub fn seen(&self) -> FencingToken {
+        unpoisoned(self.state.lock()).seen
     }
 }
 
@@ -113,6 +134,21 @@ mod tests {
         assert_eq!(store.write(FencingToken(8), |all| all.push('d')), Err(stale));
         assert_eq!(store.read(FencingToken(8), Vec::len), Err(stale));
         assert_eq!(store.read(FencingToken(9), Clone::clone), Ok(vec!['a', 'b', 'c']));
+    }
+
+    #[test]
+    fn a_read_refuses_the_late_write_of_an_earlier_grant_also_after_a_restart() {
+        let (slow, quick) = (FencingToken(33), FencingToken(34));
+        let store = FencedStore::new(0);
+        for token in [slow, quick, slow] {
+            assert_eq!(store.read(token, |value| *value), Ok(0));
+        }
+        let restarted = FencedStore::with_tokens(0, store.greatest(), store.seen());
+        for store in [store, restarted] {
+            assert_eq!(store.read(slow, |value| *value), Ok(0));
+            assert_eq!(store.write(slow, |value| *value = 1), Err(StaleToken { token: slow, greatest: quick }));
+            assert_eq!(store.write(quick, |value| *value = 1), Ok(()));
+        }
     }
 
     #[test]
