@@ -161,6 +161,21 @@ fn every_crate_depends_only_on_those_below_it() {
     }
 }
 
+/// With these features, tokio keeps a descriptor for the whole process. A program that closes all
+/// descriptors, as a daemon does, would break the client's next runtime.
+#[test]
+fn c9_the_client_libraries_do_not_turn_on_signals_or_processes_in_tokio() {
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    cargo.current_dir(root()).env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected");
+    cargo.args(["tree", "--offline", "--edges=normal", "--prefix=none", "--format={p} {f}"]);
+    cargo.args(["plumeria", "plumeria-node", "plumeria-python"].map(|name| format!("--package={name}")));
+    let output = cargo.output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let tokio = tree.lines().find(|line| line.starts_with("tokio v")).expect("the client uses tokio");
+    assert!(!tokio.contains("signal") && !tokio.contains("process"), "{tokio}");
+}
+
 /// Each line of code in a folder or file, without comments and tests, after its file and number.
 fn code_lines(folder: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
