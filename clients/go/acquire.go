@@ -3,6 +3,7 @@ package plumeria
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sort"
 	"strings"
 	"time"
@@ -48,66 +49,81 @@ func (m Mode) apply(o options) options {
 	return o
 }
 
-// Option changes one acquire. It is a [Mode] or a [Caching].
+// Option changes one acquire. It is a [Mode], a [Caching] or a [MaxHold].
 type Option interface{ apply(options) options }
 
 type options struct {
+	maxHold time.Duration
 	mode    Mode
 	caching Caching
+	isTry   bool
+	// See the fields of hold.
+	isBlock, isOfHook bool
+}
+
+// with applies the program's options and the client's defaults.
+func (o options) with(c *Client, given []Option) options {
+	o.caching = c.config.Caching
+	for _, option := range given {
+		o = option.apply(o)
+	}
+	return o
 }
 
 // Guard is the use of a lock or of a lock set. Its methods are safe for concurrent use.
 type Guard struct{ hold }
 
-func (s *session) newGuard(locks []*lock) *Guard {
-	guard := &Guard{hold{name: locks[0].name, token: locks[0].grant.token, locks: locks}}
-	s.begin(&guard.hold)
-	return guard
-}
-
 // Acquire waits for a lock until ctx ends. A cached lock needs no request. Waiters are served in
-// their order, and a wait outlasts a fail-over or the loss of the session.
+// their order, and a wait outlasts a failover or the loss of the session.
 //
 // Locks are not reentrant. Goroutines of one client exclude each other like separate programs.
-func (c *Client) Acquire(ctx context.Context, name string, options ...Option) (*Guard, error) {
-	return c.acquireOne(ctx, name, options, false)
+func (c *Client) Acquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
+	return c.acquireOne(ctx, name, given, options{})
 }
 
 // TryAcquire is like [Client.Acquire], but returns [ErrInUse] instead of waiting for another user.
 // It revokes a lock that another client only caches, and waits 100 ms for it. If no primary reports
 // the state of the lock within 5 s, the error is [ErrUnavailable].
-func (c *Client) TryAcquire(ctx context.Context, name string, options ...Option) (*Guard, error) {
-	return c.acquireOne(ctx, name, options, true)
+func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
+	return c.acquireOne(ctx, name, given, options{isTry: true})
 }
 
 // Do acquires a lock, calls work and releases the lock. The context of work ends with ctx, and when
-// the lock is lost. After a loss, the error matches [ErrLost] as well as the error of work.
-func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error,
-	options ...Option) (err error) {
-	guard, err := c.Acquire(ctx, name, options...)
+// the lock is lost. [Client.Close] waits for the work.
+//
+// After a loss, the error matches [ErrLost] as well as the error of work. It matches [context.Canceled]
+// only if ctx was cancelled.
+func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
+	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
 	if err != nil {
 		return err
 	}
-	defer func() { err = withLoss(err, guard.Release()) }()
-	return guard.run(ctx, func(ctx context.Context) error { return work(ctx, guard) })
+	return guard.do(ctx, func(ctx context.Context) error { return work(ctx, guard) })
 }
 
 // AcquireAll acquires 1 to 64 locks in one step. It holds none of them while it waits, so two sets
 // never wait for each other. All locks have the same token, and the guard is lost if one of them is.
 func (c *Client) AcquireAll(ctx context.Context, locks map[string]Mode, caching ...Caching) (*Guard, error) {
-	if len(locks) == 0 || len(locks) > wire.SetMax {
-		return nil, invalid("a lock set has 1 to %d locks, this one has %d", wire.SetMax, len(locks))
+	var given []Option
+	for _, one := range caching {
+		given = append(given, one)
 	}
-	chosen := c.config.Caching
-	if len(caching) > 0 {
-		chosen = caching[len(caching)-1]
+	return c.acquireSet(ctx, locks, given, options{})
+}
+
+// TryAcquireAll is like [Client.AcquireAll], but does not wait for other users, like [Client.TryAcquire].
+func (c *Client) TryAcquireAll(ctx context.Context, locks map[string]Mode, given ...Option) (*Guard, error) {
+	return c.acquireSet(ctx, locks, given, options{isTry: true})
+}
+
+// DoAll is like [Client.Do] for the locks of [Client.AcquireAll].
+func (c *Client) DoAll(ctx context.Context, locks map[string]Mode, work func(context.Context, *Guard) error,
+	given ...Option) error {
+	guard, err := c.acquireSet(ctx, locks, given, options{isBlock: true})
+	if err != nil {
+		return err
 	}
-	wanted := make([]wantedLock, 0, len(locks))
-	for name, mode := range locks {
-		wanted = append(wanted, wantedLock{name, mode})
-	}
-	sort.Slice(wanted, func(i, j int) bool { return wanted[i].name < wanted[j].name })
-	return c.acquire(ctx, wanted, chosen, false)
+	return guard.do(ctx, func(ctx context.Context) error { return work(ctx, guard) })
 }
 
 type wantedLock struct {
@@ -115,16 +131,33 @@ type wantedLock struct {
 	mode Mode
 }
 
-func (c *Client) acquireOne(ctx context.Context, name string, given []Option, isTry bool) (*Guard, error) {
-	chosen := options{caching: c.config.Caching}
-	for _, option := range given {
-		chosen = option.apply(chosen)
-	}
-	return c.acquire(ctx, []wantedLock{{name, chosen.mode}}, chosen.caching, isTry)
+func (c *Client) acquireOne(ctx context.Context, name string, given []Option, o options) (*Guard, error) {
+	o = o.with(c, given)
+	return c.acquire(ctx, []wantedLock{{name, o.mode}}, o)
 }
 
-func (c *Client) acquire(ctx context.Context, wanted []wantedLock, caching Caching, isTry bool) (*Guard, error) {
-	if err := caching.check(); err != nil {
+func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []Option, o options) (*Guard, error) {
+	if len(locks) == 0 || len(locks) > wire.SetMax {
+		return nil, invalid("a lock set has 1 to %d locks, this one has %d", wire.SetMax, len(locks))
+	}
+	for _, option := range given {
+		if _, isMode := option.(Mode); isMode {
+			return nil, invalid("a lock set takes no Mode as an option, because its map has the modes")
+		}
+	}
+	wanted := make([]wantedLock, 0, len(locks))
+	for name, mode := range locks {
+		wanted = append(wanted, wantedLock{name, mode})
+	}
+	sort.Slice(wanted, func(i, j int) bool { return wanted[i].name < wanted[j].name })
+	return c.acquire(ctx, wanted, o.with(c, given))
+}
+
+func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {
+	if err := o.caching.check(); err != nil {
+		return nil, err
+	}
+	if err := checkMaxHold(o.maxHold); err != nil {
 		return nil, err
 	}
 	for _, one := range wanted {
@@ -135,7 +168,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, caching Cachi
 			return nil, invalid("%d is not a value of Mode", one.mode)
 		}
 	}
-	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, caching, isTry) })
+	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o) })
 }
 
 func checkName(name string) error {
@@ -150,105 +183,43 @@ func checkName(name string) error {
 	return nil
 }
 
-func (s *session) acquire(ctx context.Context, wanted []wantedLock, caching Caching, isTry bool) (*Guard, error) {
+func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {
+	flushed := s.lockOfHook(ctx)
 	s.enter()
 	defer s.mu.Unlock()
-	if s.refusesUsers != nil {
+	if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
 		return nil, s.refusesUsers
 	}
 	name, mode := wanted[0].name, wanted[0].mode
-	if l := s.locks[name]; l != nil && len(wanted) == 1 && s.isLive {
-		if l.waiters.Len() == 0 && l.admits(mode) && l.grant.demand == demandNothing {
-			l.startUse(mode, caching)
-			return s.newGuard([]*lock{l}), nil
-		}
-		if isTry && l.isUsedAgainst(mode) {
-			return nil, &Error{Name: name, Kind: ErrInUse, Reason: "this client uses it"}
+	if l := s.locks[name]; l != nil && len(wanted) == 1 && s.isLive &&
+		l.waiters.Len() == 0 && l.admits(mode, o.caching) && l.grant.demand == demandNothing {
+		guard := &Guard{hold{locks: make([]*lock, 1)}}
+		guard.use(0, l, mode, o.caching)
+		s.begin(&guard.hold, o)
+		return guard, nil
+	}
+	for _, one := range wanted {
+		switch l := s.locks[one.name]; {
+		case l == nil:
+		case o.isTry && s.isLive && l.isUsedAgainst(one.mode):
+			return nil, &Error{Name: one.name, Kind: ErrInUse, Reason: "this client uses it"}
+		case !o.isTry && flushed != nil && l.waitsForHookOf(flushed, map[*lock]bool{}):
+			return nil, &Error{Name: one.name, Kind: ErrInvalid, Reason: fmt.Sprintf(
+				"the revoke hook of %q cannot acquire it, because this lock waits for that hook", flushed.name)}
 		}
 	}
-	w := &waiter{session: s, caching: caching, wait: newWait(isTry)}
+	w := &waiter{session: s, options: o, wait: newWait(o.isTry)}
 	for _, one := range wanted {
 		w.wants = append(w.wants, want{lock: s.lock(one.name), mode: one.mode})
 	}
+	if flushed != nil && !o.isTry {
+		flushed.hookWaiters = append(flushed.hookWaiters, w)
+		defer func() { flushed.hookWaiters = without(flushed.hookWaiters, w) }()
+	}
 	w.join()
-	w.finish(nil, s.await(ctx, name, &w.wait))
+	w.finish(nil, s.await(ctx, name, &w.wait, w.hasSeenUse))
 	s.settle()
 	return w.guard, w.err
-}
-
-const (
-	// Wait of a try after the server has queued it. A lock that is only cached arrives in this time.
-	tryWait = 100 * time.Millisecond
-	// Longest wait of a try or query for a primary. It grows in a slow cluster.
-	answerWait = 5 * time.Second
-)
-
-// wait connects a waiting goroutine with the session. The session's mutex guards it.
-type wait struct {
-	done chan struct{}
-	// Closed when the lock is known to be in use. Nil unless this is a try.
-	inUse  chan struct{}
-	isOver bool
-	err    error
-}
-
-func newWait(isTry bool) wait {
-	w := wait{done: make(chan struct{})}
-	if isTry {
-		w.inUse = make(chan struct{})
-	}
-	return w
-}
-
-// end returns false if the wait has ended before.
-func (w *wait) end(err error) bool {
-	if w.isOver {
-		return false
-	}
-	w.isOver, w.err = true, err
-	close(w.done)
-	return true
-}
-
-// await unlocks the session while it waits. If the wait is not over afterwards, it returns the reason
-// to give up. A try reports "in use" only if that is known (L18).
-func (s *session) await(ctx context.Context, name string, w *wait) error {
-	began, inUse, limit := s.now.mono, w.inUse, s.timeout(answerWait)
-	roundTripMax := s.timeout(time.Second)
-	s.mu.Unlock()
-	var timer *time.Timer
-	var timeout <-chan time.Time
-	if inUse != nil {
-		timer = time.NewTimer(limit)
-		timeout = timer.C
-		defer func() { timer.Stop() }()
-	}
-	for isWaiting := true; isWaiting; {
-		select {
-		case <-inUse:
-			// The other client's release takes as long as this client's request.
-			timer.Stop()
-			timer = time.NewTimer(tryWait + shorter(s.config.clock().mono-began, roundTripMax))
-			inUse, timeout = nil, timer.C
-			continue
-		case <-w.done:
-		case <-ctx.Done():
-		case <-timeout:
-		}
-		isWaiting = false
-	}
-	// Before the mutex, because the context of a guard takes it, too.
-	ended := ctx.Err()
-	s.enter()
-	switch {
-	case w.isOver:
-		return nil
-	case ended != nil && s.isServed():
-		return &Error{Name: name, Kind: ended, Reason: "it is in use, or others were first in its queue"}
-	case ended != nil || inUse != nil || !s.isServed():
-		return s.client.unavailable(name, ended)
-	}
-	return &Error{Name: name, Kind: ErrInUse}
 }
 
 // refusal returns the error for an outcome that refuses an acquire, or nil.

@@ -10,14 +10,22 @@ import (
 type Caching uint8
 
 const (
-	// AdaptiveCache caches a lock if its last stay in the cache ended in a reuse, or if that held for
-	// most of the other locks that the client cached recently.
+	// AdaptiveCache is explicit caching for locks that stay with this client. It caches a lock if its last
+	// stay in the cache ended in a reuse, or if that held for most of the other recently cached locks.
 	AdaptiveCache Caching = iota + 1
-	// AlwaysCache keeps a lock until another client wants it or the cache evicts it.
+	// AlwaysCache is explicit caching for all locks. It keeps a lock until another client wants it or
+	// the cache evicts it.
 	AlwaysCache
 	// NeverCache releases a lock after each use, so the next user gets a greater token.
 	NeverCache
+	// HotCache is the default. It caches only while the client repeats at least 100 uses per second, and
+	// gives a lock back after about 200 ms without use. An exclusive use that reads its token has a token
+	// of its own.
+	HotCache
 )
+
+// isExplicit reports whether uses may share a token, and an idle lock may stay for Config.CacheIdle.
+func (c Caching) isExplicit() bool { return c == AdaptiveCache || c == AlwaysCache }
 
 func (c Caching) apply(o options) options {
 	o.caching = c
@@ -25,7 +33,7 @@ func (c Caching) apply(o options) options {
 }
 
 func (c Caching) check() error {
-	if c < AdaptiveCache || c > NeverCache {
+	if c < AdaptiveCache || c > HotCache {
 		return invalid("%d is not a value of Caching", c)
 	}
 	return nil
@@ -43,7 +51,8 @@ const (
 // cache knows which of a session's locks are worth keeping.
 type cache struct {
 	// Held locks, the least recently used first. The values are of type *lock.
-	order list.List
+	explicit, hot list.List
+	heat          heat
 	// Locks whose last trial ended in a reuse, at most Config.CacheLocks.
 	winners map[string]struct{}
 	// Share of the recent trials of the other locks that ended in a reuse, from 0 to 1.
@@ -52,8 +61,8 @@ type cache struct {
 
 func (c *cache) remove(l *lock) {
 	if l.cached != nil {
-		c.order.Remove(l.cached)
-		l.cached = nil
+		l.cachedIn.Remove(l.cached)
+		l.cached, l.cachedIn = nil, nil
 	}
 }
 
@@ -93,26 +102,41 @@ func (l *lock) endTrial(isReused bool) {
 
 // onUsed notes that a user of the lock has stopped.
 func (s *session) onUsed(l *lock) {
-	l.lastUsed = s.now.mono
-	if l.cached != nil {
-		s.cache.order.MoveToBack(l.cached)
+	order, g := &s.cache.explicit, l.grant
+	if g == nil || g.isSingleUse {
 		return
 	}
-	l.cached = s.cache.order.PushBack(l)
-	s.evict(s.config.CacheIdle)
+	if !g.isExplicit {
+		g.isRepeated = g.isRepeated || s.cache.heat.note(l.name)
+		order, g.isHot = &s.cache.hot, g.isRepeated && s.cache.heat.onRepeat(s.now.mono)
+	}
+	l.lastUsed = s.now.mono
+	if l.cachedIn == order {
+		order.MoveToBack(l.cached)
+		return
+	}
+	s.cache.remove(l)
+	l.cached, l.cachedIn = order.PushBack(l), order
+	s.evictIdle()
 }
 
-// evict gives back the least recently used locks, until the cache is within its limit and none was idle
+func (s *session) evictIdle() {
+	s.evict(&s.cache.explicit, s.config.CacheIdle)
+	s.evict(&s.cache.hot, hotIdle)
+}
+
+// evict gives back the least recently used locks, until the list is within its limit and none was idle
 // for longer than idle. A lock in use only leaves the list, and returns when its user stops.
-func (s *session) evict(idle time.Duration) {
-	for s.cache.order.Len() > 0 {
-		l := s.cache.order.Front().Value.(*lock)
-		if s.cache.order.Len() <= s.config.CacheLocks && s.now.mono-l.lastUsed < idle {
+func (s *session) evict(order *list.List, idle time.Duration) {
+	for order.Len() > 0 {
+		l := order.Front().Value.(*lock)
+		if order.Len() <= s.config.CacheLocks && s.now.mono-l.lastUsed < idle {
 			return
 		}
 		s.cache.remove(l)
-		if l.grant != nil && l.users == 0 {
-			l.grant.isSpent = true
+		if g := l.grant; g != nil && l.users == 0 {
+			// A short rest does not show that a lock moves between clients.
+			g.isSpent, g.isOnTrial = true, g.isOnTrial && g.isExplicit
 			s.touch(l)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 func TestACachedLockNeedsNoServer(t *testing.T) {
 	var n network
-	client, name := commonCluster(t).connect(t, Config{Dial: n.dial, Lease: time.Hour}), t.Name()
+	client, name := commonCluster(t).connect(t, Config{Dial: n.dial, Lease: time.Hour, Caching: AdaptiveCache}), t.Name()
 	token := use(t, client, name)
 	n.reset(true)
 	defer n.reset(false)
@@ -28,7 +28,7 @@ func TestNeverCacheGivesEachUseAGreaterToken(t *testing.T) {
 
 func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
-	one, other := c.connect(t, Config{}), c.connect(t, Config{Caching: NeverCache})
+	one, other := c.connect(t, Config{Caching: AdaptiveCache}), c.connect(t, Config{Caching: NeverCache})
 	isCachedAfterUse := func(name string) bool { return use(t, one, name) == use(t, one, name) }
 	equal(t, isCachedAfterUse(name+"/stays"), true)
 	// The next grant of this lock has not been cached yet.

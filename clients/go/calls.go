@@ -99,8 +99,7 @@ func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool
 	if !isFetch {
 		k.calls = append(k.calls, &sent)
 	}
-	// The place stays taken until the server has answered, even if the caller gives up.
-	send(k, build(len(places) == cap(places)), func(answer T, refusal *wire.Refusal) {
+	id := send(k, build(len(places) == cap(places)), func(answer T, refusal *wire.Refusal) {
 		<-places
 		k.calls = without(k.calls, &sent)
 		results <- result[T]{answer, refusal}
@@ -113,6 +112,17 @@ func callOnce[T any](ctx context.Context, k *link, isFetch bool, build func(bool
 	select {
 	case got = <-results:
 	case <-ctx.Done():
+		s.enter()
+		defer s.mu.Unlock()
+		// C7
+		if k.conn.Cancel(id) {
+			<-places
+			k.calls = without(k.calls, &sent)
+			if !isFetch && len(k.keepAlives) == 0 {
+				// The server may be silent. A keep-alive finds that out in place of the call.
+				s.pace.lastKeepAlive = 0
+			}
+		}
 		return answer, errInterrupted
 	case <-k.conn.Done():
 		return answer, errInterrupted

@@ -22,6 +22,7 @@ type Client struct {
 	config       Config
 	certificates *certificates
 	route        route
+	log          logQueue
 	// Nil while the client has no session.
 	current atomic.Pointer[session]
 	// Ends when the client is closed.
@@ -62,11 +63,15 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 }
 
 // Close gives all locks and permits back. Go runs no code when a program exits, so call it before:
-// otherwise even the cached locks stay taken until the lease ends.
+// otherwise its guards and cached locks stay taken until the lease ends.
 //
-// Close ends all waits and makes all guards invalid. It waits for guards that have reported a time with
-// ValidFor, then for the flush hooks, and then about 5 s for a primary. If it returns an error, the
-// locks stay taken until the lease ends. Further calls return the same result.
+// Close ends all waits and makes all guards invalid. It waits for the running work of [Client.Do] and
+// similar calls, for at most a lease or 15 s, whichever is shorter. So that work must not call Close.
+// A lock whose work has not stopped stays taken as after a crash, and no hook runs for it.
+//
+// Then Close waits for guards that have reported a time with ValidFor, for the revoke hooks, and about
+// 5 s for a primary. If it returns an error, locks stay taken until the lease ends. Further calls return
+// the same result.
 func (c *Client) Close() error {
 	c.closeOnce.Do(func() {
 		c.mu.Lock()
@@ -77,8 +82,13 @@ func (c *Client) Close() error {
 			<-attempt.done
 		}
 		if s := c.current.Load(); s != nil {
-			c.closeError = s.close()
+			if c.closeError = s.close(); c.closeError != nil {
+				c.warn("plumeria: session %d is closed, but keeps locks until its lease ends: %v", s.id, c.closeError)
+			} else {
+				c.inform("plumeria: session %d is closed", s.id)
+			}
 		}
+		c.log.drain()
 	})
 	return c.closeError
 }
@@ -165,11 +175,13 @@ func (c *Client) open() error {
 	}
 	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
 	defer cancel()
-	conn, err := c.findPrimary(ctx, nil, 0, greet)
+	conn, err := c.findPrimary(ctx, search{greet: greet})
 	if err != nil {
 		return err
 	}
 	s := newSession(c, opened.Session, open.Nonce, lease{length: opened.Lease, start: *first})
+	s.cluster = conn.Cluster
+	c.inform("plumeria: session %d is open at %s", s.id, conn.Endpoint)
 	// First, because the end of the session removes it again.
 	c.current.Store(s)
 	go s.stayConnected(s.attach(conn))

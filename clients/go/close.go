@@ -4,15 +4,30 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
+	"example.org/plumeria/clients/go/internal/testhook"
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// close flushes the used locks and ends the session at the server. After an error, the locks stay
-// taken until the lease ends.
+// Longest time for which a close waits for running work, unless the lease is shorter (C5).
+const workWaitMax = 15 * time.Second
+
+var errClosed error = &Error{Kind: ErrClosed}
+
+// close flushes the used locks and ends the session at the server. After an error, locks stay taken
+// until the lease ends.
 func (s *session) close() error {
 	s.enter()
+	s.refuseUsers(errClosed)
+	waited := shorter(s.lease.length, workWaitMax)
+	s.stopUsers(waited)
 	err := s.flushAll()
+	if h := s.firstUser(isBlock); err == nil && h != nil && s.ended == nil {
+		s.releaseUnused()
+		err = &Error{Name: h.name, Kind: ErrInUse,
+			Reason: fmt.Sprintf("the client closes, and the work has not stopped within %v", waited)}
+	}
 	s.mu.Unlock()
 	if err == nil {
 		if _, err = query(context.Background(), s, wire.Close(s.id)); errors.Is(err, errSessionGone) {
@@ -25,47 +40,146 @@ func (s *session) close() error {
 	return err
 }
 
-var errClosed error = &Error{Kind: ErrClosed}
+func isBlock(h *hold) bool { return h.isBlock }
 
-// flushAll ends all waiters and guards, and waits for the hooks.
-func (s *session) flushAll() error {
-	s.refuseUsers(errClosed)
-	s.lose(ErrClosed, ErrClosed.Error(), func(h *hold) bool { return !h.isHook })
-	var used []*lock
-	for _, l := range s.locks {
-		if s.config.OnRevoke != nil && l.grant != nil && l.grant.isUsed {
-			l.grant.isSpent = true
-			used = append(used, l)
+// users returns the selected holds that do not belong to a hook.
+func (s *session) users(selects func(*hold) bool) (holds []*hold) {
+	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
+		if h := entry.Value.(*hold); !h.isHook && selects(h) {
+			holds = append(holds, h)
 		}
 	}
-	s.settle(used...)
+	return holds
+}
 
-	// Invalid holds get no new promise, so this takes at most one lease (L28).
-	for s.ended == nil && s.hasPromises() {
-		s.stepped.Wait()
-	}
-	limit := s.now.mono + longer(s.lease.length, s.config.FlushTimeout)
-	for _, l := range used {
-		for l.grant != nil && l.grant.isUsed {
-			if s.ended != nil || s.now.mono >= limit {
-				reason := "the client closes, and the lock was not flushed"
-				if s.flushError != nil {
-					reason += fmt.Sprint(": ", s.flushError)
-				}
-				return &Error{Name: l.name, Kind: ErrLost, Reason: reason, also: s.flushError}
-			}
-			s.stepped.Wait()
+// firstUser is like users, but returns only one hold, or nil.
+func (s *session) firstUser(selects func(*hold) bool) *hold {
+	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
+		if h := entry.Value.(*hold); !h.isHook && selects(h) {
+			return h
 		}
 	}
 	return nil
 }
 
-// hasPromises reports whether a user other than a hook may still rely on a grant.
-func (s *session) hasPromises() bool {
-	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
-		if h := entry.Value.(*hold); !h.isHook && h.promised > s.now.mono {
-			return true
+// waitUntil returns false if the session ends or the monotonic limit passes first.
+func (s *session) waitUntil(limit time.Duration, isDone func() bool) bool {
+	for !isDone() {
+		if s.ended != nil || s.now.mono >= limit {
+			return false
+		}
+		s.stepped.Wait()
+	}
+	return true
+}
+
+// stopUsers makes all guards invalid, and waits for their users. Afterwards only blocks that have not
+// stopped keep their locks.
+func (s *session) stopUsers(timeout time.Duration) {
+	valid := s.users(func(h *hold) bool { return h.err == nil })
+	for _, h := range valid {
+		h.lose(ErrClosed, ErrClosed.Error())
+	}
+	s.settle()
+	// A block can use bare guards, so they count until the blocks have ended.
+	s.waitUntil(s.now.mono+timeout, func() bool { return s.firstUser(isBlock) == nil })
+	for _, h := range valid {
+		if !h.isBlock {
+			h.dismiss()
 		}
 	}
-	return false
+	s.spend(s.needsFlush())
+	// Invalid holds get no new promise, so the limit is not reached (L28).
+	s.waitUntil(s.now.mono+2*s.lease.length, func() bool {
+		return s.firstUser(func(h *hold) bool { return !h.isBlock && h.promised > s.now.mono }) == nil
+	})
+}
+
+// needsFlush returns the used grants, except those of running blocks.
+func (s *session) needsFlush() map[*lock]*grant {
+	used := map[*lock]*grant{}
+	for _, l := range s.locks {
+		if s.config.OnRevoke != nil && l.grant != nil && l.grant.isUsed {
+			used[l] = l.grant
+		}
+	}
+	for _, h := range s.users(isBlock) {
+		for _, l := range h.locks {
+			delete(used, l)
+		}
+	}
+	return used
+}
+
+// spend gives these grants back as soon as they have no user.
+func (s *session) spend(grants map[*lock]*grant) {
+	for l, g := range grants {
+		g.isSpent = true
+		s.touch(l)
+	}
+	s.settle()
+}
+
+// flushAll waits for the hooks. They can use further locks, which then need a flush, too.
+func (s *session) flushAll() error {
+	limit := s.now.mono + longer(s.lease.length, s.config.FlushTimeout)
+	for used := s.needsFlush(); len(used) > 0; used = s.needsFlush() {
+		s.spend(used)
+		for l, g := range used {
+			if s.waitUntil(limit, func() bool { return l.grant != g }) {
+				continue
+			}
+			reason := "the client closes, and the lock was not flushed"
+			if s.flushError != nil {
+				reason += fmt.Sprint(": ", s.flushError)
+			}
+			return &Error{Name: l.name, Kind: ErrLost, Reason: reason, inner: s.flushError}
+		}
+	}
+	return nil
+}
+
+// releaseUnused gives back all locks and permits that no block uses, while the session stays open.
+func (s *session) releaseUnused() {
+	for _, h := range s.users(func(h *hold) bool { return !h.isBlock }) {
+		h.release()
+	}
+	grants := map[*lock]*grant{}
+	for _, l := range s.locks {
+		if l.grant != nil {
+			grants[l] = l.grant
+		}
+	}
+	s.spend(grants)
+	s.waitUntil(s.now.mono+s.timeout(answerWait), func() bool {
+		return s.outbox.due.Len() == 0 && s.outbox.floor() > s.outbox.last
+	})
+}
+
+func init() {
+	testhook.LoseSession = func(ctx context.Context, client any) error { return client.(*Client).loseSession(ctx) }
+}
+
+// loseSession ends the guards as after an expiry, and then ends their session at the server.
+func (c *Client) loseSession(ctx context.Context) error {
+	s := c.current.Load()
+	if s == nil {
+		return nil
+	}
+	s.enter()
+	s.end(errSessionGone)
+	s.mu.Unlock()
+	conn, err := c.findPrimary(ctx, search{greet: func(ctx context.Context, conn *wire.Conn) error {
+		err := s.prove(ctx, conn)
+		if err == nil {
+			_, err = wire.Do(ctx, conn, wire.Close(s.id))
+		}
+		return err
+	}})
+	if err == nil {
+		conn.Close(errClosed)
+	} else if err != errSessionGone {
+		return err
+	}
+	return nil
 }

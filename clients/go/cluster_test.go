@@ -160,6 +160,9 @@ func (c *cluster) connect(t testing.TB, config Config) *Client {
 		config.Endpoints = c.endpoints
 	}
 	setDefault(&config.ConnectTimeout, deadline)
+	if config.Logf == nil {
+		config.Logf = func(string, ...any) {}
+	}
 	client := must(Connect(limited(t), config))(t)
 	t.Cleanup(func() { client.Close() })
 	return client
@@ -241,7 +244,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	for began := time.Now(); !holds(); time.Sleep(2 * time.Millisecond) {
 		if time.Since(began) > deadline {
-			t.Fatal("waited in vain for ", what)
+			t.Fatal("timeout while waiting for ", what)
 		}
 	}
 }

@@ -41,26 +41,27 @@ type Config struct {
 	TLSCluster string
 
 	// Caching says whether a lock stays with the client after its use. Default: [AlwaysCache] if
-	// OnRevoke, CacheLocks or CacheIdle is set, otherwise [AdaptiveCache].
+	// OnRevoke, CacheLocks or CacheIdle is set, otherwise [HotCache].
 	Caching Caching
 	// CacheLocks is the greatest number of unused locks that the client keeps. Default: 100,000.
 	CacheLocks int
 	// CacheIdle is the longest time for which the client keeps an unused lock. Default: 1 h.
 	CacheIdle time.Duration
 
-	// OnRevoke is the flush hook. It writes out what a lock protects, before the client gives back a
-	// lock that was used. If it fails, the client keeps the lock and calls it again after a pause.
+	// OnRevoke is the revoke hook. It writes out what a lock protects, before the client gives back a
+	// lock that was used. If it fails or panics, the client keeps the lock and calls it again after a pause.
 	//
 	// The context ends when the hook may not write any more, or after FlushTimeout. Hooks of different
-	// locks run concurrently. A hook must not acquire its own lock.
+	// locks run concurrently. A hook may acquire other locks with its context, also while the client
+	// closes. If it would wait for its own lock, the error is [ErrInvalid].
 	OnRevoke func(context.Context, *Revocation) error
 	// FlushTimeout limits one call of OnRevoke. Default: 10 s.
 	FlushTimeout time.Duration
 	// OnSessionLost is called in a goroutine of its own when the cluster has ended a session. The cached
 	// locks of that session are gone, and OnRevoke is not called for them.
 	OnSessionLost func()
-	// Logf receives one line for each change of the server, lost lease and failed hook, for example
-	// log.Printf. Default: no output.
+	// Logf receives one line for each change of the session and each failed hook. Default: [log.Printf],
+	// without the lines about the start and the normal end of a session.
 	Logf func(format string, arguments ...any)
 	// Dial opens connections, for example through a proxy. Default: the DialContext of a [net.Dialer].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -89,7 +90,7 @@ func (c *Config) complete() error {
 	if len(os.Args) > 0 {
 		setDefault(&c.Name, filepath.Base(os.Args[0]))
 	}
-	setDefault(&c.Caching, AdaptiveCache)
+	setDefault(&c.Caching, HotCache)
 	setDefault(&c.Lease, 15*time.Second)
 	setDefault(&c.ConnectTimeout, 10*time.Second)
 	setDefault(&c.FlushTimeout, 10*time.Second)
@@ -100,9 +101,6 @@ func (c *Config) complete() error {
 	setDefault(&c.TLSCA, variable("LOCK_TLS_CA"))
 	setDefault(&c.TLSCluster, variable("LOCK_TLS_CLUSTER"))
 	setDefault(&c.TLSCluster, "plumeria")
-	if c.Logf == nil {
-		c.Logf = func(string, ...any) {}
-	}
 	if c.Dial == nil {
 		c.Dial = new(net.Dialer).DialContext
 	}

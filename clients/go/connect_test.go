@@ -78,7 +78,7 @@ func answering(t *testing.T, text string) string {
 }
 
 func welcome(code, rest string) string {
-	return "PLUMERIA\x01\x00" + code + strings.Repeat("\x00", 24) + string([]byte{byte(len(rest)), 0}) + rest
+	return "PLUMERIA\x01\x00" + code + strings.Repeat("\x01", 24) + string([]byte{byte(len(rest)), 0}) + rest
 }
 
 func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
@@ -92,6 +92,8 @@ func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 	t.Parallel()
 	causes := map[string]string{
+		answering(t, strings.Replace(welcome("\x00", "\x04\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "it has not joined a cluster",
+
 		answering(t, "HTTP/1.1 400"):                         "it does not speak Plumeria's protocol",
 		answering(t, ""):                                     "it does not answer",
 		answering(t, welcome("\x01", "no room")):             "it refused the connection: no room",
@@ -122,7 +124,7 @@ func TestTheEndOfASearchDoesNotHideTheLastAnswer(t *testing.T) {
 	check(t, c.config.complete())
 	c.route.configured = c.config.Endpoints
 	c.route.onFailure(endpoint, fmt.Errorf("the last answer"))
-	_, err := c.findPrimary(lateContext{within(t, 200*time.Millisecond)}, nil, 0, nil)
+	_, err := c.findPrimary(lateContext{within(t, 200*time.Millisecond)}, search{})
 	expect(t, err, ErrUnavailable, "the last answer")
 }
 

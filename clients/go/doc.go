@@ -8,19 +8,16 @@
 //	}
 //	defer client.Close()
 //
-//	guard, err := client.Acquire(ctx, "orders/42")
-//	if err != nil {
-//		return err
-//	}
-//	defer guard.Release()
-//	return save(guard.Context(), order, guard.Token())
+//	return client.Do(ctx, "orders/42", func(ctx context.Context, guard *plumeria.Guard) error {
+//		return ship(ctx, order)
+//	})
 //
 // A lock is a lease that the client renews in the background. If it cannot, the guard's context ends
 // before another client gets the lock. A paused program can still act late, so a resource for which
-// that would do damage must refuse tokens below the greatest that it has seen.
+// that would do damage needs a fence. See [Guard.Fence].
 //
-// After its use, a lock can stay cached until another client wants it. See [Caching].
+// After its use, a lock can stay cached. See [Caching].
 //
 // Comments cite the rules of the protocol by their numbers, such as L13. They are listed in
-// lock-protocol/src/lib.rs.
+// lock-protocol/src/lib.rs. Those of the contract, such as C3, are in docs/clients/contract.md.
 package plumeria

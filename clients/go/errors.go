@@ -1,6 +1,7 @@
 package plumeria
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -25,14 +26,21 @@ var (
 	// ErrInvalid means that an argument, a variable or a TLS file is wrong, or that the cluster
 	// refused a request as invalid.
 	ErrInvalid = errors.New("invalid")
-	// ErrTooOld means that the members run a release that this library cannot use.
+	// ErrTooOld means that the members run a version that this library cannot use.
 	ErrTooOld = errors.New("the members are too old")
+	// ErrStaleToken means that a later holder has passed the fence. The guard is invalid.
+	ErrStaleToken = errors.New("stale token")
+	// ErrTokenRegressed means that a fence refuses a guard that is still valid. Retrying does not help.
+	ErrTokenRegressed = errors.New("tokens have regressed")
+	// ErrUnsafeTransaction means that a fence cannot protect this transaction.
+	ErrUnsafeTransaction = errors.New("unsafe transaction")
 )
 
 // Error is the type of the errors of this package.
 //
 // If a context ends a call, the error matches the context's error. It also matches
-// [ErrUnavailable] if the client had no primary at that moment.
+// [ErrUnavailable] if the client had no primary at that moment, or if the deadline passed before the
+// request got an answer.
 type Error struct {
 	// Name of the lock or semaphore, or "".
 	Name string
@@ -43,6 +51,10 @@ type Error struct {
 
 	// Further error that this one matches.
 	also error
+	// Error of the program's work, or the details of a refusal. This one matches it, too.
+	inner error
+	// Whether the program had cancelled the work. Otherwise only the loss of the lock has done so.
+	isCancelled bool
 }
 
 func (e *Error) Error() string {
@@ -60,8 +72,17 @@ func (e *Error) Error() string {
 // Unwrap returns the kind.
 func (e *Error) Unwrap() error { return e.Kind }
 
-// Is supports [errors.Is] for errors with two causes.
-func (e *Error) Is(target error) bool { return e.also != nil && errors.Is(e.also, target) }
+// Is supports [errors.Is] for errors with several causes. A loss does not match [context.Canceled]
+// unless the program has cancelled the work, because programs treat that error as a normal end.
+func (e *Error) Is(target error) bool {
+	if e.Kind == ErrLost && target == context.Canceled && !e.isCancelled {
+		return false
+	}
+	return e.also != nil && errors.Is(e.also, target) || e.inner != nil && errors.Is(e.inner, target)
+}
+
+// As supports [errors.As] for the error of the work that a loss has interrupted.
+func (e *Error) As(target any) bool { return e.inner != nil && errors.As(e.inner, target) }
 
 func invalid(format string, arguments ...any) error {
 	return &Error{Kind: ErrInvalid, Reason: fmt.Sprintf(format, arguments...)}

@@ -81,7 +81,7 @@ func TestAGuardEndsBeforeItsLockPassesOnAndLaterCallsUseANewSession(t *testing.T
 	var losses atomic.Int32
 	one := c.connect(t, Config{Dial: n.dial, Lease: 2 * time.Second, OnSessionLost: func() { losses.Add(1) }})
 	other := c.connect(t, Config{})
-	cached := use(t, one, name+"/cached")
+	cached := use(t, one, name+"/cached", AlwaysCache)
 	permit := must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
 	var next *Guard
 	var waiting *future[*Guard]
@@ -200,7 +200,7 @@ func TestL11L16AClientWithoutNoticesLearnsOfGrantsAndRevokes(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	n := network{filter: withoutNotices}
 	deaf, other := c.connect(t, Config{Dial: n.dial, Lease: 5 * time.Second}), c.connect(t, Config{})
-	use(t, deaf, name)
+	use(t, deaf, name, AlwaysCache)
 	guard := must(other.Acquire(limited(t), name))(t)
 	permit := must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
 	ctx := limited(t)
@@ -216,7 +216,7 @@ func TestL11L16AClientWithoutNoticesLearnsOfGrantsAndRevokes(t *testing.T) {
 
 func TestL12ARevokedGrantThatTheClientDoesNotKnowIsReleased(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
-	one, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
+	one, other := c.connect(t, Config{Lease: time.Hour, Caching: AlwaysCache}), c.connect(t, Config{})
 	forget := func(s *session) bool {
 		s.cache.remove(s.locks[name])
 		delete(s.locks, name)

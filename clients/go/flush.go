@@ -2,6 +2,11 @@ package plumeria
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"runtime"
+	"runtime/debug"
 	"time"
 )
 
@@ -13,7 +18,7 @@ const (
 	flushPauseMax = 5 * time.Second
 )
 
-// Revocation tells the flush hook which lock the client gives back.
+// Revocation tells the revoke hook which lock the client gives back.
 type Revocation struct {
 	// Name of the lock.
 	Name string
@@ -72,6 +77,16 @@ func (s *session) runFlushes() {
 	s.flushers--
 }
 
+// replaceWaitingFlushers starts further hooks if the running ones make no progress. They may wait for
+// locks whose own hooks are still queued, so each waiting goroutine raises the limit by one.
+func (s *session) replaceWaitingFlushers() {
+	for queued := len(s.flushes); !s.hasFlushed && queued > 0 && s.flushers < flushesAtOnce+s.waiting; queued-- {
+		s.flushers++
+		go s.runFlushes()
+	}
+	s.hasFlushed = false
+}
+
 // runFlush unlocks the session while the hook runs. The hook has a hold like any user, so the same
 // events end its context. Whatever stops a flush, settling the lock starts it again if it is still due.
 func (s *session) runFlush(f flush) {
@@ -84,20 +99,23 @@ func (s *session) runFlush(f flush) {
 		resume()
 		return
 	}
-	h := &hold{name: l.name, token: g.token, locks: []*lock{l}, isHook: true}
+	h := &hold{name: l.name, token: g.token, locks: []*lock{l}, shared: uint64(g.mode)}
 	l.users++
-	s.begin(h)
+	s.begin(h, options{isOfHook: true})
 	revocation := &Revocation{Name: l.name, Token: g.token, Mode: g.mode, KeepsShared: f.keepsShared, hold: h}
 	s.mu.Unlock()
 
 	ctx, cancel := context.WithTimeout(h.Context(), s.config.FlushTimeout)
-	err := s.config.OnRevoke(leaseContext{ctx, s}, revocation)
+	result := make(chan error, 1)
+	go callHook(leaseContext{context.WithValue(ctx, hookKey{s}, l), h}, s.config.OnRevoke, revocation, result)
+	err := <-result
 	cancel()
 	if err != nil {
-		s.config.Logf("plumeria: the flush hook of %q failed: %v", l.name, err)
+		s.client.warn("plumeria: the revoke hook of %q failed: %v", l.name, err)
 	}
 
 	s.enter()
+	s.hasFlushed = true
 	wasValid := h.err == nil
 	h.release()
 	if err == nil || !wasValid {
@@ -110,6 +128,64 @@ func (s *session) runFlush(f flush) {
 	s.flushError = err
 	g.failures++
 	s.after(doubled(flushPauseMin, g.failures-1, flushPauseMax), resume)
+}
+
+// callHook needs a goroutine of its own, because the hook can end it, for example with t.Fatal.
+func callHook(ctx context.Context, hook func(context.Context, *Revocation) error, r *Revocation, result chan<- error) {
+	err := errHookExited
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
+		}
+		result <- err
+	}()
+	err = hook(ctx, r)
+}
+
+var errHookExited = errors.New("it ended without a result")
+
+// hookKey is the key under which the context of a hook has its lock.
+type hookKey struct{ session *session }
+
+// lockOfHook returns the lock whose hook has this context, or nil. Call it without the mutex.
+func (s *session) lockOfHook(ctx context.Context) *lock {
+	if s.config.OnRevoke == nil {
+		return nil
+	}
+	l, _ := ctx.Value(hookKey{s}).(*lock)
+	return l
+}
+
+// isCallOfHook takes the result of lockOfHook. While the client closes, only hooks may acquire locks.
+// Then a hook that has made a context of its own is recognised by its stack.
+func (s *session) isCallOfHook(flushed *lock) bool {
+	return flushed != nil || s.refusesUsers != nil && s.flushers > 0 && isInHook()
+}
+
+func isInHook() bool {
+	wanted := runtime.FuncForPC(reflect.ValueOf(callHook).Pointer()).Name()
+	callers := make([]uintptr, 512)
+	for frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)]); ; {
+		if frame, hasMore := frames.Next(); frame.Function == wanted || !hasMore {
+			return frame.Function == wanted
+		}
+	}
+}
+
+// waitsForHookOf reports whether the lock cannot become free before the hook of flushed has returned.
+func (l *lock) waitsForHookOf(flushed *lock, visited map[*lock]bool) bool {
+	if !l.isFlushing || visited[l] {
+		return false
+	}
+	visited[l] = true
+	for _, w := range l.hookWaiters {
+		for _, want := range w.wants {
+			if !w.isOver && want.lock.waitsForHookOf(flushed, visited) {
+				return true
+			}
+		}
+	}
+	return l == flushed
 }
 
 // doubled returns first, doubled this many times, but at most limit.

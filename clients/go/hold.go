@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -16,7 +17,18 @@ type hold struct {
 	token   uint64
 	locks   []*lock
 	permit  *permit
-	isHook  bool
+	// Bit i is set if locks[i] is used as a shared lock.
+	shared  uint64
+	caching Caching
+	// The user is a revoke hook, or has been started by one.
+	isHook bool
+	// The user is a function that the library calls, so its end is known (C5).
+	isBlock bool
+	// The program has read the token. The mutex does not guard this field.
+	isSeen atomic.Bool
+	// Monotonic time at which the maximum hold ends, and the timer for it. The timer is nil without one.
+	expires time.Duration
+	expiry  *time.Timer
 
 	// Why the hold is invalid, or nil. It never becomes valid again (L10).
 	err error
@@ -33,18 +45,32 @@ type hold struct {
 // Name returns the name of the lock or semaphore. For a lock set, it is the smallest name.
 func (h *hold) Name() string { return h.name }
 
-// Token returns the fencing token. A later grant has a greater one. Send it with each write, and let
-// the resource refuse smaller tokens. Users of one cached grant share its token.
-func (h *hold) Token() uint64 { return h.token }
+// Token returns the fencing token. A later grant has a greater one. Present it to the resource before
+// the first read, as [Guard.Fence] does.
+//
+// By default, an exclusive use that calls Token before its release has a token of its own. With explicit
+// caching, the users of one grant share its token.
+func (h *hold) Token() uint64 {
+	h.isSeen.Store(true)
+	return h.token
+}
+
+// enter is like session.enter, and also ends the hold if its maximum has passed.
+func (h *hold) enter() {
+	h.session.enter()
+	if h.expiry != nil {
+		h.checkMaxHold()
+	}
+}
 
 // Context returns a context that is cancelled when the guard is lost or released. A loss cancels it
 // before another client can get the lock. It does not depend on the context of the acquire.
 func (h *hold) Context() context.Context {
-	h.session.enter()
+	h.enter()
 	defer h.session.mu.Unlock()
 	if h.context == nil {
 		ctx, cancel := context.WithCancel(context.Background())
-		h.context = leaseContext{ctx, h.session}
+		h.context = leaseContext{ctx, h}
 		h.cancelAtEnd(&cancel)
 	}
 	return h.context
@@ -54,19 +80,19 @@ func (h *hold) Context() context.Context {
 // goroutine can run before the timer that ends the lease.
 type leaseContext struct {
 	context.Context
-	session *session
+	hold *hold
 }
 
 func (c leaseContext) Err() error {
-	c.session.enter()
-	c.session.mu.Unlock()
+	c.hold.enter()
+	c.hold.session.mu.Unlock()
 	return c.Context.Err()
 }
 
 // Err returns nil while the guard is valid. Afterwards it returns an error that matches [ErrLost] or
 // [ErrReleased]. A nil result promises nothing about the future.
 func (h *hold) Err() error {
-	h.session.enter()
+	h.enter()
 	defer h.session.mu.Unlock()
 	return h.err
 }
@@ -76,34 +102,73 @@ func (h *hold) Err() error {
 // tokens. The client keeps this promise until the guard is released, even in [Client.Close].
 func (h *hold) ValidFor() time.Duration {
 	s := h.session
-	s.enter()
+	h.enter()
 	defer s.mu.Unlock()
 	if h.err != nil {
 		return 0
 	}
 	left := s.lease.left(s.now)
+	if h.expiry != nil {
+		left = shorter(left, h.expires-s.now.mono)
+	}
 	h.promised = longer(h.promised, s.now.mono+left)
 	return left
 }
 
-// Release ends the use without waiting for a server. It returns an error that matches [ErrLost] if the
-// guard became invalid before. Further calls do nothing and return the same result.
+// Release ends the use. Unless the lock stays cached, it waits up to 5 ms until the release is written to
+// the connection. It does not wait for an answer.
+//
+// It returns an error that matches [ErrLost] if the guard became invalid before. Further calls do nothing
+// and return the same result.
 func (h *hold) Release() error {
 	s := h.session
-	s.enter()
-	defer s.mu.Unlock()
+	h.enter()
+	wasUser := h.entry != nil
 	h.release()
 	s.settle()
-	if h.err == errReleased {
+	err := h.err
+	var writes []chan struct{}
+	if wasUser && s.link != nil {
+		for _, l := range h.locks {
+			if l.isLeaving() {
+				writes = append(writes, l.ticket.whenWritten())
+			}
+		}
+		if h.permit != nil && h.permit.ticket.entry != nil {
+			writes = append(writes, h.permit.ticket.whenWritten())
+		}
+	}
+	if writes == nil {
+		s.mu.Unlock()
+	} else {
+		s.outbox.awaitWrites(writes)
+	}
+	if err == errReleased {
 		return nil
 	}
-	return h.err
+	return err
 }
 
 var errReleased error = &Error{Kind: ErrReleased}
 
-func (s *session) begin(h *hold) {
+// use starts the use of the lock at this position. The first one gives the hold its name and token.
+func (h *hold) use(position int, l *lock, mode Mode, caching Caching) {
+	l.startUse(mode, caching)
+	h.locks[position] = l
+	h.shared |= uint64(mode) << position
+	if position == 0 {
+		h.name, h.token = l.name, l.grant.token
+	}
+}
+
+func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
+
+func (s *session) begin(h *hold, o options) {
 	h.session, h.entry = s, s.holds.PushBack(h)
+	h.caching, h.isHook, h.isBlock = o.caching, o.isOfHook, o.isBlock
+	if o.maxHold > 0 {
+		h.limit(o.maxHold)
+	}
 }
 
 func (h *hold) uses(l *lock) bool {
@@ -133,7 +198,14 @@ func (h *hold) release() {
 	}
 	s.holds.Remove(h.entry)
 	h.entry = nil
-	for _, l := range h.locks {
+	if h.expiry != nil {
+		h.expiry.Stop()
+	}
+	for i, l := range h.locks {
+		if g := l.grant; g != nil && h.isSeen.Load() {
+			// C3
+			g.isSeen, g.isSingleUse = true, g.isSingleUse || h.caching == HotCache && h.mode(i) == Exclusive
+		}
 		l.users--
 		l.isExclusive = l.isExclusive && l.users > 0
 		s.onUsed(l)
@@ -153,18 +225,28 @@ func (s *session) lose(cause error, reason string, selects func(*hold) bool) {
 		if h.err != nil || !selects(h) {
 			continue
 		}
-		h.invalidate(&Error{Name: h.name, Kind: ErrLost, Reason: reason, also: cause})
-		for _, l := range h.locks {
-			l.grant.isSpent = true
-		}
-		switch {
-		case h.permit != nil:
-			// L34
-		case h.promised <= s.now.mono:
-			h.release()
-		default:
-			s.after(h.promised-s.now.mono, h.release)
-		}
+		h.lose(cause, reason)
+		h.dismiss()
+	}
+}
+
+// lose makes the hold invalid, and its grants serve no further user. It still counts as a user.
+func (h *hold) lose(cause error, reason string) {
+	h.invalidate(&Error{Name: h.name, Kind: ErrLost, Reason: reason, also: cause})
+	for _, l := range h.locks {
+		l.grant.isSpent = true
+	}
+}
+
+// dismiss stops counting an invalid hold as a user when its promise ends.
+func (h *hold) dismiss() {
+	switch s := h.session; {
+	case h.permit != nil:
+		// L34
+	case h.promised <= s.now.mono:
+		h.release()
+	default:
+		s.after(h.promised-s.now.mono, h.release)
 	}
 }
 
@@ -204,19 +286,29 @@ func (h *hold) run(ctx context.Context, work func(context.Context) error) error 
 		defer s.mu.Unlock()
 		h.cancels = without(h.cancels, &cancel)
 	}()
-	return work(leaseContext{ctx, s})
+	return work(leaseContext{ctx, h})
 }
 
-// withLoss returns an error that matches both the error of some work and the loss of its lock.
-func withLoss(err, loss error) error {
-	var lost *Error
-	switch {
-	case !errors.As(loss, &lost):
+// do calls work and releases the hold, also after a panic.
+func (h *hold) do(ctx context.Context, work func(context.Context) error) (err error) {
+	defer func() { err = withLoss(ctx, err, h.Release()) }()
+	return h.run(ctx, work)
+}
+
+// withLoss returns an error that matches both the error of some work and the loss of its lock. ctx is the
+// context that the program gave to the work.
+func withLoss(ctx context.Context, err, loss error) error {
+	if loss == nil {
 		return err
-	case err == nil:
+	}
+	var lost *Error
+	if err == nil || !errors.As(loss, &lost) {
 		return loss
 	}
-	return &Error{Name: lost.Name, Kind: ErrLost, Reason: lost.Reason + "; the work returned: " + err.Error(), also: err}
+	both := *lost
+	both.Reason += "; the work returned: " + err.Error()
+	both.inner, both.isCancelled = err, ctx.Err() == context.Canceled
+	return &both
 }
 
 // ask makes a call about the grant. It ends with ctx or with the hold.

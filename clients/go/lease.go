@@ -27,6 +27,11 @@ type lease struct {
 // margin is the time by which the client ends the lease early (L9).
 func (l lease) margin() time.Duration { return longer(l.length/10, 50*time.Millisecond) }
 
+// tick is the longest time for which the primary holds back its answer to a keep-alive.
+func (l lease) tick() time.Duration {
+	return shorter(longer(l.length/20, 50*time.Millisecond), time.Second)
+}
+
 // deadline is the monotonic time at which the lease ends at the latest.
 func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.margin() }
 

@@ -78,19 +78,20 @@ func (s *session) stayConnected(k *link) {
 		if s.context.Err() != nil {
 			return
 		}
-		s.config.Logf("plumeria: session %d leaves %s: %v", s.id, conn.Endpoint, conn.Err())
+		s.client.warn("plumeria: session %d leaves %s: %v", s.id, conn.Endpoint, conn.Err())
 		// The pause also grows if servers accept the session and then fail at once.
 		if failures++; k.hasServed {
 			failures = 0
 		}
 		sleep(s.context, random(spread)+roundPause(failures-1))
 		var err error
-		if conn, err = s.client.findPrimary(s.context, conn, spread, s.prove); err != nil {
+		if conn, err = s.client.findPrimary(s.context, search{s.prove, s, conn, spread}); err != nil {
 			s.enter()
 			s.end(errSessionGone)
 			s.mu.Unlock()
 			return
 		}
+		s.client.warn("plumeria: session %d is connected again, at %s", s.id, conn.Endpoint)
 		k = s.attach(conn)
 	}
 }
@@ -135,8 +136,8 @@ func (s *session) detach(k *link) (spread time.Duration) {
 }
 
 // send starts a call. If the link is still in use at the answer, answered runs with the mutex.
-func send[T any](k *link, call wire.Call[T], answered func(T, *wire.Refusal)) {
-	wire.Send(k.conn, call, func(answer T, refusal *wire.Refusal) {
+func send[T any](k *link, call wire.Call[T], answered func(T, *wire.Refusal)) (id uint64) {
+	return wire.Send(k.conn, call, func(answer T, refusal *wire.Refusal) {
 		k.session.enter()
 		defer k.session.mu.Unlock()
 		if k.session.link == k {
@@ -187,9 +188,8 @@ func (k *link) onTime() {
 	}
 	isSilent := waited > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
 	if len(k.keepAlives) > 0 {
-		// The primary answers with its next tick. The timeout doubles, because otherwise the clients of
-		// a slow server would reconnect for ever.
-		tick, age := shorter(longer(length/20, 50*time.Millisecond), time.Second), now-k.keepAlives[0].mono
+		// The timeout doubles, because otherwise the clients of a slow server would reconnect for ever.
+		tick, age := s.lease.tick(), now-k.keepAlives[0].mono
 		least := longer(length/5, 2*tick+100*time.Millisecond)
 		isSilent = isSilent || age > s.timeout(doubled(least, s.pace.silences, length))
 		interval, waited = length/10, longer(waited, age-tick)
@@ -223,6 +223,14 @@ func (k *link) onTime() {
 	}
 }
 
+// isAnswering reports whether no request and no keep-alive is overdue.
+func (k *link) isAnswering() bool {
+	s := k.session
+	overdue := s.now.mono - s.timeout(suspicionTime)
+	return (len(k.submissions) == 0 || k.submissions[0].sent > overdue) &&
+		(len(k.keepAlives) == 0 || k.keepAlives[0].mono+s.lease.tick() > overdue)
+}
+
 func (k *link) keepAlive() {
 	s, sent := k.session, k.session.now
 	s.pace.stamp++
@@ -250,7 +258,7 @@ func (k *link) keepAlive() {
 		s.pace.answerTime = longer(s.now.mono-sent.mono, s.pace.answerTime/4*3)
 		s.pace.spread = shorter(longer(renewed.Spread, s.pace.spread/4*3), s.lease.length/5)
 		if renewed.IsCrowded {
-			s.evict(crowdedIdle)
+			s.evict(&s.cache.explicit, crowdedIdle)
 			s.settle()
 		}
 	})

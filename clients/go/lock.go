@@ -26,12 +26,16 @@ type lock struct {
 	waiters list.List
 	// Tries that have not learned yet that the lock is in use.
 	tries []*waiter
+	// The waiters up to this arrival have seen the lock in use.
+	inUseUpTo uint64
 	// Number of holds that rely on the grant, including invalid ones with a promise (L28).
 	users int
 	// Whether one of the users is exclusive.
 	isExclusive bool
-	// Whether the flush hook runs, or pauses after a failure.
+	// Whether the revoke hook runs, or pauses after a failure.
 	isFlushing bool
+	// Acquires for which the hook waits.
+	hookWaiters []*waiter
 
 	grant *grant
 	// Place in the server's queue. Its number is 0 if there is none.
@@ -41,15 +45,16 @@ type lock struct {
 	// Greatest token that the server has confirmed as released.
 	released  uint64
 	isPending bool
-	isDue     bool
+	ticket    ticket
 
 	// Latest notices that have not taken effect. Their tokens are 0 if there are none.
 	granted, revoked, unconfirmed wire.Notice
 	// Greatest token that an operator ended by force.
 	forced uint64
 
-	// Entry in the session's list of cached locks, or nil.
-	cached *list.Element
+	// Entry in one of the session's lists of cached locks, and that list. Both can be nil.
+	cached   *list.Element
+	cachedIn *list.List
 	// Monotonic time at which the last user stopped.
 	lastUsed time.Duration
 }
@@ -73,6 +78,12 @@ type grant struct {
 	isUsed bool
 	// The grant is released when it has no user any more (L27).
 	isSingleUse bool
+	// The program has read the token (C3).
+	isSeen bool
+	// A user has asked for explicit caching.
+	isExplicit bool
+	// The name had been used shortly before, and the client was hot at the end of the last use (C1).
+	isRepeated, isHot bool
 	// The grant serves no further user.
 	isSpent bool
 	// The hook has succeeded, and the grant must become shared.
@@ -124,24 +135,27 @@ func (l *lock) settle() {
 		}
 	}
 	// L18
-	if l.users > 0 || l.isFlushing || l.place.number != 0 {
+	if w := l.front(); w != nil && (l.isBusy() || w.isSet() && w.hasSeenUse()) {
 		for _, w := range l.tries {
-			close(w.inUse)
+			w.onInUse()
 		}
-		l.tries = nil
+		l.tries, l.inUseUpTo = nil, s.waiters
 	}
 	if l.grant == nil {
 		s.cache.remove(l)
 	}
-	switch {
-	case l.nextStep() != nil:
-		if !l.isDue {
-			l.isDue = true
-			s.outbox.add(l)
-		}
-	case l.isBlank() && l.waiters.Len() == 0 && !l.isFlushing && s.locks[l.name] == l:
+	s.outbox.setDue(&l.ticket, l.nextStep() != nil)
+	if l.isBlank() && l.waiters.Len() == 0 && !l.isFlushing && s.locks[l.name] == l {
 		delete(s.locks, l.name)
 	}
+}
+
+// isBusy reports whether a local user has the lock, or the server has queued the session.
+func (l *lock) isBusy() bool { return l.users > 0 || l.isFlushing || l.place.number != 0 }
+
+// isLeaving reports whether a release is due, or follows after the hook.
+func (l *lock) isLeaving() bool {
+	return l.toRelease != 0 && !l.isPending || l.isFlushing && l.grant != nil && l.grant.isSpent
 }
 
 // isBlank reports whether the session neither holds nor requests the lock.
@@ -230,13 +244,16 @@ func (l *lock) yield(wanted demand) {
 }
 
 // admits reports whether the grant and its users allow a further user.
-func (l *lock) admits(mode Mode) bool {
+func (l *lock) admits(mode Mode, caching Caching) bool {
 	g := l.grant
 	switch {
 	case g == nil || g.token <= l.forced || g.isSpent || g.mustDowngrade || l.isFlushing || l.isPending:
 		return false
 	case l.users > 0:
 		return mode == Shared && !l.isExclusive
+	case mode == Exclusive && g.isSeen && !caching.isExplicit():
+		// C3
+		return false
 	default:
 		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleUse && g.isUsed)
 	}
@@ -253,6 +270,7 @@ func (l *lock) startUse(mode Mode, caching Caching) {
 	l.isExclusive, g.isUsed = mode == Exclusive, true
 	g.startsLeft--
 	g.isSingleUse = g.isSingleUse || caching == NeverCache
+	g.isExplicit = g.isExplicit || caching.isExplicit()
 	g.isDecided = g.isDecided || caching == AlwaysCache
 	l.endTrial(true)
 }
@@ -284,7 +302,7 @@ func (l *lock) giveBack() {
 		l.flush(false)
 	case g.demand == demandShare && !l.isExclusive && !g.isSpent && !needsNewGrant:
 		l.flush(true)
-	case l.users == 0 && !g.isDecided && !l.beginTrial():
+	case l.users == 0 && (!g.isExplicit && !g.isHot || !g.isDecided && !l.beginTrial()):
 		g.isSpent = true
 		l.flush(false)
 	}

@@ -88,7 +88,8 @@ func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	// The clocks stand still, so only the number of waiters limits the turn.
 	now := readClocks()
-	one, other := c.connect(t, Config{Lease: time.Hour, clock: func() instant { return now }}), c.connect(t, Config{})
+	one := c.connect(t, Config{Lease: time.Hour, Caching: AdaptiveCache, clock: func() instant { return now }})
+	other := c.connect(t, Config{})
 	guard := must(one.Acquire(limited(t), name))(t)
 	var waiters []*future[uint64]
 	for i := 1; i <= 20; i++ {
@@ -200,7 +201,7 @@ func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
 func TestCloseEndsGuardsAndWaitsAndFreesTheLocks(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	one, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
-	use(t, one, name+"/cached")
+	use(t, one, name+"/cached", AlwaysCache)
 	guard := must(one.Acquire(limited(t), name))(t)
 	permit := must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
 	waiting := acquiring(t, one, name)

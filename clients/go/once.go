@@ -22,6 +22,19 @@ type Schedule struct {
 // Period is the time from Start up to, but not including, End.
 type Period struct{ Start, End time.Time }
 
+// Job describes a run for [Client.RunJob].
+type Job struct {
+	// Name of the job and of its lock.
+	Name string
+	// Period lasts from 1 ms to 366 days, and begins at most 5 minutes in the future. The job is skipped
+	// unless it begins at or after the end of the last marked period. See also [Schedule.PeriodAt].
+	Period Period
+	// RetryAfterFailure is as in [Schedule].
+	RetryAfterFailure bool
+	// MaxHold is as in [MaxHold]. Default: none.
+	MaxHold time.Duration
+}
+
 // Run is given to a job of [Client.RunOnce].
 type Run struct {
 	// Guard of the exclusive lock that has the name of the job.
@@ -38,6 +51,9 @@ type Once struct {
 	// Done describes the run that has marked this period or a later one. If it is nil and the job was
 	// skipped, another run is still active.
 	Done *Mark
+	// Active is the holder of the job's lock if another run is still active. It is nil if that run has
+	// just ended, or if the access rules do not allow listing the lock.
+	Active *Holder
 }
 
 // Mark is the record of a job's latest run.
@@ -55,38 +71,64 @@ type Mark struct {
 //
 // The job runs under the exclusive lock with this name. Its context and the error are as in [Client.Do].
 func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
-	job func(context.Context, Run) error) (once Once, err error) {
+	job func(context.Context, Run) error) (Once, error) {
+	period, err := schedule.PeriodAt(time.Unix(0, int64(c.config.clock().wall)))
+	if err != nil {
+		return Once{}, err
+	}
+	return c.RunJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job)
+}
+
+// RunJob is like [Client.RunOnce] for a period with any start and end, such as a month or a local day.
+func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context, Run) error) (once Once, err error) {
 	started := time.Unix(0, int64(c.config.clock().wall))
-	if once.Period, err = schedule.periodAt(started); err != nil {
+	once.Period = job.Period
+	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	guard, err := c.TryAcquire(ctx, name, NeverCache)
+	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache, MaxHold(job.MaxHold)}, options{isTry: true, isBlock: true})
 	if errors.Is(err, ErrInUse) {
+		if state, err := c.Inspect(ctx, job.Name); err == nil && len(state.Holders) > 0 {
+			once.Active = &state.Holders[0]
+		}
 		return once, nil
 	} else if err != nil {
 		return once, err
 	}
 	defer func() {
-		if loss := guard.Release(); once.Ran && !errors.Is(err, ErrLost) {
-			err = withLoss(err, loss)
+		if loss := guard.Release(); once.Ran && (loss == nil || err != loss) {
+			err = withLoss(ctx, err, loss)
 		}
 	}()
-	if once.Done, err = guard.mark(ctx, once.Period, started, schedule.RetryAfterFailure); err != nil || once.Done != nil {
+	if once.Done, err = guard.mark(ctx, job.Period, started, job.RetryAfterFailure); err != nil || once.Done != nil {
 		return once, err
 	}
 	once.Ran = true
-	err = guard.run(ctx, func(ctx context.Context) error { return job(ctx, Run{guard, once.Period}) })
-	if err == nil && schedule.RetryAfterFailure {
+	err = guard.run(ctx, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) })
+	if err == nil && job.RetryAfterFailure {
 		// A success counts even if ctx has ended meanwhile.
-		_, err = guard.mark(context.Background(), once.Period, started, false)
+		_, err = guard.mark(context.Background(), job.Period, started, false)
 	}
 	return once, err
 }
 
-func (s Schedule) periodAt(now time.Time) (Period, error) {
+const periodMax = 366 * 24 * time.Hour
+
+func (p Period) check() error {
+	if p.Start.Unix() < 0 {
+		return invalid("a period cannot begin before 1970, as %v does", p.Start)
+	}
+	if length := p.End.Sub(p.Start); length > periodMax || p.End.UnixMilli() <= p.Start.UnixMilli() {
+		return invalid("a period lasts from 1 ms to 366 days, not %v", length)
+	}
+	return nil
+}
+
+// PeriodAt returns the period that contains this time.
+func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	length, offset, ms := s.Period.Milliseconds(), s.Offset.Milliseconds(), now.UnixMilli()
 	switch {
-	case length < 1 || s.Period > 366*24*time.Hour:
+	case length < 1 || s.Period > periodMax:
 		return Period{}, invalid("a period lasts from 1 ms to 366 days, not %v", s.Period)
 	case s.Offset < 0 || offset >= length:
 		return Period{}, invalid("the offset must be at least 0 and shorter than the period, not %v", s.Offset)

@@ -1,6 +1,8 @@
 package plumeria
 
 import (
+	"container/list"
+	"sync/atomic"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -9,6 +11,10 @@ import (
 const (
 	// More than one submission in flight hides the round trip. A small number lets batches grow.
 	submissionsMax = 4
+	// The same limit while a user waits for the write of its release.
+	urgentSubmissionsMax = 32
+	// Longest wait for that write (C2).
+	writeWait = 5 * time.Millisecond
 	// Pause after a server said that it is busy.
 	busyPause = 20 * time.Millisecond
 )
@@ -19,27 +25,73 @@ type requester interface {
 	nextRequest() *request
 }
 
+// ticket is the place of a requester in the outbox.
+type ticket struct {
+	owner requester
+	// Nil unless a request is due.
+	entry *list.Element
+	// Closed when the next request is written. Nil if no user waits for that.
+	written chan struct{}
+}
+
+func (t *ticket) whenWritten() chan struct{} {
+	if t.written == nil {
+		t.written = make(chan struct{})
+	}
+	return t.written
+}
+
 // request keeps its number until it has an outcome, so the cluster executes it once (L20).
 type request struct {
 	wire.Request
 	answered   func(number uint64, outcome wire.Outcome)
 	isAnswered bool
+	written    chan struct{}
 }
 
 // outbox has the requests of a session. The session's mutex guards it.
 type outbox struct {
 	session *session
-	due     []requester
+	// The values are of type *ticket.
+	due list.List
 	// Requests whose submission was refused or whose connection has ended.
 	again []*request
 	// Numbered requests from the floor on, in the order of their numbers.
 	window []*request
 	last   uint64
+	// Number of users that wait for a write.
+	awaited atomic.Int32
 }
 
-func (o *outbox) add(r requester) {
-	o.due = append(o.due, r)
-	o.session.wake()
+// setDue adds a requester, or removes one whose users have given up (C7).
+func (o *outbox) setDue(t *ticket, isDue bool) {
+	if isDue && t.entry == nil {
+		t.entry = o.due.PushBack(t)
+		o.session.wake()
+	} else if !isDue && t.entry != nil {
+		o.due.Remove(t.entry)
+		t.entry = nil
+	}
+}
+
+// awaitWrites unlocks the session. It returns when these requests have left the process, the connection
+// has ended, or writeWait has passed.
+func (o *outbox) awaitWrites(writes []chan struct{}) {
+	conn := o.session.link.conn
+	o.awaited.Add(1)
+	defer o.awaited.Add(-1)
+	o.session.mu.Unlock()
+	timer := time.NewTimer(writeWait)
+	defer timer.Stop()
+	for _, written := range writes {
+		select {
+		case <-written:
+		case <-conn.Done():
+			return
+		case <-timer.C:
+			return
+		}
+	}
 }
 
 func (o *outbox) number(command wire.Command, answered func(uint64, wire.Outcome)) *request {
@@ -63,10 +115,11 @@ func (o *outbox) take() []*request {
 	for len(batch) < wire.SubmissionMax && len(o.again) > 0 {
 		batch, o.again = append(batch, o.again[0]), o.again[1:]
 	}
-	for len(batch) < wire.SubmissionMax && len(o.due) > 0 && o.last+1 < o.floor()+wire.RequestWindow {
-		next := o.due[0]
-		o.due[0], o.due = nil, o.due[1:]
-		if r := next.nextRequest(); r != nil {
+	for len(batch) < wire.SubmissionMax && o.due.Len() > 0 && o.last+1 < o.floor()+wire.RequestWindow {
+		next := o.due.Front().Value.(*ticket)
+		o.setDue(next, false)
+		if r := next.owner.nextRequest(); r != nil {
+			r.written, next.written = next.written, nil
 			batch = append(batch, r)
 		}
 	}
@@ -74,24 +127,32 @@ func (o *outbox) take() []*request {
 }
 
 // submit sends the requests that are due. The connection calls it before each write.
-func (k *link) submit() {
+func (k *link) submit() (written []chan struct{}) {
 	s := k.session
 	s.enter()
 	defer s.mu.Unlock()
-	for s.link == k && len(k.submissions) < submissionsMax && s.now.mono >= k.busyUntil {
+	limit := submissionsMax
+	if s.outbox.awaited.Load() > 0 {
+		limit = urgentSubmissionsMax
+	}
+	for s.link == k && len(k.submissions) < limit && s.now.mono >= k.busyUntil {
 		sent := &submission{requests: s.outbox.take(), sent: s.now.mono}
 		if len(sent.requests) == 0 {
-			return
+			break
 		}
 		requests := make([]wire.Request, len(sent.requests))
 		for i, r := range sent.requests {
 			requests[i] = r.Request
+			if r.written != nil {
+				written, r.written = append(written, r.written), nil
+			}
 		}
 		k.submissions = append(k.submissions, sent)
 		send(k, wire.Submit(s.id, s.outbox.floor(), requests), func(outcomes []wire.Outcome, refusal *wire.Refusal) {
 			k.onSubmitted(sent, outcomes, refusal)
 		})
 	}
+	return written
 }
 
 // submission is a batch of requests in flight.
@@ -123,7 +184,7 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 		r.isAnswered = true
 		r.answered(r.Number, outcomes[i])
 	}
-	if len(s.outbox.due) > 0 || len(s.outbox.again) > 0 {
+	if s.outbox.due.Len() > 0 || len(s.outbox.again) > 0 {
 		s.wake()
 	}
 }

@@ -21,7 +21,8 @@ type permit struct {
 	session *session
 	Semaphore
 	wait
-	user *Permit
+	options options
+	user    *Permit
 
 	// Number of the acquire, or 0 if the server has nothing of this permit.
 	number uint64
@@ -31,23 +32,26 @@ type permit struct {
 	// The client must repeat the queued acquire (L11).
 	isStale bool
 	// The request must be released. Unless the wait is over, a new one follows.
-	mustRelease      bool
-	isPending, isDue bool
+	mustRelease bool
+	isPending   bool
+	ticket      ticket
+	// The server has queued the request (C6).
+	wasQueued bool
 
-	// A try must not fail because of the session's own releases, so it waits for this many of them.
-	releasesAhead int
+	// A try must not fail because of the session's own releases, so it waits for them.
+	releasesAhead []*permit
 	// Tries that wait for the release of this permit.
 	triesBehind []*permit
 }
 
 func (p *permit) join() {
 	all := &p.session.permits
-	all.all[p] = struct{}{}
+	all.all[p], p.ticket.owner = struct{}{}, p
 	if p.inUse != nil {
 		for other := range all.leaving {
 			if other.name == p.name {
 				other.triesBehind = append(other.triesBehind, p)
-				p.releasesAhead++
+				p.releasesAhead = append(p.releasesAhead, other)
 			}
 		}
 	}
@@ -57,6 +61,9 @@ func (p *permit) join() {
 // finish ends the wait without a permit, unless it is over.
 func (p *permit) finish(err error) {
 	if p.end(err) {
+		for _, other := range p.releasesAhead {
+			other.triesBehind = without(other.triesBehind, p)
+		}
 		p.abandon()
 	}
 }
@@ -75,26 +82,24 @@ func (p *permit) settle() {
 	}
 	if p.token != 0 && !p.mustRelease && s.isLive && p.end(nil) {
 		p.user = &Permit{hold{name: p.name, token: p.token, permit: p}, int(p.slot)}
-		s.begin(&p.user.hold)
+		s.begin(&p.user.hold, p.options)
 	}
 	if p.isOver && p.number == 0 {
 		delete(s.permits.all, p)
 		delete(s.permits.leaving, p)
 		for _, try := range p.triesBehind {
-			try.releasesAhead--
+			try.releasesAhead = without(try.releasesAhead, p)
 			try.settle()
 		}
 		p.triesBehind = nil
-	} else if !p.isDue && p.nextStep() != nil {
-		p.isDue = true
-		s.outbox.add(p)
 	}
+	s.outbox.setDue(&p.ticket, p.nextStep() != nil)
 }
 
 func (p *permit) nextStep() func(*permit) *request {
 	switch {
 	case p.isPending:
-	case p.number == 0 && !p.isOver && p.releasesAhead == 0:
+	case p.number == 0 && !p.isOver && len(p.releasesAhead) == 0:
 		return (*permit).ask
 	case p.number != 0 && p.mustRelease:
 		return (*permit).release
@@ -105,7 +110,6 @@ func (p *permit) nextStep() func(*permit) *request {
 }
 
 func (p *permit) nextRequest() *request {
-	p.isDue = false
 	step := p.nextStep()
 	if step == nil {
 		return nil
@@ -134,6 +138,7 @@ func (p *permit) onAcquire(_ uint64, outcome wire.Outcome) {
 	case wire.PermitGranted:
 		p.token, p.slot = outcome.Token, outcome.Slot
 	case wire.Queued:
+		p.wasQueued = true
 	case wire.NoPermit:
 		p.forget()
 		p.finish(&Error{Name: p.name, Kind: ErrInUse})

@@ -3,10 +3,9 @@ package plumeria
 import "example.org/plumeria/clients/go/internal/wire"
 
 // nextRequest makes the request that the lock needs at the moment of sending. So a release and the
-// next acquire become one request if the first has not left yet, and a waiter that gives up early
+// acquire of a local waiter become one request, and a waiter that gives up early
 // costs nothing.
 func (l *lock) nextRequest() *request {
-	l.isDue = false
 	step := l.nextStep()
 	if step == nil {
 		return nil

@@ -28,6 +28,8 @@ type route struct {
 	configured []string
 
 	mu sync.Mutex
+	// The cluster that the client belongs to. It is zero before the first session.
+	cluster wire.Cluster
 	// Addresses that the last primary reported, by member id.
 	members map[uint64]string
 	// Last failure of each server since the last success.
@@ -122,26 +124,43 @@ func (c *Client) unavailable(name string, ended error) error {
 // final wraps an error that ends the search for the primary.
 type final struct{ error }
 
-// findPrimary dials one server after the other until greet succeeds. left is the connection that has
-// just ended, or nil for a new session. The timeouts grow by spread.
-func (c *Client) findPrimary(ctx context.Context, left *wire.Conn, spread time.Duration,
-	greet func(context.Context, *wire.Conn) error) (*wire.Conn, error) {
-	endpoints := c.route.endpoints()
+// search describes one search for the primary.
+type search struct {
+	// Succeeds on a connection to the primary.
+	greet func(context.Context, *wire.Conn) error
+	// The session and its connection that has just ended. Both are nil for a new session.
+	session *session
+	left    *wire.Conn
+	// Time that is added to the timeouts (L32).
+	spread time.Duration
+}
+
+// findPrimary dials one server after the other until the greeting succeeds.
+func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) {
+	endpoints, left := c.route.endpoints(), s.left
 	next, hint := 0, ""
 	if left != nil {
 		next, hint = index(endpoints, left.Endpoint)+1, c.route.onFailure(left.Endpoint, left.Err())
 	}
+	var round census
 	for tried, hints, silences := 0, 0, 0; ctx.Err() == nil; {
 		endpoint := hint
 		if hints++; hint == "" || hints > hintsMax {
 			if tried%len(endpoints) == 0 {
+				if c.moveIfReplaced(round) {
+					if s.session != nil {
+						return nil, errSessionGone
+					}
+					endpoints, tried = c.route.endpoints(), 0
+				}
 				pause := roundPause(tried / len(endpoints))
 				sleep(ctx, pause/2+random(pause/2))
+				round = newCensus(s.session)
 			}
 			endpoint, hints = endpoints[(next+tried)%len(endpoints)], 0
 			tried++
 		}
-		conn, err := c.visit(ctx, endpoint, c.dialTimeout(len(endpoints), silences)+spread, greet)
+		conn, err := c.visit(ctx, endpoint, c.dialTimeout(len(endpoints), silences)+s.spread, round, s.greet)
 		var last final
 		switch {
 		case err == nil:
@@ -192,10 +211,11 @@ func (c *Client) dialTimeout(servers, silences int) time.Duration {
 }
 
 // visit returns an open connection if greet succeeds on it.
-func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Duration,
+func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Duration, round census,
 	greet func(context.Context, *wire.Conn) error) (*wire.Conn, error) {
 	began := time.Now()
 	conn, err := c.dial(ctx, endpoint, timeout)
+	round.note(endpoint, conn, err)
 	if err != nil {
 		return nil, err
 	}
@@ -208,15 +228,24 @@ func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Durati
 	}
 	c.route.mu.Lock()
 	defer c.route.mu.Unlock()
-	c.route.failures, c.route.lastDial = nil, took
+	c.route.cluster, c.route.failures, c.route.lastDial = conn.Cluster, nil, took
 	return conn, nil
 }
 
+// dial returns a connection to a member of the client's own cluster (C4).
 func (c *Client) dial(ctx context.Context, endpoint string, timeout time.Duration) (*wire.Conn, error) {
-	tls := c.certificates.current(c.config.Logf)
+	tls := c.certificates.current(c.warn)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return wire.Dial(ctx, c.config.Dial, endpoint, tls)
+	conn, err := wire.Dial(ctx, c.config.Dial, endpoint, tls)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.route.checkCluster(conn.Cluster); err != nil {
+		conn.Close(err)
+		return nil, err
+	}
+	return conn, nil
 }
 
 // askOther returns the status of a member other than that of current. Each attempt asks the next one.

@@ -3,6 +3,7 @@ package plumeria
 import (
 	"context"
 	"math"
+	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
 )
@@ -13,6 +14,7 @@ type Semaphore struct {
 	client        *Client
 	name          string
 	limit, weight int
+	maxHold       time.Duration
 }
 
 // Semaphore returns a semaphore whose holders have at most limit units together. If programs name
@@ -28,6 +30,12 @@ func (m Semaphore) WithWeight(weight int) Semaphore {
 	return m
 }
 
+// WithMaxHold returns a copy whose permits end after this time, as [MaxHold] describes.
+func (m Semaphore) WithMaxHold(maxHold time.Duration) Semaphore {
+	m.maxHold = maxHold
+	return m
+}
+
 // Permit is the use of a semaphore. It ends like a [Guard], and each permit has a token of its own.
 // A lost permit counts until it is released or its session ends.
 type Permit struct {
@@ -40,13 +48,28 @@ type Permit struct {
 func (p *Permit) Slot() int { return p.slot }
 
 // Acquire waits for a permit until ctx ends.
-func (m Semaphore) Acquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx, false) }
+func (m Semaphore) Acquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx, options{}) }
 
 // TryAcquire returns [ErrInUse] if the permit does not fit or another request waits. If no primary
 // answers within 5 s, the error is [ErrUnavailable].
-func (m Semaphore) TryAcquire(ctx context.Context) (*Permit, error) { return m.acquire(ctx, true) }
+func (m Semaphore) TryAcquire(ctx context.Context) (*Permit, error) {
+	return m.acquire(ctx, options{isTry: true})
+}
 
-func (m Semaphore) acquire(ctx context.Context, isTry bool) (*Permit, error) {
+// Do is like [Client.Do] for a permit.
+func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) error) error {
+	permit, err := m.acquire(ctx, options{isBlock: true})
+	if err != nil {
+		return err
+	}
+	return permit.do(ctx, func(ctx context.Context) error { return work(ctx, permit) })
+}
+
+func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
+	o.maxHold = m.maxHold
+	if err := checkMaxHold(o.maxHold); err != nil {
+		return nil, err
+	}
 	if err := checkName(m.name); err != nil {
 		return nil, err
 	}
@@ -57,17 +80,18 @@ func (m Semaphore) acquire(ctx context.Context, isTry bool) (*Permit, error) {
 		return nil, invalid("the weight of a permit must be from 1 to the limit of %d, not %d", m.limit, m.weight)
 	}
 	return withSession(ctx, m.client, func(s *session) (*Permit, error) {
-		if err := s.enablePermits(ctx, m.name, isTry); err != nil {
+		if err := s.enablePermits(ctx, m.name, o.isTry); err != nil {
 			return nil, err
 		}
+		flushed := s.lockOfHook(ctx)
 		s.enter()
 		defer s.mu.Unlock()
-		if s.refusesUsers != nil {
+		if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
 			return nil, s.refusesUsers
 		}
-		p := &permit{session: s, Semaphore: m, wait: newWait(isTry)}
+		p := &permit{session: s, Semaphore: m, options: o, wait: newWait(o.isTry)}
 		p.join()
-		p.finish(s.await(ctx, m.name, &p.wait))
+		p.finish(s.await(ctx, m.name, &p.wait, func() bool { return p.wasQueued }))
 		return p.user, p.err
 	})
 }

@@ -68,7 +68,7 @@ func TestPeriodsCountFrom1970AndAnOffsetShiftsThem(t *testing.T) {
 	for _, c := range []struct{ now, offset, start int64 }{{7_199_999, 0, 3_600_000}, {7_200_000, 0, 7_200_000},
 		{7_200_000, 1_800_000, 5_400_000}} {
 		schedule := Schedule{Period: time.Hour, Offset: time.Duration(c.offset) * time.Millisecond}
-		period := must(schedule.periodAt(time.UnixMilli(c.now)))(t)
+		period := must(schedule.PeriodAt(time.UnixMilli(c.now)))(t)
 		equal(t, period, Period{time.UnixMilli(c.start), time.UnixMilli(c.start + 3_600_000)})
 	}
 }
@@ -91,7 +91,9 @@ func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
 	once, err := one.RunOnce(ctx, name, schedule, func(_ context.Context, run Run) error {
 		token = run.Guard.Token()
 		for _, client := range []*Client{one, other} {
-			equal(t, must(client.RunOnce(ctx, name, schedule, never))(t), Once{Period: run.Period})
+			skip := must(client.RunOnce(ctx, name, schedule, never))(t)
+			equal(t, skip, Once{Period: run.Period, Active: skip.Active})
+			equal(t, fmt.Sprint(skip.Active.Client, skip.Active.Token), fmt.Sprint("one", token))
 		}
 		return failure
 	})

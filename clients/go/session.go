@@ -13,10 +13,11 @@ import (
 // survives changes of the connection. One mutex guards it, and no code blocks or calls the program
 // while it has this mutex.
 type session struct {
-	client *Client
-	config *Config
-	id     uint64
-	nonce  wire.Uint128
+	client  *Client
+	config  *Config
+	id      uint64
+	nonce   wire.Uint128
+	cluster wire.Cluster
 	// Ends with the session, and stops its goroutines.
 	context context.Context
 	cancel  context.CancelFunc
@@ -48,6 +49,10 @@ type session struct {
 	flushes []flush
 	// Number of goroutines that run hooks.
 	flushers int
+	// Whether a hook has returned since the last tick.
+	hasFlushed bool
+	// Number of goroutines that wait for a lock or permit.
+	waiting int
 	// Last error of a hook.
 	flushError error
 
@@ -80,13 +85,13 @@ func (s *session) enter() {
 			return true
 		})
 		s.settle()
-		go s.config.Logf("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
+		s.client.warn("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
 	}
 }
 
 // after calls step with the mutex after this time.
-func (s *session) after(delay time.Duration, step func()) {
-	time.AfterFunc(delay, func() {
+func (s *session) after(delay time.Duration, step func()) *time.Timer {
+	return time.AfterFunc(delay, func() {
 		s.enter()
 		defer s.mu.Unlock()
 		step()
@@ -99,7 +104,7 @@ func (s *session) lock(name string) *lock {
 	l := s.locks[name]
 	if l == nil {
 		l = &lock{session: s, name: name}
-		s.locks[name] = l
+		l.ticket.owner, s.locks[name] = l, l
 	}
 	return l
 }
@@ -130,8 +135,7 @@ func (s *session) wake() {
 
 // isServed reports whether a primary answers, as far as the client knows.
 func (s *session) isServed() bool {
-	k := s.link
-	return s.isLive && k != nil && (len(k.submissions) == 0 || s.now.mono-k.submissions[0].sent < s.timeout(suspicionTime))
+	return s.isLive && s.link != nil && s.link.isAnswering()
 }
 
 // onNotices returns whether a revoke was new to the client.
@@ -165,6 +169,7 @@ func (s *session) renew(sent instant) {
 		return
 	}
 	s.isLive = true
+	s.client.warn("plumeria: the lease of session %d is in force again", s.id)
 	for _, l := range s.locks {
 		s.touch(l)
 	}
@@ -205,8 +210,10 @@ func (s *session) keepTime() {
 		if s.link != nil {
 			s.link.onTime()
 		}
-		s.evict(s.config.CacheIdle)
+		s.evictIdle()
+		s.cache.heat.onTime(s.now.mono)
 		s.settle()
+		s.replaceWaitingFlushers()
 		next := interval
 		if s.isLive {
 			next = shorter(next, s.lease.left(s.now))
@@ -216,19 +223,28 @@ func (s *session) keepTime() {
 	}
 }
 
-// refuseUsers fails all waiters, and all later calls.
+// refuseUsers fails all waiters, and all later calls. Until the session ends, hooks are exempt.
 func (s *session) refuseUsers(err error) {
 	if s.refusesUsers == nil {
 		s.refusesUsers = err
 	}
 	for _, l := range s.locks {
-		for w := l.front(); w != nil; w = l.front() {
-			w.finish(nil, err)
+		for entry := l.waiters.Front(); entry != nil; {
+			w := entry.Value.(*waiter)
+			if entry = entry.Next(); s.refuses(w.options) {
+				w.finish(nil, err)
+			}
 		}
 	}
 	for p := range s.permits.all {
-		p.finish(err)
+		if s.refuses(p.options) {
+			p.finish(err)
+		}
 	}
+}
+
+func (s *session) refuses(o options) bool {
+	return s.refusesUsers != nil && (s.ended != nil || !o.isOfHook)
 }
 
 // end ends the session on this side.
@@ -248,7 +264,7 @@ func (s *session) end(cause error) {
 		s.link = nil
 	}
 	if isLoss {
-		go s.config.Logf("plumeria: the cluster has ended session %d", s.id)
+		s.client.warn("plumeria: session %d is lost, with all its locks", s.id)
 		if s.config.OnSessionLost != nil {
 			go s.config.OnSessionLost()
 		}

@@ -97,7 +97,7 @@ func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, ca
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(random.Intn(20_000))*time.Microsecond)
 		defer cancel()
 	}
-	work, caching := time.Duration(random.Intn(300))*time.Microsecond, Caching(1+random.Intn(3))
+	work, caching := time.Duration(random.Intn(300))*time.Microsecond, Caching(1+random.Intn(4))
 	name, mode := fmt.Sprint(random.Intn(stressLocks)), Mode(random.Intn(2))
 	locks := map[string]Mode{name: mode}
 	var guard *Guard
@@ -114,6 +114,9 @@ func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, ca
 		locks[fmt.Sprint(random.Intn(stressLocks))] = Mode(random.Intn(2))
 		locks[fmt.Sprint(random.Intn(stressLocks))] = Mode(random.Intn(2))
 		guard, err = client.AcquireAll(ctx, locks, caching)
+	case 4:
+		locks[fmt.Sprint(random.Intn(stressLocks))] = Mode(random.Intn(2))
+		guard, err = client.TryAcquireAll(ctx, locks, caching)
 	case 3:
 		guard, err = client.TryAcquire(ctx, name, mode)
 	default:
@@ -122,7 +125,10 @@ func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, ca
 	if err != nil {
 		return err
 	}
-	l.use(locks, guard.Token(), cache, work)
+	if random.Intn(2) == 0 {
+		guard.Token()
+	}
+	l.use(locks, guard.token, cache, work)
 	return guard.Release()
 }
 

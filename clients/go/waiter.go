@@ -11,7 +11,7 @@ type waiter struct {
 	session *session
 	// Ordered by name.
 	wants   []want
-	caching Caching
+	options options
 	// Position among all waiters of the session.
 	arrival uint64
 	// Number of the request for the whole set, or 0.
@@ -44,6 +44,16 @@ func (w *waiter) join() {
 
 func (w *waiter) isSet() bool { return len(w.wants) > 1 }
 
+// hasSeenUse reports whether a local user or the server has kept one of the locks from this waiter (C6).
+func (w *waiter) hasSeenUse() bool {
+	for _, want := range w.wants {
+		if want.lock.inUseUpTo >= w.arrival || want.lock.isBusy() {
+			return true
+		}
+	}
+	return false
+}
+
 // isGathered reports whether the request for the set can be sent.
 func (w *waiter) isGathered() bool {
 	for _, want := range w.wants {
@@ -66,7 +76,7 @@ func (w *waiter) dissolve() {
 // canStart reports whether the grants allow the waiter. It must be first in one of its queues.
 func (w *waiter) canStart() bool {
 	for _, want := range w.wants {
-		if !want.lock.admits(want.mode) || w.isSet() && want.lock.grant.acquire != w.number {
+		if !want.lock.admits(want.mode, w.options.caching) || w.isSet() && want.lock.grant.acquire != w.number {
 			return false
 		}
 	}
@@ -74,12 +84,12 @@ func (w *waiter) canStart() bool {
 }
 
 func (w *waiter) start() {
-	locks := make([]*lock, len(w.wants))
+	guard := &Guard{hold{locks: make([]*lock, len(w.wants))}}
 	for i, want := range w.wants {
-		locks[i] = want.lock
-		want.lock.startUse(want.mode, w.caching)
+		guard.use(i, want.lock, want.mode, w.options.caching)
 	}
-	w.finish(w.session.newGuard(locks), nil)
+	w.session.begin(&guard.hold, w.options)
+	w.finish(guard, nil)
 }
 
 // finish answers the waiter, unless it has an answer. The caller must settle the session.

@@ -56,6 +56,13 @@ const (
 	watchWaitInTurn = 250 * time.Millisecond
 )
 
+// A question outlasts the call of Next by this time, so that a program can poll with short timeouts.
+// Reading the whole state can need many pages.
+const (
+	fetchGrace = 250 * time.Millisecond
+	readGrace  = 5 * time.Second
+)
+
 // Watch follows locks. It reports every change in order and once, or else the whole state again (L26).
 // It outlasts fail-overs and sessions, and needs no closing. It is not safe for concurrent use.
 type Watch struct {
@@ -64,13 +71,33 @@ type Watch struct {
 	isExact bool
 
 	locks    locksByName
-	position *wire.Position
+	position *position
 	// Changes that were fetched and not reported yet.
 	changes []wire.Event
-	// Receives the result of the question that is under way. Nil if there is none.
-	answers  chan watchAnswer
+	// Nil if none is under way.
+	question *question
 	isSilent atomic.Bool
 	resumes  bool
+}
+
+// position is a place in the changes of one cluster.
+type position struct {
+	wire.Position
+	cluster wire.Cluster
+}
+
+func (s *session) positionAt(p *wire.Position) *position {
+	if p == nil {
+		return nil
+	}
+	return &position{*p, s.cluster}
+}
+
+type question struct {
+	answers chan watchAnswer
+	cancel  context.CancelFunc
+	// Cancels the question unless Next is called again (C7). It can be nil.
+	giveUp *time.Timer
 }
 
 type locksByName map[string]*LockState
@@ -80,8 +107,10 @@ type watchAnswer struct {
 	locks    locksByName
 	op       uint64
 	changes  []wire.Event
-	position *wire.Position
+	position *position
 	err      error
+	// The question was cancelled. Only the position counts.
+	isCancelled bool
 }
 
 // Watch follows all locks whose names begin with prefix.
@@ -128,16 +157,15 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			w.resumes = false
 			return Event{Kind: EventResumed}, nil
 		}
-		if w.answers == nil {
-			w.answers = make(chan watchAnswer, 1)
-			go func(answers chan<- watchAnswer, position *wire.Position) { answers <- w.ask(position) }(w.answers, w.position)
-		}
+		q := w.currentQuestion()
 		select {
-		case answer := <-w.answers:
-			if w.answers = nil; answer.err != nil {
+		case answer := <-q.answers:
+			if w.question = nil; answer.err != nil {
 				return Event{}, answer.err
 			}
-			w.changes, w.position = answer.changes, answer.position
+			if w.changes, w.position = answer.changes, answer.position; answer.isCancelled {
+				continue
+			}
 			w.resumes = !w.client.isCutOff() && w.isSilent.Swap(false)
 			if answer.locks != nil {
 				w.locks = answer.locks
@@ -145,12 +173,33 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			}
 		case <-ticker.C:
 		case <-ctx.Done():
+			grace := fetchGrace
+			if w.position == nil {
+				grace = readGrace
+			}
+			q.giveUp = time.AfterFunc(grace, q.cancel)
 			return Event{}, &Error{Kind: ctx.Err()}
 		}
 		if !w.resumes && len(w.changes) == 0 && w.client.isCutOff() && !w.isSilent.Swap(true) {
 			return Event{Kind: EventSilent}, nil
 		}
 	}
+}
+
+// currentQuestion starts a question, or keeps the one that is under way.
+func (w *Watch) currentQuestion() *question {
+	if w.question == nil {
+		ctx, cancel := context.WithCancel(context.Background())
+		q, from := &question{answers: make(chan watchAnswer, 1), cancel: cancel}, w.position
+		w.question = q
+		go func() {
+			defer cancel()
+			q.answers <- w.ask(ctx, from)
+		}()
+	} else if w.question.giveUp != nil {
+		w.question.giveUp.Stop()
+	}
+	return w.question
 }
 
 // isCutOff reports whether the client is open and has no lease.
@@ -165,36 +214,39 @@ func (c *Client) isCutOff() bool {
 }
 
 // ask fetches the next changes. Without a position, or if changes are lost, it reads the state.
-func (w *Watch) ask(position *wire.Position) watchAnswer {
+func (w *Watch) ask(ctx context.Context, from *position) watchAnswer {
 	for {
-		answer, err := withSession(context.Background(), w.client, func(s *session) (watchAnswer, error) {
-			if position == nil {
-				return w.read(s)
+		answer, err := withSession(ctx, w.client, func(s *session) (watchAnswer, error) {
+			if from == nil || from.cluster != s.cluster {
+				from = nil
+				return w.read(ctx, s)
 			}
-			changes, err := w.fetch(s, *position, watchWait)
-			return watchAnswer{changes: changes.Events, position: changes.Position}, err
+			changes, err := w.fetch(ctx, s, from.Position, watchWait)
+			return watchAnswer{changes: changes.Events, position: s.positionAt(changes.Position)}, err
 		})
 		switch {
+		case err != nil && ctx.Err() != nil:
+			return watchAnswer{position: from, isCancelled: true}
 		case errors.Is(err, ErrUnavailable):
 		case err != nil || answer.position != nil:
 			answer.err = err
 			return answer
 		default:
-			position = nil
+			from = nil
 		}
 	}
 }
 
 func (w *Watch) covers(name string) bool { return !w.isExact || name == w.prefix }
 
-func (w *Watch) fetch(s *session, position wire.Position, wait time.Duration) (wire.Changes, error) {
-	changes, err := callWith(context.Background(), s, true, func(isFull bool) wire.Call[wire.Changes] {
+func (w *Watch) fetch(ctx context.Context, s *session, from wire.Position, wait time.Duration) (wire.Changes, error) {
+	changes, err := callWith(ctx, s, true, func(isFull bool) wire.Call[wire.Changes] {
 		if w.isSilent.Load() {
 			wait = shorter(wait, callPause)
 		} else if isFull {
 			wait = shorter(wait, watchWaitInTurn)
 		}
-		return wire.FetchChanges(w.prefix, position, wait)
+		return wire.FetchChanges(w.prefix, from, wait)
 	})
 	changes.Events = filter(changes.Events, func(event wire.Event) bool { return w.covers(event.Name) })
 	return changes, err
@@ -202,7 +254,7 @@ func (w *Watch) fetch(s *session, position wire.Position, wait time.Duration) (w
 
 // read returns the state after the op of the last page. Earlier pages show earlier ops, so it applies
 // the changes that they lack. The answer has no position if those changes are lost.
-func (w *Watch) read(s *session) (watchAnswer, error) {
+func (w *Watch) read(ctx context.Context, s *session) (watchAnswer, error) {
 	answer := watchAnswer{locks: locksByName{}}
 	limit := uint32(wire.PageMax)
 	if w.isExact {
@@ -212,12 +264,12 @@ func (w *Watch) read(s *session) (watchAnswer, error) {
 	var lasts []string
 	var ops []uint64
 	for after := ""; ; {
-		page, err := call(context.Background(), s, wire.ReadLocks(w.prefix, after, limit, true))
+		page, err := call(ctx, s, wire.ReadLocks(w.prefix, after, limit, true))
 		if err != nil || page.Position == nil {
 			return watchAnswer{}, err
 		}
 		if answer.op = page.Op; answer.position == nil {
-			answer.position = page.Position
+			answer.position = s.positionAt(page.Position)
 		}
 		for _, lock := range page.Locks {
 			if after = lock.Name; w.covers(lock.Name) {
@@ -230,11 +282,11 @@ func (w *Watch) read(s *session) (watchAnswer, error) {
 		lasts, ops = append(lasts, after), append(ops, page.Op)
 	}
 	for isBehind := len(ops) > 0; isBehind; {
-		changes, err := w.fetch(s, *answer.position, 0)
+		changes, err := w.fetch(ctx, s, answer.position.Position, 0)
 		if err != nil || changes.Position == nil {
 			return watchAnswer{}, err
 		}
-		answer.position = changes.Position
+		answer.position = s.positionAt(changes.Position)
 		for _, event := range changes.Events {
 			if page := sort.SearchStrings(lasts, event.Name); event.Op > answer.op {
 				answer.changes = append(answer.changes, event)

@@ -31,8 +31,7 @@ type Call[T any] struct {
 type Conn struct {
 	// Endpoint is the address that was dialled.
 	Endpoint string
-	// Member is the id of the member.
-	Member uint64
+	Welcome
 
 	// The socket, and the stream on it, which differs with TLS.
 	socket, stream net.Conn
@@ -43,7 +42,7 @@ type Conn struct {
 	unwritten   []byte
 	lastID      uint64
 	unanswered  map[uint64]func(*decoder)
-	beforeWrite func()
+	beforeWrite func() []chan struct{}
 	err         error
 }
 
@@ -54,10 +53,11 @@ func (c *Conn) start() {
 }
 
 // Send starts a call and does not block. The connection's goroutine calls answered, unless the
-// connection ends first.
-func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) {
+// connection ends or the call is cancelled first.
+func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) (id uint64) {
 	c.mu.Lock()
 	c.lastID++
+	id = c.lastID
 	c.unwritten = call.appendFrame(c.unwritten, c.lastID)
 	c.unanswered[c.lastID] = func(d *decoder) {
 		if answer, refusal := call.readAnswer(d); d.err == nil {
@@ -66,6 +66,23 @@ func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) {
 	}
 	c.mu.Unlock()
 	c.Wake()
+	return id
+}
+
+// Cancel makes the member drop a call. It returns false if the answer has arrived.
+func (c *Conn) Cancel(id uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.unanswered[id] == nil {
+		return false
+	}
+	delete(c.unanswered, id)
+	c.unwritten = appendFrame(c.unwritten, func(e *encoder) {
+		e.uint(1)
+		e.untraced(id)
+	})
+	c.Wake()
+	return true
 }
 
 // Do makes a call and waits for its answer. A refusal is an error of the type *Refusal.
@@ -95,8 +112,8 @@ func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) {
 }
 
 // BeforeWrite sets a function that can add calls before each write. Calls that are made as late as
-// possible form larger batches.
-func (c *Conn) BeforeWrite(add func()) {
+// possible form larger batches. The connection closes the returned channels after that write.
+func (c *Conn) BeforeWrite(add func() []chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.beforeWrite = add
@@ -143,8 +160,9 @@ func (c *Conn) write() error {
 		c.mu.Lock()
 		add := c.beforeWrite
 		c.mu.Unlock()
+		var written []chan struct{}
 		if add != nil {
-			add()
+			written = add()
 		}
 		c.mu.Lock()
 		frames, c.unwritten = c.unwritten, frames[:0]
@@ -153,6 +171,9 @@ func (c *Conn) write() error {
 			if _, err := c.stream.Write(frames); err != nil {
 				return err
 			}
+		}
+		for _, channel := range written {
+			close(channel)
 		}
 	}
 }
@@ -167,11 +188,14 @@ func (c *Conn) read() error {
 		d := &decoder{bytes: frame}
 		id := readEnvelope(d)
 		c.mu.Lock()
-		answered := c.unanswered[id]
+		answered, wasUsed := c.unanswered[id], id != 0 && id <= c.lastID
 		delete(c.unanswered, id)
 		c.mu.Unlock()
-		if answered == nil {
+		if !wasUsed {
 			d.fail("no call has the id %d", id)
+		} else if answered == nil {
+			// The answer has crossed the cancel of its call.
+			continue
 		} else if d.err == nil {
 			answered(d)
 		}
@@ -197,24 +221,34 @@ func readFrame(reader io.Reader) ([]byte, error) {
 	return frame, nil
 }
 
-func (call Call[T]) appendFrame(frames []byte, id uint64) []byte {
+func appendFrame(frames []byte, encode func(*encoder)) []byte {
 	start := len(frames)
 	e := &encoder{append(frames, 0, 0, 0, 0)}
-	// A request and not a cancel, with a deadline in seconds and nanoseconds.
-	e.uint(0)
-	e.uint(deadlineSeconds)
-	e.uint(0)
-	// No trace id, no span id, and not sampled.
+	encode(e)
+	binary.BigEndian.PutUint32(e.bytes[start:], uint32(len(e.bytes)-start-4))
+	return e.bytes
+}
+
+func (call Call[T]) appendFrame(frames []byte, id uint64) []byte {
+	return appendFrame(frames, func(e *encoder) {
+		// A request and not a cancel, with a deadline in seconds and nanoseconds.
+		e.uint(0)
+		e.uint(deadlineSeconds)
+		e.uint(0)
+		e.untraced(id)
+		e.uint(call.method)
+		if call.encode != nil {
+			call.encode(e)
+		}
+	})
+}
+
+// untraced writes no trace id, no span id, "not sampled", and the id of a call.
+func (e *encoder) untraced(id uint64) {
 	e.bytes = append(e.bytes, make([]byte, 16)...)
 	e.uint(0)
 	e.uint(1)
 	e.uint(id)
-	e.uint(call.method)
-	if call.encode != nil {
-		call.encode(e)
-	}
-	binary.BigEndian.PutUint32(e.bytes[start:], uint32(len(e.bytes)-start-4))
-	return e.bytes
 }
 
 // readEnvelope returns the id of the call that a frame answers.

@@ -125,8 +125,9 @@ func TestNumbersOfAllSizesAreGroupsOfSevenBits(t *testing.T) {
 func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 	welcome := []byte("PLUMERIA\x01\x00\x00" + strings.Repeat("c", 16) + "\x02\x01\x00\x00\x00\x00\x00\x00" +
 		"\x04\x00\x05\x00\x00\x00")
-	if member, err := readWelcome(bytes.NewReader(welcome)); member != 258 || err != nil {
-		t.Fatal(member, err)
+	if read, err := readWelcome(bytes.NewReader(welcome)); read.Member != 258 || err != nil ||
+		read.Cluster.String() != strings.Repeat("63", 16) {
+		t.Fatal(read, err)
 	}
 	for length := range welcome {
 		if _, err := readWelcome(bytes.NewReader(welcome[:length])); err == nil {

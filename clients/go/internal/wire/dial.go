@@ -28,6 +28,26 @@ var (
 	ErrTLS = errors.New("TLS")
 )
 
+// Cluster is the id of a cluster. It is zero while a member has not joined one.
+type Cluster struct{ high, low uint64 }
+
+func (c Cluster) String() string { return fmt.Sprintf("%016x%016x", c.high, c.low) }
+
+// Welcome says which member has answered.
+type Welcome struct {
+	Cluster Cluster
+	Member  uint64
+}
+
+// Unwelcome is the error of a member that has named its cluster, but does not serve this client.
+type Unwelcome struct {
+	Cluster Cluster
+	Cause   error
+}
+
+func (u *Unwelcome) Error() string { return u.Cause.Error() }
+func (u *Unwelcome) Unwrap() error { return u.Cause }
+
 // Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS.
 func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
 	config *tls.Config) (*Conn, error) {
@@ -70,7 +90,7 @@ func (c *Conn) greet(config *tls.Config) (err error) {
 		c.stream = stream
 	}
 	if _, err = c.stream.Write(hello()); err == nil {
-		c.Member, err = readWelcome(c.stream)
+		c.Welcome, err = readWelcome(c.stream)
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
 	if alert := new(net.OpError); errors.As(err, &alert) && alert.Op == "remote error" {
@@ -95,40 +115,40 @@ func hello() []byte {
 	return append(append([]byte(magic), version, 0, roleClient), make([]byte, 16+8+16)...)
 }
 
-// readWelcome returns the id of the member.
-func readWelcome(reader io.Reader) (uint64, error) {
+func readWelcome(reader io.Reader) (Welcome, error) {
 	var head [len(magic) + 2 + 1 + 16 + 8 + 2]byte
 	// Another protocol may send fewer bytes and then wait, so the start is checked first.
 	_, err := io.ReadFull(reader, head[:2])
 	switch {
 	case err == nil && (head[0] == 0x15 || head[0] == 0x16) && head[1] == 3:
-		return 0, fmt.Errorf("%w: it speaks TLS, but this client has no certificate", ErrTLS)
+		return Welcome{}, fmt.Errorf("%w: it speaks TLS, but this client has no certificate", ErrTLS)
 	case err == nil && head[0] == magic[0]:
 		_, err = io.ReadFull(reader, head[2:])
 	}
 	if err != nil {
-		return 0, fmt.Errorf("the connection ended before the welcome: %w", err)
+		return Welcome{}, fmt.Errorf("the connection ended before the welcome: %w", err)
 	}
 	if !bytes.HasPrefix(head[:], []byte(magic)) {
-		return 0, errors.New("it does not speak Plumeria's protocol")
+		return Welcome{}, errors.New("it does not speak Plumeria's protocol")
 	}
 	if theirs := binary.LittleEndian.Uint16(head[8:]); theirs != version {
-		return 0, fmt.Errorf("it speaks version %d of the protocol, this client %d; upgrade the older one", theirs, version)
+		return Welcome{}, fmt.Errorf("it speaks version %d of the protocol, this client %d; upgrade the older one", theirs, version)
 	}
 	rest := make([]byte, binary.LittleEndian.Uint16(head[35:]))
 	if _, err := io.ReadFull(reader, rest); err != nil {
-		return 0, fmt.Errorf("the connection ended within the welcome: %w", err)
+		return Welcome{}, fmt.Errorf("the connection ended within the welcome: %w", err)
 	}
+	cluster := Cluster{binary.LittleEndian.Uint64(head[19:]), binary.LittleEndian.Uint64(head[11:])}
 	if head[10] != 0 {
-		return 0, fmt.Errorf("it refused the connection: %s", bytes.ToValidUTF8(rest, []byte("?")))
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it refused the connection: %s", bytes.ToValidUTF8(rest, []byte("?")))}
 	}
 	var revision uint32
 	if len(rest) >= 4 {
 		revision = binary.LittleEndian.Uint32(rest)
 	}
 	if revision < revisionMin {
-		return 0, fmt.Errorf("it has revision %d of the protocol, and the Go library needs %d: %w",
-			revision, revisionMin, ErrTooOld)
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it has revision %d of the protocol, and the Go library needs %d: %w",
+			revision, revisionMin, ErrTooOld)}
 	}
-	return binary.LittleEndian.Uint64(head[27:]), nil
+	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:])}, nil
 }

@@ -1,0 +1,265 @@
+package plumeria
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+func TestC1OnlyAHundredRepeatsWithinASecondMakeAClientHot(t *testing.T) {
+	var h heat
+	now := time.Hour
+	repeat := func(count int, pause time.Duration) (isHot bool) {
+		for i := 0; i < count; i++ {
+			now += pause
+			isHot = h.onRepeat(now)
+		}
+		return isHot
+	}
+	equal(t, repeat(99, time.Millisecond), false)
+	equal(t, repeat(1, time.Millisecond), true)
+	equal(t, repeat(1000, 9*time.Millisecond), true)
+	equal(t, repeat(100, 20*time.Millisecond), false)
+	equal(t, repeat(200, time.Millisecond), true)
+	equal(t, repeat(1, 201*time.Millisecond), false)
+
+	equal(t, fmt.Sprint(h.note("a"), h.note("a"), h.note("b")), "false true false")
+	h.onTime(now)
+	equal(t, h.note("a"), true)
+	h.onTime(now + hotWindow)
+	equal(t, fmt.Sprint(h.note("a"), h.note("b")), "true false")
+}
+
+// spiedSocket counts the writes that contain a name. They can be held up.
+type spiedSocket struct {
+	net.Conn
+	name   string
+	writes *atomic.Int32
+	gate   *atomic.Pointer[chan struct{}]
+}
+
+func (s spiedSocket) Write(frames []byte) (int, error) {
+	if gate := s.gate.Load(); gate != nil {
+		<-*gate
+	}
+	defer s.writes.Add(int32(bytes.Count(frames, []byte(s.name))))
+	return s.Conn.Write(frames)
+}
+
+func TestC2AReleaseIsWrittenBeforeItReturnsUnlessTheSocketBlocks(t *testing.T) {
+	spy := spiedSocket{name: t.Name(), writes: new(atomic.Int32), gate: new(atomic.Pointer[chan struct{}])}
+	dial := func(ctx context.Context, kind, address string) (net.Conn, error) {
+		socket, err := new(net.Dialer).DialContext(ctx, kind, address)
+		return spiedSocket{socket, spy.name, spy.writes, spy.gate}, err
+	}
+	client, ctx := commonCluster(t).connect(t, Config{Dial: dial}), limited(t)
+	for i := 0; i < 20; i++ {
+		// More releases in a row than submissions that are normally in flight.
+		releases := []func() error{must(client.Semaphore(t.Name(), 1).Acquire(ctx))(t).Release}
+		for j := 0; j < 2*submissionsMax; j++ {
+			releases = append(releases, must(client.Acquire(ctx, fmt.Sprint(t.Name(), i, "/", j)))(t).Release)
+		}
+		for _, release := range releases {
+			before, began := spy.writes.Load(), time.Now()
+			check(t, release())
+			if spy.writes.Load() == before && time.Since(began) < writeWait {
+				t.Fatal("the release has not been written")
+			}
+		}
+	}
+
+	guard, gate := must(client.Acquire(ctx, t.Name()))(t), make(chan struct{})
+	spy.gate.Store(&gate)
+	check(t, guard.Release())
+	close(gate)
+}
+
+func TestC4OnlyAMajorityOfTheConfiguredAddressesNamesASuccessor(t *testing.T) {
+	cluster := func(id string) (read wire.Cluster) {
+		text := "PLUMERIA\x01\x00\x00" + id + string(make([]byte, 23)) + "\x04\x00\x04\x00\x00\x00"
+		conn := must(wire.Dial(limited(t), new(net.Dialer).DialContext, answering(t, text), nil))(t)
+		defer conn.Close(errClosed)
+		return conn.Cluster
+	}
+	old, fresh, third := cluster("o"), cluster("f"), cluster("t")
+	for _, c := range []struct {
+		configured []string
+		round      census
+		moves      bool
+	}{
+		{[]string{"a", "b", "c"}, census{"a": fresh, "b": fresh}, true},
+		{[]string{"a", "b", "c"}, census{"a": fresh, "b": fresh, "c": old}, false},
+		{[]string{"a", "b", "c"}, census{"a": fresh, "b": fresh, "learned": old}, false},
+		{[]string{"a", "b", "c"}, census{"a": fresh, "learned": fresh}, false},
+		{[]string{"a", "b", "c"}, census{"a": fresh, "b": third}, false},
+		{[]string{"a", "b"}, census{"a": fresh}, false},
+		{[]string{"a", "a", "b"}, census{"a": fresh}, false},
+		{[]string{"a"}, nil, false},
+	} {
+		if successor, moves := c.round.successor(old, c.configured); moves != c.moves || moves && successor != fresh {
+			t.Errorf("%v: %v, %v", c, successor, moves)
+		}
+	}
+}
+
+func TestC7CancelledWatchesFreeTheirPlacesAndLoseNoEvent(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
+	var link *link
+	watches := make([]*Watch, 100)
+	for i := range watches {
+		watches[i] = client.WatchLock(t.Name())
+		expectEvents(t, watches[i], EventState)
+	}
+	until(t, "a link", client, func(s *session) bool { link = s.link; return link != nil })
+	// Without the cancels, the member would have more unanswered calls than it accepts.
+	for round := 0; round < 3; round++ {
+		for _, watch := range watches {
+			eventually(t, "a question", func() bool {
+				expect(t, errorOf(watch.Next(within(t, 0))), context.DeadlineExceeded, "")
+				return watch.question != nil
+			})
+		}
+		for _, watch := range watches {
+			watch := watch
+			eventually(t, "the end of the question", func() bool { return len(watch.question.answers) == 1 })
+		}
+		equal(t, len(link.fetches), 0)
+	}
+	use(t, client, t.Name())
+	for _, watch := range watches {
+		expectEvents(t, watch, EventGranted, EventReleased)
+	}
+	check(t, link.conn.Err())
+}
+
+func TestC9TheStateAndTheLogFollowTheSession(t *testing.T) {
+	var n network
+	var log lines
+	client := commonCluster(t).connect(t, Config{Dial: n.dial, Lease: time.Hour, Logf: log.logf})
+	becomes := func(state State, line string) {
+		t.Helper()
+		eventually(t, string(state), func() bool { return client.State() == state })
+		log.await(t, line)
+	}
+	becomes(StateConnected, "is open")
+	n.reset(true)
+	becomes(StateDisconnected, "leaves")
+	n.reset(false)
+	becomes(StateConnected, "is connected again")
+	check(t, client.loseSession(limited(t)))
+	becomes(StateIdle, "is lost")
+	n.reset(true)
+	waiting := acquiring(t, client, t.Name())
+	becomes(StateDisconnected, "")
+	n.reset(false)
+	must(waiting.get())(t)
+	check(t, client.Close())
+	becomes(StateClosed, "is closed")
+}
+
+func (l *lines) Write(line []byte) (int, error) {
+	l.logf("%s", line)
+	return len(line), nil
+}
+
+// This test is not parallel, because it changes the output of the package log.
+func TestC9ByDefaultOnlyFaultsGoToTheStandardLog(t *testing.T) {
+	var written lines
+	log.SetOutput(&written)
+	defer log.SetOutput(os.Stderr)
+	c := must(newCluster(1, nil))(t)
+	defer c.stop()
+	check(t, must(Connect(limited(t), Config{Endpoints: c.endpoints, ConnectTimeout: deadline}))(t).Close())
+	equal(t, written.text, "")
+	var n network
+	client := must(Connect(limited(t), Config{Endpoints: c.endpoints, Dial: n.dial}))(t)
+	defer client.Close()
+	n.reset(false)
+	written.await(t, "leaves "+c.endpoints[0])
+}
+
+func TestC9ALogThatBlocksDoesNotStopTheClient(t *testing.T) {
+	var n network
+	unblock := make(chan struct{})
+	defer close(unblock)
+	client := commonCluster(t).connect(t, Config{Dial: n.dial, Logf: func(string, ...any) { <-unblock }})
+	n.reset(false)
+	use(t, client, t.Name())
+	check(t, client.Close())
+}
+
+func TestATryOfASetTakesAllOrNone(t *testing.T) {
+	c, a, b, ctx := commonCluster(t), t.Name()+"/a", t.Name()+"/b", limited(t)
+	one, other, set := c.connect(t, Config{}), c.connect(t, Config{}), map[string]Mode{a: Exclusive, b: Shared}
+	blocker := must(other.Acquire(ctx, b))(t)
+	expect(t, errorOf(one.TryAcquireAll(ctx, set)), ErrInUse, "")
+	expect(t, errorOf(other.TryAcquireAll(ctx, set)), ErrInUse, "this client uses it")
+	untilState(t, one, a, 0, 0)
+	check(t, blocker.Release())
+	untilState(t, one, b, 0, 0)
+	check(t, must(one.TryAcquireAll(ctx, set))(t).Release())
+	expect(t, errorOf(one.TryAcquireAll(ctx, set, Shared)), ErrInvalid, "no Mode")
+}
+
+func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	one, other := c.connect(t, Config{Lease: 5 * time.Second, Caching: AlwaysCache}), c.connect(t, Config{})
+	const limit = 200 * time.Millisecond
+	hang := func(h *hold, next func() error) error {
+		equal(t, h.ValidFor() <= limit, true)
+		began := time.Now()
+		check(t, next())
+		expect(t, h.Err(), ErrLost, "maximum hold")
+		equal(t, time.Since(began) > limit, true)
+		return nil
+	}
+	nextLock := func() error { return other.Do(ctx, name, func(context.Context, *Guard) error { return nil }) }
+	hangInLock := func(_ context.Context, guard *Guard) error { return hang(&guard.hold, nextLock) }
+	expect(t, one.Do(ctx, name, hangInLock, MaxHold(limit)), ErrLost, "maximum hold")
+	expect(t, one.DoAll(ctx, map[string]Mode{name: Shared, name + "/b": Shared}, hangInLock, MaxHold(limit)), ErrLost, "")
+	expect(t, one.Semaphore(name, 1).WithMaxHold(limit).Do(ctx, func(_ context.Context, permit *Permit) error {
+		return hang(&permit.hold, func() error { return errorOf(other.Semaphore(name, 1).Acquire(ctx)) })
+	}), ErrLost, "")
+	job := Job{Name: name + "/job", Period: must(daily().PeriodAt(time.Now()))(t), MaxHold: time.Second}
+	expect(t, errorOf(one.RunJob(ctx, job, func(ctx context.Context, _ Run) error {
+		untilDone(t, ctx)
+		return ctx.Err()
+	})), ErrLost, "maximum hold")
+
+	check(t, one.Do(ctx, name, func(context.Context, *Guard) error { return nil }, MaxHold(1<<63-1)))
+	expect(t, errorOf(one.Acquire(ctx, name, MaxHold(-1))), ErrInvalid, "negative")
+	expect(t, errorOf(one.Semaphore(name, 1).WithMaxHold(-1).Acquire(ctx)), ErrInvalid, "negative")
+}
+
+func TestAfterAPauseAMaximumHoldIsOverBeforeItsTimer(t *testing.T) {
+	var clock shiftedClock
+	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
+	guard := must(client.Acquire(limited(t), t.Name(), MaxHold(10*time.Minute)))(t)
+	ctx := guard.Context()
+	clock.mono.Store(int64(10 * time.Minute))
+	equal(t, ctx.Err(), context.Canceled)
+	expect(t, guard.Release(), ErrLost, "maximum hold")
+}
+
+func TestAJobRunsOncePerPeriodWithAnyStartAndEnd(t *testing.T) {
+	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	run := func(start, end time.Time) (Once, error) {
+		return client.RunJob(ctx, Job{Name: t.Name(), Period: Period{start, end}}, func(context.Context, Run) error { return nil })
+	}
+	month := func(m time.Month) time.Time { return time.Date(2020, m, 1, 0, 0, 0, 0, time.UTC) }
+	equal(t, must(run(month(2), month(3)))(t).Ran, true)
+	equal(t, must(run(month(2), month(4)))(t).Done.Period.End.Equal(month(3)), true)
+	equal(t, must(run(month(3), month(4)))(t).Ran, true)
+	expect(t, errorOf(run(month(5), month(5))), ErrInvalid, "1 ms to 366 days")
+	expect(t, errorOf(run(month(5), month(18))), ErrInvalid, "1 ms to 366 days")
+	equal(t, errors.Is(errorOf(run(time.Time{}, month(5))), ErrInvalid), true)
+}

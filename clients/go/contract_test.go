@@ -1,0 +1,430 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// lines collects the log of a client.
+type lines struct {
+	mu   sync.Mutex
+	text string
+}
+
+func (l *lines) logf(format string, arguments ...any) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.text += fmt.Sprintf(format, arguments...) + "\n"
+}
+
+func (l *lines) await(t *testing.T, text string) {
+	t.Helper()
+	eventually(t, "the line "+text, func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return strings.Contains(l.text, text)
+	})
+}
+
+// readToken is an exclusive use that reads its token before the release.
+func readToken(t *testing.T, client *Client, name string, options ...Option) uint64 {
+	t.Helper()
+	guard := must(client.Acquire(limited(t), name, options...))(t)
+	defer guard.Release()
+	return guard.Token()
+}
+
+// useUntilCached returns the token of the cached grant, which the client does not count as read.
+func useUntilCached(t *testing.T, client *Client, name string) (token uint64) {
+	t.Helper()
+	eventually(t, "a cached grant", func() bool {
+		for i := 0; i < 200; i++ {
+			earlier := token
+			if token = use(t, client, name); token == earlier {
+				return true
+			}
+		}
+		return false
+	})
+	return token
+}
+
+// slowClock runs ten times slower, so that a loop counts as tight even on a busy machine.
+func slowClock() instant {
+	now := readClocks()
+	return instant{now.mono / 10, now.wall - now.mono + now.mono/10}
+}
+
+func TestC1AFewUsesLeaveNoLockAndATightLoopLeavesNoneAfterARest(t *testing.T) {
+	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: slowClock}), t.Name()
+	for i := 0; i < 5; i++ {
+		rises(t, use(t, client, name), use(t, client, name))
+	}
+	useUntilCached(t, client, name)
+	// Even a hot client does not cache a name at its first use.
+	use(t, client, name+"/once")
+	until(t, "the session", client, func(s *session) bool {
+		l := s.locks[name+"/once"]
+		equal(t, l == nil || l.grant == nil, true)
+		return true
+	})
+	untilState(t, client, name, 0, 0)
+	rises(t, use(t, client, name), use(t, client, name))
+}
+
+func TestC3ALateWriteCannotShareItsTokenWithALaterUse(t *testing.T) {
+	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: slowClock}), t.Name()
+	useUntilCached(t, client, name)
+	last := uint64(0)
+	for i := 0; i < 4; i++ {
+		token := readToken(t, client, name)
+		rises(t, last, token)
+		last = token
+	}
+
+	first := must(client.Acquire(limited(t), name))(t)
+	waiting := acquiring(t, client, name)
+	untilLocalWaiters(t, client, name, 1)
+	token := first.Token()
+	check(t, first.Release())
+	second := must(waiting.get())(t)
+	rises(t, token, second.Token())
+	check(t, second.Release())
+
+	for _, later := range [][]Option{nil, {NeverCache}} {
+		explicit := readToken(t, client, name, AlwaysCache)
+		equal(t, readToken(t, client, name, AlwaysCache), explicit)
+		rises(t, explicit, readToken(t, client, name, later...))
+	}
+}
+
+func TestC4AClientBelievesNoOtherClusterAtARetiredAddress(t *testing.T) {
+	own, other := ownCluster(t, 1, nil), must(newCluster(1, nil))(t)
+	defer other.stop()
+	other.kill(0)
+	client := own.connect(t, Config{Endpoints: append(other.endpoints, own.endpoints...), Lease: time.Hour})
+	guard := must(client.Acquire(limited(t), "mine"))(t)
+	must(own.connect(t, Config{Lease: time.Hour}).Acquire(limited(t), "taken"))(t)
+	check(t, other.start(0))
+	use(t, other.connect(t, Config{}), "ready")
+
+	own.kill(0)
+	eventually(t, "an answer of the other cluster", func() bool {
+		err := errorOf(client.Acquire(within(t, 200*time.Millisecond), "taken"))
+		expect(t, err, ErrUnavailable, "")
+		return strings.Contains(err.Error(), "it belongs to cluster")
+	})
+	check(t, own.start(0))
+	use(t, client, "later")
+	check(t, guard.Release())
+}
+
+func TestC4AClientMovesToARestoredClusterOnlyAfterItsLease(t *testing.T) {
+	c := ownCluster(t, 1, nil)
+	var log lines
+	var clock shiftedClock
+	client := c.connect(t, Config{Lease: time.Hour, Logf: log.logf, clock: clock.read})
+	guard := must(client.Acquire(limited(t), "lock"))(t)
+	watch := client.WatchLock("lock")
+	expectEvents(t, watch, EventState)
+	c.kill(0)
+	check(t, os.RemoveAll(filepath.Join(c.directory, "0")))
+	check(t, c.start(0))
+	use(t, c.connect(t, Config{}), "ready")
+	expect(t, errorOf(client.Acquire(within(t, 2500*time.Millisecond), "other")), ErrUnavailable, "")
+	check(t, guard.Err())
+
+	clock.mono.Add(int64(time.Hour))
+	clock.wall.Add(int64(time.Hour))
+	use(t, client, "other")
+	expect(t, guard.Err(), ErrLost, "")
+	log.await(t, "the client moves")
+	for must(watch.Next(limited(t)))(t).Kind != EventState {
+	}
+	equal(t, len(watch.Locks()), 0)
+}
+
+// blocked runs work that stops only when the test says so.
+func blocked(t *testing.T, client *Client, name string) (ctx context.Context, stop func() error) {
+	entered, stops := make(chan context.Context), make(chan struct{})
+	work := start(func() (any, error) {
+		return nil, client.Do(context.Background(), name, func(ctx context.Context, _ *Guard) error {
+			entered <- ctx
+			<-stops
+			return ctx.Err()
+		})
+	})
+	return <-entered, func() error {
+		close(stops)
+		return errorOf(work.get())
+	}
+}
+
+func TestC5CloseRunsNoHookAndReleasesNothingBeforeTheWorkHasStopped(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var flushes atomic.Int32
+	one := c.connect(t, Config{Lease: time.Hour, OnRevoke: func(context.Context, *Revocation) error {
+		flushes.Add(1)
+		return nil
+	}})
+	other := c.connect(t, Config{})
+	ctx, stop := blocked(t, one, name)
+	must(one.Acquire(limited(t), name+"/bare"))(t)
+	waiting, waitingForBare := acquiring(t, other, name), acquiring(t, other, name+"/bare")
+	closing := start(func() (any, error) { return nil, one.Close() })
+	untilDone(t, ctx)
+	waiting.isPendingFor(t, 500*time.Millisecond)
+	waitingForBare.isPendingFor(t, time.Millisecond)
+	equal(t, flushes.Load(), 0)
+
+	expect(t, stop(), ErrClosed, "")
+	must(closing.get())(t)
+	must(waiting.get())(t)
+	must(waitingForBare.get())(t)
+	equal(t, flushes.Load(), 2)
+}
+
+func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var flushed sync.Map
+	var clock shiftedClock
+	one := c.connect(t, Config{Lease: time.Hour, clock: clock.read, OnRevoke: func(_ context.Context, r *Revocation) error {
+		flushed.Store(r.Name, true)
+		return nil
+	}})
+	other := c.connect(t, Config{})
+	ctx, stop := blocked(t, one, name)
+	defer stop()
+	use(t, one, name+"/cached")
+	must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
+	closing := start(func() (any, error) { return nil, one.Close() })
+	untilDone(t, ctx)
+	ctx.Err()
+	clock.mono.Add(int64(15 * time.Second))
+	clock.wall.Add(int64(15 * time.Second))
+	expect(t, errorOf(closing.get()), ErrInUse, "has not stopped within 15s")
+
+	use(t, other, name+"/cached")
+	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
+	untilState(t, other, name, 1, 0)
+	_, isStuckFlushed := flushed.Load(name)
+	_, isCachedFlushed := flushed.Load(name + "/cached")
+	equal(t, fmt.Sprint(isStuckFlushed, isCachedFlushed), "false true")
+}
+
+func TestC6AShortWaitWithoutAnAnswerIsNotReportedAsInUse(t *testing.T) {
+	c := ownCluster(t, 1, nil)
+	client := c.connect(t, Config{Lease: time.Hour})
+	check(t, must(client.Semaphore("pool", 1).Acquire(limited(t)))(t).Release())
+	untilState(t, client, "lock", 0, 0)
+	c.signal(0, syscall.SIGSTOP)
+	defer c.signal(0, syscall.SIGCONT)
+	// The signal stops the threads of the member one after the other.
+	eventually(t, "the pause", func() bool { return errorOf(client.Inspect(within(t, 100*time.Millisecond), "a")) != nil })
+	for _, err := range []error{
+		errorOf(client.Acquire(within(t, 20*time.Millisecond), "lock")),
+		errorOf(client.Semaphore("pool", 1).Acquire(within(t, 20*time.Millisecond))),
+	} {
+		expect(t, err, context.DeadlineExceeded, "")
+		expect(t, err, ErrUnavailable, "")
+	}
+}
+
+func TestC6ATryBehindAWaitingSetIsInUse(t *testing.T) {
+	client, a, b, ctx := commonCluster(t).connect(t, Config{}), t.Name()+"/a", t.Name()+"/b", limited(t)
+	must(client.Acquire(ctx, b))(t)
+	go client.AcquireAll(ctx, map[string]Mode{a: Exclusive, b: Exclusive})
+	untilLocalWaiters(t, client, a, 1)
+	expect(t, errorOf(client.TryAcquire(ctx, a)), ErrInUse, "")
+}
+
+func heapBytes() int64 {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
+}
+
+// This test is not parallel, so it sees only its own memory and goroutines.
+func TestC7WaitsAndWatchesThatWereGivenUpKeepNoMemoryDuringAnOutage(t *testing.T) {
+	c := must(newCluster(1, nil))(t)
+	defer c.stop()
+	var n network
+	client := c.connect(t, Config{Dial: n.dial, Lease: time.Hour})
+	defer client.Close()
+	permit := must(client.Semaphore("pool", 1).Acquire(limited(t)))(t)
+	watches := make([]*Watch, 100)
+	for i := range watches {
+		watches[i] = client.WatchLock("lock")
+		expectEvents(t, watches[i], EventState)
+	}
+	n.reset(true)
+	defer n.reset(false)
+	check(t, permit.Release())
+	goroutines := runtime.NumGoroutine()
+	for _, watch := range watches {
+		watch.Next(within(t, 0))
+	}
+	eventually(t, "the end of the watches", func() bool { return runtime.NumGoroutine() < goroutines+10 })
+
+	before := heapBytes()
+	for i := 0; i < 5000; i++ {
+		client.Acquire(givesUp{context.Background(), new(atomic.Bool)}, fmt.Sprint("lock", i))
+		client.Semaphore("pool", 1).TryAcquire(givesUp{context.Background(), new(atomic.Bool)})
+	}
+	if kept := heapBytes() - before; kept > 200_000 {
+		t.Fatalf("10,000 waits have kept %d bytes", kept)
+	}
+}
+
+// givesUp is a context whose deadline passes as soon as a call waits for it.
+type givesUp struct {
+	context.Context
+	hasEnded *atomic.Bool
+}
+
+func (g givesUp) Done() <-chan struct{} {
+	g.hasEnded.Store(true)
+	done := make(chan struct{})
+	close(done)
+	return done
+}
+
+func (g givesUp) Err() error {
+	if g.hasEnded.Load() {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+func TestHooksThatTakeAnotherLockFinishAfterRevokesAndAtAClose(t *testing.T) {
+	for _, way := range []string{"revoke", "close", "close with a context of its own"} {
+		way := way
+		t.Run(way, func(t *testing.T) {
+			c, name := commonCluster(t), t.Name()
+			var flushed sync.Map
+			var client *Client
+			var isLogDirty atomic.Bool
+			mayWrite := make(chan struct{})
+			hook := func(ctx context.Context, r *Revocation) error {
+				if r.Name == name+"/log" {
+					isLogDirty.Store(false)
+					return nil
+				}
+				if <-mayWrite; strings.HasSuffix(way, "own") {
+					ctx = context.Background()
+				}
+				return client.Do(ctx, name+"/log", func(context.Context, *Guard) error {
+					isLogDirty.Store(true)
+					flushed.Store(r.Name, true)
+					return nil
+				})
+			}
+			client = c.connect(t, Config{OnRevoke: hook, FlushTimeout: deadline})
+			other, locks := c.connect(t, Config{}), map[string]Mode{}
+			for i := 0; i < 64; i++ {
+				locks[fmt.Sprint(name, i)] = Exclusive
+			}
+			check(t, must(client.AcquireAll(limited(t), locks))(t).Release())
+			use(t, client, name+"/log")
+
+			ctx := within(t, deadline/2)
+			done := start(func() (*Guard, error) {
+				if way == "revoke" {
+					return other.AcquireAll(ctx, locks)
+				}
+				return nil, client.Close()
+			})
+			if way == "revoke" {
+				// The hook of the log waits behind those that need the log.
+				until(t, "queued hooks", client, func(s *session) bool { return len(s.flushes) == 32 })
+				go other.Do(ctx, name+"/log", func(context.Context, *Guard) error { return nil })
+				until(t, "the hook of the log", client, func(s *session) bool { return len(s.flushes) == 33 })
+			}
+			close(mayWrite)
+			must(done.get())(t)
+			for lock := range locks {
+				_, isFlushed := flushed.Load(lock)
+				equal(t, isFlushed, true)
+			}
+			check(t, client.Close())
+			equal(t, isLogDirty.Load(), false)
+		})
+	}
+}
+
+func TestAHookThatWouldWaitForItselfIsRefusedAtOnce(t *testing.T) {
+	c, a, b := commonCluster(t), t.Name()+"/a", t.Name()+"/b"
+	hook, next, stop := steppedHook(t)
+	defer stop()
+	client := c.connect(t, Config{OnRevoke: hook, FlushTimeout: deadline / 2})
+	use(t, client, a, NeverCache)
+	ofA := next()
+	expect(t, errorOf(client.Acquire(ofA.ctx, a)), ErrInvalid, "waits for that hook")
+
+	use(t, client, b, NeverCache)
+	ofB := next()
+	waiting := start(func() (*Guard, error) { return client.Acquire(ofA.ctx, b) })
+	untilLocalWaiters(t, client, b, 1)
+	expect(t, errorOf(client.Acquire(ofB.ctx, a)), ErrInvalid, "waits for that hook")
+	ofB.result <- nil
+	check(t, must(waiting.get())(t).Release())
+}
+
+func TestAHookThatPanicsOrExitsHasFailedAndIsCalledAgain(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var calls atomic.Int32
+	var log lines
+	use(t, c.connect(t, Config{Logf: log.logf, OnRevoke: func(context.Context, *Revocation) error {
+		switch calls.Add(1) {
+		case 1:
+			panic("a bug in the hook")
+		case 2:
+			runtime.Goexit()
+		}
+		return nil
+	}}), name)
+	use(t, c.connect(t, Config{}), name)
+	equal(t, calls.Load(), 3)
+	log.await(t, "panic: a bug in the hook")
+}
+
+func TestALossIsNoCancellationAndShowsTheErrorOfTheWork(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	client := c.connect(t, Config{})
+	lose := func(ctx context.Context, alsoDo func()) error {
+		return client.Do(ctx, name, func(ctx context.Context, guard *Guard) error {
+			c.force(t, forceRelease, name, guard.Token(), 0)
+			untilDone(t, ctx)
+			alsoDo()
+			return &fs.PathError{Op: "write", Path: "orders", Err: ctx.Err()}
+		})
+	}
+	err := lose(limited(t), func() {})
+	expect(t, err, ErrLost, "write orders")
+	var ofWork *fs.PathError
+	equal(t, fmt.Sprint(errors.Is(err, context.Canceled), errors.As(err, &ofWork)), "false true")
+
+	ctx, cancel := context.WithCancel(limited(t))
+	err = lose(ctx, cancel)
+	expect(t, err, ErrLost, "")
+	expect(t, err, context.Canceled, "")
+}
+
+func TestTheModuleHasTheLicensesOfTheProject(t *testing.T) {
+	own := string(must(os.ReadFile("LICENSE"))(t))
+	for _, name := range []string{"LICENSE-MIT", "LICENSE-APACHE"} {
+		equal(t, strings.Contains(own, string(must(os.ReadFile("../../"+name))(t))), true)
+	}
+}

@@ -1,0 +1,92 @@
+package plumeria
+
+import (
+	"errors"
+	"fmt"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// A client stays with the cluster of its first session. Another cluster at a retired address would grant
+// locks that are held in the client's own one (C4).
+
+// checkCluster returns an error unless the client may believe a member of this cluster.
+func (r *route) checkCluster(cluster wire.Cluster) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch none := (wire.Cluster{}); {
+	case cluster == none:
+		return errors.New("it has not joined a cluster yet")
+	case r.cluster != none && cluster != r.cluster:
+		return &wire.Unwelcome{
+			Cluster: cluster, Cause: fmt.Errorf("it belongs to cluster %v, and this client to %v", cluster, r.cluster),
+		}
+	}
+	return nil
+}
+
+// census has the cluster that each address has named in one round over all known addresses. It is nil if
+// the round began within the lease.
+type census map[string]wire.Cluster
+
+// newCensus takes the client's session, or nil.
+func newCensus(s *session) census {
+	if s != nil {
+		s.enter()
+		defer s.mu.Unlock()
+		if s.now.mono < s.lease.deadline() {
+			return nil
+		}
+	}
+	return census{}
+}
+
+// note takes the result of a dial.
+func (c census) note(endpoint string, conn *wire.Conn, err error) {
+	var unwelcome *wire.Unwelcome
+	switch {
+	case c == nil:
+	case err == nil:
+		c[endpoint] = conn.Cluster
+	case errors.As(err, &unwelcome) && unwelcome.Cluster != wire.Cluster{}:
+		c[endpoint] = unwelcome.Cluster
+	}
+}
+
+// successor returns the cluster that more than half of the configured addresses have named, unless an
+// address has named the old one.
+func (c census) successor(old wire.Cluster, configured []string) (wire.Cluster, bool) {
+	for _, cluster := range c {
+		if cluster == old {
+			return old, false
+		}
+	}
+	addresses, votes := map[string]bool{}, map[wire.Cluster]int{}
+	for _, endpoint := range configured {
+		if cluster, hasAnswered := c[endpoint]; hasAnswered && !addresses[endpoint] {
+			votes[cluster]++
+		}
+		addresses[endpoint] = true
+	}
+	for cluster, count := range votes {
+		if 2*count > len(addresses) {
+			return cluster, true
+		}
+	}
+	return old, false
+}
+
+// moveIfReplaced takes a complete round, and reports whether the client has moved to a new cluster.
+func (c *Client) moveIfReplaced(round census) bool {
+	r := &c.route
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	cluster, isReplaced := round.successor(r.cluster, r.configured)
+	if !isReplaced || r.cluster == (wire.Cluster{}) {
+		return false
+	}
+	c.warn("plumeria: cluster %v has replaced cluster %v at the configured addresses, so the client moves to it",
+		cluster, r.cluster)
+	r.cluster, r.members = cluster, nil
+	return true
+}

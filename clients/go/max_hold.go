@@ -1,0 +1,40 @@
+package plumeria
+
+import "time"
+
+// MaxHold is an [Option] that ends a use after this time, even if the program hangs. The guard is then
+// lost. The client gives the lock back a tenth of the lease later, at least 50 ms. Zero means no limit.
+type MaxHold time.Duration
+
+func (m MaxHold) apply(o options) options {
+	o.maxHold = time.Duration(m)
+	return o
+}
+
+// A longer maximum hold counts as this one, so that sums of times do not overflow.
+const maxHoldMax = 100 * 365 * 24 * time.Hour
+
+func checkMaxHold(maxHold time.Duration) error {
+	if maxHold < 0 {
+		return invalid("MaxHold must not be negative, as %v is", maxHold)
+	}
+	return nil
+}
+
+// limit starts the maximum hold.
+func (h *hold) limit(maxHold time.Duration) {
+	s := h.session
+	maxHold = shorter(maxHold, maxHoldMax)
+	h.expires = s.now.mono + maxHold
+	h.expiry = s.after(maxHold, func() {
+		h.checkMaxHold()
+		// The user gets this time to stop.
+		h.expiry = s.after(s.lease.margin(), h.release)
+	})
+}
+
+func (h *hold) checkMaxHold() {
+	if h.err == nil && h.session.now.mono >= h.expires {
+		h.lose(nil, "its maximum hold has passed")
+	}
+}

@@ -1,0 +1,99 @@
+package plumeria
+
+import (
+	"context"
+	"time"
+)
+
+const (
+	// Wait of a try after the server has queued it. A lock that is only cached arrives in this time.
+	tryWait = 100 * time.Millisecond
+	// Longest wait of a try or query for a primary. It grows in a slow cluster.
+	answerWait = 5 * time.Second
+)
+
+// wait connects a waiting goroutine with the session. The session's mutex guards it.
+type wait struct {
+	done chan struct{}
+	// Receives a value when the lock is known to be in use. Nil unless this is a try.
+	inUse  chan struct{}
+	isOver bool
+	err    error
+}
+
+func newWait(isTry bool) wait {
+	w := wait{done: make(chan struct{})}
+	if isTry {
+		w.inUse = make(chan struct{}, 1)
+	}
+	return w
+}
+
+// onInUse starts the last wait of a try. Each lock of a set can call it.
+func (w *wait) onInUse() {
+	select {
+	case w.inUse <- struct{}{}:
+	default:
+	}
+}
+
+// end returns false if the wait has ended before.
+func (w *wait) end(err error) bool {
+	if w.isOver {
+		return false
+	}
+	w.isOver, w.err = true, err
+	close(w.done)
+	return true
+}
+
+// await unlocks the session while it waits. If the wait is not over afterwards, it returns the reason
+// to give up. That is "in use" only if a server or a local user has said so (L18, C6).
+func (s *session) await(ctx context.Context, name string, w *wait, hasSeenUse func() bool) error {
+	s.waiting++
+	ended := s.block(ctx, w)
+	s.waiting--
+	switch {
+	case w.isOver:
+		return nil
+	case !s.isServed():
+		return s.client.unavailable(name, ended)
+	case hasSeenUse() && ended == nil:
+		return &Error{Name: name, Kind: ErrInUse}
+	case hasSeenUse():
+		return &Error{Name: name, Kind: ended, Reason: "it is in use, or others were first in its queue"}
+	case ended == context.Canceled:
+		return &Error{Name: name, Kind: ended}
+	}
+	return s.client.unavailable(name, ended)
+}
+
+// block returns the error of ctx, or nil.
+func (s *session) block(ctx context.Context, w *wait) error {
+	began, inUse, limit := s.now.mono, w.inUse, s.timeout(answerWait)
+	roundTripMax := s.timeout(time.Second)
+	s.mu.Unlock()
+	defer s.enter()
+	var timer *time.Timer
+	var timeout <-chan time.Time
+	if inUse != nil {
+		timer = time.NewTimer(limit)
+		timeout = timer.C
+		defer func() { timer.Stop() }()
+	}
+	for {
+		select {
+		case <-inUse:
+			// The other client's release takes as long as this client's request.
+			timer.Stop()
+			timer = time.NewTimer(tryWait + shorter(s.config.clock().mono-began, roundTripMax))
+			inUse, timeout = nil, timer.C
+			continue
+		case <-w.done:
+		case <-ctx.Done():
+		case <-timeout:
+		}
+		// Before the mutex, because the context of a guard takes it, too.
+		return ctx.Err()
+	}
+}
