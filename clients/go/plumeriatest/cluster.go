@@ -12,6 +12,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -19,9 +20,14 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/internal/testhook"
 )
+
+// Longest wait of LoseLocks for a primary.
+const loseTimeout = 30 * time.Second
 
 // Cluster consists of real members on free ports of this host.
 type Cluster struct {
@@ -29,8 +35,13 @@ type Cluster struct {
 	Endpoints []string
 
 	process  *exec.Cmd
-	input    io.Closer
 	stopOnce sync.Once
+
+	// Guards the pipes.
+	mu    sync.Mutex
+	input io.WriteCloser
+	// Nil if the server cannot stop single members.
+	answers *bufio.Reader
 }
 
 // Start starts a cluster of 1 to 9 members that ends with the test. It fails the test after an error.
@@ -46,13 +57,22 @@ func Start(t testing.TB, members int) *Cluster {
 
 // New starts a cluster and waits until it serves. Use it in TestMain, and call [Cluster.Stop] there.
 func New(members int) (*Cluster, error) {
+	cluster, err := start(members, "--control")
+	if err != nil && strings.Contains(err.Error(), "'--control'") {
+		// An older server. cat ends when this process closes its pipe or dies, and the cluster ends with cat.
+		if cluster, err = start(members, "--restart", "--exec", `echo "$LOCK_ENDPOINTS"; exec cat`); err == nil {
+			cluster.answers = nil
+		}
+	}
+	return cluster, err
+}
+
+func start(members int, flags ...string) (*Cluster, error) {
 	program := os.Getenv("PLUMERIA_SERVER")
 	if program == "" {
 		program = "lock-server"
 	}
-	// cat ends when this process closes its pipe or dies, and the cluster ends with cat.
-	process := exec.Command(program, "dev", "--base-port=0", fmt.Sprint("--replicas=", members), "--restart",
-		"--exec", `echo "$LOCK_ENDPOINTS"; exec cat`)
+	process := exec.Command(program, append([]string{"dev", "--base-port=0", fmt.Sprint("--replicas=", members)}, flags...)...)
 	var messages bytes.Buffer
 	process.Stderr = &messages
 	input, err := process.StdinPipe()
@@ -66,8 +86,8 @@ func New(members int) (*Cluster, error) {
 	if err := process.Start(); err != nil {
 		return nil, fmt.Errorf("plumeriatest: %w; install the Plumeria server, or set PLUMERIA_SERVER to its path", err)
 	}
-	cluster := &Cluster{process: process, input: input}
-	line, err := bufio.NewReader(output).ReadString('\n')
+	cluster := &Cluster{process: process, input: input, answers: bufio.NewReader(output)}
+	line, err := cluster.answers.ReadString('\n')
 	if err != nil {
 		cluster.Stop()
 		return nil, fmt.Errorf("plumeriatest: the cluster did not start: %s", strings.TrimSpace(messages.String()))
@@ -87,6 +107,54 @@ func (c *Cluster) Connect(t testing.TB, config plumeria.Config) *plumeria.Client
 	}
 	t.Cleanup(func() { client.Close() })
 	return client
+}
+
+// StopMember kills a member. Members are numbered from 1. It fails the test after an error.
+func (c *Cluster) StopMember(t testing.TB, member int) {
+	t.Helper()
+	if err := c.control("stop", member); err != nil {
+		t.Fatalf("plumeriatest: member %d does not stop: %v", member, err)
+	}
+}
+
+// StartMember starts a stopped member again with its data and address, and waits until it answers. It
+// fails the test after an error.
+func (c *Cluster) StartMember(t testing.TB, member int) {
+	t.Helper()
+	if err := c.control("start", member); err != nil {
+		t.Fatalf("plumeriatest: member %d does not start: %v", member, err)
+	}
+}
+
+func (c *Cluster) control(command string, member int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.answers == nil {
+		return errors.New(`upgrade lock-server to a version with "dev --control"`)
+	}
+	if _, err := fmt.Fprintln(c.input, command, member); err != nil {
+		return fmt.Errorf("the cluster has ended: %w", err)
+	}
+	answer, err := c.answers.ReadString('\n')
+	if err != nil {
+		return fmt.Errorf("the cluster has ended: %w", err)
+	}
+	if answer = strings.TrimSpace(answer); answer != "ok" {
+		return errors.New(strings.TrimPrefix(answer, "error "))
+	}
+	return nil
+}
+
+// LoseLocks makes a client lose its session, as after a long pause. Its guards become invalid, no revoke
+// hook runs, and other clients can get the locks at once. The client's next call opens a new session.
+// LoseLocks fails the test if no primary answers within 30 s.
+func (c *Cluster) LoseLocks(t testing.TB, client *plumeria.Client) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), loseTimeout)
+	defer cancel()
+	if err := testhook.LoseSession(ctx, client); err != nil {
+		t.Fatal("plumeriatest: the cluster has not ended the session: ", err)
+	}
 }
 
 // Stop stops the members and removes their data.

@@ -2,6 +2,7 @@ package plumeriatest_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	plumeria "example.org/plumeria/clients/go"
 	"example.org/plumeria/clients/go/plumeriatest"
@@ -92,5 +94,63 @@ func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheReadmeAndTheGuide(t *testi
 	}
 	if programs == 0 {
 		t.Fatal("no page has an example")
+	}
+}
+
+func TestAStoppedMemberCausesAnOutageAndReturnsWithItsLocks(t *testing.T) {
+	cluster := plumeriatest.Start(t, 1)
+	client := cluster.Connect(t, plumeria.Config{Lease: time.Hour, Logf: t.Logf})
+	guard, err := client.Acquire(context.Background(), "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cluster.StopMember(t, 1)
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := client.Acquire(ctx, "b"); !errors.Is(err, plumeria.ErrUnavailable) {
+		t.Fatal(err)
+	}
+	cluster.StartMember(t, 1)
+	if _, err := client.Acquire(context.Background(), "b"); err != nil {
+		t.Fatal(err)
+	}
+	if state, err := client.Inspect(context.Background(), "a"); err != nil || len(state.Holders) != 1 || guard.Err() != nil {
+		t.Fatal(state, err, guard.Err())
+	}
+	failing := &failures{TB: t}
+	if cluster.StopMember(failing, 2); !strings.Contains(failing.text, "member 2 does not stop") {
+		t.Fatal(failing.text)
+	}
+}
+
+// failures records a fatal error instead of ending the test.
+type failures struct {
+	testing.TB
+	text string
+}
+
+func (f *failures) Fatalf(format string, arguments ...any) {
+	f.text = fmt.Sprintf(format, arguments...)
+}
+
+func TestLoseLocksEndsTheGuardsWithoutAHookAndFreesTheLocks(t *testing.T) {
+	cluster, lost := plumeriatest.Start(t, 1), make(chan struct{})
+	client := cluster.Connect(t, plumeria.Config{
+		Lease: time.Hour, Logf: t.Logf, OnSessionLost: func() { close(lost) },
+		OnRevoke: func(context.Context, *plumeria.Revocation) error {
+			t.Error("the hook runs")
+			return nil
+		},
+	})
+	err := client.Do(context.Background(), "a", func(ctx context.Context, _ *plumeria.Guard) error {
+		cluster.LoseLocks(t, client)
+		return ctx.Err()
+	})
+	if !errors.Is(err, plumeria.ErrLost) {
+		t.Fatal(err)
+	}
+	<-lost
+	if state, err := client.Inspect(context.Background(), "a"); err != nil || len(state.Holders) > 0 {
+		t.Fatal(state, err)
 	}
 }
