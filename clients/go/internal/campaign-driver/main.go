@@ -1,7 +1,7 @@
-// Command campaign-driver lets the fault campaign use the Go library. It executes the commands on its
-// standard input concurrently, and answers each with one line. tests/README.md describes the campaign.
+// Command campaign-driver lets the fault campaign and the conformance suite use the Go library. It executes
+// the commands on its standard input concurrently. tests/conformance/README.md describes them.
 //
-// Usage: campaign-driver ENDPOINTS NAME LEASE_MS
+// Usage: campaign-driver ENDPOINTS NAME LEASE_MS [KEY=VALUE...]
 package main
 
 import (
@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	plumeria "example.org/plumeria/clients/go"
@@ -29,14 +30,17 @@ type driver struct {
 	client *plumeria.Client
 	// The values are of type held, by the id of their command.
 	held sync.Map
+	// Number of lost sessions.
+	losses atomic.Int32
 }
 
 func main() {
-	if len(os.Args) != 4 {
-		log.Fatal("usage: campaign-driver ENDPOINTS NAME LEASE_MS")
+	if len(os.Args) < 4 {
+		log.Fatal("usage: campaign-driver ENDPOINTS NAME LEASE_MS [KEY=VALUE...]")
 	}
-	config := plumeria.Config{Endpoints: os.Args[1:2], Name: os.Args[2], Lease: milliseconds(os.Args[3])}
 	var d driver
+	config := configure(os.Args[1:])
+	config.OnSessionLost = func() { d.losses.Add(1) }
 	connected := make(chan struct{})
 	go func() {
 		d.client = connect(config)
@@ -45,16 +49,55 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		go func(words []string) {
 			<-connected
-			fmt.Println(words[1], d.execute(words[0], words[1], words[2:]))
+			if answer, err := d.execute(words[0], words[1], words[2:]); err != nil {
+				fmt.Println(words[1], failure(err))
+			} else if answer != "" {
+				fmt.Println(words[1], answer)
+			}
 		}(strings.Fields(lines.Text()))
 	}
 	select {
 	case <-connected:
 		// The campaign has stopped using them, and Close would wait for their promises.
-		d.held.Range(func(id, _ any) bool { return d.execute("release", id.(string), nil) != "" })
+		d.held.Range(func(_, guard any) bool {
+			guard.(held).Release()
+			return true
+		})
 		d.client.Close()
 	default:
 	}
+}
+
+func configure(arguments []string) plumeria.Config {
+	config := plumeria.Config{Name: arguments[1], Lease: milliseconds(arguments[2]), Logf: log.Printf}
+	if arguments[0] != "-" {
+		config.Endpoints = arguments[:1]
+	}
+	for _, setting := range arguments[3:] {
+		switch key, value, _ := strings.Cut(setting, "="); {
+		case setting == "cache=true":
+			config.Caching = plumeria.AdaptiveCache
+		case setting == "cache=false":
+			config.Caching = plumeria.NeverCache
+		case key == "lock_delay_ms":
+			config.LockDelay = milliseconds(value)
+		case key == "hook":
+			config.OnRevoke = func(_ context.Context, r *plumeria.Revocation) error { return appendLine(value, r.Name) }
+		default:
+			log.Fatal("unknown setting ", setting)
+		}
+	}
+	return config
+}
+
+func appendLine(path, line string) error {
+	file, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	_, err = fmt.Fprintln(file, line)
+	return err
 }
 
 func connect(config plumeria.Config) *plumeria.Client {
@@ -62,70 +105,199 @@ func connect(config plumeria.Config) *plumeria.Client {
 		client, err := plumeria.Connect(context.Background(), config)
 		if err == nil {
 			return client
+		} else if errors.Is(err, plumeria.ErrInvalid) {
+			fmt.Println("0 invalid", err)
+			os.Exit(2)
 		} else if !errors.Is(err, plumeria.ErrUnavailable) {
 			log.Fatal(err)
 		}
 	}
 }
 
-func (d *driver) execute(command, id string, arguments []string) string {
+// execute returns the last answer to a command, or "".
+func (d *driver) execute(command, id string, arguments []string) (string, error) {
 	switch command {
 	case "acquire":
-		ctx, cancel := within(arguments[2])
-		defer cancel()
-		mode := map[string]plumeria.Mode{"exclusive": plumeria.Exclusive, "shared": plumeria.Shared}[arguments[1]]
-		guard, err := d.client.Acquire(ctx, arguments[0], mode)
-		if err != nil {
-			return failure(err)
-		}
-		d.held.Store(id, guard)
-		return fmt.Sprint("granted ", guard.Token())
+		return d.acquire(id, arguments[0], arguments[2], modes[arguments[1]])
+	case "hold":
+		return d.acquire(id, arguments[0], "-1", plumeria.MaxHold(milliseconds(arguments[1])))
+	case "all":
+		return d.acquireAll(id, arguments[0], arguments[1:])
 	case "permit":
-		ctx, cancel := within(arguments[3])
-		defer cancel()
-		permit, err := d.client.Semaphore(arguments[0], number(arguments[1])).WithWeight(number(arguments[2])).Acquire(ctx)
-		if err != nil {
-			return failure(err)
-		}
-		d.held.Store(id, permit)
-		return fmt.Sprint("granted ", permit.Token(), " ", permit.Slot())
+		semaphore := d.client.Semaphore(arguments[0], number(arguments[1])).WithWeight(number(arguments[2]))
+		return d.acquirePermit(id, semaphore, arguments[3])
 	case "valid":
 		if guard, ok := d.held.Load(id); ok {
-			return fmt.Sprint("valid ", guard.(held).ValidFor().Milliseconds())
+			return fmt.Sprint("valid ", guard.(held).ValidFor().Milliseconds()), nil
 		}
-		return "valid 0"
+		return "valid 0", nil
 	case "release":
 		if guard, ok := d.held.LoadAndDelete(id); ok {
 			guard.(held).Release()
 		}
-		return "released"
+		return "released", nil
 	case "once":
-		schedule := plumeria.Schedule{Period: milliseconds(arguments[1])}
-		job := func(context.Context, plumeria.Run) error { return nil }
-		once, err := d.client.RunOnce(context.Background(), arguments[0], schedule, job)
-		if once.Ran {
-			return fmt.Sprint("started ", once.Period.Start.UnixMilli())
-		} else if err != nil {
-			return failure(err)
-		}
-		return "skipped"
+		return d.runOnce(arguments[0], milliseconds(arguments[1]))
+	case "use":
+		return d.use(arguments[0], number(arguments[1]), arguments[2] == "token")
+	case "last":
+		return "", d.useAndDie(arguments[0], number(arguments[1]))
+	case "block":
+		return "", d.block(id, arguments[0], milliseconds(arguments[1]))
+	case "watch":
+		return d.watch(arguments[0], arguments[1] == "exact")
+	case "state":
+		return fmt.Sprint("state ", d.client.State(), " ", d.losses.Load()), nil
+	case "close":
+		return "closed", d.client.Close()
 	}
-	return "error unknown command " + command
+	return "", errors.New("unknown command " + command)
+}
+
+var modes = map[string]plumeria.Mode{"exclusive": plumeria.Exclusive, "shared": plumeria.Shared}
+
+func (d *driver) acquire(id, name, timeout string, option plumeria.Option) (string, error) {
+	ctx, cancel := within(timeout)
+	defer cancel()
+	acquire := d.client.Acquire
+	if timeout == "0" {
+		acquire = d.client.TryAcquire
+	}
+	guard, err := acquire(ctx, name, option)
+	if err != nil {
+		return "", err
+	}
+	d.held.Store(id, guard)
+	return fmt.Sprint("granted ", guard.Token()), nil
+}
+
+func (d *driver) acquireAll(id, timeout string, names []string) (answer string, err error) {
+	ctx, cancel := within(timeout)
+	defer cancel()
+	locks := map[string]plumeria.Mode{}
+	for _, name := range names {
+		locks[name] = plumeria.Exclusive
+	}
+	var guard *plumeria.Guard
+	if timeout == "0" {
+		guard, err = d.client.TryAcquireAll(ctx, locks)
+	} else {
+		guard, err = d.client.AcquireAll(ctx, locks)
+	}
+	if err != nil {
+		return "", err
+	}
+	d.held.Store(id, guard)
+	return "granted" + strings.Repeat(fmt.Sprint(" ", guard.Token()), len(names)), nil
+}
+
+func (d *driver) acquirePermit(id string, semaphore plumeria.Semaphore, timeout string) (string, error) {
+	ctx, cancel := within(timeout)
+	defer cancel()
+	acquire := semaphore.Acquire
+	if timeout == "0" {
+		acquire = semaphore.TryAcquire
+	}
+	permit, err := acquire(ctx)
+	if err != nil {
+		return "", err
+	}
+	d.held.Store(id, permit)
+	return fmt.Sprint("granted ", permit.Token(), " ", permit.Slot()), nil
+}
+
+func (d *driver) runOnce(name string, period time.Duration) (string, error) {
+	job := func(context.Context, plumeria.Run) error { return nil }
+	once, err := d.client.RunOnce(context.Background(), name, plumeria.Schedule{Period: period}, job)
+	if once.Ran {
+		return fmt.Sprint("started ", once.Period.Start.UnixMilli()), nil
+	}
+	return "skipped", err
+}
+
+func (d *driver) use(name string, count int, readsToken bool) (string, error) {
+	var tokens strings.Builder
+	for i := 0; i < count; i++ {
+		err := d.client.Do(context.Background(), name, func(_ context.Context, guard *plumeria.Guard) error {
+			if readsToken {
+				fmt.Fprint(&tokens, " ", guard.Token())
+			}
+			return nil
+		})
+		if err != nil {
+			return "", err
+		}
+	}
+	return "used" + tokens.String(), nil
+}
+
+func (d *driver) useAndDie(name string, count int) error {
+	self, err := os.FindProcess(os.Getpid())
+	if err == nil {
+		_, err = d.use(name, count, false)
+	}
+	if err != nil {
+		return err
+	}
+	return self.Kill()
+}
+
+func (d *driver) block(id, name string, stop time.Duration) error {
+	hasEntered := false
+	err := d.client.Do(context.Background(), name, func(ctx context.Context, _ *plumeria.Guard) error {
+		hasEntered = true
+		fmt.Println(id, "entered")
+		<-ctx.Done()
+		time.Sleep(stop)
+		fmt.Println(id, "left")
+		return nil
+	})
+	if hasEntered {
+		return nil
+	}
+	return err
+}
+
+func (d *driver) watch(name string, isExact bool) (string, error) {
+	watch := d.client.Watch(name)
+	if isExact {
+		watch = d.client.WatchLock(name)
+	}
+	_, err := watch.Next(context.Background())
+	answer := "watching"
+	for _, lock := range watch.Locks() {
+		if len(lock.Holders) > 0 {
+			answer += " " + lock.Name
+		}
+	}
+	return answer, err
 }
 
 func failure(err error) string {
+	var kinds []string
+	for _, kind := range []struct {
+		word string
+		err  error
+	}{
+		{"timeout", context.DeadlineExceeded}, {"unavailable", plumeria.ErrUnavailable},
+		{"lost", plumeria.ErrLost}, {"closed", plumeria.ErrClosed},
+	} {
+		if errors.Is(err, kind.err) {
+			kinds = append(kinds, kind.word)
+		}
+	}
 	text := strings.ReplaceAll(err.Error(), "\n", " ")
-	switch {
-	case errors.Is(err, context.DeadlineExceeded):
+	switch words := strings.Join(kinds, "+"); {
+	case words == "timeout" || errors.Is(err, plumeria.ErrInUse):
 		return "timeout"
-	case errors.Is(err, plumeria.ErrUnavailable), errors.Is(err, plumeria.ErrLost), errors.Is(err, plumeria.ErrClosed):
-		return "lost " + text
+	case words != "":
+		return "lost " + words + " " + text
 	}
 	return "error " + text
 }
 
 func within(timeout string) (context.Context, context.CancelFunc) {
-	if timeout == "-1" {
+	if timeout == "-1" || timeout == "0" {
 		return context.WithCancel(context.Background())
 	}
 	return context.WithTimeout(context.Background(), milliseconds(timeout))
