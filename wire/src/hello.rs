@@ -26,7 +26,8 @@ pub const VERSION: u16 = 1;
 /// - 3: standby connections of clients
 /// - 4: semaphores, marks and listings; one connection for many sessions and their notices; the
 ///   database of a yfs store
-pub const REVISION: u32 = 4;
+/// - 5: patches in a yfs store
+pub const REVISION: u32 = 5;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
 /// socket.
