@@ -180,8 +180,8 @@ impl Processes {
         }
     }
 
-    /// Waits for the next process that ends.
-    async fn next_death(&mut self) -> (usize, String) {
+    /// Waits for the next process that ends. Returns its index, and how it ended.
+    pub async fn next_death(&mut self) -> (usize, String) {
         let waits = self.processes.iter_mut().enumerate().filter_map(|(index, process)| {
             let child = process.child.as_mut()?;
             Some(async move { (index, child.wait().await.map_or_else(|error| error.to_string(), how_it_ended)) })
@@ -192,7 +192,11 @@ impl Processes {
         }
     }
 
-    async fn on_death(&mut self, index: usize, how: &str, restart: bool) -> Result<(), String> {
+    /// Reports the result of [`Processes::next_death`], and restarts the process if `restart` is set.
+    ///
+    /// # Errors
+    /// One line says why the process cannot be started.
+    pub async fn on_death(&mut self, index: usize, how: &str, restart: bool) -> Result<(), String> {
         self.processes[index].child = None;
         let name = &self.processes[index].name;
         if restart {

@@ -78,7 +78,7 @@ pub(crate) struct DevFlags {
     pub(crate) restart: bool,
     /// For test helpers: print the endpoints, then read the commands `stop N` and `start N` from
     /// stdin. Each is answered with `ok` or `error TEXT`. The cluster stops at the end of stdin.
-    #[arg(long, conflicts_with_all = ["exec", "restart"])]
+    #[arg(long, conflicts_with = "exec")]
     pub(crate) control: bool,
 }
 

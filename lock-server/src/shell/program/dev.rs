@@ -79,7 +79,7 @@ impl Cluster {
         };
         if flags.control {
             return tokio::select! {
-                ended = self.obey() => ended.map(|()| ExitCode::SUCCESS),
+                ended = self.obey(flags.restart) => ended.map(|()| ExitCode::SUCCESS),
                 _ = signals.next() => Ok(ExitCode::SUCCESS),
             };
         }
@@ -100,17 +100,22 @@ impl Cluster {
     }
 
     /// Executes the commands of `--control` until the end of stdin.
-    async fn obey(&mut self) -> Result<(), String> {
+    async fn obey(&mut self, restart: bool) -> Result<(), String> {
         let (sender, mut lines) = mpsc::channel(1);
         let read =
             move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line));
         std::thread::Builder::new().spawn(read).map_err(|error| format!("stdin cannot be read: {error}"))?;
         PROGRAM.print(&format!("{}\n", self.lock_endpoints()));
-        while let Some(line) = lines.recv().await {
-            let answer = self.execute(&line).await;
-            PROGRAM.print(&answer.map_or_else(|problem| format!("error {problem}\n"), |()| "ok\n".to_owned()));
+        loop {
+            tokio::select! {
+                line = lines.recv() => {
+                    let Some(line) = line else { return Ok(()) };
+                    let answer = self.execute(&line).await;
+                    PROGRAM.print(&answer.map_or_else(|problem| format!("error {problem}\n"), |()| "ok\n".to_owned()));
+                }
+                (index, how) = self.processes.next_death() => self.processes.on_death(index, &how, restart).await?,
+            }
         }
-        Ok(())
     }
 
     async fn execute(&mut self, line: &str) -> Result<(), String> {
