@@ -1,0 +1,219 @@
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"sort"
+
+	"github.com/anishathalye/porcupine"
+)
+
+// never is the time of something that has not happened.
+const never = math.MaxInt64
+
+// line has the fields of all kinds of lines.
+type line struct {
+	Lock, Semaphore, Job string
+
+	Session  uint64
+	Action   json.RawMessage
+	Called   int64
+	Returned *[2]json.RawMessage
+
+	Promise *struct {
+		grant
+		Mode    string
+		Until   int64
+		Dropped *int64
+	}
+	Permit *struct {
+		permit
+		Called, Returned, Until int64
+	}
+	Start *period
+}
+
+// span is the time from a call to its return.
+type span struct{ called, returned int64 }
+
+func (s span) of(input any) porcupine.Operation {
+	return porcupine.Operation{Input: input, Call: s.called, Return: s.returned}
+}
+
+// history collects the lines of one file.
+type history struct {
+	objects map[string]*object
+	// Operations by lock and grant. They are complete only when the ends of the sessions are known.
+	uses map[*object]map[grant][]porcupine.Operation
+	// Ends of sessions.
+	ends map[uint64]span
+}
+
+// readHistory returns the locks, semaphores and jobs in the order of their names.
+func readHistory(reader io.Reader) ([]*object, error) {
+	h := history{map[string]*object{}, map[*object]map[grant][]porcupine.Operation{}, map[uint64]span{}}
+	lines := bufio.NewScanner(reader)
+	for number := 1; lines.Scan(); number++ {
+		var l line
+		err := json.Unmarshal(lines.Bytes(), &l)
+		if err == nil {
+			err = h.add(&l)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("line %d: %w", number, err)
+		}
+	}
+	if err := lines.Err(); err != nil {
+		return nil, err
+	}
+	for lock, grants := range h.uses {
+		for g, operations := range grants {
+			lock.add(g.Token, h.complete(g, operations)...)
+		}
+	}
+	var objects []*object
+	for _, o := range h.objects {
+		objects = append(objects, o)
+	}
+	if len(objects) == 0 {
+		return nil, errors.New("the history has no grant")
+	}
+	sort.Slice(objects, func(i, j int) bool { return objects[i].name < objects[j].name })
+	return objects, nil
+}
+
+func (h *history) object(kind, name string, model porcupine.Model) *object {
+	name = fmt.Sprintf("%s %q", kind, name)
+	if h.objects[name] == nil {
+		h.objects[name] = &object{name: name, model: model, groups: map[uint64]*group{}}
+	}
+	return h.objects[name]
+}
+
+func (h *history) addUse(name string, g grant, operation porcupine.Operation) {
+	lock := h.object("lock", name, lockModel)
+	if h.uses[lock] == nil {
+		h.uses[lock] = map[grant][]porcupine.Operation{}
+	}
+	h.uses[lock][g] = append(h.uses[lock][g], operation)
+}
+
+func (h *history) add(l *line) error {
+	switch {
+	case l.Action != nil:
+		return h.addOperation(l)
+	case l.Promise != nil && l.Lock != "":
+		p := l.Promise
+		if p.Dropped != nil && *p.Dropped < p.Until {
+			p.Until = *p.Dropped
+		}
+		isExclusive, err := isExclusive(p.Mode)
+		h.addUse(l.Lock, p.grant, span{p.Until, p.Until}.of(promised{p.grant, isExclusive}))
+		return err
+	case l.Permit != nil && l.Semaphore != "" && l.Permit.Called <= l.Permit.Returned:
+		p := l.Permit
+		acquired, released := span{p.Called, p.Returned}, span{p.Until, p.Until}
+		if p.Until <= p.Returned {
+			// The permit was invalid when it arrived, so it has ended during the call.
+			released = acquired
+		}
+		semaphore := h.object("semaphore", l.Semaphore, semaphoreModel)
+		semaphore.add(p.Token, acquired.of(acquirePermit{p.permit}), released.of(releasePermit{p.permit}))
+	case l.Start != nil && l.Job != "" && l.Start.From < l.Start.Until:
+		// A start has no time of its own. Marks only advance, so the periods give the order.
+		p := *l.Start
+		job := h.object("job", l.Job, jobModel)
+		job.add(uint64(p.From), span{p.From, p.From}.of(p))
+		job.groups[uint64(p.From)].extend(p.Until)
+	default:
+		return errors.New("it is no operation, promise, permit or start")
+	}
+	return nil
+}
+
+func (h *history) addOperation(l *line) error {
+	when := span{l.Called, never}
+	var word string
+	var answer struct{ Granted *struct{ Token uint64 } }
+	if l.Returned != nil {
+		if err := json.Unmarshal(l.Returned[0], &when.returned); err != nil || when.returned < when.called {
+			return errors.New("the time of the return is no number, or lies before the call")
+		}
+		if json.Unmarshal(l.Returned[1], &word) != nil && (json.Unmarshal(l.Returned[1], &answer) != nil || answer.Granted == nil) {
+			return fmt.Errorf("the models do not know the answer %s", l.Returned[1])
+		}
+	}
+	if string(l.Action) == `"expire"` {
+		h.ends[l.Session] = when
+		return nil
+	}
+	var action struct {
+		Acquire *struct{ Mode string }
+		Release *struct{ Token uint64 }
+	}
+	isKnown := json.Unmarshal(l.Action, &action) == nil && l.Lock != ""
+	switch {
+	case isKnown && action.Acquire != nil && answer.Granted != nil:
+		g := grant{l.Session, answer.Granted.Token}
+		isExclusive, err := isExclusive(action.Acquire.Mode)
+		h.addUse(l.Lock, g, when.of(acquire{grant: g, isExclusive: isExclusive}))
+		return err
+	case isKnown && action.Acquire != nil && (l.Returned == nil || word == "busy" || word == "withdrawn"):
+		// No user got a guard, and an acquire may fail at any time.
+	case isKnown && action.Release != nil && (l.Returned == nil || word == "done"):
+		g := grant{l.Session, action.Release.Token}
+		h.addUse(l.Lock, g, when.of(release{g}))
+	default:
+		return fmt.Errorf("the models do not know the action %s with this answer", l.Action)
+	}
+	return nil
+}
+
+func isExclusive(mode string) (bool, error) {
+	if mode != "exclusive" && mode != "shared" {
+		return false, fmt.Errorf("%q is not a mode", mode)
+	}
+	return mode == "exclusive", nil
+}
+
+// complete gives each guard of a grant a release with a known return, and applies the end of the session.
+func (h *history) complete(g grant, operations []porcupine.Operation) []porcupine.Operation {
+	end, hasEnded := h.ends[g.Session]
+	if !hasEnded {
+		end = span{never, never}
+	}
+	guards, lastReturn := 0, int64(0)
+	for i, operation := range operations {
+		switch input := operation.Input.(type) {
+		case release:
+			guards--
+		case acquire:
+			guards++
+			input.isAfterEnd = operation.Call > end.returned
+			operations[i].Input = input
+			lastReturn = latest(lastReturn, operation.Return)
+		}
+	}
+	for ; guards > 0; guards-- {
+		operations = append(operations, end.of(release{g}))
+	}
+	// An earlier release never makes an order illegal. So the search need not try any time after all
+	// guards of the grant exist.
+	for i, operation := range operations {
+		if _, isRelease := operation.Input.(release); isRelease && operation.Return == never {
+			operations[i].Return = latest(operation.Call, lastReturn)
+		}
+	}
+	return operations
+}
+
+func latest(a, b int64) int64 {
+	if a > b {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,223 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func write(t *testing.T, text string) string {
+	path := filepath.Join(t.TempDir(), "history.jsonl")
+	check(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+func expect(t *testing.T, status int, text string, arguments ...string) {
+	t.Helper()
+	var output strings.Builder
+	if got := run(arguments, &output); got != status || !strings.Contains(output.String(), text) {
+		t.Errorf("expected status %d with %q, got %d:\n%s", status, text, got, &output)
+	}
+}
+
+func granted(session int, mode string, token, called, returned int) string {
+	return fmt.Sprintf(`{"lock":"a","session":%d,"action":{"acquire":{"mode":%q}},"called":%d,`+
+		`"returned":[%d,{"granted":{"token":%d}}]}`+"\n", session, mode, called, returned, token)
+}
+
+// released has an unknown return if that is 0.
+func released(session, token, called, returned int) string {
+	answer := "null"
+	if returned != 0 {
+		answer = fmt.Sprintf(`[%d,"done"]`, returned)
+	}
+	return fmt.Sprintf(`{"lock":"a","session":%d,"action":{"release":{"token":%d}},"called":%d,"returned":%s}`+"\n",
+		session, token, called, answer)
+}
+
+// guard is certainly held from the first time to the second.
+func guard(session int, mode string, token, from, until int) string {
+	return granted(session, mode, token, from-1, from) + released(session, token, until, until+1)
+}
+
+func held(limit, weight, token, slot, from, until int) string {
+	return fmt.Sprintf(`{"semaphore":"s","permit":{"session":1,"limit":%d,"weight":%d,"token":%d,"slot":%d,`+
+		`"called":%d,"returned":%d,"until":%d}}`+"\n", limit, weight, token, slot, from-1, from, until)
+}
+
+func TestEachRuleAcceptsOneHistoryAndRefusesItsNeighbour(t *testing.T) {
+	const x, s = "exclusive", "shared"
+	first := guard(1, x, 5, 10, 20)
+	promise := func(until int, dropped string) string {
+		return fmt.Sprintf(`{"lock":"a","promise":{"session":1,"token":5,"mode":"exclusive","until":%d,"dropped":%s}}`+"\n", until, dropped)
+	}
+	end := func(called int, returned string) string {
+		return fmt.Sprintf(`{"session":1,"action":"expire","called":%d,"returned":%s}`+"\n", called, returned)
+	}
+	start := func(from, until int) string {
+		return fmt.Sprintf(`{"job":"j","start":{"session":1,"from_ms":%d,"until_ms":%d}}`+"\n", from, until)
+	}
+	for rule, c := range map[string]struct{ common, legal, illegal string }{
+		"writers exclude each other": {first, guard(2, x, 6, 20, 30), guard(2, x, 6, 19, 30)},
+		"also within a session":      {first, guard(1, x, 5, 20, 30), guard(1, x, 5, 19, 30)},
+		"a writer excludes readers":  {first, guard(2, s, 6, 20, 30), guard(2, s, 6, 19, 30)},
+		"readers exclude writers":    {guard(1, s, 5, 10, 20), guard(2, s, 6, 15, 30), guard(2, x, 6, 15, 30)},
+		"tokens rise":                {first, guard(2, x, 6, 30, 40), guard(2, x, 4, 30, 40)},
+		"a token has one session":    {first, guard(1, x, 5, 30, 40), guard(2, x, 5, 30, 40)},
+		"a reader follows a writer":  {first, guard(2, s, 6, 30, 40), guard(2, s, 4, 30, 40)},
+		"a downgrade is final":       {first + guard(2, s, 6, 30, 40), guard(1, s, 5, 50, 60), guard(1, x, 5, 50, 60)},
+		"a session has one grant":    {guard(1, s, 5, 10, 20), guard(2, s, 4, 30, 40), guard(1, s, 4, 30, 40)},
+		"a lost guard counts until its last valid moment": {
+			granted(1, x, 5, 9, 10) + released(1, 5, 20, 0), guard(2, x, 6, 20, 30), guard(2, x, 6, 19, 30)},
+		"a guard without a release ends with its session": {granted(1, x, 5, 9, 10) + guard(2, x, 6, 30, 40), end(25, "null"), ""},
+		"an ended session gets no guard":                  {first, end(5, `[9,"done"]`), end(5, `[8,"done"]`)},
+		"a promise lasts until the drop":                  {first + guard(2, s, 6, 30, 40), promise(90, "20"), promise(90, "null")},
+		"weights stay within the limit":                   {held(3, 2, 5, 0, 10, 30), held(3, 1, 6, 1, 20, 40), held(3, 2, 6, 1, 20, 40)},
+		"the limit of the new request counts":             {held(2, 2, 5, 0, 10, 30), held(3, 1, 6, 1, 20, 40), held(2, 1, 6, 1, 20, 40)},
+		"a slot has one holder":                           {held(3, 1, 5, 0, 10, 30), held(3, 1, 6, 0, 30, 40), held(3, 1, 6, 0, 29, 40)},
+		"the tokens of a slot rise":                       {held(3, 1, 5, 0, 10, 20), held(3, 1, 6, 0, 30, 40), held(3, 1, 5, 0, 30, 40)},
+		"periods do not overlap":                          {start(10, 20), start(20, 30), start(19, 30)},
+		"a period has one start":                          {start(10, 20), start(0, 10), start(10, 20)},
+	} {
+		t.Run(rule, func(t *testing.T) {
+			expect(t, linearizable, "linearizable", write(t, c.common+c.legal))
+			expect(t, violation, "not linearizable", write(t, c.common+c.illegal))
+		})
+	}
+}
+
+func TestInputThatTheModelsDoNotCoverIsNeverAccepted(t *testing.T) {
+	good := guard(1, "shared", 5, 10, 20)
+	for _, text := range []string{"{", "{}", "[]", granted(1, "both", 5, 1, 2), granted(1, "shared", 5, 2, 1),
+		`{"lock":"a","session":0,"action":{"force-release":{"token":5,"now":true}},"called":1,"returned":null}`,
+		`{"lock":"a","session":1,"action":{"release":{"token":5}},"called":1,"returned":[2,"not-held"]}`,
+	} {
+		expect(t, unreadable, "line 3", write(t, good+text))
+	}
+	expect(t, unreadable, "no grant", write(t, ""))
+	expect(t, unreadable, "usage")
+	missing := filepath.Join(t.TempDir(), "missing")
+	expect(t, unreadable, "missing", write(t, good), missing)
+	expect(t, violation, "", missing, write(t, good+guard(2, "exclusive", 6, 15, 30)), write(t, good))
+}
+
+func TestASearchThatGivesUpIsUndecided(t *testing.T) {
+	var hard, long strings.Builder
+	for session := 1; session <= 40; session++ {
+		hard.WriteString(granted(session, "shared", session, 0, 100) + released(session, session, 200, 300))
+	}
+	expect(t, undecided, "undecided", "-timeout=50ms", write(t, hard.String()+guard(99, "exclusive", 99, 150, 160)))
+	for i := 1; i <= windowOperationsMax/2+1; i++ {
+		long.WriteString(guard(1, "shared", 5, 10*i, 10*i+5))
+	}
+	expect(t, undecided, "undecided", write(t, long.String()))
+}
+
+// randomHistory has overlapping calls of a correct lock and semaphore. The use with this number is moved.
+func randomHistory(random *rand.Rand, uses, moved int) string {
+	var text strings.Builder
+	for i := 0; i < uses; i++ {
+		at, session, mode := 1000+10*i, 1+random.Intn(4), []string{"exclusive", "shared"}[random.Intn(2)]
+		if i == moved {
+			at += random.Intn(400) - 200
+		}
+		text.WriteString(granted(session, mode, i+1, at-random.Intn(60), at+random.Intn(3)))
+		text.WriteString(released(session, i+1, at+5, at+5+random.Intn(30)))
+		text.WriteString(held(3, 1, i+1, i%3, at, at+random.Intn(30)))
+	}
+	return text.String()
+}
+
+func TestSmallWindowsGiveTheVerdictOfTheWholeHistory(t *testing.T) {
+	verdicts := map[porcupine.CheckResult]int{}
+	for seed := int64(0); seed < 200; seed++ {
+		random := rand.New(rand.NewSource(seed))
+		objects, err := readHistory(strings.NewReader(randomHistory(random, 40, random.Intn(60))))
+		check(t, err)
+		for _, o := range objects {
+			whole, _ := o.check(windowOperations, time.Minute)
+			if parts, _ := o.check(1+random.Intn(8), time.Minute); parts != whole {
+				t.Fatalf("seed %d, %s: %v in windows, %v as a whole", seed, o.name, parts, whole)
+			}
+			verdicts[whole]++
+		}
+	}
+	if verdicts[porcupine.Ok] < 100 || verdicts[porcupine.Illegal] < 100 {
+		t.Fatal(verdicts)
+	}
+}
+
+func isLongRun() bool {
+	value := os.Getenv("PLUMERIA_LONG_TESTS")
+	return value != "" && value != "0"
+}
+
+func TestALongHistoryIsDecidedUpToItsLastGuard(t *testing.T) {
+	uses := 5000
+	if isLongRun() {
+		uses = 300_000
+	}
+	text := randomHistory(rand.New(rand.NewSource(1)), uses, -1)
+	expect(t, linearizable, fmt.Sprint(4*uses, " operations"), write(t, text))
+	expect(t, violation, "token 7 of session 9", write(t, text+guard(9, "exclusive", 7, 10*uses+2000, 10*uses+2001)))
+}
+
+// Both files are from rounds of the campaign. The second had the bug of the next test.
+func TestRecordedRounds(t *testing.T) {
+	expect(t, linearizable, "linearizable", "testdata/paused-and-killed-clients.jsonl")
+	expect(t, violation, "exclusive guard with token 503", "testdata/upgrades-beside-others.jsonl")
+}
+
+// The Go client gets the known bug "upgrades-beside-others": it uses a shared grant for an exclusive guard.
+func TestACampaignWithAKnownBugIsRefused(t *testing.T) {
+	folder := os.Getenv("LOCK_BIN")
+	if folder == "" {
+		fmt.Printf("SKIPPED: %s (LOCK_BIN does not name the folder of the program campaign)\n", t.Name())
+		t.Skip()
+	}
+	execute := func(directory string, words ...string) ([]byte, error) {
+		command := exec.Command(words[0], words[1:]...)
+		command.Dir = directory
+		return command.CombinedOutput()
+	}
+	library, err := filepath.Abs("../../clients/go")
+	check(t, err)
+	campaign, err := filepath.Abs(filepath.Join(folder, "campaign"))
+	check(t, err)
+	source, err := os.ReadFile(library + "/lock.go")
+	check(t, err)
+	mutant := strings.Replace(string(source), "return (mode == Shared || g.mode == Exclusive) && ", "return ", 1)
+	if mutant == string(source) {
+		t.Fatal("lock.go does not have the rule that the bug removes")
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{library + "/lock.go": write(t, mutant)}})
+	check(t, err)
+	work := t.TempDir()
+	if output, err := execute(library, "go", "build", "-buildvcs=false", "-overlay", write(t, string(overlay)), "-o", work+"/go",
+		"./internal/campaign-driver"); err != nil {
+		t.Fatalf("%v\n%s", err, output)
+	}
+	// The campaign ends at the first round in which the bug shows.
+	output, _ := execute(work, campaign, "--loopback", "--rounds=20", "--round-seconds=5", "--members=1", "--only=stop-client",
+		"--drivers=.", "--evidence=.")
+	histories, _ := filepath.Glob(work + "/seed-*/history.jsonl")
+	if len(histories) == 0 {
+		t.Fatalf("no round has failed:\n%s", output)
+	}
+	expect(t, violation, `not linearizable: lock "campaign/`, histories...)
+}

@@ -1,0 +1,135 @@
+package main
+
+import (
+	"fmt"
+	"sort"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+)
+
+// Porcupine's memory grows with the square of the number of operations, so it gets a long history in
+// windows. A window has the operations of some consecutive tokens. It also has those of the preceding
+// token, and of each earlier token with a call after the window's first return.
+//
+// Without some of its tokens, a linearizable history stays linearizable. So a window has no false
+// violation. The tokens that a window leaves out can be ordered before it, so no violation is hidden.
+const (
+	// Operations of a window without those of earlier tokens.
+	windowOperations = 1000
+	// A larger window counts as undecided. This one needs about 500 MB.
+	windowOperationsMax = 60_000
+)
+
+// object is a lock, a semaphore or a job.
+type object struct {
+	name  string
+	model porcupine.Model
+	// By token. For a job, by the start of the period.
+	groups map[uint64]*group
+}
+
+// group has all operations with one token.
+type group struct {
+	token      uint64
+	operations []porcupine.Operation
+	// Earliest return of an operation that changes the state.
+	firstReturn int64
+	// Until this time, the group can delay operations with greater tokens.
+	lastCall int64
+}
+
+func (o *object) add(token uint64, operations ...porcupine.Operation) {
+	g := o.groups[token]
+	if g == nil {
+		g = &group{token: token, firstReturn: never}
+		o.groups[token] = g
+	}
+	g.operations = append(g.operations, operations...)
+	for _, operation := range operations {
+		g.extend(operation.Call)
+		if _, onlyReads := operation.Input.(promised); !onlyReads && operation.Return < g.firstReturn {
+			g.firstReturn = operation.Return
+		}
+	}
+}
+
+func (g *group) extend(until int64) { g.lastCall = latest(g.lastCall, until) }
+
+// check returns the first window that is illegal, or else one that is undecided.
+func (o *object) check(size int, timeout time.Duration) (porcupine.CheckResult, []porcupine.Operation) {
+	groups := make([]*group, 0, len(o.groups))
+	for _, g := range o.groups {
+		groups = append(groups, g)
+	}
+	sort.Slice(groups, func(i, j int) bool { return groups[i].token < groups[j].token })
+	// For each group, the last call of this one and all earlier ones.
+	lastCalls := make([]int64, len(groups))
+	for i, last := 0, int64(0); i < len(groups); i++ {
+		last = latest(last, groups[i].lastCall)
+		lastCalls[i] = last
+	}
+
+	result, open := porcupine.Ok, []porcupine.Operation(nil)
+	for first, next := 0, 0; first < len(groups); first = next {
+		var window []porcupine.Operation
+		firstReturn := int64(never)
+		for ; next < len(groups) && len(window) < size; next++ {
+			window = append(window, groups[next].operations...)
+			if groups[next].firstReturn < firstReturn {
+				firstReturn = groups[next].firstReturn
+			}
+		}
+		// A part of an oversized window can still show a violation.
+		isWhole := true
+		for i := first - 1; i >= 0 && isWhole && (i == first-1 || lastCalls[i] >= firstReturn); i-- {
+			if isWhole = len(window)+len(groups[i].operations) <= windowOperationsMax; isWhole &&
+				(i == first-1 || groups[i].lastCall >= firstReturn) {
+				window = append(window, groups[i].operations...)
+			}
+		}
+		found := porcupine.Unknown
+		if len(window) <= windowOperationsMax {
+			found = porcupine.CheckOperationsTimeout(o.model, window, timeout)
+		}
+		if found == porcupine.Illegal {
+			return found, window
+		} else if found == porcupine.Unknown || !isWhole {
+			result, open = porcupine.Unknown, window
+		}
+	}
+	return result, open
+}
+
+// describe shows where the longest legal order of an illegal window ends.
+func (o *object) describe(window []porcupine.Operation, timeout time.Duration) string {
+	const shown = 6
+	_, info := porcupine.CheckOperationsVerbose(o.model, window, timeout)
+	var longest []int
+	for _, order := range info.PartialLinearizations()[0] {
+		if len(order) > len(longest) {
+			longest = order
+		}
+	}
+	line := func(operation porcupine.Operation) string {
+		return fmt.Sprintf("\n  %d to %d: %v", operation.Call, operation.Return, operation.Input)
+	}
+	text, isOrdered := o.name+"\nThe longest legal order ends with:", map[int]bool{}
+	for position, i := range longest {
+		if isOrdered[i] = true; position >= len(longest)-shown {
+			text += line(window[i])
+		}
+	}
+	var rest []porcupine.Operation
+	for i, operation := range window {
+		if !isOrdered[i] {
+			rest = append(rest, operation)
+		}
+	}
+	sort.SliceStable(rest, func(i, j int) bool { return rest[i].Return < rest[j].Return })
+	text += "\nThe first of these operations must follow, and cannot:"
+	for i := 0; i < len(rest) && i < shown; i++ {
+		text += line(rest[i])
+	}
+	return text
+}
