@@ -1,0 +1,114 @@
+import contextlib
+import os
+import signal
+import uuid
+
+import pytest
+
+import plumeria
+import servers
+import stores
+from holders import Holder
+
+
+def pytest_configure():
+    for variable in list(os.environ):
+        if variable.startswith(("PG", "AWS_")) or variable == "LOCK_ENDPOINTS":
+            del os.environ[variable]
+    # pytest then runs the ends of the fixtures, which stop the servers.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+@pytest.fixture(scope="session")
+def server():
+    """Starts each kind of server at its first use."""
+    starts = {
+        "postgresql": servers.postgresql,
+        "mysql": lambda: servers.mysql("mysqld"),
+        "mariadb": lambda: servers.mysql("mariadbd"),
+        "sqlite": contextlib.nullcontext,
+        "valkey": servers.valkey,
+        "s3": servers.seaweedfs,
+    }
+    started = {}
+    with contextlib.ExitStack() as stack:
+
+        def get(kind):
+            if kind not in started:
+                started[kind] = stack.enter_context(starts[kind]())
+            return started[kind]
+
+        yield get
+
+
+@pytest.fixture
+def store(request, server, tmp_path):
+    """Account 7 with a balance of 100, in the kind of store that the test names."""
+    try:
+        address = server(request.param)
+    except servers.Missing as missing:
+        pytest.skip(f"{request.node.name}: {missing}")
+    with contextlib.ExitStack() as stack:
+        yield stores.KINDS[request.param](address, tmp_path, stack)
+
+
+@pytest.fixture(scope="session")
+def cluster():
+    with servers.lock_cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with plumeria.Client(cluster.endpoints.split(",")) as client:
+        yield client
+
+
+@pytest.fixture
+def name():
+    return f"test/{uuid.uuid4()}"
+
+
+@pytest.fixture
+def start(store, cluster, tmp_path):
+    """Starts a `Holder` that finds the store and the lock cluster."""
+    started = []
+
+    def start(recipe, pause=None, lease=None, endpoints=cluster.endpoints):
+        variables = store.variables | {"LOCK_ENDPOINTS": endpoints}
+        started.append(Holder(recipe, pause, lease, tmp_path, variables))
+        return started[-1]
+
+    yield start
+    for holder in started:
+        holder.process.kill()
+        holder.process.wait()
+
+
+@pytest.fixture
+def race(start, cluster, client):
+    """Pauses one holder until a second one has the lock. Returns both, after their end.
+
+    With `overlap`, the second holder has read but not written when the first continues.
+    With `locks_row`, a holder that is past its start blocks the other one in the store.
+    """
+
+    def take_lock_away():
+        """For the store, this is the same as the end of the lease, but faster."""
+        for holder in client.inspect("accounts/7").holders:
+            token = f"--token={holder.token}"
+            cluster.lockctl("force-release", "--now", token, "accounts/7")
+
+    def race(recipe, pause, overlap, locks_row=False):
+        first = start(recipe, pause)
+        first.wait_until_paused()
+        take_lock_away()
+        second = start(recipe, "write" if overlap else None)
+        second.run_as_far_as_possible(locks_row and pause != "start")
+        first.process.send_signal(signal.SIGCONT)
+        first.run_as_far_as_possible(locks_row and pause == "start" and overlap)
+        second.finish()
+        first.finish()
+        return first, second
+
+    return race

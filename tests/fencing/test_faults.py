@@ -1,0 +1,91 @@
+"""The guide's program with writes that arrive late, and with a lost cluster."""
+
+import shlex
+import subprocess
+
+import pytest
+
+import servers
+from holders import SHORT_LEASE, block
+from plumeria.sql import StaleToken, create_table, fence
+from recipes import RECIPES
+
+pytestmark = pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+RECIPE = RECIPES["postgresql"]
+
+
+def test_a_write_that_outlives_its_block_is_refused_after_later_uses(
+    store, client, name
+):
+    create_table(store.admin)
+    db, slow = store.connect(), store.connect()
+
+    def withdraw():
+        with client.lock(name) as held, db.transaction():
+            fence(db, held)
+            store.run(f"UPDATE accounts SET balance = {store.balance(db) - 10}", db)
+
+    class Delayed:
+        """The first statement is on its way until three more blocks have ended."""
+
+        commit = None
+
+        def cursor(self):
+            if lock.locked():
+                lock.release()
+                for _ in range(3):
+                    withdraw()
+            return slow.cursor()
+
+    lock = client.lock(name)
+    assert lock.acquire()
+    with db.transaction():
+        fence(db, lock.held)
+        balance = store.balance(db)
+    with pytest.raises(StaleToken), slow.transaction():
+        fence(Delayed(), lock.held, dialect="postgresql")
+        store.run(f"UPDATE accounts SET balance = {balance - 10}", slow)
+    assert store.balance() == 70
+
+
+def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
+    store, start
+):
+    with servers.lock_cluster(3) as locks:
+
+        def withdraw():
+            holder = start(RECIPE, endpoints=locks.endpoints)
+            holder.finish()
+            return holder
+
+        for _ in range(20):
+            assert locks.lockctl("run", "accounts/7", "--", "true").returncode == 0
+        assert withdraw().finish()
+
+        locks.lose_all_data()
+        locks.start()
+        locks.wait_until_ready()
+        refused = withdraw()
+        assert not refused.finish()
+        assert "TokenRegressed" in refused.output
+        assert "lock-server restore --token-floor N" in refused.output
+
+        # As if the clock had been wrong: only the floor is above this token.
+        store.run(f"UPDATE plumeria_fences SET seen = {2**51}")
+        ((greatest,),) = store.run("SELECT MAX(seen) FROM plumeria_fences")
+        locks.lose_all_data()
+        command = block("After the loss of a cluster", "sh").strip()
+        command = command.replace("15s", f"{SHORT_LEASE}s") + " --allow-volatile"
+        variables = {"LIST": locks.list, "DIR": locks.data(1), "GREATEST": greatest}
+        for variable, value in variables.items():
+            command = command.replace(f"${variable}", str(value))
+        subprocess.run(
+            shlex.split(command), env=servers.clean_environment(), check=True
+        )
+        locks.start()
+        locks.add_other_members()
+        locks.wait_until_ready()
+        locks.kill(1)
+        restored = withdraw()
+        assert restored.finish(), restored.output
+    assert store.balance() == 80
