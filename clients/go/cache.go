@@ -108,7 +108,8 @@ func (s *session) onUsed(l *lock) {
 	}
 	if !g.isExplicit {
 		g.isRepeated = g.isRepeated || s.cache.heat.note(l.name)
-		order, g.isHot = &s.cache.hot, g.isRepeated && s.cache.heat.onRepeat(s.now.mono)
+		order, g.isHot = &s.cache.hot, g.isRepeated && s.cache.heat.onRepeat(s.now.mono, g.waited)
+		g.waited = 0
 	}
 	l.lastUsed = s.now.mono
 	if l.cachedIn == order {

@@ -17,11 +17,11 @@ import (
 
 func TestC1OnlyAHundredRepeatsWithinASecondMakeAClientHot(t *testing.T) {
 	var h heat
-	now := time.Hour
+	now, waited := time.Hour, time.Duration(0)
 	repeat := func(count int, pause time.Duration) (isHot bool) {
 		for i := 0; i < count; i++ {
 			now += pause
-			isHot = h.onRepeat(now)
+			isHot = h.onRepeat(now, waited)
 		}
 		return isHot
 	}
@@ -31,6 +31,11 @@ func TestC1OnlyAHundredRepeatsWithinASecondMakeAClientHot(t *testing.T) {
 	equal(t, repeat(100, 20*time.Millisecond), false)
 	equal(t, repeat(200, time.Millisecond), true)
 	equal(t, repeat(1, 201*time.Millisecond), false)
+	waited = 20 * time.Millisecond
+	equal(t, repeat(300, 50*time.Millisecond), false)
+	// A tight loop on a slow cluster.
+	waited = 299 * time.Millisecond
+	equal(t, repeat(100, 300*time.Millisecond), true)
 
 	equal(t, fmt.Sprint(h.note("a"), h.note("a"), h.note("b")), "false true false")
 	h.onTime(now)

@@ -60,14 +60,8 @@ func useUntilCached(t *testing.T, client *Client, name string) (token uint64) {
 	return token
 }
 
-// slowClock runs ten times slower, so that a loop counts as tight even on a busy machine.
-func slowClock() instant {
-	now := readClocks()
-	return instant{now.mono / 10, now.wall - now.mono + now.mono/10}
-}
-
 func TestC1AFewUsesLeaveNoLockAndATightLoopLeavesNoneAfterARest(t *testing.T) {
-	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: slowClock}), t.Name()
+	client, name := commonCluster(t).connect(t, Config{}), t.Name()
 	for i := 0; i < 5; i++ {
 		rises(t, use(t, client, name), use(t, client, name))
 	}
@@ -84,7 +78,7 @@ func TestC1AFewUsesLeaveNoLockAndATightLoopLeavesNoneAfterARest(t *testing.T) {
 }
 
 func TestC3ALateWriteCannotShareItsTokenWithALaterUse(t *testing.T) {
-	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: slowClock}), t.Name()
+	client, name := commonCluster(t).connect(t, Config{}), t.Name()
 	useUntilCached(t, client, name)
 	last := uint64(0)
 	for i := 0; i < 4; i++ {

@@ -17,8 +17,9 @@ const (
 type heat struct {
 	// Names that were used in the current window and in the one before it.
 	current, previous map[string]struct{}
-	// Number of repeated uses since countedFrom.
+	// Number of repeated uses since countedFrom, and the time for which they have waited.
 	repeats int
+	waited  time.Duration
 
 	// Monotonic times.
 	namesFrom, countedFrom, lastRepeat, hotUntil time.Duration
@@ -39,17 +40,20 @@ func (h *heat) note(name string) bool {
 	return isKnown
 }
 
-// onRepeat counts a repeated use, and reports whether the client is hot.
-func (h *heat) onRepeat(now time.Duration) bool {
-	if now-h.lastRepeat > hotIdle {
+// onRepeat counts a repeated use that has waited this long for its grant, and reports whether the client
+// is hot. On a slow cluster the repeats may take longer than hotWindow, if they wait for half of the time.
+func (h *heat) onRepeat(now, waited time.Duration) bool {
+	hasRested := now-waited-h.lastRepeat > hotIdle
+	if hasRested {
 		h.hotUntil = 0
 	}
-	if now-h.lastRepeat > hotIdle || now-h.countedFrom > hotWindow {
-		h.repeats, h.countedFrom = 0, now
+	if h.waited += waited; hasRested || now-h.countedFrom > longer(hotWindow, 2*h.waited) {
+		h.repeats, h.waited, h.countedFrom = 0, 0, now
 	}
 	h.lastRepeat = now
 	if h.repeats++; h.repeats >= hotRepeats {
-		h.repeats, h.countedFrom, h.hotUntil = 0, now, now+hotWindow
+		h.hotUntil = now + longer(hotWindow, now-h.countedFrom)
+		h.repeats, h.waited, h.countedFrom = 0, 0, now
 	}
 	return now < h.hotUntil
 }

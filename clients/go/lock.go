@@ -84,6 +84,8 @@ type grant struct {
 	isExplicit bool
 	// The name had been used shortly before, and the client was hot at the end of the last use (C1).
 	isRepeated, isHot bool
+	// Time for which the first user has waited. It is 0 after that use.
+	waited time.Duration
 	// The grant serves no further user.
 	isSpent bool
 	// The hook has succeeded, and the grant must become shared.

@@ -1,6 +1,9 @@
 package plumeria
 
-import "container/list"
+import (
+	"container/list"
+	"time"
+)
 
 // waiter is a local user that waits for one lock or for a lock set.
 //
@@ -14,6 +17,8 @@ type waiter struct {
 	options options
 	// Position among all waiters of the session.
 	arrival uint64
+	// Monotonic time of the arrival.
+	arrived time.Duration
 	// Number of the request for the whole set, or 0.
 	number uint64
 	wait
@@ -30,7 +35,7 @@ type want struct {
 func (w *waiter) join() {
 	s := w.session
 	s.waiters++
-	w.arrival = s.waiters
+	w.arrival, w.arrived = s.waiters, s.now.mono
 	for i := range w.wants {
 		want := &w.wants[i]
 		want.entry = want.lock.waiters.PushBack(w)
@@ -86,6 +91,9 @@ func (w *waiter) canStart() bool {
 func (w *waiter) start() {
 	guard := &Guard{hold{locks: make([]*lock, len(w.wants))}}
 	for i, want := range w.wants {
+		if g := want.lock.grant; !g.isUsed {
+			g.waited = w.session.now.mono - w.arrived
+		}
 		guard.use(i, want.lock, want.mode, w.options.caching)
 	}
 	w.session.begin(&guard.hold, w.options)
