@@ -19,6 +19,17 @@ const (
 	SQLite
 )
 
+// FenceTable returns the statement that creates the table plumeria_fences. Run it once, or put it into a
+// migration. The libraries of all languages share this table.
+func (d Dialect) FenceTable() string {
+	if d == MySQL {
+		return `CREATE TABLE IF NOT EXISTS plumeria_fences (name VARBINARY(255) NOT NULL, slot INTEGER NOT NULL,
+seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB`
+	}
+	return `CREATE TABLE IF NOT EXISTS plumeria_fences (name TEXT NOT NULL, slot INTEGER NOT NULL,
+seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot))`
+}
+
 // FenceError has the numbers of a refusal. Get it with [errors.As] from an error that matches
 // [ErrStaleToken] or [ErrTokenRegressed].
 type FenceError struct {
@@ -33,7 +44,7 @@ func (e *FenceError) Error() string {
 }
 
 // Fence keeps earlier holders out of the database. Call it first in each transaction, before any read.
-// The database needs the table plumeria_fences of docs/guides/fencing.md. The guard of a lock set passes
+// The database needs the table of [Dialect.FenceTable]. The guard of a lock set passes
 // the fence of each of its locks.
 //
 // After an error, Fence has rolled the transaction back. The error is that of the database, that of Err
