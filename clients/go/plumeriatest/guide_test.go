@@ -1,0 +1,106 @@
+package plumeriatest_test
+
+import (
+	"context"
+	"errors"
+	"log"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/plumeriatest"
+)
+
+func TestEachSampleOfTheGuideIsPartOfATest(t *testing.T) {
+	read := func(path string) string {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.ReplaceAll(string(text), "\t", "")
+	}
+	tests := read("guide_test.go") + read("../sqltest/fence_test.go")
+	samples := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read("../../../docs/clients/go.md"), -1)
+	for _, sample := range samples {
+		// Another test runs the whole programs.
+		if !strings.HasPrefix(sample[1], "package main") && !strings.Contains(tests, sample[1]) {
+			t.Errorf("no test has this sample:\n%s", sample[1])
+		}
+	}
+	if len(samples) < 2 {
+		t.Fatal("the guide has no samples")
+	}
+}
+
+func TestTheSamplesForSemaphoresAndJobs(t *testing.T) {
+	client, ctx := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{}), context.Background()
+	calls := 0
+	encode := func(context.Context, int) error { calls++; return nil }
+	writeReport := func(context.Context, time.Time) error { calls++; return nil }
+
+	err := client.Semaphore("encode", 3).Do(ctx, func(ctx context.Context, permit *plumeria.Permit) error {
+		return encode(ctx, permit.Slot())
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	once, err := client.RunOnce(ctx, "report", plumeria.Schedule{Period: time.Hour},
+		func(ctx context.Context, run plumeria.Run) error { return writeReport(ctx, run.Period.Start) })
+	if err != nil || !once.Ran || calls != 2 {
+		t.Fatal(once, err, calls)
+	}
+}
+
+func lead(ctx context.Context, client *plumeria.Client, address string, serve func(context.Context) error) {
+	for ctx.Err() == nil {
+		log.Print(client.Do(ctx, "leader", func(ctx context.Context, guard *plumeria.Guard) error {
+			if err := guard.Publish(ctx, address); err != nil {
+				return err
+			}
+			return serve(ctx)
+		}))
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+func follow(ctx context.Context, client *plumeria.Client, useLeader func(string)) error {
+	for watch := client.WatchLock("leader"); ; {
+		if _, err := watch.Next(ctx); err != nil {
+			return err
+		}
+		useLeader(watch.Lock("leader").Value())
+	}
+}
+
+func TestTheSamplesForLeaders(t *testing.T) {
+	client := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{})
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	go lead(ctx, client, "10.0.0.1:80", func(ctx context.Context) error {
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	err := follow(ctx, client, func(address string) {
+		if address == "10.0.0.1:80" {
+			cancel()
+		}
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+}
+
+func TestLoss(t *testing.T) {
+	cluster := plumeriatest.Start(t, 1)
+	client := cluster.Connect(t, plumeria.Config{})
+	err := client.Do(context.Background(), "orders/42", func(context.Context, *plumeria.Guard) error {
+		cluster.LoseLocks(t, client)
+		return nil
+	})
+	if !errors.Is(err, plumeria.ErrLost) {
+		t.Fatal(err)
+	}
+}
