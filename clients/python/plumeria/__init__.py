@@ -3,11 +3,12 @@
     import plumeria
 
     client = plumeria.Client()
-    with client.lock("orders/42", timeout=5) as held:
-        save(order, fence=held.token)
+    with client.lock("orders/42", timeout=5):
+        ship(order)
 
-`AsyncClient` has the same methods for asyncio. `plumeria.testing.Cluster` starts a
-cluster for your tests.
+`AsyncClient` has the same methods for asyncio. `plumeria.sql.fence` keeps a holder that
+has lost its lock out of a database. `plumeria.testing.Cluster` starts a cluster for
+your tests.
 """
 
 from plumeria._async_client import AsyncClient
@@ -29,6 +30,7 @@ from plumeria.errors import (
     NotHeld,
     PlumeriaError,
     Unavailable,
+    UnavailableTimeout,
 )
 
 __version__ = VERSION
@@ -64,6 +66,7 @@ __all__ = [
     "Run",
     "Semaphore",
     "Unavailable",
+    "UnavailableTimeout",
     "Waiter",
     "Watch",
     "WatchEvent",

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import datetime
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
-from plumeria._async_locks import AsyncLock, AsyncLockSet, current_owner
+from plumeria._async_locks import AsyncLock, AsyncLockSet, current_task, finish
+from plumeria._functions import has_run
 from plumeria._hooks import HookTask
-from plumeria._once import AsyncRun, OnceResult, running
+from plumeria._once import AsyncRun, OnceResult, periods_of
+from plumeria._reports import LoopReporter
 from plumeria._semaphores import AsyncSemaphore
 from plumeria._session import BaseClient, name_pairs
-from plumeria._waiting import wait_async
+from plumeria._waiting import retire_doorbells, wait_async
 from plumeria._watch import AsyncWatch, LockState, lock_state
+from plumeria.errors import Unavailable
 
 R = TypeVar("R")
 
@@ -19,11 +23,12 @@ R = TypeVar("R")
 class AsyncClient(BaseClient):
     """Like `Client`, for asyncio. A blocked event loop does not stop the renewal.
 
-    `on_revoke` may be a coroutine function. It runs in the event loop, so close such a
-    client before the loop ends.
+    `on_revoke` and `on_session_lost` may be coroutine functions. They run in the event
+    loop, so close such a client before the loop ends.
     """
 
     _hook_runner = HookTask
+    _reporter = LoopReporter
 
     def lock(
         self,
@@ -31,11 +36,11 @@ class AsyncClient(BaseClient):
         *,
         shared: bool = False,
         timeout: float | None = None,
-        cache: bool = True,
+        cache: bool | None = None,
         max_hold: float | None = None,
     ) -> AsyncLock:
         """Like `Client.lock`, for `async with`."""
-        return AsyncLock(self._session, name, shared, timeout, cache, max_hold, False)
+        return AsyncLock(self._session, name, shared, (timeout, cache, max_hold))
 
     def lock_all(
         self,
@@ -43,12 +48,12 @@ class AsyncClient(BaseClient):
         *,
         shared: Iterable[str] = (),
         timeout: float | None = None,
-        cache: bool = True,
+        cache: bool | None = None,
         max_hold: float | None = None,
     ) -> AsyncLockSet:
         """Like `Client.lock_all`, for `async with`."""
         pairs = name_pairs(names, shared)
-        return AsyncLockSet(self._session, pairs, None, timeout, cache, max_hold, False)
+        return AsyncLockSet(self._session, pairs, (timeout, cache, max_hold))
 
     def semaphore(
         self,
@@ -60,31 +65,38 @@ class AsyncClient(BaseClient):
         max_hold: float | None = None,
     ) -> AsyncSemaphore:
         """Like `Client.semaphore`, for `async with`."""
-        session, size = self._session, (name, limit, weight)
-        return AsyncSemaphore(session, size, None, timeout, False, max_hold, False)
+        terms = (timeout, False, max_hold)
+        return AsyncSemaphore(self._session, name, limit, weight, terms)
 
     async def run_once(
         self,
         name: str,
         job: Callable[[AsyncRun], Awaitable[R]],
         *,
-        period: float,
+        period: float | None = None,
         offset: float = 0,
+        start: datetime.datetime | None = None,
+        end: datetime.datetime | None = None,
         retry: bool = False,
         max_hold: float | None = None,
     ) -> OnceResult[R]:
         """Like `Client.run_once`, for a coroutine function."""
         if not callable(job):
             raise TypeError(f"the job must be callable, not {job!r}")
-        lock = self.lock(name, cache=False, max_hold=max_hold)
-        self._session.prepare()
-        granted, status, by = await wait_async(lock._begin_once(period, offset, retry))
-        if granted is None:
-            return OnceResult(status, None, *(by or (None, None, None)))
-        run = AsyncRun()
-        with running(lock, granted, run, current_owner()):
-            value = await job(run)
+        periods = periods_of(period, offset, start, end)
+        lock, run = self.lock(name, cache=False, max_hold=max_hold), AsyncRun()
+        self._session.prepare(takes_lock=True)
+        try:
+            turn = lock._begin_once(run, periods, retry, current_task())
+            status, by = await wait_async(turn)
+            if status != "ran":
+                return OnceResult(status, None, *(by or (None, None, None)))
+            value = has_run(job, await job(run))
             await wait_async(run._succeeded())
+        except BaseException as error:
+            await finish(lock._undo_run(run, error), error)
+            raise
+        await finish(lock._release_held(run), None)
         return OnceResult(status, value)
 
     async def inspect(self, name: str) -> LockState:
@@ -103,9 +115,17 @@ class AsyncClient(BaseClient):
 
     async def close(self) -> None:
         """Like `Client.close`."""
+        self._session.check_not_in_hook()
         self._session.prepare()
-        self._session.free_locks(current_owner())
-        await wait_async(self._session.close())
+        self._session.free_own_locks(current_task())
+        try:
+            await wait_async(self._session.close())
+        except Unavailable:
+            await self._session.join_threads_async()
+            raise
+        finally:
+            retire_doorbells()
+        await self._session.join_threads_async()
 
     async def __aenter__(self) -> AsyncClient:
         return self

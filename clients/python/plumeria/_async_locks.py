@@ -5,22 +5,28 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Coroutine
-from types import TracebackType
-from typing import Any, Generic, ParamSpec, TypeVar
+from types import FrameType, TracebackType
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
-from plumeria._locks import describe, timeout_of
-from plumeria._waiting import wait_async
+from plumeria._functions import has_run
+from plumeria._locks import describe, means_in_use, timeout_of
+from plumeria._waiting import finishes_within, wait_async
 from plumeria.errors import LockTimeout
+
+if TYPE_CHECKING:
+    from plumeria._native import Released
 
 P = ParamSpec("P")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 H = TypeVar("H", bound=_native.Held)
 
 
 class AsyncHeld(_native.Held):
-    """The use of a lock by one task, until it is released or lost."""
+    """The use of a lock by one block or acquire, until it is released or lost."""
 
     __slots__ = ()
 
@@ -28,12 +34,12 @@ class AsyncHeld(_native.Held):
         """Like `Held.publish`."""
         await wait_async(self._publish(value))
 
-    async def wait_lost(self) -> None:
-        """Waits until the lock is invalid."""
-        await wait_async(self._lost())
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Like `Held.wait_lost`."""
+        return await finishes_within(self._lost(), timeout)
 
 
-def current_owner() -> int:
+def current_task() -> int:
     """Id of the running task. It is 0 outside an event loop."""
     try:
         return id(asyncio.current_task())
@@ -41,35 +47,72 @@ def current_owner() -> int:
         return 0
 
 
+def _as_coroutine_function(function: F) -> F:
+    """Lets mocks and frameworks see that a plain function returns a coroutine."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
+
+
+async def finish(released: Released, error: BaseException | None) -> None:
+    """Waits until a release has left the process. `error` has ended the block."""
+    if isinstance(error, GeneratorExit):
+        # A coroutine that is being closed must not suspend.
+        released.wait()
+    elif (sent := released.sent()) is not None:
+        await wait_async(sent)
+    released.check()
+
+
 class Awaiting(_native.Request, Generic[H]):
     """What locks, sets and semaphores for asyncio have in common."""
 
     __slots__ = ()
     _empty: type[H]
+    _takes_lock = True
 
-    async def _acquire(self, timeout: float | None, is_block: bool) -> list[H]:
-        self._client.prepare()
-        owner = current_owner()
-        if held := self._take(self._empty(), owner, is_block):
-            return [held]
-        locks = [self._empty() for _ in self._names]
-        granted = await wait_async(self._begin(timeout, owner))
-        self._record(granted, locks, owner, is_block)
-        return locks
-
-    async def acquire(
-        self, blocking: bool = True, timeout: float | None = None
-    ) -> bool:
-        """Like `Lock.acquire`. A cancelled task leaves the queue."""
+    async def _acquire(
+        self, timeout: float | None, task: int, frame: FrameType | None
+    ) -> list[H]:
+        if self._client.hook is not None:
+            # Even a cached lock needs a task for the hook in this loop.
+            self._client.hook.start(self._client)
+        locks = [self._empty()]
         try:
-            await self._acquire(timeout_of(self, blocking, timeout), False)
-        except LockTimeout:
+            if self._take(locks[0], task, frame) is None:
+                self._client.prepare(takes_lock=self._takes_lock)
+                locks += [self._empty() for _ in self._names[1:]]
+                await wait_async(self._begin(locks, timeout, task, frame))
+            return locks
+        except BaseException:
+            self._undo(locks)
+            raise
+
+    @_as_coroutine_function
+    def acquire(
+        self, blocking: bool = True, timeout: float | None = None
+    ) -> Coroutine[Any, Any, bool]:
+        """Like `Lock.acquire`. A cancelled task leaves the queue."""
+        # The calling task is the one that will read `held` and release. The coroutine
+        # can run in another one, for example in `asyncio.wait_for`.
+        return self._acquire_for(current_task(), blocking, timeout)
+
+    async def _acquire_for(
+        self, task: int, blocking: bool, timeout: float | None
+    ) -> bool:
+        try:
+            timeout = timeout_of(self, blocking, timeout)
+            await self._acquire(timeout, task or current_task(), None)
+        except LockTimeout as error:
+            if not means_in_use(error):
+                raise
             return False
         return True
 
     def release(self) -> None:
         """Like `Lock.release`. As with `asyncio.Lock`, this is no coroutine."""
-        self._give(current_owner(), None)
+        self._release_soon(current_task())
 
     def locked(self) -> bool:
         """Whether a task of this process holds the lock through this object."""
@@ -84,20 +127,22 @@ class Awaiting(_native.Request, Generic[H]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._give(current_owner(), error)
+        if (released := self._leave(current_task(), error)) is not None:
+            await finish(released, error)
 
     def __call__(
         self, function: Callable[P, Awaitable[R]]
     ) -> Callable[P, Coroutine[Any, Any, R]]:
         """Decorates a coroutine function, so that each call holds the lock."""
-        if not inspect.iscoroutinefunction(function):
+        if not any(
+            map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))
+        ):
             raise TypeError(f"{function!r} is not a coroutine function; use Client")
 
         @functools.wraps(function)
         async def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             async with self:
-                result: R = await function(*args, **kwargs)
-                return result
+                return has_run(function, await function(*args, **kwargs))
 
         return locked
 
@@ -105,14 +150,14 @@ class Awaiting(_native.Request, Generic[H]):
         return describe(self)
 
 
-class AsyncLock(Awaiting[AsyncHeld]):
+class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
     """Like `Lock`, for `async with`. Tasks can share this object."""
 
     __slots__ = ()
     _empty = AsyncHeld
 
     async def __aenter__(self) -> AsyncHeld:
-        return (await self._acquire(self._timeout, True))[0]
+        return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]
 
     @property
     def name(self) -> str:
@@ -120,17 +165,17 @@ class AsyncLock(Awaiting[AsyncHeld]):
         return self._names[0]
 
     @property
-    def held(self) -> AsyncHeld | None:
-        """The use that `release` would end, or None if the lock is not held."""
-        held: AsyncHeld | None = self._held(current_owner())
-        return held
+    def held(self) -> AsyncHeld | Any:
+        """Like `Lock.held`, for this task."""
+        return self._held(current_task())
 
 
-class AsyncLockSet(Awaiting[AsyncHeld]):
+class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
     """Like `LockSet`, for `async with`."""
 
     __slots__ = ()
     _empty = AsyncHeld
 
     async def __aenter__(self) -> dict[str, AsyncHeld]:
-        return {held.name: held for held in await self._acquire(self._timeout, True)}
+        locks = await self._acquire(self._timeout, current_task(), sys._getframe(1))
+        return {held.name: held for held in locks}

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import datetime
 import threading
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
+from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
-from plumeria._locks import Lock, LockSet, RLock, check_runs_at_once
-from plumeria._once import OnceResult, Run, running
+from plumeria._locks import Lock, LockSet, RLock
+from plumeria._once import OnceResult, Run, periods_of
+from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
 from plumeria._session import BaseClient, name_pairs
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
+from plumeria.errors import Unavailable
 
 R = TypeVar("R")
 
@@ -25,6 +29,7 @@ class Client(BaseClient):
     """
 
     _hook_runner = HookThread
+    _reporter = Reporter
 
     def lock(
         self,
@@ -32,7 +37,7 @@ class Client(BaseClient):
         *,
         shared: bool = False,
         timeout: float | None = None,
-        cache: bool = True,
+        cache: bool | None = None,
         max_hold: float | None = None,
     ) -> Lock:
         """Returns an object for a `with` block, a decorator or `acquire`.
@@ -41,13 +46,13 @@ class Client(BaseClient):
             name: 1 to 255 bytes of UTF-8 without control characters.
             shared: Whether other shared users can hold the lock at the same time.
             timeout: Longest wait in seconds. With 0, the client waits only for the
-                cluster's answer. Default: no limit.
-            cache: With False, the client gives the lock back after each use, so that
-                each use has a greater token than the one before.
+                cluster's answer. Default: no limit. This is `blocking_timeout` in
+                redis-py, whose `timeout` is `max_hold` here.
+            cache: Like the client's option, for this lock. Default: as the client.
             max_hold: Seconds after which the lock becomes invalid and goes back, even
                 if the program hangs. Default: no limit.
         """
-        return Lock(self._session, name, shared, timeout, cache, max_hold, False)
+        return Lock(self._session, name, shared, (timeout, cache, max_hold))
 
     def rlock(
         self,
@@ -55,11 +60,11 @@ class Client(BaseClient):
         *,
         shared: bool = False,
         timeout: float | None = None,
-        cache: bool = True,
+        cache: bool | None = None,
         max_hold: float | None = None,
     ) -> RLock:
         """Like `lock`, but the thread that holds the lock can acquire it again."""
-        return RLock(self._session, name, shared, timeout, cache, max_hold, True)
+        return RLock(self._session, name, shared, (timeout, cache, max_hold))
 
     def lock_all(
         self,
@@ -67,7 +72,7 @@ class Client(BaseClient):
         *,
         shared: Iterable[str] = (),
         timeout: float | None = None,
-        cache: bool = True,
+        cache: bool | None = None,
         max_hold: float | None = None,
     ) -> LockSet:
         """Like `lock`, for several locks that are acquired in one step.
@@ -76,7 +81,7 @@ class Client(BaseClient):
         deadlock. `names` are exclusive, and `shared` are further, shared locks.
         """
         pairs = name_pairs(names, shared)
-        return LockSet(self._session, pairs, None, timeout, cache, max_hold, False)
+        return LockSet(self._session, pairs, (timeout, cache, max_hold))
 
     def semaphore(
         self,
@@ -94,16 +99,18 @@ class Client(BaseClient):
             limit: Most units that all holders may have together.
             weight: Units that each permit of this object takes.
         """
-        size = (name, limit, weight)
-        return Semaphore(self._session, size, None, timeout, False, max_hold, False)
+        terms = (timeout, False, max_hold)
+        return Semaphore(self._session, name, limit, weight, terms)
 
     def run_once(
         self,
         name: str,
         job: Callable[[Run], R],
         *,
-        period: float,
+        period: float | None = None,
         offset: float = 0,
+        start: datetime.datetime | None = None,
+        end: datetime.datetime | None = None,
         retry: bool = False,
         max_hold: float | None = None,
     ) -> OnceResult[R]:
@@ -114,6 +121,8 @@ class Client(BaseClient):
         Args:
             period: Length of a period in seconds, at most 366 days.
             offset: Start of the first period, in seconds since 1970 in UTC.
+            start: With `end`, one period of any length, instead of `period`. Both need
+                a time zone.
             retry: With False, a period has at most one start. With True, a later call
                 starts the job again until it has succeeded, so it can run twice.
             max_hold: See `lock`.
@@ -125,15 +134,21 @@ class Client(BaseClient):
         if not callable(job):
             raise TypeError(f"the job must be callable, not {job!r}")
         check_runs_at_once(job)
-        lock = self.lock(name, cache=False, max_hold=max_hold)
-        self._session.prepare()
-        granted, status, by = wait(lock._begin_once(period, offset, retry))
-        if granted is None:
-            return OnceResult(status, None, *(by or (None, None, None)))
-        run = Run()
-        with running(lock, granted, run, threading.get_ident()):
-            value = job(run)
+        periods = periods_of(period, offset, start, end)
+        lock, run = self.lock(name, cache=False, max_hold=max_hold), Run()
+        self._session.prepare(takes_lock=True)
+        try:
+            status, by = wait(
+                lock._begin_once(run, periods, retry, threading.get_ident())
+            )
+            if status != "ran":
+                return OnceResult(status, None, *(by or (None, None, None)))
+            value = has_run(job, job(run))
             wait(run._succeeded())
+        except BaseException as error:
+            lock._undo_run(run, error).wait()
+            raise
+        lock._release_held(run).wait()
         return OnceResult(status, value)
 
     def inspect(self, name: str) -> LockState:
@@ -157,12 +172,21 @@ class Client(BaseClient):
     def close(self) -> None:
         """Makes all held locks invalid, runs the revoke hook, and gives them back.
 
+        It first waits until the blocks of other threads have ended, for at most a lease
+        or 15 s. A lock that is still in a block then stays taken, as after a crash.
+
         Raises:
             Unavailable: No primary confirmed it. The locks end with the lease.
             PlumeriaError: The hook did not succeed. You can call `close` again.
         """
-        self._session.free_locks(threading.get_ident())
-        wait(self._session.close())
+        self._session.check_not_in_hook()
+        self._session.free_own_locks(threading.get_ident())
+        try:
+            wait(self._session.close())
+        except Unavailable:
+            self._session.join_threads()
+            raise
+        self._session.join_threads()
 
     def __enter__(self) -> Client:
         return self

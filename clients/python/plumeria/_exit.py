@@ -15,6 +15,7 @@ import threading
 import weakref
 from typing import TYPE_CHECKING
 
+from plumeria._background import THREAD_PREFIX
 from plumeria._hooks import HookThread
 from plumeria._waiting import wait_at_most
 from plumeria.errors import PlumeriaError
@@ -56,10 +57,10 @@ def _end_unless_in_use(session: Session) -> bool:
     """Returns False if another thread may still use a lock of the session."""
     own = threading.get_ident()
     others = [thread for thread in threading.enumerate() if thread.ident != own]
-    has_others = any(thread.name != "plumeria-hook" for thread in others)
-    if has_others and any(owner != own for owner in session.owners()):
+    has_others = any(not thread.name.startswith(THREAD_PREFIX) for thread in others)
+    if has_others and session.is_used_by_others(own):
         return False
-    session.free_locks(None)
+    session.free_all_locks()
     has_thread = isinstance(session.hook, HookThread)
     try:
         ending = session.end_session(flush=has_thread or session.hook is None)
@@ -77,7 +78,7 @@ class _LastStep:
 
     def __del__(self) -> None:
         for session in list(self.sessions):
-            session.free_locks(None)
+            session.free_all_locks()
             try:
                 session.end_session(flush=session.hook is None).block(_CONFIRM_MAX_MS)
             except PlumeriaError:

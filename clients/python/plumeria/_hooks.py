@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import contextvars
 import inspect
 import logging
-import os
-import threading
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from plumeria._waiting import wait, wait_async
+from plumeria._background import Consumer
+from plumeria._functions import has_run
+from plumeria._waiting import wait_async
 
 if TYPE_CHECKING:
     from plumeria._native import Client, Revocation, Revocations
@@ -18,47 +21,75 @@ if TYPE_CHECKING:
 _log = logging.getLogger("plumeria")
 _FAILED = "the revoke hook for %r failed; the client keeps the lock and tries again"
 
+# The argument of the hook that the current code belongs to. Its tasks inherit it.
+_revocation: contextvars.ContextVar[Revocation] = contextvars.ContextVar("revocation")
 
-class HookThread:
+
+class Hook:
+    """What the hooks of `Client` and `AsyncClient` have in common."""
+
+    def __init__(self, hook: Callable[[Revocation], object], client: Client) -> None:
+        self._hook = hook
+        self._client = weakref.ref(client)
+        self._running: Revocation | None = None
+
+    def start(self, client: Client) -> None:
+        """Makes sure that the hook can run."""
+        raise NotImplementedError
+
+    def is_caller(self) -> bool:
+        """Whether the current code is part of a running call of this hook."""
+        return self._running is not None and _revocation.get(None) is self._running
+
+    @contextlib.contextmanager
+    def _call(self, revocation: Revocation) -> Iterator[None]:
+        """Surrounds one call, and reports its result to the client."""
+        has_succeeded, outside = False, _revocation.set(revocation)
+        self._set_running(revocation)
+        try:
+            yield
+            has_succeeded = True
+        finally:
+            self._set_running(None)
+            revocation._end(has_succeeded)
+            # The collector can close the coroutine of a hook in another context.
+            with contextlib.suppress(ValueError):
+                _revocation.reset(outside)
+
+    def _set_running(self, revocation: Revocation | None) -> None:
+        self._running = revocation
+        if (client := self._client()) is not None:
+            client.set_hook_running(revocation is not None)
+
+
+class HookThread(Hook):
     """Runs the hook of a `Client` on a thread of its own."""
 
-    def __init__(self, hook: Callable[[Revocation], object]) -> None:
+    def __init__(self, hook: Callable[[Revocation], object], client: Client) -> None:
         if inspect.iscoroutinefunction(hook):
             raise TypeError("on_revoke is a coroutine function; use AsyncClient")
-        self._hook = hook
-        self._threads: dict[int, threading.Thread] = {}
+        super().__init__(hook, client)
+        self.consumer = Consumer("hook")
 
     def start(self, client: Client) -> None:
         """Starts the thread if this process has none."""
-        if os.getpid() in self._threads:
-            return
-        queue = client.revocations()
-        thread = threading.Thread(
-            target=self._run, args=[queue], name="plumeria-hook", daemon=True
-        )
-        if self._threads.setdefault(os.getpid(), thread) is thread:
-            thread.start()
+        if self.consumer.thread is None:
+            self.consumer.start(client.revocations().next, self._run)
 
-    def _run(self, queue: Revocations) -> None:
-        while (revocation := wait(queue.next())) is not None:
-            has_succeeded = False
-            try:
-                if inspect.isawaitable(self._hook(revocation)):
+    def _run(self, revocation: Revocation) -> None:
+        try:
+            with self._call(revocation):
+                if inspect.isawaitable(has_run(self._hook, self._hook(revocation))):
                     raise TypeError("on_revoke returned an awaitable; use AsyncClient")
-                has_succeeded = True
-            except BaseException:
-                # Even SystemExit must not end this thread, or no lock would go back.
-                _log.exception(_FAILED, revocation.name)
-            finally:
-                revocation._end(has_succeeded)
+        except BaseException:
+            # Even SystemExit must not end this thread, or no lock would go back.
+            _log.exception(_FAILED, revocation.name)
 
 
-class HookTask:
+class HookTask(Hook):
     """Runs the hook of an `AsyncClient` in the event loop that uses the client."""
 
-    def __init__(self, hook: Callable[[Revocation], object]) -> None:
-        self._hook = hook
-        self._task: asyncio.Task[None] | None = None
+    _task: asyncio.Task[None] | None = None
 
     def start(self, client: Client) -> None:
         """Starts the task if the running event loop has none."""
@@ -69,13 +100,11 @@ class HookTask:
 
     async def _run(self, queue: Revocations) -> None:
         while (revocation := await wait_async(queue.next())) is not None:
-            has_succeeded = False
             try:
-                result = self._hook(revocation)
-                if inspect.isawaitable(result):
-                    await result
-                has_succeeded = True
+                with self._call(revocation):
+                    result = self._hook(revocation)
+                    if inspect.isawaitable(result):
+                        result = await result
+                    has_run(self._hook, result)
             except Exception:
                 _log.exception(_FAILED, revocation.name)
-            finally:
-                revocation._end(has_succeeded)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import functools
-import inspect
+import sys
 import threading
 from collections.abc import Callable
-from typing import Generic, ParamSpec, TypeVar
+from types import FrameType
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from plumeria import _native
+from plumeria._functions import check_runs_at_once, has_run
 from plumeria._waiting import wait, wait_at_most
-from plumeria.errors import InvalidArgument, LockTimeout
+from plumeria.errors import InvalidArgument, LockTimeout, Unavailable
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -18,7 +20,7 @@ H = TypeVar("H", bound=_native.Held)
 
 
 class Held(_native.Held):
-    """The use of a lock by one thread, until it is released or lost."""
+    """The use of a lock by one block or acquire, until it is released or lost."""
 
     __slots__ = ()
 
@@ -55,6 +57,11 @@ def timeout_of(
     return timeout
 
 
+def means_in_use(error: BaseException) -> bool:
+    """Whether a server or a local user has said that the lock is in use."""
+    return isinstance(error, LockTimeout) and not isinstance(error, Unavailable)
+
+
 def describe(request: _native.Request) -> str:
     """The `repr` of a lock object, in the form of `threading.Lock`."""
     state = "locked" if request._is_locked() else "unlocked"
@@ -62,30 +69,23 @@ def describe(request: _native.Request) -> str:
     return f"<{state} plumeria.{kind} object {names} at {id(request):#x}>"
 
 
-def check_runs_at_once(function: Callable[..., object]) -> None:
-    """Refuses a function whose body would run after the release."""
-    if (
-        inspect.iscoroutinefunction(function)
-        or inspect.isgeneratorfunction(function)
-        or inspect.isasyncgenfunction(function)
-    ):
-        raise TypeError(
-            f"{function!r} returns before its body runs, so the lock would not "
-            "protect it; use a with block inside it, or AsyncClient"
-        )
-
-
 class Blocking(_native.Request, Generic[H]):
-    """What locks, sets and semaphores for threads have in common."""
+    """What locks, sets and semaphores for threads have in common.
+
+    A signal handler can raise after any call. So each way to acquire makes its `Held`
+    objects first, and passes them to `_undo` on any exception. No handler runs between
+    the end of a `try` and the `return`, or between an `except` and a native call.
+    """
 
     __slots__ = ()
     _empty: type[H]
+    _takes_lock = True
 
-    def _wait(self, timeout: float | None, is_block: bool) -> list[H]:
-        self._client.prepare()
-        owner = threading.get_ident()
-        locks = [self._empty() for _ in self._names]
-        self._record(wait(self._begin(timeout, owner)), locks, owner, is_block)
+    def _wait(
+        self, locks: list[H], timeout: float | None, frame: FrameType | None
+    ) -> list[H]:
+        self._client.prepare(takes_lock=self._takes_lock)
+        wait(self._begin(locks, timeout, threading.get_ident(), frame))
         return locks
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
@@ -97,25 +97,30 @@ class Blocking(_native.Request, Generic[H]):
                 of this object.
 
         Raises:
-            Unavailable: The client could not connect, or no primary answered a call
-                that does not block.
+            Unavailable: No primary answered, so the lock may be free. At the end of a
+                timeout, the error is also a `LockTimeout`.
         """
         timeout = timeout_of(self, blocking, timeout)
+        locks = [self._empty()]
         try:
-            if self._take(self._empty(), threading.get_ident(), False) is None:
-                self._wait(timeout, False)
-        except LockTimeout:
-            return False
-        return True
+            if self._take(locks[0], threading.get_ident(), None) is None:
+                locks += [self._empty() for _ in self._names[1:]]
+                self._wait(locks, timeout, None)
+            return True
+        except BaseException as error:
+            self._undo(locks)
+            if means_in_use(error):
+                return False
+            raise
 
     def release(self) -> None:
-        """Frees the lock for the next user.
+        """Ends this thread's hold, or else one that `acquire` made in any thread.
 
         Raises:
             LockLost: The lock had become invalid. It counts as released.
-            NotHeld: The lock is not held.
+            NotHeld: The lock is not held, or only by the block of another thread.
         """
-        self._give(threading.get_ident(), None)
+        self._release(threading.get_ident())
 
     def locked(self) -> bool:
         """Whether a thread of this process holds the lock through this object."""
@@ -133,7 +138,7 @@ class Blocking(_native.Request, Generic[H]):
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
-                return function(*args, **kwargs)
+                return has_run(function, function(*args, **kwargs))
 
         return locked
 
@@ -141,19 +146,26 @@ class Blocking(_native.Request, Generic[H]):
         return describe(self)
 
 
-class Lock(Blocking[Held]):
+class Lock(_native.LockRequest, Blocking[Held]):
     """A lock of the cluster, from `Client.lock`. Threads can share this object.
 
     Entering a `with` block returns a `Held`, or raises `LockTimeout`. Leaving it raises
-    `LockLost` if the lock was lost. Any thread may release it.
+    `LockLost` if the lock was lost. A block may end on another thread.
     """
 
     __slots__ = ()
     _empty = Held
 
     def __enter__(self) -> Held:
-        held = self._take(Held(), threading.get_ident(), True)
-        return held or self._wait(self._timeout, True)[0]
+        held = Held()
+        try:
+            return (
+                self._take(held, threading.get_ident(), sys._getframe(1))
+                or self._wait([held], self._timeout, sys._getframe(1))[0]
+            )
+        except BaseException:
+            self._undo([held])
+            raise
 
     @property
     def name(self) -> str:
@@ -161,13 +173,15 @@ class Lock(Blocking[Held]):
         return self._names[0]
 
     @property
-    def held(self) -> Held | None:
-        """The use that `release` would end, or None if the lock is not held."""
-        held: Held | None = self._held(threading.get_ident())
-        return held
+    def held(self) -> Held | Any:
+        """This thread's use of the lock, or else the only one, or None.
+
+        Type checkers accept `lock.held.token` without a test for None.
+        """
+        return self._held(threading.get_ident())
 
 
-class RLock(Lock):
+class RLock(_native.ReentrantRequest, Lock):
     """A lock that its thread can acquire again, from `Client.rlock`.
 
     The thread may use any `RLock` of the same client and name for that. Only this
@@ -178,15 +192,20 @@ class RLock(Lock):
     __slots__ = ()
 
 
-class LockSet(Blocking[Held]):
+class LockSet(_native.SetRequest, Blocking[Held]):
     """Several locks that are acquired in one step, from `Client.lock_all`.
 
-    Entering a `with` block returns the `Held` of each name. A set cannot be tried
-    without waiting.
+    Entering a `with` block returns the `Held` of each name.
     """
 
     __slots__ = ()
     _empty = Held
 
     def __enter__(self) -> dict[str, Held]:
-        return {held.name: held for held in self._wait(self._timeout, True)}
+        locks = [Held() for _ in self._names]
+        try:
+            self._wait(locks, self._timeout, sys._getframe(1))
+            return {held.name: held for held in locks}
+        except BaseException:
+            self._undo(locks)
+            raise

@@ -2,48 +2,44 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import datetime
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Generic, Literal, TypeVar
+from typing import Generic, Literal, NamedTuple, TypeVar
 
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
 from plumeria._locks import Held
-
-if TYPE_CHECKING:
-    from plumeria._native import Granted
+from plumeria.errors import InvalidArgument
 
 R = TypeVar("R")
 
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
 
 
-class Run(Held):
+class _Run(_native.Held):
+    __slots__ = ()
+
+    @property
+    def period_start(self) -> datetime.datetime:
+        """Start of the period of this run, in UTC."""
+        return _EPOCH + datetime.timedelta(milliseconds=self._period_ms[0])
+
+    @property
+    def period_end(self) -> datetime.datetime:
+        """End of the period of this run, in UTC."""
+        return _EPOCH + datetime.timedelta(milliseconds=self._period_ms[1])
+
+
+class Run(Held, _Run):
     """The lock of a job, while the job runs."""
 
     __slots__ = ()
 
-    @property
-    def period_start(self) -> datetime.datetime:
-        """Start of the period of this run, in UTC."""
-        return _period_start(self)
 
-
-class AsyncRun(AsyncHeld):
+class AsyncRun(AsyncHeld, _Run):
     """Like `Run`, for asyncio."""
 
     __slots__ = ()
-
-    @property
-    def period_start(self) -> datetime.datetime:
-        """Start of the period of this run, in UTC."""
-        return _period_start(self)
-
-
-def _period_start(run: _native.Held) -> datetime.datetime:
-    return _EPOCH + datetime.timedelta(milliseconds=run._period_start_ms)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -66,15 +62,37 @@ class OnceResult(Generic[R]):
     pid: int | None = None
 
 
-@contextlib.contextmanager
-def running(
-    request: _native.Request, granted: Granted, run: _native.Held, owner: int
-) -> Iterator[None]:
-    """Fills `run`, and holds its lock like a `with` block."""
-    request._record(granted, [run], owner, True)
-    try:
-        yield
-    except BaseException as error:
-        request._give(owner, error)
-        raise
-    request._give(owner, None)
+class Every(NamedTuple):
+    """Periods of one length, in seconds."""
+
+    period: float
+    offset: float
+
+
+class Between(NamedTuple):
+    """One period, in seconds since 1970."""
+
+    start: float
+    end: float
+
+
+def periods_of(
+    period: float | None,
+    offset: float,
+    start: datetime.datetime | None,
+    end: datetime.datetime | None,
+) -> Every | Between:
+    """Reads the arguments of `run_once`."""
+    if period is not None and start is None and end is None:
+        return Every(period, offset)
+    if period is not None or offset or start is None or end is None:
+        raise TypeError("run_once() takes either period and offset, or start and end")
+    return Between(_seconds("start", start), _seconds("end", end))
+
+
+def _seconds(what: str, time: datetime.datetime) -> float:
+    if not isinstance(time, datetime.datetime):
+        raise TypeError(f"the {what} must be a datetime, not {time!r}")
+    if time.utcoffset() is None:
+        raise InvalidArgument(f"the {what} needs a time zone, so that all hosts agree")
+    return time.timestamp()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 import threading
+from typing import Any
 
 from plumeria import _native
-from plumeria._async_locks import Awaiting, current_owner
+from plumeria._async_locks import Awaiting, current_task
 from plumeria._locks import Blocking
-from plumeria._waiting import wait_async, wait_at_most
+from plumeria._waiting import finishes_within, wait_at_most
 
 
 class _Permit(_native.Held):
@@ -23,7 +25,7 @@ class _Permit(_native.Held):
 
 
 class Permit(_Permit):
-    """The use of a semaphore by one thread, until it is released or lost."""
+    """The use of a semaphore by one block or acquire, until it is released or lost."""
 
     __slots__ = ()
 
@@ -37,12 +39,12 @@ class AsyncPermit(_Permit):
 
     __slots__ = ()
 
-    async def wait_lost(self) -> None:
-        """Like `AsyncHeld.wait_lost`."""
-        await wait_async(self._lost())
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Like `Held.wait_lost`."""
+        return await finishes_within(self._lost(), timeout)
 
 
-class Semaphore(Blocking[Permit]):
+class Semaphore(_native.PermitRequest, Blocking[Permit]):
     """A semaphore of the cluster, from `Client.semaphore`. Threads can share it.
 
     Entering a `with` block returns a `Permit`, or raises `LockTimeout`. Leaving it
@@ -51,47 +53,53 @@ class Semaphore(Blocking[Permit]):
 
     __slots__ = ()
     _empty = Permit
+    _takes_lock = False
 
     def __enter__(self) -> Permit:
-        return self._wait(self._timeout, True)[0]
+        permits = [Permit()]
+        try:
+            return self._wait(permits, self._timeout, sys._getframe(1))[0]
+        except BaseException:
+            self._undo(permits)
+            raise
 
     def release(self, permit: Permit | None = None) -> None:
-        """Releases `permit`. Default: this thread's newest permit, or the only one.
+        """Releases `permit`. Default: this thread's newest, or the oldest of `acquire`.
 
         Raises:
             LockLost: The permit had become invalid. It counts as released.
-            NotHeld: The permit is not held, or several permits could be meant.
+            NotHeld: The permit is not held. Or other threads have acquired several,
+                and the program has told them apart by reading `held`.
         """
         if permit is None:
-            self._give(threading.get_ident(), None)
+            self._release(threading.get_ident())
         else:
-            self._give_held(permit)
+            self._release_held(permit).wait()
 
     @property
-    def held(self) -> Permit | None:
-        """The permit that `release()` would end, or None."""
-        held: Permit | None = self._held(threading.get_ident())
-        return held
+    def held(self) -> Permit | Any:
+        """This thread's newest permit, or else the only one, or None."""
+        return self._held(threading.get_ident())
 
 
-class AsyncSemaphore(Awaiting[AsyncPermit]):
+class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
     """Like `Semaphore`, for `async with`."""
 
     __slots__ = ()
     _empty = AsyncPermit
+    _takes_lock = False
 
     async def __aenter__(self) -> AsyncPermit:
-        return (await self._acquire(self._timeout, True))[0]
+        return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]
 
     def release(self, permit: AsyncPermit | None = None) -> None:
         """Like `Semaphore.release`. This is no coroutine."""
         if permit is None:
-            self._give(current_owner(), None)
+            self._release_soon(current_task())
         else:
-            self._give_held(permit)
+            self._release_held(permit).check()
 
     @property
-    def held(self) -> AsyncPermit | None:
-        """The permit that `release()` would end, or None."""
-        held: AsyncPermit | None = self._held(current_owner())
-        return held
+    def held(self) -> AsyncPermit | Any:
+        """Like `Semaphore.held`, for this task."""
+        return self._held(current_task())

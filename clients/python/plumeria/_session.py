@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import os
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterable
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from plumeria import _exit, _native
-from plumeria._hooks import HookTask, HookThread
+from plumeria._hooks import Hook, HookThread
+from plumeria._reports import Reporter
+from plumeria.errors import InvalidArgument, LockLost
+
+# Longest wait of a close for a thread of the client, which may be in a slow callback.
+_JOIN_MAX_S = 2.0
+_JOIN_POLL_S = 0.001
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,24 +35,56 @@ class Settings:
     tls_ca: str | os.PathLike[str] | None
     tls_cluster: str | None
     on_revoke: Callable[[_native.Revocation], object] | None
+    cache: bool | None = None
+    on_session_lost: Callable[[LockLost], object] | None = None
 
 
 class Session(_native.Client):
-    """The native client with its hook. Lock objects and watches refer to it."""
+    """The native client with its threads. Lock objects and watches refer to it."""
 
-    hook: HookThread | HookTask | None = None
+    hook: Hook | None = None
+    reporter: Reporter
 
-    def prepare(self) -> None:
+    def prepare(self, takes_lock: bool = False) -> None:
         """Call this before each operation that can open a session."""
         _exit.expect_exit_of_child()
+        self.reporter.start(self)
         if self.hook is not None:
+            if takes_lock:
+                self.check_not_in_hook()
             self.hook.start(self)
+
+    def check_not_in_hook(self) -> None:
+        """Refuses a call of the revoke hook that could wait for the hook itself."""
+        if self.hook is not None and self.hook.is_caller():
+            raise InvalidArgument(
+                "a revoke hook must not acquire locks of its own client, or close it"
+            )
+
+    def join_threads(self) -> None:
+        """Waits until the threads of a closed client have closed their descriptors."""
+        for thread in self._other_threads():
+            thread.join(_JOIN_MAX_S)
+
+    async def join_threads_async(self) -> None:
+        """Like `join_threads`, without blocking the event loop."""
+        deadline = time.monotonic() + _JOIN_MAX_S
+        while self._other_threads() and time.monotonic() < deadline:
+            await asyncio.sleep(_JOIN_POLL_S)
+
+    def _other_threads(self) -> list[threading.Thread]:
+        threads = [self.reporter.consumer.thread]
+        if isinstance(self.hook, HookThread):
+            threads.append(self.hook.consumer.thread)
+        own = threading.current_thread()
+        return [it for it in threads if it and it is not own and it.is_alive()]
 
 
 class BaseClient:
     """The settings of a client."""
 
-    _hook_runner: ClassVar[type[HookThread | HookTask]]
+    _hook_runner: ClassVar[type[Hook]]
+    _reporter: ClassVar[type[Reporter]]
 
     def __init__(
         self,
@@ -58,6 +99,8 @@ class BaseClient:
         tls_ca: str | os.PathLike[str] | None = None,
         tls_cluster: str | None = None,
         on_revoke: Callable[[_native.Revocation], object] | None = None,
+        cache: bool | None = None,
+        on_session_lost: Callable[[LockLost], object] | None = None,
     ) -> None:
         """Checks the settings. The client connects at its first use.
 
@@ -79,14 +122,24 @@ class BaseClient:
             on_revoke: Writes out what a lock protects, before another client gets the
                 lock. If it raises an exception, the client keeps the lock and calls
                 it again. It runs for one lock at a time and must not acquire locks.
+            cache: With True, the client keeps each lock until another client wants it,
+                and the uses of one grant share its token. With False, it gives a lock
+                back after each use. Default: True with `on_revoke`. Otherwise it keeps
+                a lock only while it is used in a tight loop.
+            on_session_lost: Called once for each lost session, with the cause. All
+                locks of that session are invalid. The next call opens a new one.
 
         Raises:
             InvalidArgument: An argument, a variable or a TLS file is wrong.
         """
         if endpoints is not None and not isinstance(endpoints, str):
             endpoints = ",".join(endpoints)
-        if on_revoke is not None and not callable(on_revoke):
-            raise TypeError(f"on_revoke must be callable, not {on_revoke!r}")
+        for key, call in [
+            ("on_revoke", on_revoke),
+            ("on_session_lost", on_session_lost),
+        ]:
+            if call is not None and not callable(call):
+                raise TypeError(f"{key} must be callable, not {call!r}")
         settings = Settings(
             endpoints,
             _script_name() if name is None else name,
@@ -98,8 +151,18 @@ class BaseClient:
             tls_ca,
             tls_cluster,
             on_revoke,
+            cache,
+            on_session_lost,
         )
         self.__setstate__(settings)
+
+    @property
+    def state(self) -> Literal["idle", "connected", "disconnected", "closed"]:
+        """The state of the session, for a health check. Reading it never waits.
+
+        It is "idle" without a session, and "disconnected" while no primary answers.
+        """
+        return self._session.state
 
     def __getstate__(self) -> Settings:
         """A pickled client contains only its settings. The copy has its own session."""
@@ -108,8 +171,9 @@ class BaseClient:
     def __setstate__(self, settings: Settings) -> None:
         self._settings: Settings = settings
         self._session = Session(settings)
+        self._session.reporter = self._reporter(settings.on_session_lost)
         if settings.on_revoke is not None:
-            self._session.hook = self._hook_runner(settings.on_revoke)
+            self._session.hook = self._hook_runner(settings.on_revoke, self._session)
         _exit.sessions.add(self._session)
 
 

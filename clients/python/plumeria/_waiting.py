@@ -1,7 +1,7 @@
 """Waits for native operations in the way that Python waits for sockets.
 
-Signal handlers run during a wait, and gevent can switch to another greenlet. Leaving a
-wait in any way cancels its operation.
+Signal handlers run during a wait, and gevent and eventlet can switch to another
+greenlet. Leaving a wait in any way cancels its operation.
 """
 
 from __future__ import annotations
@@ -21,10 +21,6 @@ T = TypeVar("T")
 
 # Longest single call of poll(), whose limit in ms must fit into a C int.
 _POLL_MAX_S = 86_400.0
-# Most doorbells that are kept for later waits. Each has two descriptors.
-_IDLE_MAX = 8
-
-_idle: list[Doorbell] = []
 
 
 def wait(operation: Operation[T]) -> T:
@@ -37,30 +33,29 @@ def wait(operation: Operation[T]) -> T:
 def wait_at_most(operation: Operation[T], timeout: float | None) -> tuple[T] | None:
     """Returns `(result,)`, or `None` after `timeout` seconds."""
     deadline = None if timeout is None else time.monotonic() + timeout
-    doorbell = _take_doorbell()
+    # No doorbell outlives its wait, so a program can close all descriptors later.
+    doorbell = Doorbell()
     try:
-        poller = select.poll()
-        poller.register(doorbell.fileno(), select.POLLIN)
         while (result := operation.poll(doorbell, 0)) is None:
             left = _POLL_MAX_S if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 break
-            poller.poll(min(left, _POLL_MAX_S) * 1000)
+            _wait_readable(doorbell.fileno(), min(left, _POLL_MAX_S))
             doorbell.drain()
         return result
     finally:
         operation.cancel()
-        if len(_idle) < _IDLE_MAX:
-            _idle.append(doorbell)
+        doorbell.close()
 
 
-def _take_doorbell() -> Doorbell:
-    try:
-        while (doorbell := _idle.pop()).inherited:
-            pass
-    except IndexError:
-        return Doorbell()
-    return doorbell
+def _wait_readable(descriptor: int, timeout: float) -> None:
+    # eventlet removes poll(). The unpatched select() refuses descriptors above 1023.
+    if hasattr(select, "poll"):
+        poller = select.poll()
+        poller.register(descriptor, select.POLLIN)
+        poller.poll(timeout * 1000)
+    else:
+        select.select([descriptor], [], [], timeout)
 
 
 class _Dispatcher:
@@ -69,6 +64,8 @@ class _Dispatcher:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.doorbell = Doorbell()
         self.waiting: dict[int, asyncio.Future[None]] = {}
+        # Whether the doorbell is closed as soon as no task waits.
+        self.is_retired = False
         loop.add_reader(self.doorbell.fileno(), self._wake)
 
     def _wake(self) -> None:
@@ -76,6 +73,12 @@ class _Dispatcher:
             woken = self.waiting.get(key)
             if woken is not None and not woken.done():
                 woken.set_result(None)
+
+    def close_if_done(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self.is_retired and not self.waiting and self.doorbell.fileno() >= 0:
+            if not loop.is_closed():
+                loop.remove_reader(self.doorbell.fileno())
+            self.doorbell.close()
 
 
 _dispatchers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Dispatcher] = (
@@ -98,3 +101,30 @@ async def wait_async(operation: Operation[T]) -> T:
     finally:
         operation.cancel()
         dispatcher.waiting.pop(key, None)
+        dispatcher.close_if_done(loop)
+
+
+async def finishes_within(operation: Operation[object], timeout: float | None) -> bool:
+    """Suspends the task until the operation has finished, for at most `timeout` s."""
+    if timeout is not None and timeout <= 0:
+        # asyncio.wait_for would not even look at the operation.
+        return wait_at_most(operation, 0) is not None
+    try:
+        await asyncio.wait_for(wait_async(operation), timeout)
+    except asyncio.TimeoutError:
+        return False
+    return True
+
+
+def retire_doorbells() -> None:
+    """Closes the descriptors for the running loop and for closed loops.
+
+    Tasks that still wait keep their doorbell, and later waits get a new one.
+    """
+    running = asyncio.get_running_loop()
+    for reference in _dispatchers.keyrefs():
+        loop = reference()
+        if loop is running or (loop is not None and loop.is_closed()):
+            if (dispatcher := _dispatchers.pop(loop, None)) is not None:
+                dispatcher.is_retired = True
+                dispatcher.close_if_done(loop)

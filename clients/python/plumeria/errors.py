@@ -2,7 +2,14 @@
 
 
 class PlumeriaError(Exception):
-    """Base class of all exceptions of this library."""
+    """Base class of all exceptions of this library.
+
+    Attributes:
+        name: The lock, semaphore or job that the error is about, or None. For a set,
+            it is one of the locks.
+    """
+
+    name: str | None = None
 
 
 class LockTimeout(PlumeriaError, TimeoutError):
@@ -15,6 +22,10 @@ class LockLost(PlumeriaError):
 
 class Unavailable(PlumeriaError, ConnectionError):
     """No primary answered. The call can be repeated."""
+
+
+class UnavailableTimeout(LockTimeout, Unavailable):
+    """A timed wait ended while no primary answered. The lock may be free."""
 
 
 class Denied(PlumeriaError, PermissionError):
@@ -30,11 +41,11 @@ class Closed(PlumeriaError):
 
 
 class Deadlock(PlumeriaError, RuntimeError):
-    """A thread or task would wait forever for a lock that it holds itself."""
+    """A call would wait forever for a lock that an enclosing block holds."""
 
 
 class NotHeld(PlumeriaError, RuntimeError):
-    """A thread or task released a lock that it does not hold."""
+    """A release has no acquire, or the lock is in the block of another thread."""
 
 
 class InvalidArgument(PlumeriaError, ValueError):

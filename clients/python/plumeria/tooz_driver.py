@@ -51,8 +51,13 @@ class Lock(locking.Lock):
         """Acquires the lock. A number as `blocking` is a timeout in seconds."""
         if blocking is not True:
             timeout = float(blocking)
+        lock = self._shared if shared else self._exclusive
         with _tooz_errors():
-            return (self._shared if shared else self._exclusive).acquire(True, timeout)
+            try:
+                return lock.acquire(True, timeout)
+            except plumeria.UnavailableTimeout:
+                # In tooz, False means only that the time has passed.
+                return False
 
     def release(self) -> bool:
         """Returns False if the lock was not held, or was lost."""

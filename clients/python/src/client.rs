@@ -1,26 +1,30 @@
 //! The client and its end.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::TryFutureExt;
-use lock_binding::{Mutex, Options, ProcessLocal, Settings};
+use lock_binding::v2::{Mutex, Options, ProcessLocal, Settings};
 use lock_client::LockName;
 use pyo3::prelude::*;
 
 use crate::errors::{exception, invalid};
-use crate::holds::{Holds, Owner};
+use crate::events::Events;
+use crate::holds::{Caller, Hold, Holds};
 use crate::operation::Operation;
-use crate::request::is_valid;
 use crate::revocation::Revocations;
+use crate::site::Stack;
 use crate::watch::{Watch, lock_row};
 
 /// The part of a client that its lock objects refer to.
 #[pyclass(frozen, subclass, weakref, module = "plumeria._native")]
 pub(crate) struct Client {
-    pub(crate) client: lock_binding::Client,
+    pub(crate) client: lock_binding::v2::Client,
     pub(crate) holds: Mutex<Holds>,
     /// Semaphores have names of their own.
     pub(crate) permits: Mutex<Holds>,
+    /// While the revoke hook runs, each acquire takes the slow path, which refuses those of the hook.
+    pub(crate) is_hook_running: AtomicBool,
     /// The module `threading`.
     pub(crate) threading: Py<PyModule>,
 }
@@ -38,6 +42,7 @@ struct Arguments {
     tls_ca: Option<PathBuf>,
     tls_cluster: Option<String>,
     on_revoke: Option<Py<PyAny>>,
+    cache: Option<bool>,
 }
 
 #[pymethods]
@@ -55,12 +60,14 @@ impl Client {
             tls_ca: arguments.tls_ca,
             tls_cluster: arguments.tls_cluster,
             has_revoke_hook: arguments.on_revoke.is_some(),
+            cache: arguments.cache,
         };
-        let client = lock_binding::Client::new(Settings::new(&options).map_err(exception)?);
+        let client = lock_binding::v2::Client::new(Settings::new(&options).map_err(exception)?);
         Ok(Client {
             client,
             holds: Mutex::default(),
             permits: Mutex::default(),
+            is_hook_running: AtomicBool::new(false),
             threading: py.import("threading")?.unbind(),
         })
     }
@@ -81,17 +88,40 @@ impl Client {
         Revocations(ProcessLocal::new(self.client.revocations()))
     }
 
-    /// The threads or tasks that hold valid locks or permits.
-    fn owners(&self) -> Vec<Owner> {
-        let (holds, permits) = (self.holds.lock(), self.permits.lock());
-        holds.all().chain(permits.all()).filter(|hold| is_valid(hold)).map(|hold| hold.owner).collect()
+    fn set_hook_running(&self, is_running: bool) {
+        self.is_hook_running.store(is_running, Ordering::Relaxed);
     }
 
-    /// Frees the locks of one owner, or of all. Their later release raises `LockLost`.
-    fn free_locks(&self, owner: Option<Owner>) {
-        let (holds, permits) = (self.holds.lock(), self.permits.lock());
-        let owned = holds.all().chain(permits.all()).filter(|hold| owner.is_none_or(|owner| hold.owner == owner));
-        owned.filter_map(|hold| hold.held.get().get().ok()).for_each(|held| drop(held.release()));
+    fn events(&self) -> Events {
+        Events(ProcessLocal::new(self.client.events()))
+    }
+
+    #[getter]
+    fn state(&self) -> &'static str {
+        self.client.state().as_str()
+    }
+
+    /// Whether other code than that of `caller` holds a valid lock or permit.
+    fn is_used_by_others(&self, py: Python<'_>, caller: Caller) -> bool {
+        let stack = Stack::current(py);
+        self.all_holds(py).iter().any(|hold| hold.lock().is_valid() && !hold.is_used_by(py, caller, &stack))
+    }
+
+    /// Frees the locks that the code of `caller` uses. Their later release raises `LockLost`.
+    fn free_own_locks(&self, py: Python<'_>, caller: Caller) {
+        let stack = Stack::current(py);
+        for hold in self.all_holds(py).iter().filter(|hold| hold.is_used_by(py, caller, &stack)) {
+            drop(hold.lock().release());
+        }
+    }
+
+    /// Frees all locks, at the end of the process.
+    fn free_all_locks(&self, py: Python<'_>) {
+        self.all_holds(py).iter().for_each(|hold| drop(hold.lock().release()));
+    }
+
+    fn lose_locks(&self) -> Operation {
+        Operation::new(self.client.lose_locks())
     }
 
     fn close(&self) -> Operation {
@@ -104,5 +134,12 @@ impl Client {
 
     fn detach_session(&self) {
         self.client.detach_session();
+    }
+}
+
+impl Client {
+    fn all_holds(&self, py: Python<'_>) -> Vec<Hold> {
+        let (holds, permits) = (self.holds.lock(), self.permits.lock());
+        holds.all().chain(permits.all()).map(|hold| hold.clone_ref(py)).collect()
     }
 }

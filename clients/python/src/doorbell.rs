@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use lock_binding::{Mutex, ProcessLocal};
+use lock_binding::v2::{Mutex, ProcessLocal};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 
@@ -15,8 +15,8 @@ use pyo3::prelude::*;
 pub(crate) struct Doorbell(ProcessLocal<Arc<Bell>>);
 
 struct Bell {
-    reader: UnixStream,
-    writer: UnixStream,
+    /// Reader and writer. `None` after the close, because a waker can outlive its wait.
+    sockets: Mutex<Option<(UnixStream, UnixStream)>>,
     /// Keys of the operations that were woken. The first one adds a byte to the socket.
     woken: Mutex<Vec<usize>>,
 }
@@ -33,9 +33,9 @@ impl Wake for Ring {
             woken.push(self.key);
             woken.len() == 1
         };
-        if is_first {
+        if is_first && let Some((_, writer)) = &mut *self.bell.sockets.lock() {
             // A full socket is readable already.
-            drop((&self.bell.writer).write(&[0]));
+            drop(writer.write(&[0]));
         }
     }
 }
@@ -57,23 +57,31 @@ impl Doorbell {
         let (reader, writer) = UnixStream::pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
-        Ok(Doorbell(ProcessLocal::new(Arc::new(Bell { reader, writer, woken: Mutex::default() }))))
+        Ok(Doorbell(ProcessLocal::new(Arc::new(Bell {
+            sockets: Mutex::new(Some((reader, writer))),
+            woken: Mutex::default(),
+        }))))
     }
 
-    #[getter]
-    fn inherited(&self) -> bool {
-        self.0.get().is_none()
+    /// Closes the descriptors. A forked child leaves those of its parent alone.
+    fn close(&self) {
+        if let Some(bell) = self.0.get() {
+            *bell.sockets.lock() = None;
+        }
     }
 
-    fn fileno(&self) -> PyResult<i32> {
-        Ok(self.bell()?.reader.as_raw_fd())
+    /// Returns -1 after the close, and in a forked child.
+    fn fileno(&self) -> i32 {
+        self.0.get().and_then(|bell| Some(bell.sockets.lock().as_ref()?.0.as_raw_fd())).unwrap_or(-1)
     }
 
     /// Returns the keys of the operations that were woken since the last call.
     fn drain(&self) -> PyResult<Vec<usize>> {
         let bell = self.bell()?;
         // The read comes first. Otherwise it could take the byte of a key that is added later.
-        drop((&bell.reader).read(&mut [0; 16]));
+        if let Some((reader, _)) = &mut *bell.sockets.lock() {
+            drop(reader.read(&mut [0; 16]));
+        }
         Ok(std::mem::take(&mut bell.woken.lock()))
     }
 }

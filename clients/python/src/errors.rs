@@ -1,7 +1,8 @@
 //! The exception classes of `plumeria.errors`.
 
-use lock_binding::{Error, ErrorKind};
-use pyo3::{PyErr, import_exception};
+use lock_binding::v2::{Error, ErrorKind};
+use pyo3::import_exception;
+use pyo3::prelude::*;
 
 import_exception!(plumeria.errors, Closed);
 import_exception!(plumeria.errors, Deadlock);
@@ -13,10 +14,13 @@ import_exception!(plumeria.errors, LockTimeout);
 import_exception!(plumeria.errors, NotHeld);
 import_exception!(plumeria.errors, PlumeriaError);
 import_exception!(plumeria.errors, Unavailable);
+import_exception!(plumeria.errors, UnavailableTimeout);
 
+/// Making an exception can start the garbage collector, so call this without a mutex.
 pub(crate) fn exception(error: Error) -> PyErr {
-    let raise = match error.kind {
+    let raise = match error.kind() {
         ErrorKind::Invalid => InvalidArgument::new_err,
+        ErrorKind::Timeout if error.is_unavailable() => UnavailableTimeout::new_err,
         ErrorKind::Timeout => LockTimeout::new_err,
         ErrorKind::Unavailable => Unavailable::new_err,
         ErrorKind::Denied => Denied::new_err,
@@ -25,7 +29,16 @@ pub(crate) fn exception(error: Error) -> PyErr {
         ErrorKind::Closed => Closed::new_err,
         ErrorKind::Other => PlumeriaError::new_err,
     };
-    raise(error.message)
+    let raised = raise(error.message().to_owned());
+    match error.name() {
+        Some(name) => about(name, raised),
+        None => raised,
+    }
+}
+
+/// Sets the attribute `name` of an exception.
+pub(crate) fn about(name: impl std::fmt::Display, error: PyErr) -> PyErr {
+    Python::attach(|py| error.value(py).setattr("name", name.to_string())).err().unwrap_or(error)
 }
 
 pub(crate) fn invalid(problem: impl std::fmt::Display) -> PyErr {

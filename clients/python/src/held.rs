@@ -1,7 +1,9 @@
 //! The use of one lock.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 
+use lock_binding::v2 as binding;
 use lock_client::Mode;
 use pyo3::prelude::*;
 
@@ -10,15 +12,23 @@ use crate::operation::Operation;
 
 /// Base of `plumeria.Held`. Python makes an empty one, and a `Request` fills it.
 #[pyclass(frozen, subclass, module = "plumeria._native")]
-pub(crate) struct Held(OnceLock<lock_binding::Held>);
+pub(crate) struct Held {
+    lock: OnceLock<binding::Held>,
+    /// Whether the attribute `held` of a lock object has returned this object.
+    pub(crate) is_shown: AtomicBool,
+}
 
 impl Held {
-    pub(crate) fn fill(&self, held: lock_binding::Held) {
-        assert!(self.0.set(held).is_ok(), "each acquire has a new object");
+    pub(crate) fn fill(&self, lock: binding::Held) {
+        assert!(self.lock.set(lock).is_ok(), "each acquire has a new object");
     }
 
-    pub(crate) fn get(&self) -> PyResult<&lock_binding::Held> {
-        self.0.get().ok_or_else(|| NotHeld::new_err("only an acquire makes a held lock"))
+    pub(crate) fn filled(&self) -> Option<&binding::Held> {
+        self.lock.get()
+    }
+
+    fn get(&self) -> PyResult<&binding::Held> {
+        self.filled().ok_or_else(|| NotHeld::new_err("only an acquire makes a held lock"))
     }
 }
 
@@ -26,7 +36,7 @@ impl Held {
 impl Held {
     #[new]
     fn new() -> Self {
-        Held(OnceLock::new())
+        Held { lock: OnceLock::new(), is_shown: AtomicBool::new(false) }
     }
 
     /// Name of the lock.
@@ -35,7 +45,8 @@ impl Held {
         Ok(self.get()?.name().as_str())
     }
 
-    /// Fencing token of the grant. A later grant of this lock has a greater token.
+    /// Fencing token of the grant. A later grant of this lock has a greater token. Unless caching
+    /// is explicit, no later use of an exclusive lock gets a token that was read.
     #[getter]
     fn token(&self) -> PyResult<u64> {
         Ok(self.get()?.token())
@@ -76,8 +87,8 @@ impl Held {
     }
 
     #[getter]
-    fn _period_start_ms(&self) -> PyResult<Option<u64>> {
-        Ok(self.get()?.period().map(lock_client::Period::from_ms))
+    fn _period_ms(&self) -> PyResult<Option<(u64, u64)>> {
+        Ok(self.get()?.period().map(|period| (period.from_ms(), period.until_ms())))
     }
 
     fn _succeeded(&self) -> PyResult<Operation> {
@@ -96,6 +107,6 @@ impl Held {
         let held = self.get()?;
         let state = if held.is_valid() { "valid" } else { "invalid" };
         let what = held.slot().map_or_else(|| format!("{} lock", held.mode()), |slot| format!("permit {slot} of"));
-        Ok(format!("<{state} {what} {:?} with token {}>", held.name().as_str(), held.token()))
+        Ok(format!("<{state} {what} {:?} with token {}>", held.name().as_str(), held.peek_token()))
     }
 }

@@ -1,7 +1,7 @@
-//! Which thread or task of a client holds which lock.
+//! Which block or acquire of a client holds which lock.
 //!
 //! The list belongs to the client, not to a lock object. So a lock stays held if the program drops
-//! that object, and an owner is recognised through every object with the same name.
+//! that object, and a hold is recognised through every object with the same name.
 
 use hashbrown::HashMap;
 use lock_client::LockName;
@@ -9,64 +9,108 @@ use pyo3::prelude::*;
 
 use crate::held::Held;
 use crate::request::Request;
+use crate::site::{Site, Stack};
 
 /// Id of a thread, greenlet or asyncio task.
-pub(crate) type Owner = u64;
+pub(crate) type Caller = u64;
 
 /// One successful acquire of one lock.
 pub(crate) struct Hold {
-    pub(crate) owner: Owner,
-    /// Whether a `with` block made it. Then its owner is the one that will release it.
-    pub(crate) is_block: bool,
+    /// The thread or task that made the hold. It owns only a reentrant lock. For other locks, it
+    /// selects one of several holds that a release could mean.
+    pub(crate) caller: Caller,
+    /// `None` if `acquire` made the hold.
+    pub(crate) block: Option<Site>,
     /// Nested holds of a reentrant lock share this object.
     pub(crate) held: Py<Held>,
+    /// For a nested hold, the object that the acquire brought and that stayed empty.
+    pub(crate) unused: Option<Py<Held>>,
     /// The lock object. It refers to the client, so a client with holds is never collected.
     pub(crate) request: Py<Request>,
+}
+
+impl Hold {
+    /// The object that identifies this hold: the one that its acquire brought.
+    pub(crate) fn key(&self) -> &Py<Held> {
+        self.unused.as_ref().unwrap_or(&self.held)
+    }
+
+    pub(crate) fn lock(&self) -> &lock_binding::v2::Held {
+        self.held.get().filled().expect("a hold has a lock")
+    }
+
+    /// A copy that can be examined without the mutex of the list.
+    pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
+        Hold {
+            caller: self.caller,
+            block: self.block.as_ref().map(|site| site.clone_ref(py)),
+            held: self.held.clone_ref(py),
+            unused: self.unused.as_ref().map(|unused| unused.clone_ref(py)),
+            request: self.request.clone_ref(py),
+        }
+    }
+
+    /// Whether a `with` statement or a job made the hold. Call this without the mutex.
+    pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
+        self.block.as_ref().is_some_and(|site| site.ends_in_its_frame(py))
+    }
+
+    /// Whether the code that uses the hold is the one that calls. Call this without the mutex.
+    pub(crate) fn is_used_by(&self, py: Python<'_>, caller: Caller, stack: &Stack<'_>) -> bool {
+        match &self.block {
+            Some(site) if site.ends_in_its_frame(py) => stack.contains(site),
+            _ => self.caller == caller,
+        }
+    }
 }
 
 /// The holds of each lock, oldest first. Dropping a hold can run Python code, so every method
 /// returns the holds that it removes.
 #[derive(Default)]
 pub(crate) struct Holds {
+    /// The last hold, until another call looks at the list. A block in a tight loop ends before that.
+    newest: Option<Hold>,
     by_name: HashMap<LockName, Vec<Hold>>,
-    /// An empty list, whose memory the next lock uses.
-    spare: Vec<Hold>,
 }
 
 impl Holds {
-    pub(crate) fn add(&mut self, name: &LockName, hold: Hold) {
-        self.by_name.entry(name.clone()).or_insert_with(|| std::mem::take(&mut self.spare)).push(hold);
+    pub(crate) fn add(&mut self, hold: Hold) {
+        self.settle();
+        self.newest = Some(hold);
     }
 
-    pub(crate) fn of(&self, name: &LockName) -> &[Hold] {
+    fn settle(&mut self) {
+        if let Some(hold) = self.newest.take() {
+            self.by_name.entry(hold.lock().name().clone()).or_default().push(hold);
+        }
+    }
+
+    pub(crate) fn of(&mut self, name: &LockName) -> &[Hold] {
+        self.settle();
         self.by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Hold> {
-        self.by_name.values().flatten()
+        self.by_name.values().flatten().chain(&self.newest)
+    }
+
+    /// Removes the hold of a lock if it is the only one and `is_meant` accepts it.
+    pub(crate) fn remove_only(&mut self, name: &LockName, is_meant: impl Fn(&Hold) -> bool) -> Option<Hold> {
+        if self.newest.as_ref().is_some_and(&is_meant) && !self.by_name.contains_key(name) {
+            return self.newest.take();
+        }
+        self.remove(name, |holds| matches!(holds, [hold] if is_meant(hold)).then_some(0))
     }
 
     /// Removes the hold at the position that `choose` returns.
     pub(crate) fn remove(&mut self, name: &LockName, choose: impl FnOnce(&[Hold]) -> Option<usize>) -> Option<Hold> {
+        self.settle();
         let hashbrown::hash_map::EntryRef::Occupied(mut holds) = self.by_name.entry_ref(name) else { return None };
         let position = choose(holds.get())?;
         let hold = holds.get_mut().remove(position);
         if holds.get().is_empty() {
-            self.spare = holds.remove();
+            holds.remove();
         }
         Some(hold)
     }
-}
-
-/// Position of the hold that `owner` means when it uses `request`: its own newest one through
-/// this object. Without one, a reentrant lock takes the owner's hold through another object.
-/// Any other lock takes its only hold, because any thread may release a `threading.Lock`.
-pub(crate) fn find(holds: &[Hold], owner: Owner, request: &Bound<'_, Request>) -> Option<usize> {
-    holds.iter().rposition(|hold| hold.owner == owner && hold.request.is(request)).or_else(|| {
-        if request.get().is_reentrant {
-            return holds.iter().rposition(|hold| hold.owner == owner);
-        }
-        let mut of_object = (0..holds.len()).filter(|at| holds[*at].request.is(request));
-        of_object.next().filter(|_| of_object.next().is_none())
-    })
 }

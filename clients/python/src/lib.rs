@@ -1,38 +1,48 @@
 //! The module `plumeria._native`, on which the Python package is built.
 //!
-//! While the interpreter runs, this module neither waits nor runs Python code, except for gevent's
-//! replacement of `threading.get_ident`:
+//! This module calls no Python code, except for gevent's replacement of `threading.get_ident`:
 //!
 //! - Each call that can wait returns an `Operation`. Python polls it, and waits for the descriptor
 //!   of a `Doorbell` in between. So Ctrl-C, asyncio and gevent work as they do with sockets.
-//! - No Rust thread takes the GIL, and no Python thread releases the GIL inside Rust. So no mutex
-//!   that only Python threads use is locked at a fork, and the interpreter can end its daemon
-//!   threads at any time.
+//! - No Rust thread takes the GIL. A Python thread releases it inside Rust only for the wait after a
+//!   release, which lasts at most 5 ms and holds no mutex of this module. So no mutex that only
+//!   Python threads use is locked at a fork, and the interpreter can end at any time.
 #![forbid(unsafe_code)]
 
+mod acquire;
 mod client;
 mod doorbell;
 mod errors;
+mod events;
 mod held;
 mod holds;
 mod operation;
+mod release;
 mod request;
 mod revocation;
+mod site;
 mod watch;
 
 #[pyo3::pymodule(gil_used = true)]
 mod _native {
+    use pyo3::prelude::*;
+
     #[pymodule_export]
     use crate::{
         client::Client,
         doorbell::Doorbell,
         held::Held,
         operation::Operation,
-        request::Request,
+        request::{LockRequest, PermitRequest, ReentrantRequest, Request, SetRequest},
         revocation::{Revocation, Revocations},
         watch::Watch,
     };
 
     #[pymodule_export]
     const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+    #[pymodule_init]
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        crate::site::prepare(module.py())
+    }
 }

@@ -5,9 +5,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
-use lock_binding::{Error, Mutex, ProcessLocal};
+use futures::{FutureExt, TryFutureExt};
+use lock_binding::v2::{Error, Mutex, ProcessLocal};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -29,8 +29,15 @@ impl Operation {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let convert = |value: T| Box::new(|py: Python<'_>| value.into_py_any(py)) as Conversion;
-        let future = future.map(move |result| result.map(convert));
+        Self::converting(future, |py, value| value.into_py_any(py))
+    }
+
+    /// The poll that finishes the future also calls `convert`.
+    pub(crate) fn converting<T: Send + 'static>(
+        future: impl Future<Output = Result<T, Error>> + Send + 'static,
+        convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
+    ) -> Self {
+        let future = future.map_ok(|value| Box::new(|py: Python<'_>| convert(py, value)) as Conversion);
         Operation(ProcessLocal::new(Mutex::new(Some(future.boxed()))))
     }
 
@@ -38,8 +45,9 @@ impl Operation {
         let ended = || PyRuntimeError::new_err("this wait has ended");
         let mut future = self.0.get().ok_or_else(ended)?.lock();
         let polled = future.as_mut().ok_or_else(ended)?.poll_unpin(&mut Context::from_waker(waker));
+        drop(future);
         let Poll::Ready(result) = polled else { return Ok(None) };
-        *future = None;
+        self.cancel();
         result.map(Some).map_err(exception)
     }
 }
@@ -74,8 +82,7 @@ impl Operation {
 
     /// Drops the future. An acquire leaves the queue, and frees a lock that has just been granted.
     fn cancel(&self) {
-        if let Some(future) = self.0.get() {
-            *future.lock() = None;
-        }
+        // The drop can run Python code, so it follows the unlock.
+        drop(self.0.get().and_then(|future| future.lock().take()));
     }
 }

@@ -1,7 +1,7 @@
 //! Watches, and the state of a lock as tuples, from which `plumeria._watch` makes its classes.
 
 use futures::TryFutureExt;
-use lock_binding::Update;
+use lock_binding::v2::Update;
 use lock_client::{Mode, Waiter, WatchedHolder, WatchedLock};
 use pyo3::prelude::*;
 
@@ -14,7 +14,7 @@ type HolderRow = (String, String, u32, bool, u64, Option<String>);
 type LockRow = (String, Vec<HolderRow>, Vec<WaiterRow>);
 
 #[pyclass(frozen, module = "plumeria._native")]
-pub(crate) struct Watch(pub(crate) lock_binding::Watch);
+pub(crate) struct Watch(pub(crate) lock_binding::v2::Watch);
 
 #[pymethods]
 impl Watch {

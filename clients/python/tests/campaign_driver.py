@@ -1,47 +1,92 @@
-"""Runs the commands of the fault campaign, which tests/README.md describes.
+"""Runs the commands of the fault campaign and of the conformance suite.
 
-The arguments are the endpoints, the client's name and the lease in ms.
+tests/conformance/README.md describes the arguments and the commands.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
+import signal
 import sys
 import threading
+import time
 from collections.abc import Callable
 
 import plumeria
 
-endpoints, client_name, lease_ms = sys.argv[1:]
-client = plumeria.Client(endpoints, name=client_name, lease=int(lease_ms) / 1000)
+KINDS = {
+    "timeout": plumeria.LockTimeout,
+    "unavailable": plumeria.Unavailable,
+    "lost": plumeria.LockLost,
+    "closed": plumeria.Closed,
+}
+
 # The use under each id, and the function that ends it.
 uses: dict[str, tuple[plumeria.Held | plumeria.Permit, Callable[[], None]]] = {}
+losses: list[plumeria.LockLost] = []
 output = threading.Lock()
 
 
-def seconds(timeout_ms: str) -> float | None:
-    return None if timeout_ms == "-1" else int(timeout_ms) / 1000
+def make_client(
+    endpoints: str, name: str, lease_ms: str, *pairs: str
+) -> plumeria.Client:
+    settings = dict(pair.split("=", 1) for pair in pairs)
+
+    def hook(revocation: plumeria.Revocation) -> None:
+        with open(settings["hook"], "a") as file:
+            print(revocation.name, file=file)
+
+    return plumeria.Client(
+        None if endpoints == "-" else endpoints,
+        name=name,
+        lease=int(lease_ms) / 1000,
+        lock_delay=seconds(settings.get("lock_delay_ms", "-1")),
+        cache=settings["cache"] == "true" if "cache" in settings else None,
+        on_revoke=hook if "hook" in settings else None,
+        on_session_lost=losses.append,
+    )
+
+
+def seconds(time_ms: str) -> float | None:
+    return None if time_ms == "-1" else int(time_ms) / 1000
+
+
+def say(key: str, answer: str) -> None:
+    with output:
+        print(key, *answer.split(), flush=True)
+
+
+def take(key: str, lock: plumeria.Lock) -> str:
+    if not lock.acquire():
+        return "timeout"
+    uses[key] = (lock.held, lock.release)
+    return f"granted {lock.held.token}"
 
 
 def acquire(key: str, name: str, mode: str, timeout_ms: str) -> str:
-    lock = client.lock(name, shared=mode == "shared", timeout=seconds(timeout_ms))
-    if not lock.acquire():
-        return "timeout"
-    held = lock.held
-    assert held is not None
-    uses[key] = (held, lock.release)
-    return f"granted {held.token}"
+    shared = mode == "shared"
+    return take(key, client.lock(name, shared=shared, timeout=seconds(timeout_ms)))
+
+
+def hold(key: str, name: str, max_hold_ms: str) -> str:
+    return take(key, client.lock(name, max_hold=seconds(max_hold_ms)))
+
+
+def acquire_all(key: str, timeout_ms: str, *names: str) -> str:
+    stack = contextlib.ExitStack()
+    locks = stack.enter_context(client.lock_all(names, timeout=seconds(timeout_ms)))
+    uses[key] = (locks[names[0]], stack.close)
+    return "granted " + " ".join(str(locks[name].token) for name in names)
 
 
 def permit(key: str, name: str, limit: str, weight: str, timeout_ms: str) -> str:
     semaphore = client.semaphore(name, int(limit), weight=int(weight))
     if not semaphore.acquire(timeout=seconds(timeout_ms)):
         return "timeout"
-    held = semaphore.held
-    assert held is not None
-    uses[key] = (held, semaphore.release)
-    return f"granted {held.token} {held.slot}"
+    uses[key] = (semaphore.held, semaphore.release)
+    return f"granted {semaphore.held.token} {semaphore.held.slot}"
 
 
 def valid(key: str) -> str:
@@ -66,22 +111,84 @@ def once(_key: str, name: str, period_ms: str) -> str:
     return f"started {round(runs[0].period_start.timestamp() * 1000)}"
 
 
-COMMANDS: dict[str, Callable[..., str]] = {
-    command.__name__: command for command in (acquire, permit, valid, release, once)
+def use(_key: str, name: str, count: str, form: str) -> str:
+    lock, words = client.lock(name), ["used"]
+    for _ in range(int(count)):
+        with lock as held:
+            if form == "token":
+                words.append(str(held.token))
+    return " ".join(words)
+
+
+def last(key: str, name: str, count: str) -> str:
+    answer = use(key, name, count, "blind")
+    os.kill(os.getpid(), signal.SIGKILL)
+    return answer
+
+
+def block(key: str, name: str, stop_ms: str) -> None:
+    with contextlib.suppress(plumeria.LockLost), client.lock(name) as held:
+        say(key, "entered")
+        held.wait_lost()
+        time.sleep(int(stop_ms) / 1000)
+        say(key, "left")
+
+
+def watch(_key: str, name: str, form: str) -> str:
+    events = client.watch(name, prefix=form == "prefix")
+    next(event for event in events if event.kind == "state")
+    held = [lock.name for lock in events.locks.values() if lock.holders]
+    return " ".join(["watching", *sorted(held)])
+
+
+def state(_key: str) -> str:
+    return f"state {client.state} {len(losses)}"
+
+
+def close(_key: str) -> str:
+    client.close()
+    return "closed"
+
+
+COMMANDS: dict[str, Callable[..., str | None]] = {
+    "acquire": acquire,
+    "all": acquire_all,
+    "hold": hold,
+    "permit": permit,
+    "valid": valid,
+    "release": release,
+    "once": once,
+    "use": use,
+    "last": last,
+    "block": block,
+    "watch": watch,
+    "state": state,
+    "close": close,
 }
+
+
+def describe(error: Exception) -> str:
+    kinds = "+".join(word for word, kind in KINDS.items() if isinstance(error, kind))
+    if kinds == "timeout":
+        return kinds
+    return f"lost {kinds} {error}" if kinds else f"error {error!r}"
 
 
 def serve(command: str, key: str, *words: str) -> None:
     try:
         answer = COMMANDS[command](key, *words)
-    except (plumeria.LockLost, plumeria.Unavailable) as error:
-        answer = f"lost {error}"
     except Exception as error:
-        answer = f"error {error!r}"
-    with output:
-        print(key, *answer.split(), flush=True)
+        answer = describe(error)
+    if answer is not None:
+        say(key, answer)
 
 
+logging.basicConfig(level=logging.INFO)
+try:
+    client = make_client(*sys.argv[1:])
+except plumeria.InvalidArgument as error:
+    say("0", f"invalid {error}")
+    sys.exit(2)
 for line in sys.stdin:
     threading.Thread(target=serve, args=line.split(), daemon=True).start()
 with output:

@@ -134,27 +134,3 @@ def test_a_holder_and_a_follower_learn_that_the_cluster_hangs(name):
                 lock.acquire(blocking=False)
         until(lambda: watch.poll(PATIENCE).kind == "resumed")
         assert lock.acquire()
-
-
-def test_a_test_cluster_names_why_it_does_not_start():
-    with pytest.raises(plumeria.PlumeriaError, match="'no-such-server' was not found"):
-        Cluster(program="no-such-server")
-    with pytest.raises(plumeria.PlumeriaError, match="--replicas"):
-        Cluster(10)
-
-
-def test_a_test_cluster_ends_with_a_killed_program(script):
-    program = script("""
-        import plumeria.testing
-        cluster = plumeria.testing.Cluster()
-        print(cluster.endpoints[0])
-        time.sleep(3600)
-    """)
-    host, port = program.line().split(":")
-    program.kill()
-
-    def is_gone():
-        with socket.socket() as probe:
-            return probe.connect_ex((host, int(port))) != 0
-
-    until(is_gone)

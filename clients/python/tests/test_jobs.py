@@ -6,7 +6,7 @@ import os
 import time
 
 import pytest
-from support import PATIENCE, example, force, in_thread, until
+from support import PATIENCE, force, in_thread, until
 
 import plumeria
 
@@ -45,8 +45,6 @@ def test_a_permit_that_does_not_fit_fails_a_try_and_a_timeout(client, name):
         assert not semaphore.acquire(blocking=False)
         with pytest.raises(plumeria.LockTimeout, match="no permit.*100ms"), semaphore:
             pass
-        with pytest.raises(plumeria.Deadlock, match="use 2 of 3"):
-            semaphore.acquire(timeout=-1)
         with client.semaphore(name, 3) as permit:
             assert permit.slot == 1
     assert semaphore.acquire(blocking=False)
@@ -161,9 +159,3 @@ def test_a_job_that_cannot_run_does_not_use_its_period(client, name):
         with pytest.raises(TypeError):
             client.run_once(name, job, **ONCE)
     assert client.run_once(name, repr, **ONCE).status == "ran"
-
-
-def test_the_example_in_the_guide_takes_a_permit_and_runs_a_job(script):
-    text = "client = plumeria.Client()\n" + example("docs/clients/python.md", "run_once")
-    permit, job = script(text).finish()
-    assert permit == "encoding on GPU 0" and job.endswith(":00:00+00:00")

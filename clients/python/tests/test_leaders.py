@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from support import PATIENCE, example, in_thread, until
+from support import PATIENCE, example, in_thread
 
 import plumeria
 
@@ -37,7 +37,7 @@ def test_a_watch_of_a_prefix_keeps_the_state(client, name):
     with client.lock(name + "/a", cache=False):
         watch = client.watch(name + "/", prefix=True)
         assert next(watch) == plumeria.WatchEvent("state", None)
-        with client.lock(name + "/b"):
+        with client.lock(name + "/b", cache=True):
             assert next(watch).lock.name == name + "/b"
             assert list(watch.locks) == [name + "/a", name + "/b"]
     assert next(watch).kind == "released"
@@ -82,16 +82,3 @@ def test_the_program_in_the_readme_takes_a_lock():
     command = [sys.executable, "-c", example("README.md", "plumeria.Client")]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     assert output.startswith("I hold orders/42 with fencing token")
-
-
-def test_the_candidate_in_the_guide_stops_and_stands_again_after_a_loss(script, client):
-    start = "client = plumeria.Client(lease=2)\ndef do_one_step(token): print(token)\n"
-    start += "ADDRESS = 'here'\n"
-    program = script(start + example("docs/clients/python.md", "held.publish"))
-    first = int(program.line())
-    program.process.send_signal(signal.SIGSTOP)
-    with client.lock("leader") as held:
-        program.process.send_signal(signal.SIGCONT)
-        until(lambda: client.inspect("leader").waiters)
-    until(lambda: int(program.line()) > held.token > first)
-    assert client.inspect("leader").value == "here"

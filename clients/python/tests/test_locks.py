@@ -12,11 +12,11 @@ import plumeria
 def test_a_cached_lock_keeps_its_token_until_another_client_takes_it(
     client, other, name
 ):
-    with client.lock(name) as first:
+    with client.lock(name, cache=True) as first:
         assert (first.name, first.shared, first.valid) == (name, False, True)
         assert 0 < first.valid_for <= 15
     assert (first.valid, first.valid_for) == (False, 0)
-    with client.lock(name) as second:
+    with client.lock(name, cache=True) as second:
         assert second.token == first.token
     with other.lock(name) as third:
         assert third.token > first.token
@@ -72,7 +72,7 @@ def test_a_lock_stays_held_when_its_objects_are_collected(other, name):
 
 
 def test_an_unused_client_gives_its_locks_back_when_it_is_collected(other, name):
-    with plumeria.Client(lease=3600).lock(name):
+    with plumeria.Client(lease=3600, cache=True).lock(name):
         pass
     gc.collect()
     until(lambda: not other.inspect(name).holders)
@@ -280,7 +280,6 @@ def test_a_pickled_client_is_another_holder(client, name):
         (lambda client: client.lock("a", timeout=-2), "timeout"),
         (lambda client: client.lock("a", max_hold=float("nan")), "max_hold"),
         (lambda client: client.lock_all([]), "not 0"),
-        (lambda client: client.lock_all(["a", "b"]).acquire(False), "tried"),
         (lambda client: client.watch(""), "empty"),
         (lambda _: plumeria.Client([]), "empty"),
         (lambda _: plumeria.Client(["localhost:x"]), "localhost:x"),

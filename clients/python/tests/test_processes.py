@@ -98,7 +98,7 @@ def test_children_work_although_threads_of_the_parent_were_busy_at_the_fork(scri
 
 
 ENDINGS = {
-    "cached": "with client.lock(NAME): pass",
+    "cached": "with client.lock(NAME, cache=True): pass",
     "held": "client.lock(NAME).acquire()",
     "exit": "with client.lock(NAME) as held: held.valid_for; sys.exit(0)",
     "asyncio": """
@@ -179,6 +179,8 @@ def test_after_a_lost_session_old_locks_stay_invalid_and_waits_go_on(
 ):
     with client.lock(name + "/wanted"):
         program = script("""
+            import logging
+            logging.disable()
             client = plumeria.Client(lease=2)
             lock = client.lock(NAME)
             lock.acquire()

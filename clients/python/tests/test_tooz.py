@@ -5,6 +5,8 @@ import unittest
 
 import pytest
 
+from plumeria.testing import Cluster
+
 try:
     import tooz
     from tooz.coordination import ToozConnectionError, get_coordinator
@@ -52,3 +54,15 @@ def test_errors_are_those_of_tooz(url, tmp_path, monkeypatch):
     monkeypatch.setenv("LOCK_ENDPOINTS", f"unix:{tmp_path}/none")
     with pytest.raises(ToozConnectionError):
         get_coordinator("plumeria://?connect_timeout=0.2", b"me").start()
+
+
+def test_a_timed_wait_during_an_outage_is_false_and_a_try_is_an_error():
+    with Cluster() as cluster:
+        coordinator = get_coordinator(f"plumeria://{cluster.endpoints[0]}", b"me")
+        coordinator.start()
+        cluster.stop_member(1)
+        assert coordinator.get_lock(b"a").acquire(blocking=0.5) is False
+        with pytest.raises(ToozConnectionError):
+            coordinator.get_lock(b"a").acquire(blocking=False)
+        cluster.start_member(1)
+        coordinator.stop()

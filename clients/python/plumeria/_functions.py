@@ -1,0 +1,42 @@
+"""Checks that the body of a program's function runs while the lock is held."""
+
+from __future__ import annotations
+
+import inspect
+import types
+from collections.abc import Callable, Coroutine
+from typing import TypeVar
+
+R = TypeVar("R")
+
+_UNPROTECTED = (
+    "{!r} returns before its body runs, so the lock would not protect it; "
+    "use a with block inside it, or await it with AsyncClient"
+)
+_LAZY = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
+
+
+def check_runs_at_once(function: Callable[..., object]) -> None:
+    """Refuses a function whose body is known to run after its call has returned."""
+    if (
+        inspect.iscoroutinefunction(function)
+        or inspect.isgeneratorfunction(function)
+        or inspect.isasyncgenfunction(function)
+    ):
+        raise TypeError(_UNPROTECTED.format(function))
+
+
+def has_run(function: Callable[..., object], result: R) -> R:
+    """Returns the result of a call, unless it is a body that has yet to run.
+
+    A wrapper or a lambda hides the kind of a function until it is called.
+    """
+    if isinstance(result, _LAZY):
+        # A generator expression is a value that a function has computed.
+        if result.__name__ == "<genexpr>":
+            return result
+        if isinstance(result, Coroutine):
+            # This avoids a second report, the warning that it was never awaited.
+            result.close()
+        raise TypeError(_UNPROTECTED.format(function))
+    return result

@@ -1,0 +1,188 @@
+//! Making holds.
+//!
+//! The call that obtains a lock also records its hold. So Python can end the hold with `_undo`,
+//! wherever a signal handler raises.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use lock_binding::v2::{self as binding, Job, Turn, Wait, between, duration, every};
+use lock_client::{Mode, Period};
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+
+use crate::errors::{Closed, Deadlock, about, exception};
+use crate::held::Held;
+use crate::holds::{Caller, Hold};
+use crate::operation::Operation;
+use crate::request::{Kind, Request};
+use crate::site::{Site, Stack};
+
+/// The classes of `plumeria._once`. Times are in seconds.
+#[derive(FromPyObject)]
+pub(crate) enum Periods {
+    Every { period: f64, offset: f64 },
+    Between { start: f64, end: f64 },
+}
+
+impl Periods {
+    fn current(&self) -> Result<Period, binding::Error> {
+        match *self {
+            Periods::Every { period, offset } => {
+                every(duration("the period", period)?, duration("the offset", offset)?)
+            }
+            Periods::Between { start, end } => between(start, end),
+        }
+    }
+}
+
+pub(crate) fn take(
+    this: &Bound<'_, Request>,
+    empty: Py<Held>,
+    caller: Caller,
+    block: Option<Site>,
+) -> PyResult<Option<Py<Held>>> {
+    let (request, py) = (this.get(), this.py());
+    match request.kind {
+        Kind::Permit(_) => return Ok(None),
+        Kind::Locks => {}
+        Kind::Reentrant => {
+            if let Some(held) = reenter(this, caller)? {
+                add(this, held.clone_ref(py), Some(empty), caller, block)?;
+                return Ok(Some(held));
+            }
+        }
+    }
+    let client = request.client.get();
+    if client.is_hook_running.load(Ordering::Relaxed) {
+        return Ok(None);
+    }
+    let Some(lock) = client.client.acquire_cached(&request.request) else { return Ok(None) };
+    empty.get().fill(lock);
+    add(this, empty.clone_ref(py), None, caller, block)?;
+    Ok(Some(empty))
+}
+
+pub(crate) fn begin(
+    this: &Bound<'_, Request>,
+    empty: Vec<Py<Held>>,
+    timeout: Option<Duration>,
+    caller: Caller,
+    block: Option<Site>,
+) -> PyResult<Operation> {
+    if timeout.is_none() {
+        check_no_deadlock(this)?;
+    }
+    let (request, object) = (this.get(), this.clone().unbind());
+    let record = move |py: Python<'_>, locks: Vec<binding::Held>| {
+        for (lock, empty) in locks.into_iter().zip(empty) {
+            empty.get().fill(lock);
+            add(object.bind(py), empty, None, caller, block.as_ref().map(|site| site.clone_ref(py)))?;
+        }
+        Ok(py.None())
+    };
+    let (client, wait) = (&request.client.get().client, Wait::of(timeout));
+    Ok(match request.kind {
+        Kind::Permit(size) => {
+            let acquired = client.acquire_permit(request.name().clone(), size, request.request.max_hold, wait);
+            Operation::converting(acquired.map_ok(|permit| vec![permit]), record)
+        }
+        Kind::Locks | Kind::Reentrant => Operation::converting(client.acquire(request.request.clone(), wait), record),
+    })
+}
+
+pub(crate) fn begin_once(
+    this: &Bound<'_, Request>,
+    empty: Py<Held>,
+    periods: &Periods,
+    retry: bool,
+    caller: Caller,
+    block: Option<Site>,
+) -> PyResult<Operation> {
+    let (request, object) = (this.get(), this.clone().unbind());
+    let period = periods.current().map_err(exception)?;
+    let job = Job { name: request.name().clone(), period, retry, max_hold: request.request.max_hold };
+    Ok(Operation::converting(request.client.get().client.run_once(job), move |py, turn| match turn {
+        Turn::Run(lock) => {
+            empty.get().fill(lock);
+            add(object.bind(py), empty, None, caller, block)?;
+            ("ran", py.None()).into_py_any(py)
+        }
+        Turn::Skip { status, by } => (status, by).into_py_any(py),
+    }))
+}
+
+/// # Errors
+/// A block must not begin, because the client is being closed. The hold is recorded all the same.
+fn add(
+    this: &Bound<'_, Request>,
+    held: Py<Held>,
+    unused: Option<Py<Held>>,
+    caller: Caller,
+    block: Option<Site>,
+) -> PyResult<()> {
+    let hold = Hold { caller, block, held, unused, request: this.clone().unbind() };
+    let may_begin = hold.block.is_none() || hold.lock().begin_block();
+    this.get().holds().add(hold);
+    if may_begin { Ok(()) } else { Err(about(this.get().name(), Closed::new_err("the client is closed"))) }
+}
+
+/// Returns the lock if the caller holds it already. A nested acquire must not go to the cache,
+/// where it would wait for its own outer use after a revoke.
+fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held>>> {
+    let (request, py) = (this.get(), this.py());
+    let (name, mode) = &request.request.locks[0];
+    let is_own = |hold: &&Hold| hold.caller == caller && !hold.lock().is_inherited();
+    let own = request.holds().of(name).iter().rfind(is_own).map(|hold| hold.clone_ref(py));
+    // A plain lock has no owner: its block may have moved on to another thread.
+    let is_owned = |hold: &Hold| {
+        matches!(hold.request.get().kind, Kind::Reentrant) || hold.is_used_by(py, caller, &Stack::current(py))
+    };
+    let Some(hold) = own.filter(is_owned) else { return Ok(None) };
+    if !hold.lock().is_valid() {
+        return Err(exception(hold.lock().loss()));
+    }
+    if *mode == Mode::Exclusive && hold.lock().mode() == Mode::Shared {
+        let message = format!("'{name}' is held shared here, so it cannot be acquired exclusively");
+        return Err(about(name, Deadlock::new_err(message)));
+    }
+    Ok(Some(hold.held))
+}
+
+/// A deadlock is certain only if the request conflicts with blocks that cannot end before this call returns.
+fn check_no_deadlock(this: &Bound<'_, Request>) -> PyResult<()> {
+    let (request, py) = (this.get(), this.py());
+    for (name, mode) in &request.request.locks {
+        if request.holds().of(name).is_empty() {
+            continue;
+        }
+        let stack = Stack::current(py);
+        let may_stay = |hold: &&Hold| {
+            hold.block.as_ref().is_some_and(|site| stack.contains(site))
+                && hold.request.get().request.max_hold.is_none()
+                && hold.lock().is_valid()
+        };
+        let mut enclosing: Vec<_> =
+            request.holds().of(name).iter().filter(may_stay).map(|hold| hold.clone_ref(py)).collect();
+        enclosing.retain(|hold| hold.ends_in_its_frame(py));
+        let cause = if let Kind::Permit(size) = request.kind {
+            let used: u64 = enclosing.iter().map(|hold| weight(hold.request.get().kind)).sum();
+            let limit = size.limit();
+            (used + weight(request.kind) > u64::from(limit))
+                .then(|| format!("because its enclosing with blocks use {used} of {limit}"))
+        } else {
+            let conflicts = |hold: &Hold| *mode == Mode::Exclusive || hold.lock().mode() == Mode::Exclusive;
+            enclosing.iter().any(conflicts).then(|| "which it holds in an enclosing with block".to_owned())
+        };
+        if let Some(cause) = cause {
+            let message = format!("this thread or task would wait forever for '{name}', {cause}");
+            return Err(about(name, Deadlock::new_err(message)));
+        }
+    }
+    Ok(())
+}
+
+fn weight(kind: Kind) -> u64 {
+    if let Kind::Permit(size) = kind { size.weight().into() } else { 0 }
+}

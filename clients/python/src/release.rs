@@ -1,0 +1,235 @@
+//! Ending holds.
+//!
+//! A hold belongs to its block or to its acquire (C8). The end of a block ends that block's hold, on
+//! any thread. `release` ends the caller's own hold or one that `acquire` made, but never the block
+//! of another thread or task.
+
+use std::sync::atomic::Ordering;
+
+use futures::future::join_all;
+use lock_client::LockName;
+use pyo3::exceptions::PyException;
+use pyo3::prelude::*;
+
+use crate::errors::{LockLost, NotHeld, about, exception};
+use crate::held::Held;
+use crate::holds::{Caller, Hold};
+use crate::operation::Operation;
+use crate::request::{Kind, Request};
+
+/// What is left of a release: the wait until it has left the process (C2), and its error.
+#[derive(Default)]
+#[must_use]
+#[pyclass(frozen, module = "plumeria._native")]
+pub(crate) struct Released {
+    sending: Vec<Py<Held>>,
+    /// The first error.
+    error: Option<PyErr>,
+}
+
+#[pymethods]
+impl Released {
+    /// Raises the error of the release, without a wait.
+    pub(crate) fn check(&self, py: Python<'_>) -> PyResult<()> {
+        self.error.as_ref().map_or(Ok(()), |error| Err(error.clone_ref(py)))
+    }
+
+    /// Blocks the thread for at most 5 ms, then raises the error of the release.
+    pub(crate) fn wait(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.sending.is_empty() {
+            py.detach(|| self.locks().for_each(|lock| lock.wait_sent()));
+        }
+        self.check(py)
+    }
+
+    /// The same wait for an event loop, or `None` if there is nothing to wait for.
+    fn sent(&self) -> Option<Operation> {
+        let sent: Vec<_> = self.locks().filter(|lock| lock.is_sending()).map(|lock| lock.sent()).collect();
+        (!sent.is_empty()).then(|| Operation::new(async move { Ok(join_all(sent).await.len()) }))
+    }
+}
+
+impl Released {
+    /// A loss does not replace an exception that ends the task or the program, or that reports a loss.
+    pub(crate) fn after(mut self, error: Option<&Bound<'_, PyAny>>) -> Self {
+        if error.is_some_and(|error| !error.is_instance_of::<PyException>() || error.is_instance_of::<LockLost>()) {
+            self.error = None;
+        }
+        self
+    }
+
+    /// Returns `None` in the usual case of a cached lock, which then needs no Python object.
+    pub(crate) fn unless_done(self) -> PyResult<Option<Self>> {
+        if self.sending.is_empty() { self.error.map_or(Ok(None), Err) } else { Ok(Some(self)) }
+    }
+
+    fn locks(&self) -> impl Iterator<Item = &lock_binding::v2::Held> {
+        self.sending.iter().filter_map(|held| held.get().filled())
+    }
+
+    fn fail(&mut self, error: PyErr) {
+        self.error.get_or_insert(error);
+    }
+
+    /// Frees the lock of a hold that was the last one to use it.
+    fn free(&mut self, hold: Hold) {
+        if let Err(error) = hold.lock().release() {
+            self.fail(exception(error));
+        }
+        if hold.lock().is_sending() {
+            self.sending.push(hold.held);
+        }
+    }
+
+    /// Ends the hold that `choose` selects. Returns whether it was a block's, or `None` without one.
+    fn end(
+        &mut self,
+        request: &Request,
+        name: &LockName,
+        choose: impl FnOnce(&[Hold]) -> Option<usize>,
+    ) -> Option<bool> {
+        let mut holds = request.holds();
+        let hold = holds.remove(name, choose)?;
+        // `None` unless other holds of a reentrant lock share the lock.
+        let others = holds.of(name).iter().filter(|other| other.held.is(&hold.held));
+        let stays_in_block = others.map(|other| other.block.is_some()).max();
+        drop(holds);
+        let was_block = hold.block.is_some();
+        if stays_in_block == Some(false) {
+            hold.lock().end_block();
+        }
+        match stays_in_block {
+            None => self.free(hold),
+            Some(_) if hold.lock().is_valid() => {}
+            Some(_) => self.fail(exception(hold.lock().loss())),
+        }
+        Some(was_block)
+    }
+
+    fn not_held(&mut self, request: &Request, name: &LockName) {
+        let message = match request.kind {
+            Kind::Permit(_) => format!("no permit of '{name}' is held here; pass the permit to release()"),
+            Kind::Locks | Kind::Reentrant => format!("the lock '{name}' is not held here"),
+        };
+        self.fail(about(name, NotHeld::new_err(message)));
+    }
+}
+
+/// Ends the holds that were made with these objects, one for each name.
+pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
+    let mut released = Released::default();
+    for (name, object) in request.names().zip(objects) {
+        match released.end(request, name, |holds| holds.iter().position(|hold| hold.key().is(object))) {
+            Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
+            Some(false) => {}
+            None => released.fail(about(name, NotHeld::new_err(format!("this is no held permit of '{name}'")))),
+        }
+    }
+    released
+}
+
+/// Like [`of_objects`], for an acquire that may have made no hold.
+pub(crate) fn undo(request: &Request, objects: &[Py<Held>]) {
+    for (name, object) in request.names().zip(objects) {
+        Released::default().end(request, name, |holds| holds.iter().position(|hold| hold.key().is(object)));
+    }
+}
+
+/// The usual case, which needs no search: one lock has one hold, which `is_meant` accepts.
+fn of_only_hold(this: &Bound<'_, Request>, is_meant: impl Fn(&Hold) -> bool) -> Option<Released> {
+    let [(name, _)] = this.get().request.locks.as_slice() else { return None };
+    let hold = this.get().holds().remove_only(name, |hold| hold.request.is(this) && is_meant(hold))?;
+    let mut released = Released::default();
+    released.free(hold);
+    Some(released)
+}
+
+/// Ends the holds that a call of `release` means.
+pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
+    if let Some(released) = of_only_hold(this, |hold| hold.caller == caller && hold.block.is_none()) {
+        return released;
+    }
+    let (request, mut released) = (this.get(), Released::default());
+    for name in request.names() {
+        match released.end(request, name, |holds| own(holds, this, caller).or_else(|| handed_over(holds, this))) {
+            Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
+            Some(false) => {}
+            None => released.not_held(request, name),
+        }
+    }
+    released
+}
+
+/// Ends the holds of a block. The usual case calls neither `frame` for the frame that leaves it, nor `caller`.
+pub(crate) fn of_block<'py>(
+    this: &Bound<'py, Request>,
+    frame: impl FnOnce() -> Option<Bound<'py, PyAny>>,
+    caller: impl Fn() -> Option<Caller>,
+) -> Released {
+    let (request, mut released) = (this.get(), Released::default());
+    let has_all_blocks = !request.has_released_block.load(Ordering::Relaxed);
+    if let Some(released) = of_only_hold(this, |hold| hold.block.is_some() && has_all_blocks) {
+        return released;
+    }
+    let frame = frame();
+    let is_of_frame = |hold: &Hold| {
+        hold.request.is(this) && hold.block.as_ref().zip(frame.as_ref()).is_some_and(|(site, frame)| site.is_at(frame))
+    };
+    for name in request.names() {
+        let ended = released.end(request, name, |holds| holds.iter().rposition(is_of_frame)).or_else(|| {
+            let key = without_frame(this, name, caller()?)?;
+            released.end(request, name, |holds| holds.iter().position(|hold| hold.key().is(&key)))
+        });
+        if ended.is_none() {
+            released.not_held(request, name);
+        }
+    }
+    released
+}
+
+/// The hold of a block that ends in another frame than it began, as with `ExitStack`, or whose code
+/// has released the lock and acquired it again. It is never the hold of another `with` statement.
+fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Py<Held>> {
+    let py = this.py();
+    let mut holds: Vec<_> = this.get().holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
+    holds.retain(|hold| !hold.ends_in_its_frame(py));
+    let moved = || holds.iter().position(|hold| hold.request.is(this) && hold.block.is_some());
+    let at = own(&holds, this, caller).or_else(moved).or_else(|| handed_over(&holds, this))?;
+    Some(holds[at].key().clone_ref(py))
+}
+
+/// The value of the attribute `held`: the caller's own hold, or the only one of this object.
+pub(crate) fn shown(this: &Bound<'_, Request>, caller: Caller) -> Option<Py<Held>> {
+    let mut holds = this.get().holds();
+    let holds = holds.of(this.get().name());
+    let only = || {
+        let mut of_object = (0..holds.len()).filter(|at| holds[*at].request.is(this));
+        of_object.next().filter(|_| of_object.next().is_none() && !matches!(this.get().kind, Kind::Reentrant))
+    };
+    let held = &holds[own(holds, this, caller).or_else(only)?].held;
+    held.get().is_shown.store(true, Ordering::Relaxed);
+    Some(held.clone_ref(this.py()))
+}
+
+/// The caller's newest hold through this object. A reentrant lock also takes one through another object.
+fn own(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usize> {
+    holds.iter().rposition(|hold| hold.caller == caller && hold.request.is(this)).or_else(|| {
+        let is_reentrant = |request: &Request| matches!(request.kind, Kind::Reentrant);
+        let is_own = |hold: &Hold| hold.caller == caller && is_reentrant(hold.request.get());
+        holds.iter().rposition(is_own).filter(|_| is_reentrant(this.get()))
+    })
+}
+
+/// The oldest hold that another thread or task has made with `acquire` through this object.
+fn handed_over(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
+    let acquired = || (0..holds.len()).filter(|at| holds[*at].request.is(this) && holds[*at].block.is_none());
+    let is_clear = match this.get().kind {
+        Kind::Locks => true,
+        Kind::Reentrant => false,
+        // Permits differ in their slots, but only for a program that has looked at one.
+        Kind::Permit(_) => {
+            acquired().count() == 1 || !acquired().any(|at| holds[at].held.get().is_shown.load(Ordering::Relaxed))
+        }
+    };
+    acquired().min_by_key(|at| holds[*at].lock().is_inherited()).filter(|_| is_clear)
+}

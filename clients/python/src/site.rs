@@ -1,0 +1,95 @@
+//! The place in the program at which a block was entered.
+//!
+//! Python tells `__exit__` nothing about its block, and threads share lock objects. But a `with`
+//! statement calls `__enter__` and `__exit__` from one frame, even if a generator moves to another
+//! thread in between. So the frame identifies the block.
+//!
+//! Reading an attribute of a frame can start the garbage collector, which runs Python code. Only
+//! [`Site::is_at`] and [`Stack::contains`] may be called under a mutex.
+
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+
+/// The instructions that look up `__enter__` or `__aenter__`, in CPython 3.10 to 3.14. With other
+/// names, no block counts as a `with` statement, and no deadlock is reported.
+const WITH: [&str; 4] = ["SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"];
+/// The instructions that then call and await that method.
+const CALL: [&str; 6] = ["CACHE", "CALL", "GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_FROM"];
+/// Length of an instruction in bytes.
+const INSTRUCTION_BYTES: usize = 2;
+
+static NAMES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+/// Imports what this file needs, so that no later call runs an import.
+pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
+    NAMES.get_or_try_init(py, || py.import("opcode")?.getattr("opname").map(Bound::unbind))?;
+    GET_FRAME.get_or_try_init(py, || py.import("sys")?.getattr("_getframe").map(Bound::unbind))?;
+    Ok(())
+}
+
+pub(crate) struct Site {
+    /// The reference keeps another frame from getting this address.
+    frame: Py<PyAny>,
+    /// Offset of the instruction that entered the block. `None` for the library's own blocks.
+    offset: Option<usize>,
+}
+
+impl Site {
+    /// The current instruction of a frame that calls `__enter__` or `__aenter__`.
+    pub(crate) fn of_caller(frame: Bound<'_, PyAny>) -> PyResult<Self> {
+        let offset = frame.getattr(intern!(frame.py(), "f_lasti"))?.extract().unwrap_or(0);
+        Ok(Site { frame: frame.unbind(), offset: Some(offset) })
+    }
+
+    /// A frame of the library that ends the block before it returns.
+    pub(crate) fn of_library(frame: Bound<'_, PyAny>) -> Self {
+        Site { frame: frame.unbind(), offset: None }
+    }
+
+    pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
+        Site { frame: self.frame.clone_ref(py), offset: self.offset }
+    }
+
+    pub(crate) fn is_at(&self, frame: &Bound<'_, PyAny>) -> bool {
+        self.frame.is(frame)
+    }
+
+    /// Whether only this frame can end the block. That is unknown after a plain call of `__enter__`,
+    /// as `ExitStack` makes it.
+    pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
+        self.offset.is_none_or(|offset| self.is_with_statement(py, offset).unwrap_or(false))
+    }
+
+    fn is_with_statement(&self, py: Python<'_>, offset: usize) -> PyResult<bool> {
+        let Some(names) = NAMES.get(py).map(|names| names.bind(py)) else { return Ok(false) };
+        let code = self.frame.bind(py).getattr("f_code")?.getattr("co_code")?;
+        for at in (0..=offset).rev().step_by(INSTRUCTION_BYTES) {
+            let name: String = names.get_item(code.get_item(at)?)?.extract()?;
+            if !CALL.contains(&name.as_str()) {
+                return Ok(WITH.contains(&name.as_str()));
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The innermost Python frame, which has called this module.
+pub(crate) fn calling_frame(py: Python<'_>) -> Option<Bound<'_, PyAny>> {
+    GET_FRAME.get(py)?.bind(py).call0().ok()
+}
+
+/// The frames that cannot go on until the current call returns.
+pub(crate) struct Stack<'py>(Vec<Bound<'py, PyAny>>);
+
+impl<'py> Stack<'py> {
+    pub(crate) fn current(py: Python<'py>) -> Self {
+        let caller = |frame: &Bound<'py, PyAny>| frame.getattr(intern!(py, "f_back")).ok().filter(|it| !it.is_none());
+        Stack(std::iter::successors(calling_frame(py), caller).collect())
+    }
+
+    pub(crate) fn contains(&self, site: &Site) -> bool {
+        self.0.iter().any(|frame| site.is_at(frame))
+    }
+}

@@ -1,0 +1,312 @@
+"""What the conformance suite cannot see: asyncio, exceptions and the process."""
+
+import asyncio
+import datetime
+import logging
+import pathlib
+import pickle
+import threading
+import time
+
+import pytest
+from support import PATIENCE, in_thread, is_free, until
+
+import plumeria
+from plumeria.testing import Cluster
+
+
+def test_a_late_write_has_an_older_token_than_the_next_uses(client, name):
+    tokens = []
+    for _ in range(4):
+        with client.lock(name) as held:
+            tokens.append(held.token)
+    assert tokens == sorted(set(tokens))
+
+
+def test_the_option_of_a_lock_overrides_that_of_its_client(client, name):
+    def tokens(lock):
+        return {lock(lambda: lock.held.token)() for _ in range(3)}
+
+    assert len(tokens(client.lock(name + "/a", cache=True))) == 1
+    with plumeria.Client(cache=True) as caching:
+        assert len(tokens(caching.lock(name + "/b"))) == 1
+        assert len(tokens(caching.lock(name + "/c", cache=False))) == 3
+
+
+def test_inspect_does_not_list_a_client_that_has_left_its_block(client, other, name):
+    with client.lock(name):
+        assert other.inspect(name).holders
+    until(lambda: is_free(other, name))
+
+
+LAST_USES = {
+    "block": "with client.lock(name): pass",
+    "release": "lock = client.lock(name); lock.acquire(); lock.release()",
+    "permit": "with client.semaphore(name, 1): pass",
+    "asyncio": "asyncio.run(use(name))",
+}
+
+
+@pytest.mark.parametrize("form", LAST_USES)
+def test_a_process_that_dies_after_its_release_leaves_no_lock(
+    script, other, name, form
+):
+    program = script(f"""
+        import asyncio
+        client = plumeria.Client(lease=3600)
+
+        async def use(name):
+            async with plumeria.AsyncClient(lease=3600).lock(name):
+                pass
+            os._exit(0)
+
+        for name in [f"{{NAME}}/{{number}}" for number in range(12)]:
+            if not (child := os.fork()):
+                {LAST_USES[form]}
+                os._exit(0)
+            os.waitpid(child, 0)
+    """)
+    assert program.finish() == []
+    names = [f"{name}/{number}" for number in range(12)]
+    locks = [
+        other.semaphore(n, 1) if form == "permit" else other.lock(n) for n in names
+    ]
+    # A release waits at most 5 ms for the write, and a busy machine can take longer.
+    assert sum(lock.acquire(timeout=1) for lock in locks) >= 10
+
+
+def test_a_forked_child_stays_with_the_cluster_of_its_parent(script):
+    with Cluster() as own, Cluster() as foreign:
+        foreign.stop_member(1)
+        program = script(f"""
+            import logging
+            logging.disable()
+            client = plumeria.Client({foreign.endpoints + own.endpoints})
+            print(client.connect())
+            sys.stdin.readline()
+            if child := os.fork():
+                os.waitpid(child, 0)
+            else:
+                try:
+                    print(client.lock(NAME).acquire(timeout=2))
+                except plumeria.Unavailable:
+                    print("unavailable")
+            os._exit(0)
+        """)
+        program.line()
+        foreign.start_member(1)
+        own.stop_member(1)
+        assert program.finish() == ["unavailable"]
+
+
+def test_a_close_waits_for_the_block_of_another_thread_before_the_hook(name):
+    steps, entered = [], threading.Event()
+    client = plumeria.Client(on_revoke=lambda revocation: steps.append("hook"))
+
+    def work():
+        with client.lock(name) as held:
+            entered.set()
+            held.wait_lost()
+            time.sleep(0.3)
+            steps.append("stopped")
+
+    worker = in_thread(work)
+    entered.wait(PATIENCE)
+    client.close()
+    assert steps == ["stopped", "hook"]
+    assert isinstance(worker.exception(PATIENCE), plumeria.LockLost)
+
+
+def test_a_close_waits_for_the_tasks_that_run_blocks_and_jobs(name):
+    steps = []
+
+    async def work(held):
+        steps.append("entered")
+        await held.wait_lost()
+        await asyncio.sleep(0.3)
+        steps.append("stopped")
+
+    async def block(lock):
+        async with lock as held:
+            await work(held)
+
+    async def main():
+        client = plumeria.AsyncClient()
+        locks = [client.lock(name), client.semaphore(name, 1)]
+        job = client.run_once(name + "/job", work, period=60)
+        tasks = asyncio.gather(job, *map(block, locks), return_exceptions=True)
+        while len(steps) < 3:
+            await asyncio.sleep(0.01)
+        await client.close()
+        assert steps[3:] == ["stopped"] * 3
+        assert {type(error) for error in await tasks} == {plumeria.LockLost}
+
+    asyncio.run(main())
+
+
+def test_a_close_inside_a_block_does_not_wait_for_that_block(other, name):
+    client = plumeria.Client(lease=3600)
+    with pytest.raises(plumeria.LockLost), client.lock(name):
+        client.close()
+        assert is_free(other, name)
+
+
+def test_an_outage_is_an_error_of_both_kinds_and_is_logged(name, caplog):
+    async def acquire(endpoints):
+        async with plumeria.AsyncClient(endpoints) as client:
+            await client.lock(name).acquire(timeout=0.3)
+
+    caplog.set_level(logging.INFO, "plumeria")
+    with Cluster() as cluster, plumeria.Client(cluster.endpoints) as client:
+        assert client.state == "idle"
+        client.connect()
+        assert client.state == "connected"
+        cluster.stop_member(1)
+        for call in (
+            lambda: client.lock(name).acquire(timeout=1),
+            lambda: client.semaphore(name, 1).acquire(timeout=1),
+            lambda: asyncio.run(acquire(cluster.endpoints)),
+        ):
+            with pytest.raises(plumeria.Unavailable) as caught:
+                call()
+            assert isinstance(caught.value, plumeria.LockTimeout)
+            assert pickle.loads(pickle.dumps(caught.value)).name == name
+        assert client.state == "disconnected"
+        until(lambda: "WARNING" in [record.levelname for record in caplog.records])
+        cluster.start_member(1)
+        assert client.lock(name).acquire()
+    assert client.state == "closed"
+
+
+def test_a_lost_session_is_reported_once_without_a_call(cluster, name):
+    losses = []
+    with plumeria.Client(on_session_lost=losses.append) as client:
+        with pytest.raises(plumeria.LockLost) as caught, client.lock(name) as held:
+            cluster.lose_locks(client)
+            assert not held.valid
+            until(lambda: losses)
+        assert caught.value.name == name
+        assert client.lock(name).acquire(timeout=PATIENCE)
+    assert [type(loss) for loss in losses] == [plumeria.LockLost]
+
+
+def test_an_async_client_reports_a_loss_in_its_loop(cluster, name):
+    async def main():
+        lost = asyncio.Event()
+
+        async def on_lost(error):
+            lost.set()
+
+        async with plumeria.AsyncClient(on_session_lost=on_lost) as client:
+            lock = client.lock(name)
+            await lock.acquire()
+            assert not await lock.held.wait_lost(0.05)
+            cluster.lose_locks(client)
+            assert await lock.held.wait_lost(0)
+            await asyncio.wait_for(lost.wait(), PATIENCE)
+
+    asyncio.run(main())
+
+
+# A build of the whole workspace gives tokio its feature `signal`, which keeps a pair of
+# sockets. The package is built without it.
+MODULE = pathlib.Path(plumeria._native.__file__)
+TOKIO_SOCKETS = 2 if b"failed to create UnixStream" in MODULE.read_bytes() else 0
+
+FIRST_USE = f"""
+        import asyncio, socket
+
+        def descriptors():
+            return {{n for n in range(3, 100) if os.path.exists(f"/dev/fd/{{n}}")}}
+
+        def settled(most):
+            # The client's native thread ends just after the close.
+            deadline = time.monotonic() + 30
+            while len(descriptors()) > most and time.monotonic() < deadline:
+                time.sleep(0.01)
+            return descriptors()
+
+        with plumeria.Client(on_revoke=repr) as client:
+            with client.lock(NAME, timeout=30, max_hold=30) as held:
+                held.wait_lost(0.01)
+        kept = settled({TOKIO_SOCKETS})
+        print(len(kept))
+"""
+
+
+def test_a_closed_client_leaves_no_descriptor_for_a_daemon_to_close(script):
+    program = script(f"""{FIRST_USE}
+        async def use():
+            async with plumeria.AsyncClient(on_revoke=repr) as client:
+                async with client.lock(NAME, timeout=30):
+                    pass
+
+        loop = asyncio.new_event_loop()
+        before = descriptors()
+        loop.run_until_complete(use())
+        print(len(settled(len(before)) - before))
+    """)
+    assert program.finish() == [str(TOKIO_SOCKETS), "0"]
+
+
+@pytest.mark.parametrize("forks", [True, False])
+def test_a_new_client_works_after_a_daemon_has_closed_all_descriptors(script, forks):
+    program = script(f"""{FIRST_USE}
+        if {forks} and (child := os.fork()):
+            sys.exit(os.waitpid(child, 0)[1])
+        for number in descriptors() - (kept if {TOKIO_SOCKETS} else set()):
+            os.close(number)
+        ends = [end for _ in range(10) for end in socket.socketpair()]
+        for end in ends:
+            end.send(b"mine")
+        with plumeria.Client() as client, client.lock(NAME, timeout=30):
+            pass
+        print({{end.recv(9, socket.MSG_DONTWAIT) for end in ends}})
+    """)
+    assert program.finish() == [str(TOKIO_SOCKETS), "{b'mine'}"]
+
+
+def test_a_hook_that_acquires_or_closes_is_refused_at_once(other, name):
+    refused = []
+
+    def flush(revocation):
+        for call in (client.lock(name + "/cached").acquire, client.close):
+            with pytest.raises(plumeria.InvalidArgument, match="revoke hook"):
+                call()
+            refused.append(call)
+
+    with plumeria.Client(on_revoke=flush) as client:
+        with client.lock(name), client.lock(name + "/cached"):
+            pass
+        assert other.lock(name).acquire(timeout=PATIENCE)
+        assert len(refused) == 2
+
+
+def test_the_tasks_of_an_async_hook_are_refused_too(other, name):
+    async def main():
+        async def flush(revocation):
+            acquire = asyncio.create_task(client.lock(name + "/b").acquire())
+            results.extend(await asyncio.gather(acquire, return_exceptions=True))
+
+        results = []
+        async with plumeria.AsyncClient(on_revoke=flush) as client:
+            async with client.lock(name):
+                pass
+            assert await asyncio.to_thread(other.lock(name).acquire, timeout=PATIENCE)
+            assert [type(error) for error in results] == [plumeria.InvalidArgument]
+            assert await client.lock(name + "/c").acquire()
+
+    asyncio.run(main())
+
+
+def test_a_job_runs_once_between_any_start_and_end(client, name):
+    now = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0)
+    day = {"start": now, "end": now + datetime.timedelta(hours=23)}
+    ran = client.run_once(name, lambda run: [run.period_start, run.period_end], **day)
+    assert ran.value == list(day.values())
+    assert client.run_once(name, repr, **day).status == "done"
+    for wrong in ({}, {"start": now}, {"period": 60, **day}):
+        with pytest.raises(TypeError, match="either period"):
+            client.run_once(name, repr, **wrong)
+    with pytest.raises(plumeria.InvalidArgument, match="time zone"):
+        client.run_once(name, repr, start=now.replace(tzinfo=None), end=day["end"])
