@@ -1,33 +1,59 @@
-"""A throw-away cluster for the tests of your program.
+"""A throw-away cluster for the tests of your program, and ways to make it fail.
 
-@pytest.fixture(scope="session")
-def cluster():
-    with plumeria.testing.Cluster() as cluster:
-        yield cluster
+With pytest, use the fixtures `plumeria_cluster` and `plumeria_client`. Elsewhere:
 
-def test_report(cluster):
-    with plumeria.Client(cluster.endpoints) as client:
+    with Cluster() as cluster, plumeria.Client(cluster.endpoints) as client:
         ...
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
+import sysconfig
 import tempfile
+import threading
 
+from plumeria._async_client import AsyncClient
+from plumeria._client import Client
+from plumeria._waiting import wait
 from plumeria.errors import PlumeriaError
 
-# `cat` ends when this process closes its pipe or dies, and the cluster ends with `cat`.
-_COMMAND = 'echo "$LOCK_ENDPOINTS"; exec cat'
+
+def find_program(name: str | os.PathLike[str]) -> str:
+    """Returns the path of `lock-server` or `lockctl`.
+
+    The package `plumeria-server` installs both as scripts of the Python environment.
+    Without it, the search goes on in `PATH`.
+
+    Raises:
+        PlumeriaError: The program is missing.
+    """
+    path = shutil.which(name, path=sysconfig.get_path("scripts")) or shutil.which(name)
+    if path is None:
+        raise PlumeriaError(
+            f"{os.fspath(name)!r} was not found; install the package plumeria-server, "
+            "or add the program's folder to PATH"
+        )
+    return path
+
+
+def lose_locks(client: Client | AsyncClient) -> None:
+    """Ends the client's session, as if it had been cut off for longer than its lease.
+
+    Its locks and permits are invalid when this returns, and no revoke hook runs. Its
+    next call opens a new session. This call blocks, but it needs no event loop.
+    """
+    wait(client._session.lose_locks())
 
 
 class Cluster:
     """Real members on free ports of this host. Their data is removed at the end.
 
     Attributes:
-        endpoints: The addresses, for `Client`.
+        endpoints: The addresses, for `Client`. The first is that of member 1.
     """
 
     def __init__(
@@ -37,21 +63,18 @@ class Cluster:
 
         Args:
             members: Number of members, from 1 to 9.
-            program: Path of `lock-server`, or its name in `PATH`.
+            program: Path of `lock-server`, or a name for `find_program`.
 
         Raises:
             PlumeriaError: The program is missing, or the cluster did not start.
         """
-        path = shutil.which(program)
-        if path is None:
-            raise PlumeriaError(
-                f"{os.fspath(program)!r} was not found; install the Plumeria server, "
-                "or pass its path as program="
-            )
-        arguments = ["dev", "--base-port=0", f"--replicas={members}", "--restart"]
+        # The cluster ends when this process closes the pipe or dies.
+        arguments = ["dev", "--base-port=0", f"--replicas={members}"]
+        arguments += ["--control", "--restart"]
+        self._turn = threading.Lock()
         with tempfile.TemporaryFile("w+", errors="replace") as errors:
             self._process = subprocess.Popen(
-                [path, *arguments, "--exec", _COMMAND],
+                [find_program(program), *arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
@@ -65,6 +88,29 @@ class Cluster:
                 errors.seek(0)
                 raise PlumeriaError(f"the cluster did not start: {errors.read()}")
         self.endpoints: list[str] = line.split(",")
+
+    def stop_member(self, number: int) -> None:
+        """Kills a member. Numbers begin at 1. Its data stays."""
+        self._command(f"stop {number:d}")
+
+    def start_member(self, number: int) -> None:
+        """Starts a stopped member again, and waits until it answers."""
+        self._command(f"start {number:d}")
+
+    def lose_locks(self, client: Client | AsyncClient) -> None:
+        """Like the function `lose_locks`."""
+        lose_locks(client)
+
+    def _command(self, line: str) -> None:
+        assert self._process.stdin is not None and self._process.stdout is not None
+        answer = ""
+        with self._turn, contextlib.suppress(BrokenPipeError):
+            if self._process.poll() is None:
+                print(line, file=self._process.stdin, flush=True)
+                answer = self._process.stdout.readline().strip()
+        if answer != "ok":
+            cause = answer.removeprefix("error ") or "the cluster has ended"
+            raise PlumeriaError(f"'{line}' failed: {cause}")
 
     def stop(self) -> None:
         """Stops the members and removes their data."""

@@ -1,0 +1,65 @@
+"""`plumeria.testing`, and the fixtures for pytest."""
+
+import os
+import shutil
+import socket
+import sysconfig
+
+import pytest
+from support import PATIENCE, until
+
+import plumeria
+from plumeria.testing import Cluster, find_program
+
+
+def is_listening(endpoint):
+    host, port = endpoint.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
+def test_a_stopped_member_comes_back_with_its_locks(name):
+    with Cluster() as cluster, plumeria.Client(cluster.endpoints, lease=3600) as client:
+        with client.lock(name) as held:
+            cluster.stop_member(1)
+            assert not is_listening(cluster.endpoints[0])
+            cluster.start_member(1)
+            with plumeria.Client(cluster.endpoints, connect_timeout=PATIENCE) as other:
+                assert other.inspect(name).holders[0].token == held.token
+        with pytest.raises(plumeria.PlumeriaError, match="'stop 2' failed"):
+            cluster.stop_member(2)
+    with pytest.raises(plumeria.PlumeriaError, match="has ended"):
+        cluster.start_member(1)
+
+
+def test_the_scripts_of_the_environment_come_before_the_path(tmp_path, monkeypatch):
+    (tmp_path / "lock-server").symlink_to(shutil.which("lock-server"))
+    monkeypatch.setattr(sysconfig, "get_path", {"scripts": str(tmp_path)}.get)
+    assert find_program("lock-server") == str(tmp_path / "lock-server")
+    assert find_program("lockctl") == shutil.which("lockctl")
+
+
+@pytest.mark.plumeria(members=3)
+def test_the_fixture_serves_clients_without_endpoints(plumeria_client, name):
+    assert len(os.environ["LOCK_ENDPOINTS"].split(",")) == 3
+    with plumeria_client.lock(name), plumeria.Client() as other:
+        assert not other.lock(name).acquire(blocking=False)
+
+
+def test_a_test_cluster_names_why_it_does_not_start():
+    with pytest.raises(plumeria.PlumeriaError, match="'no-such-server' was not found"):
+        Cluster(program="no-such-server")
+    with pytest.raises(plumeria.PlumeriaError, match="--replicas"):
+        Cluster(10)
+
+
+def test_a_test_cluster_ends_with_a_killed_program(script):
+    program = script("""
+        import plumeria.testing
+        cluster = plumeria.testing.Cluster()
+        print(cluster.endpoints[0])
+        time.sleep(3600)
+    """)
+    endpoint = program.line()
+    program.kill()
+    until(lambda: not is_listening(endpoint))
