@@ -92,7 +92,10 @@ class Script:
         self.process.wait()
 
 
-def example(page, marker):
+def examples(page):
     text = (pathlib.Path(__file__).parents[3] / page).read_text()
-    blocks = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    return next(block for block in blocks if marker in block)
+    return re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+
+
+def example(page, marker):
+    return next(block for block in examples(page) if marker in block)

@@ -11,9 +11,16 @@ use test_size::short_or_long;
 
 use crate::{CHECKOUT, PATH, copy_files, empty_folder, native_module, run, skipped};
 
-const SUITES: [&str; 6] = ["processes", "locks", "asyncio", "cluster", "leaders", "jobs"];
+const SUITES: [&str; 10] =
+    ["processes", "contract", "locks", "holds", "asyncio", "cluster", "leaders", "jobs", "guide", "helpers"];
 /// Suites that run the tests of other projects, or need large packages.
 const LONG_SUITES: [&str; 3] = ["tooz", "cpython", "servers"];
+
+/// The suite that runs real frameworks. Its large packages go into the same virtual environment.
+const FRAMEWORKS: &str = "frameworks";
+/// What pyproject.toml declares.
+const ENTRY_POINTS: &str = "[pytest11]\nplumeria = plumeria.pytest_plugin\n\
+                            [tooz.backends]\nplumeria = plumeria.tooz_driver:Driver\n";
 
 /// Folder with the virtual environment and the package, or why it could not be made.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(prepare);
@@ -23,7 +30,15 @@ pub(crate) fn trials() -> impl Iterator<Item = Trial> {
     let skip: fn(&str) -> _ = |_| Ok(Completion::ignored_with("runs with PLUMERIA_LONG_TESTS=1"));
     let run = short_or_long(skip, pytest);
     let long = LONG_SUITES.map(|suite| Trial::ignorable_test(format!("python_long_{suite}"), move || run(suite)));
-    short.into_iter().chain(long)
+    let frameworks = Trial::ignorable_test(format!("python_{FRAMEWORKS}"), || match wants_frameworks() {
+        true => pytest(FRAMEWORKS),
+        false => Ok(Completion::ignored_with("runs with PLUMERIA_FRAMEWORK_TESTS=1")),
+    });
+    short.into_iter().chain(long).chain([frameworks])
+}
+
+fn wants_frameworks() -> bool {
+    env::var_os("PLUMERIA_FRAMEWORK_TESTS").is_some_and(|value| value == "1")
 }
 
 fn package() -> PathBuf {
@@ -59,7 +74,9 @@ fn prepare() -> Result<PathBuf, String> {
     if !venv.join("bin/pip").exists() {
         run(Command::new(&python).args(["-m", "venv", "--clear"]).arg(&venv))?;
     }
-    for list in short_or_long(&["requirements.txt"][..], &["requirements.txt", "requirements-long.txt"]) {
+    let long = short_or_long(None, Some("requirements-long.txt"));
+    let frameworks = wants_frameworks().then_some("requirements-frameworks.txt");
+    for list in [Some("requirements.txt"), long, frameworks].into_iter().flatten() {
         let (wanted, installed) = (package().join("tests").join(list), venv.join(list));
         if fs::read(&installed).ok() != fs::read(&wanted).ok() {
             run(Command::new(venv.join("bin/pip")).args(["install", "--no-compile", "-qr"]).arg(&wanted))?;
@@ -77,5 +94,5 @@ fn install(site: &Path) -> io::Result<()> {
     let info = site.join("plumeria-0.dist-info");
     empty_folder(&info)?;
     fs::write(info.join("METADATA"), "Name: plumeria\n")?;
-    fs::write(info.join("entry_points.txt"), "[tooz.backends]\nplumeria = plumeria.tooz_driver:Driver\n")
+    fs::write(info.join("entry_points.txt"), ENTRY_POINTS)
 }

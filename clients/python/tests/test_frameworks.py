@@ -1,0 +1,344 @@
+"""The recipes of the guide inside real frameworks, with shutdowns and time limits.
+
+Each application is a recipe between `PRELUDE` and a few lines of its own. Its clients
+have a lease of an hour, so a free lock was given back and has not just expired.
+"""
+
+import concurrent.futures
+import contextlib
+import http.client
+import importlib
+import os
+import pathlib
+import shutil
+import socket
+import subprocess
+import sys
+import textwrap
+
+import pytest
+from support import PATIENCE, example, examples, in_thread, is_free, until
+
+GUIDE = "docs/clients/python.md"
+# `ship` counts, loses updates without a lock, and stalls while a file asks for that.
+PRELUDE = """
+import asyncio, contextlib, functools, os, pathlib, time
+from collections.abc import AsyncIterator
+import plumeria
+
+plumeria.AsyncClient = functools.partial(plumeria.AsyncClient, lease=3600)
+client = plumeria.Client(lease=3600)
+counter, stall = pathlib.Path("counter"), pathlib.Path("stall")
+
+def steps():
+    seen = int(counter.read_text())
+    yield
+    while stall.exists():
+        pathlib.Path("stalled").touch()
+        yield
+    counter.write_text(str(seen + 1))
+
+def ship(order):
+    for _ in steps():
+        time.sleep(0.005)
+
+async def ship_async(order):
+    for _ in steps():
+        await asyncio.sleep(0.005)
+"""
+
+
+class Shop:
+    """The folder and the processes of one application, which ships one order."""
+
+    def __init__(self, folder, observer, cleanup):
+        self.folder, self.observer, self.cleanup = folder, observer, cleanup
+        self.order = int.from_bytes(os.urandom(4), "big")
+        self.lock = f"orders/{self.order}"
+        (folder / "counter").write_text("0")
+
+    def write(self, before, marker, after=""):
+        parts = [PRELUDE, textwrap.dedent(before), example(GUIDE, marker)]
+        (self.folder / "shop.py").write_text("\n".join(parts) + textwrap.dedent(after))
+
+    def start(self, command, **options):
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", *command.split()],
+            cwd=self.folder,
+            env={**os.environ, "HOME": str(self.folder), "C_FORCE_ROOT": "1"},
+            start_new_session=True,
+            **options,
+        )
+        self.cleanup.callback(kill_group, self.process)
+
+    def serve(self, command):
+        """Starts a web server. `{}` stands for the descriptor of its socket."""
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            self.port, descriptor = listener.getsockname()[1], listener.fileno()
+            self.start(command.format(descriptor), pass_fds=[descriptor])
+
+    def post(self, path="orders"):
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, PATIENCE)
+        with contextlib.closing(connection):
+            connection.request("POST", f"/{path}/{self.order}")
+            return connection.getresponse().status
+
+    def post_many(self, count, path="orders"):
+        with concurrent.futures.ThreadPoolExecutor(12) as pool:
+            return set(pool.map(self.post, [path] * count))
+
+    @property
+    def shipped(self):
+        return int((self.folder / "counter").read_text() or 0)
+
+    @contextlib.contextmanager
+    def stalled(self, begin):
+        """Calls `begin`, and waits until its work is inside the lock."""
+        (self.folder / "stalled").unlink(missing_ok=True)
+        (self.folder / "stall").touch()
+        begun = begin()
+        until((self.folder / "stalled").exists)
+        yield begun
+        (self.folder / "stall").unlink()
+
+    def await_free_lock(self):
+        until(lambda: is_free(self.observer, self.lock))
+
+    def shut_down_during(self, begin):
+        """Checks that a normal shutdown finishes running work, and leaves no lock."""
+        shipped = self.shipped
+        with self.stalled(begin):
+            self.process.terminate()
+            assert self.observer.inspect(self.lock).holders
+        self.process.wait(PATIENCE)
+        assert self.shipped == shipped + 1
+        self.await_free_lock()
+
+
+def kill_group(process):
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, 9)
+    process.wait()
+
+
+@pytest.fixture
+def shop(tmp_path, client):
+    with contextlib.ExitStack() as cleanup:
+        yield Shop(tmp_path, client, cleanup)
+
+
+@pytest.fixture
+def broker(tmp_path):
+    """The URL of a new Redis or Valkey server."""
+    program = shutil.which("redis-server") or shutil.which("valkey-server")
+    if program is None:
+        pytest.skip("neither redis-server nor valkey-server is in PATH")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    log = tmp_path / "broker.log"
+    log.touch()
+    with subprocess.Popen([*command, "--logfile", log], cwd=tmp_path) as server:
+        try:
+            until(lambda: "Ready to accept" in log.read_text())
+            yield f"redis://127.0.0.1:{port}"
+        finally:
+            server.kill()
+
+
+def start_celery(shop, broker, options):
+    """Returns a function that sends a task."""
+    before = f"""
+        from celery import Celery
+        celery = Celery(broker={broker!r}, backend={broker!r})
+    """
+    after = """
+        @celery.task
+        def ship_unless_busy(order):
+            with contextlib.suppress(plumeria.LockTimeout):
+                with client.lock(f"orders/{order}", timeout=0):
+                    return "ran"
+
+        @celery.task
+        def spin(order):
+            lock = client.lock(f"orders/{order}")
+            while True:
+                with lock:
+                    pass
+
+        @celery.task
+        def ship_with_short_lease(order):
+            with plumeria.Client(lease=3).lock(f"orders/{order}"):
+                ship(order)
+
+        @celery.task
+        def ship_within(order):
+            import eventlet
+            with eventlet.Timeout(2, TimeoutError):
+                ship_order(order)
+    """
+    shop.write(before, "celery.task", after)
+    quiet = "--without-mingle --without-gossip --without-heartbeat"
+    shop.start(f"celery -A shop worker {quiet} {options}")
+    app = importlib.import_module("celery").Celery(broker=broker, backend=broker)
+    shop.cleanup.callback(app.close)
+
+    def send(task="ship_order", **limits):
+        sent = app.send_task(f"shop.{task}", [shop.order], ignore_result=True, **limits)
+        return lambda: outcome(app, sent.id)
+
+    return send
+
+
+def outcome(app, task_id):
+    """Polls for the result, because a subscription would outlive the broker."""
+    read = app.backend.get_task_meta
+    until(lambda: read(task_id)["status"] != "PENDING")
+    return read(task_id)["result"]
+
+
+def test_celery_children_that_end_after_each_task_leave_no_lock(shop, broker):
+    send = start_celery(shop, broker, "--concurrency=2 --max-tasks-per-child=1")
+    for _ in range(4):
+        assert send("ship_unless_busy")() == "ran"
+        shop.await_free_lock()
+
+
+def test_celery_with_prefork(shop, broker):
+    send = start_celery(shop, broker, "--pool=prefork --concurrency=3")
+    assert [result() for result in [send() for _ in range(12)]] == [None] * 12
+    assert shop.shipped == 12
+    for _ in range(3):
+        assert "SoftTimeLimitExceeded" in repr(send("spin", soft_time_limit=1)())
+        shop.await_free_lock()
+    with shop.stalled(lambda: send("ship_with_short_lease", time_limit=5)) as result:
+        assert "TimeLimitExceeded" in repr(result())
+        shop.await_free_lock()
+    shop.shut_down_during(send)
+
+
+@pytest.mark.parametrize("pool", ["gevent", "eventlet"])
+def test_celery_with_greenlets(shop, broker, pool):
+    send = start_celery(shop, broker, f"--pool={pool} --concurrency=20")
+    assert [result() for result in [send() for _ in range(20)]] == [None] * 20
+    assert shop.shipped == 20
+    # Celery has no time limit for eventlet, so the task uses that of eventlet.
+    task = "ship_order" if pool == "gevent" else "ship_within"
+    with shop.stalled(lambda: send(task, time_limit=2)):
+        shop.await_free_lock()
+    assert shop.shipped == 20
+    shop.shut_down_during(send)
+
+
+def test_rq(shop, broker):
+    redis, rq = map(importlib.import_module, ["redis", "rq"])
+    shop.write("", "ship_unless_busy")
+    shop.start(f"rq.cli worker --url {broker}")
+    queue = rq.Queue(connection=redis.Redis.from_url(broker))
+
+    def send(**limits):
+        return queue.enqueue("shop.ship_unless_busy", shop.order, **limits)
+
+    last = [send() for _ in range(4)][-1]
+    until(lambda: last.is_finished)
+    assert shop.shipped == 4
+    with shop.stalled(lambda: send(job_timeout=10)) as job:
+        until(lambda: job.is_failed)
+        assert "JobTimeoutException" in job.latest_result().exc_string
+        shop.await_free_lock()
+    shop.shut_down_during(send)
+
+
+FASTAPI = """
+    def locked(order: int):
+        with client.lock(f"orders/{order}"):
+            yield
+
+    @app.post("/threads/{order}", dependencies=[Depends(locked)])
+    def post_in_thread(order: int):
+        ship(order)
+"""
+
+
+def test_uvicorn_with_fastapi(shop):
+    shop.write("from fastapi import Depends, FastAPI", "FastAPI(", FASTAPI)
+    shop.serve("uvicorn shop:app --fd={} --no-access-log")
+    assert shop.post_many(24) == shop.post_many(60, "threads") == {200}
+    assert shop.shipped == 84
+    shop.shut_down_during(lambda: in_thread(shop.post))
+
+
+def test_uvicorn_cancels_a_request_at_the_end_of_its_graceful_shutdown(shop):
+    shop.write("from fastapi import FastAPI", "FastAPI(")
+    shop.serve("uvicorn shop:app --fd={} --timeout-graceful-shutdown=1")
+    with shop.stalled(lambda: in_thread(shop.post)):
+        shop.process.terminate()
+        shop.process.wait(PATIENCE)
+    assert shop.shipped == 0
+    shop.await_free_lock()
+
+
+def test_gunicorn_with_django(shop):
+    before = """
+        from django.conf import settings
+        from django.core.wsgi import get_wsgi_application
+        from django.db import transaction
+        from django.http import HttpRequest, HttpResponse
+        from django.urls import path
+
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
+        settings.configure(ROOT_URLCONF="shop", DATABASES={"default": database})
+        client.connect()
+    """
+    after = """
+        urlpatterns = [path("orders/<int:order>", view)]
+        application = get_wsgi_application()
+    """
+    shop.write(before, "HttpRequest", after)
+    shop.serve("gunicorn shop --bind=fd://{} --preload --workers=3 --timeout=10")
+    assert shop.post_many(24) == {200}
+    assert shop.shipped == 24
+    with shop.stalled(lambda: in_thread(shop.post)):
+        shop.await_free_lock()
+    assert shop.shipped == 24
+    shop.shut_down_during(lambda: in_thread(shop.post))
+
+
+TYPES = """
+import contextlib, sqlite3, time
+from collections.abc import AsyncIterator, Callable
+from typing import TypeVar
+import pytest
+from django.db import transaction  # type: ignore[import-untyped]
+from django.http import HttpRequest, HttpResponse  # type: ignore[import-untyped]
+from fastapi import FastAPI
+from plumeria.testing import Cluster
+
+F = TypeVar("F")
+class Celery:
+    def task(self, soft_time_limit: int) -> Callable[[F], F]: return lambda f: f
+def ship(order: int) -> None: ...
+async def ship_async(order: int) -> None: ...
+def do_one_step(token: int) -> None: ...
+celery, db, order, ADDRESS = Celery(), sqlite3.connect(""), 42, "here"
+"""
+
+
+def test_mypy_in_strict_mode_accepts_the_samples(tmp_path):
+    # mypy skips the code after an endless loop, so each loop gets a function.
+    blocks = [
+        f"def sample{number}() -> None:\n{textwrap.indent(block, '    ')}"
+        if block.startswith("while True")
+        else block
+        for number, block in enumerate(examples(GUIDE))
+    ]
+    (tmp_path / "samples.py").write_text("\n".join([TYPES, *blocks]))
+    package = pathlib.Path(__file__).parents[1]
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", "--strict", "samples.py"],
+        cwd=tmp_path,
+        env={**os.environ, "MYPYPATH": str(package)},
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,57 @@
+"""The samples of docs/clients/python.md. test_frameworks.py runs its recipes."""
+
+import signal
+import subprocess
+import sys
+
+from support import example, until
+
+GUIDE = "docs/clients/python.md"
+CLIENT = "client = plumeria.Client()\n"
+
+
+def test_the_first_samples_take_a_lock_and_try_it(script):
+    text = "ship, order = print, 42\n" + example(GUIDE, "import plumeria")
+    shipped, token = script(text + example(GUIDE, "blocking=False")).finish()
+    assert shipped == "42" and int(token) > 0
+
+
+def test_the_fenced_write_records_its_token(script):
+    start = """import sqlite3
+db = sqlite3.connect(":memory:")
+db.executescript('''
+    CREATE TABLE orders AS SELECT 42 AS id, 0 AS shipped;
+    CREATE TABLE plumeria_fences (
+        name TEXT, slot INTEGER, seen BIGINT, written BIGINT, PRIMARY KEY (name, slot)
+    )''')
+"""
+    end = "print(*db.execute('SELECT shipped, seen > 0 FROM orders, plumeria_fences'))"
+    program = script(CLIENT + start + example(GUIDE, "fence(") + end)
+    assert program.finish() == ["(1, 1)"]
+
+
+def test_the_sample_takes_a_permit_and_runs_a_job(script):
+    permit, job = script(CLIENT + example(GUIDE, "run_once")).finish()
+    assert permit == "encoding on GPU 0" and job.endswith(":00:00+00:00")
+
+
+def test_the_candidate_stops_and_stands_again_after_a_loss(script, client):
+    start = "client = plumeria.Client(lease=2)\ndef do_one_step(token): print(token)\n"
+    program = script(start + "ADDRESS = 'here'\n" + example(GUIDE, "held.publish"))
+    first = int(program.line())
+    assert script(CLIENT + example(GUIDE, "watch(")).line() == "the leader is here"
+    program.process.send_signal(signal.SIGSTOP)
+    with client.lock("leader") as held:
+        token = held.token
+        program.process.send_signal(signal.SIGCONT)
+        until(lambda: client.inspect("leader").waiters)
+    until(lambda: int(program.line()) > token > first)
+    assert client.inspect("leader").value == "here"
+
+
+def test_the_sample_test_passes_with_the_installed_fixtures(tmp_path):
+    imports = "import plumeria, pytest\nfrom plumeria.testing import Cluster\n"
+    (tmp_path / "test_it.py").write_text(imports + example(GUIDE, "pytest.mark"))
+    command = [sys.executable, "-m", "pytest", "-q", "--strict-markers"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
