@@ -21,6 +21,8 @@ use tokio::signal::unix::{SignalKind, signal};
 const FALL_BACK_MINUTES: f64 = 0.5;
 
 /// Starts clusters one after the other, injects faults, and checks what clients were granted.
+///
+/// `tests/campaign bank --help` describes the workload with a real PostgreSQL.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -72,6 +74,9 @@ struct Common {
     /// all clients use Rust.
     #[arg(long)]
     drivers: Option<PathBuf>,
+    /// Program of tests/porcupine, which checks each history a second time.
+    #[arg(long)]
+    porcupine: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -171,6 +176,7 @@ impl Common {
             server: program::server(self.server.as_deref())?,
             program: std::env::current_exe().map_err(|error| error.to_string())?,
             languages: self.drivers.as_deref().map(Languages::find).unwrap_or_default(),
+            porcupine: self.porcupine.clone(),
             seed: self.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000)),
             members: None,
             witness: None,

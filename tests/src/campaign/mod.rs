@@ -6,7 +6,7 @@
 //!
 //! - Client processes report their calls ([`Said`]) with times of a shared clock. `calls.rs` turns
 //!   the reports into a history, which must be linearizable. No grant may break the promise of an
-//!   earlier guard.
+//!   earlier guard. Porcupine can check the history a second time (`porcupine.rs`).
 //! - A semaphore never exceeds the limit of a request, and no job starts twice in one period.
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
 //! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
@@ -21,7 +21,8 @@
 //!
 //! Clients in Python, Node and Go take part through small programs (`driver.rs`, `languages.rs`).
 //!
-//! `kill_loops.rs` is a preset with a fixed order of kills and further checks.
+//! `kill_loops.rs` is a preset with a fixed order of kills and further checks. The workload that
+//! protects a real PostgreSQL is a program of its own, `tests/fencing/bank.py`.
 //!
 //! # Limits of this implementation
 //!
@@ -51,6 +52,7 @@ mod library;
 mod nemesis;
 mod network;
 mod operator;
+mod porcupine;
 mod probe;
 mod report;
 mod round;

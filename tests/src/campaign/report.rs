@@ -44,6 +44,8 @@ pub struct Report {
     pub sessions: u64,
     /// Rounds whose history was too long for the search.
     pub undecided: u64,
+    /// Rounds by the verdict of Porcupine.
+    pub porcupine: BTreeMap<&'static str, u64>,
     /// Writes that the stores accepted.
     pub written: u64,
     /// Requests that the stores refused because their grant had ended.
@@ -79,6 +81,9 @@ impl Report {
         }
         for (fault, count) in &other.faults {
             *self.faults.entry(*fault).or_default() += count;
+        }
+        for (verdict, count) in &other.porcupine {
+            *self.porcupine.entry(verdict).or_default() += count;
         }
         for (language, usage) in &other.usage {
             let sum = self.usage.entry(language).or_default();
@@ -140,6 +145,9 @@ impl fmt::Display for Report {
             self.longest_gap,
             self.longest_convergence
         )?;
+        for (verdict, count) in &self.porcupine {
+            write!(f, "; Porcupine: {count} {verdict}")?;
+        }
         for (language, Usage { locks, permits, starts }) in &self.usage {
             write!(f, "; {language}: {locks} locks, {permits} permits, {starts} jobs")?;
         }

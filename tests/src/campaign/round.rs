@@ -1,5 +1,6 @@
 //! One round: a cluster is started, disturbed, healed and checked.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use super::kill_loops::KillLoops;
 use super::languages::Languages;
 use super::nemesis::Scene;
 use super::network::Network;
+use super::porcupine;
 use super::probe::Probe;
 use super::report::Report;
 use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
@@ -35,6 +37,8 @@ pub struct RoundSettings {
     pub program: PathBuf,
     /// Languages of the clients.
     pub languages: Languages,
+    /// Program of `tests/porcupine`, which checks the history a second time.
+    pub porcupine: Option<PathBuf>,
     /// Seed of all random choices.
     pub seed: u64,
     /// Number of members, or `None` for a random one.
@@ -177,6 +181,11 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
     scene.cluster.settle(&anywhere).await?;
     no_bad_words(scene)?;
     let (operations, undecided) = books.check().await?;
+    let history = books.open().calls.end();
+    let verdicts = match &settings.porcupine {
+        Some(program) => [(porcupine::check(program, &history).await?, 1)].into(),
+        None => BTreeMap::new(),
+    };
     let book = books.open();
     Ok(Report {
         rounds: 1,
@@ -189,6 +198,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
         endured: scene.endured,
         sessions: book.sessions.len() as u64,
         undecided: undecided.into(),
+        porcupine: verdicts,
         usage: book.usage.clone(),
         written: book.stores.written,
         refused: book.stores.refused,
