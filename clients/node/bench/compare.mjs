@@ -23,7 +23,7 @@ const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
  * @param {import('plumeria').Client} locks
  */
 async function cachedUs(locks) {
-  await locks.request('same', () => {});
+  for (let call = 0; call < CALLS / 10; call++) await locks.request('same', () => {});
   const started = performance.now();
   for (let call = 0; call < CALLS; call++) await locks.request('same', () => {});
   return ((performance.now() - started) / CALLS) * 1000;
