@@ -5,7 +5,7 @@
  *
  * ```js
  * const locks = await connect();
- * await locks.request('orders/42', async (lock) => save(order, lock.token, { signal: lock.signal }));
+ * await locks.request('orders/42', async (lock) => ship(order, { signal: lock.signal }));
  * ```
  *
  * @throws {InvalidArgumentError} An option, a variable or a TLS file is wrong.
@@ -29,13 +29,33 @@ export interface ConnectOptions {
   connectTimeout?: number;
   tls?: TlsOptions;
   /**
+   * With true, the client keeps a lock after its use until another client wants it, and the uses of one grant share its
+   * token. With false, it never keeps a lock. Default: true with `onRevoke`. Otherwise the client keeps only locks in
+   * rapid use, and each exclusive use that reads its token has a token of its own.
+   */
+  cache?: boolean;
+  /**
    * Writes out what a lock protects, before another client gets the lock. If it fails, the client keeps the lock, emits
-   * a warning and calls it again. It runs for one lock at a time and must not request locks.
+   * a warning and calls it again. It runs for one lock at a time. If it requests a lock or permit of this client, or
+   * closes it, that call fails with `InvalidArgumentError`.
    */
   onRevoke?: (revocation: Revocation) => unknown;
+  /** Called once for each lost session. All locks and permits of that session are invalid. */
+  onSessionLost?: (error: LockLostError) => unknown;
+  /** Gets each change of the session. Default: `process.emitWarning`, and `NODE_DEBUG=plumeria` for the level info. */
+  logger?: Logger;
   /** Aborts this call. It has no effect on the client afterwards. */
   signal?: AbortSignal;
 }
+
+/** `console` and the loggers of pino and winston have this form. */
+export interface Logger {
+  info(message: string): unknown;
+  warn(message: string): unknown;
+}
+
+/** `idle` means that the client has no session and needs none. `disconnected` means that no primary answers. */
+export type ClientState = 'idle' | 'connected' | 'disconnected' | 'closed';
 
 export interface TlsOptions {
   /** Path of the client's certificate. Default: `LOCK_TLS_CERT`. */
@@ -53,12 +73,16 @@ export interface TlsOptions {
  * program ends. It keeps the process alive only while a call waits or a callback runs.
  */
 export interface Client extends AsyncDisposable {
+  /** For a health check. Reading it sends no request. */
+  readonly state: ClientState;
+
   /**
    * Holds a lock until the callback's promise settles, and returns its result. A name has 1 to 255 bytes of UTF-8
    * without control characters. Locks are not reentrant.
    *
    * @throws {LockLostError} The lock was lost before the callback ended. An error of the callback is the `cause`.
    * @throws {LockTimeoutError} The `timeout` has passed.
+   * @throws {UnavailableError} No primary answered.
    */
   request<T>(name: string, callback: Callback<Lock, T>): Promise<T>;
   request<T>(name: string, options: LockOptions & Waits, callback: Callback<Lock, T>): Promise<T>;
@@ -78,6 +102,11 @@ export interface Client extends AsyncDisposable {
     options: SetOptions<S>,
     callback: Callback<LockSet<Known<N> | Known<S>>, T>,
   ): Promise<T>;
+  requestAll<T, N extends string = string, S extends string = string>(
+    names: readonly N[],
+    options: TrySetOptions<S>,
+    callback: Callback<LockSet<Known<N> | Known<S>> | null, T>,
+  ): Promise<T>;
 
   /**
    * Returns a handle of a semaphore, whose holders may have at most `limit` units together. A lock with the same name is
@@ -92,7 +121,7 @@ export interface Client extends AsyncDisposable {
    * @throws {LockLostError} The job's lock was lost.
    * @throws {UnavailableError} No primary answered. The period may count as done.
    */
-  runOnce<T>(name: string, options: OnceOptions, job: Callback<Run, T>): Promise<OnceResult<T>>;
+  runOnce<T>(name: string, options: OnceOptions | OnceBetweenOptions, job: Callback<Run, T>): Promise<OnceResult<T>>;
 
   /** Returns the holders and waiters of a lock, with the published values. */
   inspect(name: string, options?: { signal?: AbortSignal }): Promise<LockState>;
@@ -102,8 +131,12 @@ export interface Client extends AsyncDisposable {
   watch(name: string, options: WatchOptions): AsyncGenerator<WatchEvent, void, void>;
 
   /**
-   * Makes all held locks invalid, runs the revoke hook, and gives the locks back. It waits for holders that have read
-   * `validFor`, until their release or the end of that time. Other calls fail with `ClosedError`.
+   * Makes all held locks invalid, and waits for running callbacks, for at most the lease or 15 s. Then it runs the revoke
+   * hook and gives the locks back. The lock of a callback that still runs stays taken, as after a crash. So a callback
+   * must release its lock before it awaits this call.
+   *
+   * It also waits for holders that have read `validFor`, until their release or the end of that time. Other calls fail
+   * with `ClosedError`.
    *
    * @throws {UnavailableError} No primary confirmed it. The locks end with the lease.
    * @throws {PlumeriaError} The hook did not succeed. You can call `close` again.
@@ -132,7 +165,7 @@ export interface LockOptions extends WaitOptions {
   mode?: LockMode;
   /** Gives null instead of waiting for a lock that is in use. It excludes `signal` and `timeout`. */
   ifAvailable?: boolean;
-  /** With false, the client gives the lock back after this use, so that the next use has a greater token. */
+  /** Replaces {@link ConnectOptions.cache} for this use. */
   cache?: boolean;
   /** This option of Web Locks is not supported. */
   steal?: false;
@@ -152,12 +185,21 @@ export interface SetOptions<S extends string = string> extends WaitOptions {
   shared?: readonly S[];
   /** See {@link LockOptions.cache}. */
   cache?: boolean;
+  ifAvailable?: false;
+}
+
+export interface TrySetOptions<S extends string = string> extends Omit<SetOptions<S>, 'ifAvailable'> {
+  /** Gives null instead of waiting if one of the locks is in use. It excludes `signal` and `timeout`. */
+  ifAvailable?: boolean;
 }
 
 /** The use of a lock or permit, until it is released or lost. */
 export interface Held extends Disposable {
   readonly name: string;
-  /** Fencing token of the grant. A later grant has a greater token. Users of one cached grant share its token. */
+  /**
+   * Fencing token of the grant. A later grant has a greater token. If an exclusive use reads it before its release, the
+   * next use gets a new grant, unless it asks for `cache: true`. Copying or printing this object reads it, too.
+   */
   readonly token: number;
   /** Whether it is still held. Once false, it stays false. It reads the clock, so it needs no turn of the event loop. */
   readonly valid: boolean;
@@ -167,10 +209,10 @@ export interface Held extends Disposable {
   readonly signal: AbortSignal;
   /** Throws `LockLostError` unless it is valid. */
   check(): void;
-  /** Resolves when it is lost or released. This wait keeps the process alive. */
+  /** Resolves when it is lost or released. All calls share one promise, which keeps the process alive. */
   lost(): Promise<void>;
   /**
-   * Frees it for the next user. Further calls do nothing.
+   * Frees it for the next user, without waiting for the network. Further calls do nothing.
    *
    * @throws {LockLostError} It had become invalid. It counts as released.
    */
@@ -228,9 +270,16 @@ export interface OnceOptions {
   maxHold?: number;
 }
 
+/** Options for one period with any start and end, such as a month. Numbers are ms since 1970 in UTC. */
+export interface OnceBetweenOptions extends Pick<OnceOptions, 'retry' | 'maxHold'> {
+  start: Date | number;
+  end: Date | number;
+}
+
 /** The lock of a job, while the job runs. */
 export interface Run extends Lock {
   readonly periodStart: Date;
+  readonly periodEnd: Date;
 }
 
 /**
@@ -316,14 +365,20 @@ export class PlumeriaError extends Error {
 /** The lock or permit was not granted within the timeout. */
 export class LockTimeoutError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_LOCK_TIMEOUT';
+  /** False if it is in use. True if no primary answered, and then the error is an `UnavailableError`, too. */
+  readonly unavailable: boolean;
 }
 
 /** The lock or permit became invalid while it was in use. Another client may hold it. */
 export class LockLostError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_LOCK_LOST';
+  readonly reason: LossReason | undefined;
 }
 
-/** No primary answered. The call can be repeated. */
+/** The cause of a loss. `forced` means that an operator took the lock. Later versions may add causes. */
+export type LossReason = 'lease_ended' | 'session_lost' | 'forced' | 'max_hold' | 'closed' | 'released';
+
+/** No primary answered. The call can be repeated. See also {@link LockTimeoutError.unavailable}. */
 export class UnavailableError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_UNAVAILABLE';
 }

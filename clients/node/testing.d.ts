@@ -1,5 +1,7 @@
 /// <reference lib="esnext.disposable" />
 
+import type { Client } from './index.js';
+
 /**
  * Starts real members on free ports of this host, and waits until they serve. The cluster does not keep the process
  * alive, and ends with it.
@@ -27,6 +29,11 @@ export interface Cluster extends AsyncDisposable {
   stopMember(member: number): Promise<void>;
   /** Starts a stopped member, and waits until it accepts connections. It serves when a majority runs. */
   startMember(member: number): Promise<void>;
+  /**
+   * Ends the client's session as if it had expired. Its locks and permits become invalid, no revoke hook runs, and its
+   * next call opens a new session.
+   */
+  loseLocks(client: Client): Promise<void>;
   /** Stops the members and removes their data. Close the clients first. */
   stop(): Promise<void>;
 }

@@ -26,6 +26,13 @@ function findServer() {
   return 'lock-server';
 }
 
+/** @param {import('./index.js').Client} client */
+async function loseLocks(client) {
+  const lose = Object(client)[Symbol.for('plumeria.loseLocks')];
+  check('the client', client, ['a result of connect', () => typeof lose === 'function']);
+  await lose.call(client);
+}
+
 /** @type {typeof import('./testing.js').startCluster} */
 async function startCluster(options = {}) {
   checkOptions(options, { members: RULES.count, program: RULES.text });
@@ -74,6 +81,7 @@ async function startCluster(options = {}) {
     endpoints,
     stopMember: async (id) => await member(id).stop(),
     startMember: async (id) => await member(id).start(),
+    loseLocks,
     stop,
     [Symbol.asyncDispose]: stop,
   };

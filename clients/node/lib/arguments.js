@@ -1,7 +1,7 @@
 // Checks the arguments of the program, so that each error names the wrong one.
 'use strict';
 
-const { inspect } = require('node:util');
+const { inspect, types } = require('node:util');
 const { InvalidArgumentError } = require('./errors.js');
 
 /**
@@ -16,6 +16,10 @@ const { InvalidArgumentError } = require('./errors.js');
 const isText = (value) => typeof value === 'string' && value.isWellFormed();
 /** @param {unknown} value */
 const isTexts = (value) => Array.isArray(value) && [...value].every(isText);
+/** @param {unknown} value */
+const isTimestamp = (value) => Number.isSafeInteger(value) && Number(value) >= 0;
+/** @param {unknown} value */
+const isLogger = (value) => ['info', 'warn'].every((level) => typeof Object(value)[level] === 'function');
 
 /** @satisfies {Record<string, Rule>} */
 const RULES = {
@@ -24,10 +28,12 @@ const RULES = {
   textOrTexts: ['a string or an array of strings', (value) => isText(value) || isTexts(value)],
   flag: ['true or false', (value) => typeof value === 'boolean'],
   time: ['a number of 0 or more ms', (value) => typeof value === 'number' && value >= 0],
+  date: ['a Date or a whole number of ms since 1970', (value) => isTimestamp(types.isDate(value) ? +value : value)],
   count: ['a whole number from 1 to 4294967295', (value) => typeof value === 'number' && value > 0 && value >>> 0 === value],
   mode: ["'exclusive' or 'shared'", (value) => value === 'exclusive' || value === 'shared'],
   signal: ['an AbortSignal', (value) => value instanceof AbortSignal],
   callback: ['a function', (value) => typeof value === 'function'],
+  logger: ['an object with the methods info and warn', isLogger],
   object: ['an object', (value) => typeof value === 'object' && value !== null && !Array.isArray(value)],
 };
 

@@ -1,10 +1,11 @@
 // Runs the program's callbacks while it holds locks or permits.
 'use strict';
 
-const { LockLostError } = require('./errors.js');
+const { lostError } = require('./errors.js');
+const { Held } = require('./held.js');
 const { keepAlive } = require('./waiting.js');
 
-/** @import { Held } from './held.js' */
+/** @import { LockLostError } from './errors.js' */
 
 /** The running callbacks of one client. They keep the process alive, because one may wait only for `lock.signal`. */
 class Callbacks {
@@ -12,8 +13,8 @@ class Callbacks {
   #isClosed = false;
 
   /**
-   * Runs the callback, then releases all locks. A loss replaces the callback's result. If the callback has failed, its
-   * error becomes the cause.
+   * Runs the callback, then releases all locks and waits until the releases have left the process. A loss replaces the
+   * callback's result. If the callback has failed, its error becomes the cause.
    * @template T
    * @param {Held[]} locks
    * @param {AbortSignal | undefined} signal Can still abort between the grant and the callback.
@@ -21,21 +22,21 @@ class Callbacks {
    * @returns {Promise<T>}
    */
   async run(locks, signal, callback) {
-    let value;
+    let value, failure;
     if (this.#running++ === 0 && !this.#isClosed) keepAlive(1);
     try {
       signal?.throwIfAborted();
-      for (const lock of locks) lock.check();
+      for (const lock of locks) Held.beginBlock(lock);
       value = await callback();
     } catch (error) {
-      const loss = releaseAll(locks);
-      throw !loss || error === loss ? error : new LockLostError(loss.message, { cause: error });
-    } finally {
-      if (--this.#running === 0 && !this.#isClosed) keepAlive(-1);
+      failure = { cause: error };
     }
     const loss = releaseAll(locks);
+    if (--this.#running === 0 && !this.#isClosed) keepAlive(-1);
+    if (locks.some(Held.sent)) await Promise.all(locks.map(Held.sent));
+    if (failure) throw !loss || failure.cause === loss ? failure.cause : lostError(loss, failure);
     if (loss) throw loss;
-    return value;
+    return /** @type {T} */ (value);
   }
 
   /** Lets the process end, even if a callback never does. */

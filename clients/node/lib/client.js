@@ -5,10 +5,11 @@ const { basename } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const { RULES, check, checkOptions, notSupported, optionsAndCallback, timeoutOf } = require('./arguments.js');
 const { Callbacks } = require('./callbacks.js');
-const { PlumeriaError, typed } = require('./errors.js');
+const { InvalidArgumentError, PlumeriaError, typed } = require('./errors.js');
+const { SessionEvents } = require('./events.js');
 const { endAtExit, forget } = require('./exit.js');
 const { Lock, Run } = require('./held.js');
-const { runHook } = require('./hook.js');
+const { Hook } = require('./hook.js');
 const native = require('./native.js');
 const { Semaphore } = require('./semaphore.js');
 const { operations, wait, waitForGrant } = require('./waiting.js');
@@ -16,10 +17,15 @@ const { watch } = require('./watch.js');
 
 /** @import * as api from '../index.js' */
 
+/**
+ * @template T
+ * @typedef {api.Callback<Map<string, Lock> | null, T>} SetCallback
+ */
+
 /** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
 const REQUESTS_PER_TURN = 1024;
 
-const { callback: CALLBACK, count, flag, mode, object, signal, text, texts, textOrTexts, time } = RULES;
+const { callback: CALLBACK, count, date, flag, logger, mode, object, signal, text, texts, textOrTexts, time } = RULES;
 const CONNECT = {
   endpoints: textOrTexts,
   name: text,
@@ -27,20 +33,23 @@ const CONNECT = {
   lockDelay: time,
   connectTimeout: time,
   tls: object,
+  cache: flag,
   onRevoke: CALLBACK,
+  onSessionLost: CALLBACK,
+  logger,
   signal,
 };
 const TLS = { cert: text, key: text, ca: text, cluster: text };
 const WAIT = { signal, timeout: time, maxHold: time };
 const LOCK = { mode, ifAvailable: flag, steal: flag, cache: flag, ...WAIT };
-const SET = { shared: texts, cache: flag, ...WAIT };
-const ONCE = { period: time, offset: time, retry: flag, maxHold: time };
+const SET = { shared: texts, ifAvailable: flag, cache: flag, ...WAIT };
+const ONCE = { period: time, offset: time, start: date, end: date, retry: flag, maxHold: time };
 const WATCH = { prefix: flag, signal };
 
 /** @type {typeof api.connect} */
 async function connect(options = {}) {
   checkOptions(options, CONNECT);
-  const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, onRevoke } = options;
+  const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, cache, onRevoke } = options;
   checkOptions(tls, TLS);
   const settings = {
     endpoints: typeof endpoints === 'string' ? endpoints : endpoints?.join(','),
@@ -52,6 +61,7 @@ async function connect(options = {}) {
     tlsKey: tls.key,
     tlsCa: tls.ca,
     tlsCluster: tls.cluster,
+    cache,
     hasRevokeHook: onRevoke !== undefined,
   };
   const client = typed(() => new native.Client(operations, settings));
@@ -62,18 +72,33 @@ async function connect(options = {}) {
     throw error;
   }
   endAtExit(client, settings.hasRevokeHook);
-  if (onRevoke) void runHook(client, onRevoke);
-  return /** @type {api.Client} */ (new Client(client));
+  const wrapper = new Client(client, new SessionEvents(client, options), onRevoke && new Hook(client, onRevoke));
+  // The compiler does not see the property `token` of the locks.
+  return /** @type {api.Client} */ (/** @type {unknown} */ (wrapper));
 }
 
 class Client {
   #client;
+  #events;
+  #hook;
   #callbacks = new Callbacks();
   #requests = 0;
+  /** Last key of a cached lock. The native module's own keys are positive. */
+  #key = 0;
 
-  /** @param {native.Client} client */
-  constructor(client) {
+  /**
+   * @param {native.Client} client
+   * @param {SessionEvents} events
+   * @param {Hook | undefined} hook
+   */
+  constructor(client, events, hook) {
     this.#client = client;
+    this.#events = events;
+    this.#hook = hook;
+  }
+
+  get state() {
+    return this.#client.state();
   }
 
   /**
@@ -94,16 +119,18 @@ class Client {
   async acquire(name, options = {}) {
     check('the name', name, text);
     checkOptions(options, LOCK);
-    const { mode = 'exclusive', cache = true, maxHold, signal } = options;
+    const { mode = 'exclusive', cache, maxHold, signal } = options;
     if (options.steal) throw notSupported('steal is not supported; an operator can use lockctl force-release');
     timeoutOf(options);
     signal?.throwIfAborted();
+    this.#hook?.refuseInside();
 
     const client = this.#client;
     const isShared = mode === 'shared';
-    const cached = maxHold === undefined ? client.acquireCached(name, isShared, cache) : null;
-    const grant = cached
-      ? { key: cached[0], token: cached[1], name, mode }
+    const key = --this.#key;
+    const token = maxHold === undefined ? client.acquireCached(key, name, isShared, cache) : null;
+    const grant = token !== null
+      ? { key, token, name, mode }
       : (await waitForGrant((timeout) => client.acquire([[name, isShared]], timeout, cache, maxHold), options))?.[0];
     if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
     return grant ? new Lock(client, grant) : null;
@@ -112,19 +139,20 @@ class Client {
   /**
    * @template T
    * @param {string[]} names
-   * @param {[api.Callback<Map<string, Lock>, T>] | [api.SetOptions | undefined, api.Callback<Map<string, Lock>, T>]} rest
+   * @param {[SetCallback<T>] | [api.TrySetOptions | undefined, SetCallback<T>]} rest
    */
   async requestAll(names, ...rest) {
     const [options, callback] = optionsAndCallback(rest);
     check('the names', names, texts);
     checkOptions(options, SET);
-    const { shared = [], cache = true, timeout, maxHold, signal } = options;
+    this.#hook?.refuseInside();
+    const { shared = [], cache, maxHold, signal } = options;
     /** @type {(list: readonly string[], isShared: boolean) => [string, boolean][]} */
     const pairs = (list, isShared) => list.map((name) => [name, isShared]);
     const all = [...pairs(names, false), ...pairs(shared, true)];
-    const grants = await wait(() => this.#client.acquire(all, timeout, cache, maxHold), signal);
-    const locks = grants.map((grant) => new Lock(this.#client, grant));
-    return await this.#callbacks.run(locks, signal, () => callback(new Map(locks.map((lock) => [lock.name, lock]))));
+    const grants = await waitForGrant((timeout) => this.#client.acquire(all, timeout, cache, maxHold), options);
+    const locks = grants?.map((grant) => new Lock(this.#client, grant)) ?? [];
+    return await this.#callbacks.run(locks, signal, () => callback(grants && new Map(locks.map((lock) => [lock.name, lock]))));
   }
 
   /**
@@ -134,23 +162,24 @@ class Client {
   semaphore(name, limit) {
     check('the name', name, text);
     check('the limit', limit, count);
-    return new Semaphore(this.#client, this.#callbacks, name, limit);
+    return new Semaphore(this.#client, this.#callbacks, this.#hook, name, limit);
   }
 
   /**
    * @template T
    * @param {string} name
-   * @param {api.OnceOptions} options
+   * @param {api.OnceOptions | api.OnceBetweenOptions} options
    * @param {api.Callback<Run, T>} job
    * @returns {Promise<api.OnceResult<T>>}
    */
   async runOnce(name, options, job) {
     check('the name', name, text);
     checkOptions(options, ONCE);
-    const { period, offset, retry = false, maxHold } = options;
-    check('period', period, time);
+    const { retry = false, maxHold } = options;
+    const schedule = scheduleOf(options);
     check('the job', job, CALLBACK);
-    const turn = await wait(() => this.#client.runOnce(name, period, offset, retry, maxHold));
+    this.#hook?.refuseInside();
+    const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
     const run = new Run(this.#client, turn.grant);
     return await this.#callbacks.run([run], undefined, async () => {
@@ -184,6 +213,7 @@ class Client {
   }
 
   async close() {
+    this.#hook?.refuseInside();
     this.#callbacks.close();
     try {
       await wait(() => this.#client.close());
@@ -191,13 +221,35 @@ class Client {
       // Only a failed hook leaves the session open.
       if (Object.getPrototypeOf(error) !== PlumeriaError.prototype) forget(this.#client);
       throw error;
+    } finally {
+      this.#events.report();
     }
     forget(this.#client);
+  }
+
+  /** For testing.js, which a bundler or a test framework can load as a separate copy of this package. */
+  async [Symbol.for('plumeria.loseLocks')]() {
+    await wait(() => this.#client.loseLocks());
+    this.#events.report();
   }
 
   [Symbol.asyncDispose]() {
     return this.close();
   }
+}
+
+/** @param {{ period?: number, offset?: number, start?: Date | number, end?: Date | number }} options */
+function scheduleOf({ period, offset, start, end }) {
+  if (start === undefined && end === undefined) {
+    check('period', period, time);
+    return { period, offset };
+  }
+  if (period !== undefined || offset !== undefined) {
+    throw new InvalidArgumentError('start and end cannot be combined with period or offset');
+  }
+  check('start', start, date);
+  check('end', end, date);
+  return { start: Number(start), end: Number(end) };
 }
 
 module.exports = { connect };

@@ -22,18 +22,30 @@ class LimitReachedError extends PlumeriaError {
 }
 
 class LockLostError extends PlumeriaError {
-  code = 'ERR_PLUMERIA_LOCK_LOST';
+  code = /** @type {const} */ ('ERR_PLUMERIA_LOCK_LOST');
+  /** @type {import('../index.js').LossReason | undefined} */
+  reason;
 }
 
 class LockTimeoutError extends PlumeriaError {
   code = 'ERR_PLUMERIA_LOCK_TIMEOUT';
+  unavailable = false;
 }
 
 class UnavailableError extends PlumeriaError {
   code = 'ERR_PLUMERIA_UNAVAILABLE';
+
+  /**
+   * A wait that ends during an outage gives an error of both classes.
+   * @param {unknown} value
+   */
+  static [Symbol.hasInstance](value) {
+    if (this === UnavailableError && value instanceof LockTimeoutError) return value.unavailable;
+    return Function.prototype[Symbol.hasInstance].call(this, value);
+  }
 }
 
-/** The class for each code of the native module. */
+/** The class for each kind of error of the native module. */
 const CLASSES = new Map([
   ['closed', ClosedError],
   ['denied', DeniedError],
@@ -56,9 +68,20 @@ function typed(call) {
     return call();
   } catch (error) {
     const { code, message } = /** @type {{ code: string, message: string }} */ (error);
-    const Class = CLASSES.get(code);
-    throw Class ? new Class(message) : error;
+    const [kind, detail] = String(code).split('/');
+    const Class = CLASSES.get(kind);
+    if (!Class) throw error;
+    const details = detail && (kind === 'timeout' ? { unavailable: true } : { reason: detail });
+    throw Object.assign(new Class(message), details);
   }
+}
+
+/**
+ * @param {import('./native.js').Loss} loss
+ * @param {ErrorOptions} [options]
+ */
+function lostError({ message, reason }, options) {
+  return Object.assign(new LockLostError(message, options), { reason });
 }
 
 module.exports = {
@@ -70,10 +93,11 @@ module.exports = {
   LockTimeoutError,
   PlumeriaError,
   UnavailableError,
+  lostError,
   typed,
 };
 
 // A minifier renames classes, but no keys. The first line of a stack trace takes the name from the prototype.
 for (const [name, Class] of Object.entries(module.exports)) {
-  if (Class !== typed) Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
+  if (Class.prototype instanceof Error) Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
 }

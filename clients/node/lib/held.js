@@ -1,18 +1,43 @@
 // The use of a lock or permit. index.d.ts describes the classes.
 'use strict';
 
+const { inspect } = require('node:util');
 const { RULES, check } = require('./arguments.js');
-const { LockLostError } = require('./errors.js');
+const { lostError } = require('./errors.js');
 const { keepAlive, wait } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
-/** @import { Client, Grant } from './native.js' */
+/** @import { LockLostError } from './errors.js' */
+/** @import { Client, Grant, Loss, Period } from './native.js' */
 
-/** @implements {api.Held} */
+/** @implements {Omit<api.Held, 'token'>} */
 class Held {
+  /**
+   * `token` is an own property, so that a copy of the object has it. It is a getter, because a read ends the grant after
+   * this use. All objects share the getter, which keeps them fast.
+   */
+  static #TOKEN = {
+    enumerable: true,
+    configurable: true,
+    /** @this {Held} */
+    get() {
+      if (!this.#isTokenRead) this.#client.tokenWasRead(this.#key);
+      this.#isTokenRead = true;
+      return this.#token;
+    },
+  };
+
   #client;
   #key;
+  #token;
+  #isTokenRead = false;
+  #isBlock = false;
   #isReleased = false;
+  /**
+   * Resolves when the release of a block has left the process.
+   * @type {Promise<void> | undefined}
+   */
+  #sent;
   /**
    * Set when the loss is first seen. A release is no loss.
    * @type {LockLostError | undefined}
@@ -41,8 +66,27 @@ class Held {
   constructor(client, { key, name, token }) {
     this.#client = client;
     this.#key = key;
+    this.#token = token;
     this.name = name;
-    this.token = token;
+    Object.defineProperty(this, 'token', Held.#TOKEN);
+  }
+
+  /**
+   * Makes a close of the client wait for the release. Throws unless the use is valid.
+   * @param {Held} held
+   */
+  static beginBlock(held) {
+    held.#isBlock = true;
+    held.#note(held.#client.beginBlock(held.#key));
+    if (held.#loss) throw held.#loss;
+  }
+
+  /**
+   * Returns what the end of a block must wait for after the release, if anything.
+   * @param {Held} held
+   */
+  static sent(held) {
+    return held.#sent;
   }
 
   get valid() {
@@ -65,7 +109,7 @@ class Held {
   }
 
   check() {
-    if (!this.valid) throw this.#loss ?? new LockLostError(`'${this.name}' was released`);
+    if (!this.valid) throw this.#loss ?? lostError({ message: `'${this.name}' was released`, reason: 'released' });
   }
 
   lost() {
@@ -79,12 +123,26 @@ class Held {
   release() {
     if (this.#isReleased) return;
     this.#isReleased = true;
-    this.#note(this.#client.release(this.#key));
+    const ending = this.#client.release(this.#key, this.#isBlock);
+    if (ending) {
+      const { loss, sent } = ending;
+      if (sent) this.#sent = wait(() => sent);
+      this.#note(loss);
+    }
     if (this.#loss) throw this.#loss;
   }
 
   [Symbol.dispose]() {
     this.release();
+  }
+
+  /**
+   * Shows the token instead of its getter.
+   * @param {number} _depth
+   * @param {import('node:util').InspectOptions} options
+   */
+  [inspect.custom](_depth, options) {
+    return `${this.constructor.name} ${inspect({ ...this }, options)}`;
   }
 
   #untilEnded() {
@@ -95,15 +153,15 @@ class Held {
     if (!this.#isReleased && !this.#loss) this.#note(this.#client.loss(this.#key));
   }
 
-  /** @param {string | null} cause */
-  #note(cause) {
-    if (cause === null || this.#loss) return;
-    this.#loss = new LockLostError(cause);
+  /** @param {Loss | null | undefined} loss */
+  #note(loss) {
+    if (!loss || this.#loss) return;
+    this.#loss = lostError(loss);
     this.#controller?.abort(this.#loss);
   }
 }
 
-/** @implements {api.Lock} */
+/** @implements {Omit<api.Lock, 'token'>} */
 class Lock extends Held {
   #client;
   #key;
@@ -127,19 +185,20 @@ class Lock extends Held {
   }
 }
 
-/** @implements {api.Run} */
+/** @implements {Omit<api.Run, 'token'>} */
 class Run extends Lock {
   /**
    * @param {Client} client
-   * @param {Grant & { periodStart: number }} grant
+   * @param {Grant & Period} grant
    */
   constructor(client, grant) {
     super(client, grant);
     this.periodStart = new Date(grant.periodStart);
+    this.periodEnd = new Date(grant.periodEnd);
   }
 }
 
-/** @implements {api.Permit} */
+/** @implements {Omit<api.Permit, 'token'>} */
 class Permit extends Held {
   /**
    * @param {Client} client

@@ -1,36 +1,69 @@
 // Runs the program's revoke hook, for one lock at a time.
 'use strict';
 
+const { AsyncLocalStorage } = require('node:async_hooks');
 const { inspect } = require('node:util');
+const { InvalidArgumentError } = require('./errors.js');
 const { wait } = require('./waiting.js');
 
-/**
- * Ends when the client is closed.
- * @param {import('./native.js').Client} client
- * @param {(revocation: import('../index.js').Revocation) => unknown} hook
- */
-async function runHook(client, hook) {
-  for (;;) {
-    const revoked = await wait(() => client.nextRevocation(), undefined, false);
-    if (!revoked) return;
-    let isRunning = true;
-    let hasSucceeded = false;
-    try {
-      await hook({
-        ...revoked,
-        get validFor() {
-          return isRunning ? client.revocationValidFor() : 0;
-        },
-      });
-      hasSucceeded = true;
-    } catch (error) {
-      const message = `the revoke hook for '${revoked.name}' failed; the client keeps the lock and tries again`;
-      process.emitWarning(message, { type: 'PlumeriaWarning', detail: inspect(error) });
-    } finally {
-      isRunning = false;
-      client.endRevocation(hasSucceeded);
+/** @import { Client, Revoked } from './native.js' */
+/** @typedef {(revocation: import('../index.js').Revocation) => unknown} OnRevoke */
+
+class Hook {
+  /**
+   * Marks the code that a run of the hook has started. It is enabled only during a run, because it can slow down all
+   * promises of the process.
+   * @type {AsyncLocalStorage<Revoked>}
+   */
+  #context = new AsyncLocalStorage();
+  /** @type {Revoked | null} */
+  #running = null;
+
+  /**
+   * Serves the client until it is closed.
+   * @param {Client} client
+   * @param {OnRevoke} hook
+   */
+  constructor(client, hook) {
+    void this.#serve(client, hook);
+  }
+
+  /** Throws if the running hook is the caller. Its call could wait for a lock that waits for the hook. */
+  refuseInside() {
+    if (this.#running && this.#context.getStore() === this.#running) {
+      throw new InvalidArgumentError('a revoke hook must not request locks or permits of its client, or close it');
+    }
+  }
+
+  /**
+   * @param {Client} client
+   * @param {OnRevoke} hook
+   */
+  async #serve(client, hook) {
+    for (;;) {
+      const revoked = await wait(() => client.nextRevocation(), undefined, false);
+      if (!revoked) return;
+      const isRunning = () => this.#running === revoked;
+      let hasSucceeded = false;
+      this.#running = revoked;
+      try {
+        await this.#context.run(revoked, hook, {
+          ...revoked,
+          get validFor() {
+            return isRunning() ? client.revocationValidFor() : 0;
+          },
+        });
+        hasSucceeded = true;
+      } catch (error) {
+        const message = `the revoke hook for '${revoked.name}' failed; the client keeps the lock and tries again`;
+        process.emitWarning(message, { type: 'PlumeriaWarning', detail: inspect(error) });
+      } finally {
+        this.#running = null;
+        this.#context.disable();
+        client.endRevocation(hasSucceeded);
+      }
     }
   }
 }
 
-module.exports = { runHook };
+module.exports = { Hook };

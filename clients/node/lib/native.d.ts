@@ -1,6 +1,6 @@
 // The native module, which the folder src defines. Times are in ms.
 
-import type { LockMode, LockState, Party, WatchEvent } from '../index.js';
+import type { ClientState, LockMode, LockState, LossReason, Party, WatchEvent } from '../index.js';
 
 declare const result: unique symbol;
 
@@ -24,6 +24,7 @@ export interface Arguments {
   tlsKey?: string;
   tlsCa?: string;
   tlsCluster?: string;
+  cache?: boolean;
   hasRevokeHook: boolean;
 }
 
@@ -32,6 +33,22 @@ export interface Grant {
   name: string;
   mode: LockMode;
   token: number;
+}
+
+export interface Period {
+  periodStart: number;
+  periodEnd: number;
+}
+
+export interface Loss {
+  message: string;
+  reason?: LossReason;
+}
+
+export interface SessionEvent {
+  kind: string;
+  isWarning: boolean;
+  message: string;
 }
 
 export interface Revoked {
@@ -44,11 +61,14 @@ export interface Revoked {
 export class Client {
   constructor(operations: Operations, settings: Arguments);
   connect(): Operation<void>;
-  acquireCached(name: string, isShared: boolean, cache: boolean): [key: number, token: number] | null;
+  state(): ClientState;
+  nextEvent(): Operation<SessionEvent | null>;
+  takeEvent(): SessionEvent | null;
+  acquireCached(key: number, name: string, isShared: boolean, cache: boolean | undefined): number | null;
   acquire(
     names: [name: string, isShared: boolean][],
     timeout: number | undefined,
-    cache: boolean,
+    cache: boolean | undefined,
     maxHold: number | undefined,
   ): Operation<Grant[]>;
   acquirePermit(
@@ -60,15 +80,16 @@ export class Client {
   ): Operation<Grant & { slot: number }>;
   runOnce(
     name: string,
-    period: number,
-    offset: number | undefined,
+    schedule: { period?: number; offset?: number; start?: number; end?: number },
     retry: boolean,
     maxHold: number | undefined,
-  ): Operation<{ status: 'ran'; grant: Grant & { periodStart: number } } | { status: 'done' | 'active'; by: Party | null }>;
+  ): Operation<{ status: 'ran'; grant: Grant & Period } | { status: 'done' | 'active'; by: Party | null }>;
   succeeded(key: number): Operation<void>;
-  loss(key: number): string | null;
+  tokenWasRead(key: number): void;
+  loss(key: number): Loss | null;
+  beginBlock(key: number): Loss | null;
   validFor(key: number): number;
-  release(key: number): string | null;
+  release(key: number, isBlock: boolean): { loss?: Loss; sent?: Operation<void> } | null;
   publish(key: number, value: string): Operation<void>;
   lost(key: number): Operation<void>;
   holdsLocks(): boolean;
@@ -80,6 +101,7 @@ export class Client {
   revocationValidFor(): number;
   endRevocation(hasSucceeded: boolean): void;
   close(): Operation<void>;
+  loseLocks(): Operation<void>;
   endSession(): Operation<void>;
   exit(): void;
 }

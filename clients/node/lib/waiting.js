@@ -24,35 +24,35 @@ function keepAlive(change) {
 }
 
 /**
- * The operations that each signal aborts. They share one listener, because Node warns of more than ten.
- * @type {WeakMap<AbortSignal, { members: Set<number>, listener: () => void }>}
+ * The steps that each signal runs at its abort. They share one listener, because Node warns of more than ten.
+ * @type {WeakMap<AbortSignal, { steps: Set<() => void>, listener: () => void }>}
  */
 const groups = new WeakMap();
 
 /**
  * @param {AbortSignal} signal
- * @param {number} operation
+ * @param {() => void} step
  */
-function join(signal, operation) {
+function onAbort(signal, step) {
   let group = groups.get(signal);
   if (!group) {
-    /** @type {Set<number>} */
-    const members = new Set();
-    group = { members, listener: () => members.forEach((key) => resumers.get(key)?.()) };
+    /** @type {Set<() => void>} */
+    const steps = new Set();
+    group = { steps, listener: () => steps.forEach((step) => step()) };
     // The result is of no use in a sandbox such as Jest's, which has another `Symbol.dispose` than Node.
     addAbortListener(signal, group.listener);
     groups.set(signal, group);
   }
-  group.members.add(operation);
+  group.steps.add(step);
 }
 
 /**
  * @param {AbortSignal} signal
- * @param {number} operation
+ * @param {() => void} step
  */
-function leave(signal, operation) {
+function offAbort(signal, step) {
   const group = groups.get(signal);
-  if (group?.members.delete(operation) && group.members.size === 0) {
+  if (group?.steps.delete(step) && group.steps.size === 0) {
     groups.delete(signal);
     signal.removeEventListener('abort', group.listener);
   }
@@ -74,18 +74,19 @@ async function wait(start, signal, keepsAlive = true) {
   signal?.throwIfAborted();
   const operation = typed(start);
   const poll = () => operations.poll(operation);
+  const wake = () => resumers.get(operation)?.();
   try {
     for (;;) {
       const result = typed(poll);
       if (result) return result[0];
       if (keepsAlive) keepAlive(1);
       try {
-        if (signal) join(signal, operation);
+        if (signal) onAbort(signal, wake);
         await new Promise((resume) => resumers.set(operation, /** @type {() => void} */ (resume)));
       } finally {
         resumers.delete(operation);
         if (keepsAlive) keepAlive(-1);
-        if (signal) leave(signal, operation);
+        if (signal) offAbort(signal, wake);
       }
       signal?.throwIfAborted();
     }
@@ -106,7 +107,7 @@ async function waitForGrant(start, options) {
   try {
     return await wait(() => start(timeout), options.signal);
   } catch (error) {
-    if (options.ifAvailable && error instanceof LockTimeoutError) return null;
+    if (options.ifAvailable && error instanceof LockTimeoutError && !error.unavailable) return null;
     throw error;
   }
 }
@@ -116,4 +117,4 @@ function isBusy() {
   return foreground > 0;
 }
 
-module.exports = { isBusy, keepAlive, operations, wait, waitForGrant };
+module.exports = { isBusy, keepAlive, offAbort, onAbort, operations, wait, waitForGrant };

@@ -9,14 +9,14 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::{Error, ErrorKind, Held, Job, PendingRevocation, Request, Wait, Watch};
+use lock_binding::v2::{self, Error, ErrorKind, Held, Job, PendingRevocation, Request, Wait, Watch};
 use lock_client::{LockName, PermitSize};
 use napi_derive::napi;
 
 use crate::errors::{Code, thrown};
 use crate::operations::{Operations, Pending};
-use crate::rows::{Change, Decision, Grant, LockState, Revoked};
-use crate::settings::{Arguments, from_ms, to_ms};
+use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Revoked, SessionEvent};
+use crate::settings::{Arguments, Schedule, from_ms, to_ms};
 use crate::table::{Key, Table};
 
 /// Longest wait for the cluster when the thread or process ends. After it, the locks end with their lease.
@@ -24,7 +24,7 @@ const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 #[napi]
 pub struct Client {
-    client: lock_binding::Client,
+    client: v2::Client,
     has_revoke_hook: bool,
     pending: Pending,
     held: Table<Held>,
@@ -39,7 +39,7 @@ impl Client {
     pub fn new(operations: &Operations, arguments: Arguments) -> napi::Result<Self, Code> {
         Ok(Client {
             has_revoke_hook: arguments.has_revoke_hook,
-            client: lock_binding::Client::new(arguments.settings().map_err(thrown)?),
+            client: v2::Client::new(arguments.settings().map_err(thrown)?),
             pending: operations.pending.clone(),
             held: Table::new(),
             watches: Table::new(),
@@ -52,13 +52,32 @@ impl Client {
         self.pending.start(self.client.connect())
     }
 
-    /// Returns the key and the token of a lock that is cached and free. Leaves a wrong name to `acquire`.
     #[napi]
-    pub fn acquire_cached(&self, name: String, is_shared: bool, cache: bool) -> Option<(Key, f64)> {
+    pub fn state(&self) -> &'static str {
+        self.client.state().as_str()
+    }
+
+    /// The result is the next change of the session, or null when the client has ended.
+    #[napi]
+    pub fn next_event(&self) -> Key {
+        self.pending.start(self.client.events().next().map(|event| Ok(event.map(SessionEvent::from))))
+    }
+
+    /// Returns a change of the session that has already happened.
+    #[napi]
+    pub fn take_event(&self) -> Option<SessionEvent> {
+        self.client.events().try_next().map(Into::into)
+    }
+
+    /// Keeps a lock that is cached and free under `key`, and returns its token. Leaves a wrong name to `acquire`.
+    /// JavaScript chooses the key, because a result of two numbers would need an array.
+    #[napi]
+    pub fn acquire_cached(&self, key: Key, name: String, is_shared: bool, cache: Option<bool>) -> Option<f64> {
         let request = Request { locks: vec![Request::lock(&name, is_shared).ok()?], cache, max_hold: None };
         let held = self.client.acquire_cached(&request)?;
-        let token = held.token() as f64;
-        Some((self.held.add(held), token))
+        let token = held.peek_token() as f64;
+        self.held.insert(key, held);
+        Some(token)
     }
 
     /// A timeout of 0 is a try.
@@ -67,7 +86,7 @@ impl Client {
         &self,
         names: Vec<(String, bool)>,
         timeout_ms: Option<f64>,
-        cache: bool,
+        cache: Option<bool>,
         max_hold_ms: Option<f64>,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
@@ -101,16 +120,13 @@ impl Client {
     pub fn run_once(
         &self,
         name: String,
-        period_ms: f64,
-        offset_ms: Option<f64>,
+        schedule: Schedule,
         retry: bool,
         max_hold_ms: Option<f64>,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let (name, table) = (LockName::new(name).map_err(Error::invalid)?, self.held.clone());
-            let (period, offset) =
-                (from_ms(Some(period_ms))?.unwrap_or_default(), from_ms(offset_ms)?.unwrap_or_default());
-            let job = Job { name, period, offset, retry, max_hold: from_ms(max_hold_ms)? };
+            let job = Job { name, period: schedule.period()?, retry, max_hold: from_ms(max_hold_ms)? };
             Ok(self.client.run_once(job).map_ok(move |turn| Decision::keep(turn, &table)))
         })
     }
@@ -120,12 +136,24 @@ impl Client {
         self.try_start(|| self.with_held(key, |held| Ok(held.succeeded())))
     }
 
+    /// Notes that the program has read the token.
+    #[napi]
+    pub fn token_was_read(&self, key: Key) {
+        self.held.with(key, |held| held.token());
+    }
+
     /// Returns why the lock is invalid, or null if it is valid.
     #[napi]
-    pub fn loss(&self, key: Key) -> Option<String> {
-        self.with_held(key, |held| if held.is_valid() { Ok(()) } else { Err(held.loss()) })
+    pub fn loss(&self, key: Key) -> Option<Loss> {
+        self.with_held(key, |held| check(held)).err().map(Into::into)
+    }
+
+    /// Makes a close wait for the release. Returns the same as `loss`.
+    #[napi]
+    pub fn begin_block(&self, key: Key) -> Option<Loss> {
+        self.with_held(key, |held| if held.begin_block() { check(held) } else { Err(held.loss()) })
             .err()
-            .map(|loss| loss.message)
+            .map(Into::into)
     }
 
     #[napi]
@@ -133,11 +161,13 @@ impl Client {
         self.held.with(key, |held| to_ms(held.valid_for())).unwrap_or_default()
     }
 
-    /// Frees the lock. Returns the same as `loss` before the call.
+    /// Frees the lock. Returns null if it was valid and a block has nothing to wait for.
     #[napi]
-    pub fn release(&self, key: Key) -> Option<String> {
-        let held = self.held.remove(key).ok_or_else(released);
-        held.and_then(|held| held.release()).err().map(|loss| loss.message)
+    pub fn release(&self, key: Key, is_block: bool) -> Option<Ending> {
+        let held = self.held.remove(key)?;
+        let loss = held.release().err().map(Loss::from);
+        let sent = (is_block && held.is_sending()).then(|| self.pending.start(held.sent().map(Ok)));
+        (loss.is_some() || sent.is_some()).then_some(Ending { loss, sent })
     }
 
     #[napi]
@@ -206,6 +236,12 @@ impl Client {
         self.pending.start(self.client.close())
     }
 
+    /// Ends the session as if it had expired, for the tests of a program.
+    #[napi]
+    pub fn lose_locks(&self) -> Key {
+        self.pending.start(self.client.lose_locks())
+    }
+
     /// Runs the revoke hook and ends the session. A later call opens a new session.
     #[napi]
     pub fn end_session(&self) -> Key {
@@ -250,6 +286,10 @@ impl Drop for Client {
     fn drop(&mut self) {
         self.exit();
     }
+}
+
+fn check(held: &Held) -> Result<(), Error> {
+    if held.is_valid() { Ok(()) } else { Err(held.loss()) }
 }
 
 fn released() -> Error {

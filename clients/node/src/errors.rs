@@ -1,13 +1,14 @@
 //! Errors as JavaScript gets them. `lib/errors.js` chooses their class by the code.
 
-use lock_binding::{Error, ErrorKind};
+use lock_binding::v2::{Error, ErrorKind};
 
-/// The code of an error is its kind.
-pub(crate) type Code = &'static str;
+/// The kind of an error. After a slash follows the cause of a loss, or `unavailable` for a timeout during an outage.
+pub(crate) type Code = String;
 
 pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
-    let code = match error.kind {
+    let kind = match error.kind() {
         ErrorKind::Invalid => "invalid",
+        ErrorKind::Timeout if error.is_unavailable() => "timeout/unavailable",
         ErrorKind::Timeout => "timeout",
         ErrorKind::Unavailable => "unavailable",
         ErrorKind::Denied => "denied",
@@ -16,5 +17,6 @@ pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
         ErrorKind::Closed => "closed",
         ErrorKind::Other => "other",
     };
-    napi::Error::new(code, error.message)
+    let code = error.loss().map_or_else(|| kind.to_owned(), |loss| format!("{kind}/{}", loss.as_str()));
+    napi::Error::new(code, error.message())
 }

@@ -2,7 +2,7 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_binding::{Held, Turn, Update};
+use lock_binding::v2::{Error, Event, Held, Turn, Update};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
 use napi_derive::napi;
 
@@ -16,14 +16,51 @@ pub struct Grant {
     pub token: f64,
     pub slot: Option<u32>,
     pub period_start: Option<f64>,
+    pub period_end: Option<f64>,
 }
 
 impl Grant {
     /// Keeps the lock in the table until JavaScript releases it.
     pub(crate) fn keep(held: Held, table: &Table<Held>) -> Self {
-        let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.token() as f64);
+        let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.peek_token() as f64);
         let (slot, period_start) = (held.slot(), held.period().map(|period| period.from_ms() as f64));
-        Grant { key: table.add(held), name, mode, token, slot, period_start }
+        let period_end = held.period().map(|period| period.until_ms() as f64);
+        Grant { key: table.add(held), name, mode, token, slot, period_start, period_end }
+    }
+}
+
+/// Why a lock is invalid.
+#[napi(object, object_from_js = false)]
+pub struct Loss {
+    pub message: String,
+    pub reason: Option<&'static str>,
+}
+
+impl From<Error> for Loss {
+    fn from(error: Error) -> Self {
+        Loss { message: error.message().to_owned(), reason: error.loss().map(|loss| loss.as_str()) }
+    }
+}
+
+/// What is left to do after a release.
+#[napi(object, object_from_js = false)]
+pub struct Ending {
+    pub loss: Option<Loss>,
+    /// The operation that finishes when the release has left the process.
+    pub sent: Option<Key>,
+}
+
+/// A change of the session.
+#[napi(object, object_from_js = false)]
+pub struct SessionEvent {
+    pub kind: &'static str,
+    pub is_warning: bool,
+    pub message: String,
+}
+
+impl From<Event> for SessionEvent {
+    fn from(event: Event) -> Self {
+        SessionEvent { kind: event.kind.as_str(), is_warning: event.kind.is_warning(), message: event.message }
     }
 }
 

@@ -1,9 +1,9 @@
-//! The options of `connect`, and times in ms.
+//! The options of `connect` and `runOnce`, and times in ms.
 
 use std::time::Duration;
 
-use lock_binding::{Error, Options, Settings, duration};
-use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX};
+use lock_binding::v2::{Error, Options, Settings, between, duration, every};
+use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, Period};
 use napi_derive::napi;
 
 /// The options, after JavaScript has checked their types. Times are in ms.
@@ -18,6 +18,7 @@ pub struct Arguments {
     pub tls_key: Option<String>,
     pub tls_ca: Option<String>,
     pub tls_cluster: Option<String>,
+    pub cache: Option<bool>,
     pub has_revoke_hook: bool,
 }
 
@@ -33,8 +34,27 @@ impl Arguments {
             tls_key: self.tls_key.map(Into::into),
             tls_ca: self.tls_ca.map(Into::into),
             tls_cluster: self.tls_cluster,
+            cache: self.cache,
             has_revoke_hook: self.has_revoke_hook,
         })
+    }
+}
+
+/// The period of a job: either its start and end, or the length and offset of repeating periods. Times are in ms.
+#[napi(object, object_to_js = false)]
+pub struct Schedule {
+    pub period: Option<f64>,
+    pub offset: Option<f64>,
+    pub start: Option<f64>,
+    pub end: Option<f64>,
+}
+
+impl Schedule {
+    pub(crate) fn period(self) -> Result<Period, Error> {
+        match self.start.zip(self.end) {
+            Some((start_ms, end_ms)) => between(start_ms / 1000.0, end_ms / 1000.0),
+            None => every(from_ms(self.period)?.unwrap_or_default(), from_ms(self.offset)?.unwrap_or_default()),
+        }
     }
 }
 

@@ -27,6 +27,11 @@ impl<T> Table<T> {
         entries.last
     }
 
+    /// Adds a value under a key that JavaScript has chosen. Such keys are negative.
+    pub(crate) fn insert(&self, key: Key, value: T) {
+        self.0.borrow_mut().values.insert(key, value);
+    }
+
     /// Returns `None` if the value was removed. `use_it` must not use this table.
     pub(crate) fn with<R>(&self, key: Key, use_it: impl FnOnce(&mut T) -> R) -> Option<R> {
         self.0.borrow_mut().values.get_mut(&key).map(use_it)

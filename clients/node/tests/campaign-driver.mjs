@@ -1,24 +1,51 @@
-// Runs the commands of the fault campaign, which tests/README.md describes. The arguments are the endpoints, the
-// client's name and the lease in ms.
+// Runs the commands of the fault campaign and of the conformance suite. tests/conformance/README.md describes them. The
+// arguments are the endpoints, the client's name, the lease in ms, and settings as KEY=VALUE.
 
+import { appendFileSync, writeSync } from 'node:fs';
 import { createInterface } from 'node:readline';
-import { LockLostError, LockTimeoutError, UnavailableError, connect } from 'plumeria';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, UnavailableError, connect } from 'plumeria';
 
-const [endpoints, name, lease] = process.argv.slice(2);
+const [endpoints, name, lease, ...pairs] = process.argv.slice(2);
+/** @type {Record<string, string | undefined>} */
+const { cache, lock_delay_ms: lockDelay, hook } = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
 const ending = new AbortController();
+let losses = 0;
+
+/** @type {import('plumeria').ConnectOptions} */
+const options = {
+  endpoints: endpoints === '-' ? undefined : endpoints,
+  name,
+  lease: Number(lease),
+  lockDelay: lockDelay ? Number(lockDelay) : undefined,
+  cache: cache ? cache === 'true' : undefined,
+  onRevoke: hook ? (lock) => appendFileSync(hook, `${lock.name}\n`) : undefined,
+  onSessionLost: () => losses++,
+  logger: { info: console.error, warn: console.error },
+  signal: ending.signal,
+};
 
 /** @returns {Promise<import('plumeria').Client>} */
 async function connectUntilItWorks() {
   for (;;) {
     try {
-      return await connect({ endpoints, name, lease: Number(lease), signal: ending.signal });
+      return await connect(options);
     } catch (error) {
+      if (error instanceof InvalidArgumentError) {
+        writeSync(1, `0 invalid ${error.message}\n`);
+        process.exit(2);
+      }
       if (!(error instanceof UnavailableError)) throw error;
     }
   }
 }
 
 const client = connectUntilItWorks();
+/**
+ * Ends the callback of each held set, and waits for its request.
+ * @type {Map<string, () => Promise<void>>}
+ */
+const sets = new Map();
 /** @type {Map<string, import('plumeria').Held>} */
 const uses = new Map();
 
@@ -52,11 +79,12 @@ const COMMANDS = {
 
   async release(id) {
     try {
-      use(id).release();
+      await (sets.get(id) ?? (() => use(id).release()))();
     } catch (error) {
       if (!(error instanceof LockLostError)) throw error;
     }
     uses.delete(id);
+    sets.delete(id);
     return 'released';
   },
 
@@ -71,21 +99,89 @@ const COMMANDS = {
     }
     return answer;
   },
+
+  async use(_id, name, count, word) {
+    const locks = await client;
+    const words = ['used'];
+    for (let uses = 0; uses < Number(count); uses++) {
+      await locks.request(name, (lock) => word === 'token' && words.push(String(lock.token)));
+    }
+    return words.join(' ');
+  },
+
+  async last(_id, name, count) {
+    const locks = await client;
+    for (let uses = 0; uses < Number(count); uses++) await locks.request(name, () => {});
+    process.kill(process.pid, 'SIGKILL');
+    return '';
+  },
+
+  async block(id, name, stop) {
+    let hasLeft = false;
+    try {
+      await (await client).request(name, async (lock) => {
+        console.log(id, 'entered');
+        await lock.lost();
+        await sleep(Number(stop));
+        console.log(id, 'left');
+        hasLeft = true;
+      });
+    } catch (error) {
+      if (!hasLeft) throw error;
+    }
+    return '';
+  },
+
+  async all(id, ms, ...names) {
+    const locks = await client;
+    return await new Promise((answer, fail) => {
+      /** @type {Promise<void>} */
+      const request = locks.requestAll(names, { timeout: timeoutOf(ms) }, (set) => {
+        answer(`granted ${names.map((name) => set.get(name)?.token).join(' ')}`);
+        return new Promise((end) => sets.set(id, () => (end(), request)));
+      });
+      request.catch(fail);
+    });
+  },
+
+  async hold(id, name, maxHold) {
+    const lock = await (await client).acquire(name, { maxHold: Number(maxHold) });
+    uses.set(id, lock);
+    return `granted ${lock.token}`;
+  },
+
+  async watch(_id, name, form) {
+    for await (const { locks } of (await client).watch(name, { prefix: form === 'prefix' })) {
+      const held = [...locks.values()].filter((lock) => lock.holders.length > 0);
+      return ['watching', ...held.map((lock) => lock.name).sort()].join(' ');
+    }
+    throw new Error('the watch has ended');
+  },
+
+  state: async () => `state ${(await client).state} ${losses}`,
+
+  async close() {
+    await (await client).close();
+    return 'closed';
+  },
 };
+
+const KINDS = { timeout: LockTimeoutError, unavailable: UnavailableError, lost: LockLostError, closed: ClosedError };
 
 /** @param {unknown} error */
 function failure(error) {
-  if (error instanceof LockTimeoutError) return 'timeout';
-  const isFault = error instanceof LockLostError || error instanceof UnavailableError;
-  return `${isFault ? 'lost' : 'error'} ${String(error).replace(/\s+/g, ' ')}`;
+  const kinds = Object.entries(KINDS).flatMap(([kind, Class]) => (error instanceof Class ? kind : [])).join('+');
+  if (kinds === 'timeout') return kinds;
+  return `${kinds ? `lost ${kinds}` : 'error'} ${String(error).replace(/\s+/g, ' ')}`;
 }
 
 for await (const line of createInterface(process.stdin)) {
   const [command, id, ...words] = line.split(' ');
   void COMMANDS[command](id, ...words)
     .catch(failure)
-    .then((answer) => ending.signal.aborted || console.log(id, answer));
+    .then((answer) => ending.signal.aborted || !answer || console.log(id, answer));
 }
 ending.abort();
+for (const end of sets.values()) end().catch(() => {});
 await client.then((locks) => locks.close()).catch(() => {});
 process.exit(0);

@@ -96,7 +96,7 @@ test('a holder and a follower learn that the cluster hangs', async ({ open, defe
 test('after a lost session old locks stay invalid and waits go on', async ({ program, locks, name }) => {
   const wanted = await locks.acquire(`${name}/wanted`);
   const paused = program(`
-    const locks = await connect({ lease: 1500 });
+    const locks = await connect({ lease: 1500, logger: { info() {}, warn() {} } });
     const old = await locks.acquire(NAME);
     await locks.request(NAME + '/wanted', (wanted) => console.log(old.valid, old.signal.aborted, wanted.valid));
     await locks.request(NAME, (lock) => console.log(old.valid, lock.token > old.token));`);

@@ -6,12 +6,11 @@ import { execFile } from 'node:child_process';
 import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { PATIENCE, example, isFree, test } from './support.mjs';
+import { GUIDE, PATIENCE, example, examples, isFree, test } from './support.mjs';
 
-const GUIDE = 'docs/clients/node.md';
 const JESTS = ['jest@29.7.0', 'jest@30.5.2'];
 const ESBUILD = 'esbuild@0.28.2';
-const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43'];
+const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43', '@types/jest@29.5.14'];
 
 /**
  * Makes a project with these tools, this package and these files.
@@ -19,7 +18,7 @@ const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43'];
  * @param {Record<string, string>} files
  */
 async function project(tools, files) {
-  const prefix = join(process.env.FRAMEWORKS ?? assert.fail('FRAMEWORKS is not set'), tools[0]);
+  const prefix = join(process.env.FRAMEWORKS ?? assert.fail('FRAMEWORKS is not set'), tools.join('+').replaceAll('/', '-'));
   if (!existsSync(join(prefix, 'installed'))) {
     mkdirSync(prefix, { recursive: true });
     await promisify(execFile)('npm', ['install', '--no-audit', '--no-fund', '--prefix', prefix, ...tools]);
@@ -90,7 +89,7 @@ for (const jest of JESTS) {
     const { run } = await project([jest], { 'a.test.js': text });
     const { status, output } = await run(`${command} --testTimeout=${PATIENCE}`);
     assert.equal(status, 1, output);
-    assert.match(output, /Exceeded timeout of 500 ms[^]*Tests: +2 failed, 1 passed/);
+    assert.match(output, /Exceeded timeout of 500 ms[^]*Tests: +2 failed, 2 passed/);
     assert.doesNotMatch(output, /did not exit|torn down|for a hook/);
   });
 }
@@ -132,4 +131,13 @@ test('the compiler knows the names of a set', async () => {
     await locks.requestAll(names, { timeout: 1 }, (set) => set.get('a').token);`;
   const { pass } = await project(TYPESCRIPT, { 'set.mts': text });
   await pass('tsc --strict --noEmit --module nodenext --target es2022 set.mts');
+});
+
+test('the compiler accepts the examples of the guide in strict mode', async () => {
+  const given = `
+    declare const locks: import('plumeria').Client, ADDRESS: string;
+    declare function doOneStep(token: number, options: { signal: AbortSignal }): Promise<void>;`;
+  const files = examples(GUIDE).map((text, at) => (text.includes('require(') ? [`${at}.cjs`, text] : [`${at}.mts`, text]));
+  const { pass } = await project(TYPESCRIPT, { ...Object.fromEntries(files), 'given.d.ts': given });
+  await pass('tsc --strict --noEmit --allowJs --checkJs --module nodenext --target es2022 *.cjs *ts');
 });

@@ -4,11 +4,7 @@ import assert from 'node:assert/strict';
 import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LockLostError } from 'plumeria';
-import { example, force, never, test, until } from './support.mjs';
-
-/** A period of which no boundary falls into the tests. */
-const YEAR = 365 * 86_400_000;
-const ONCE = { period: YEAR, offset: (Date.now() - YEAR / 2) % YEAR };
+import { ONCE, YEAR, force, never, test, until } from './support.mjs';
 
 test('a semaphore admits its limit, each permit with a slot of its own', async ({ locks, other, name }) => {
   const slots = new Set();
@@ -100,9 +96,4 @@ test('a wrong limit, weight or period is named', async ({ locks, name }) => {
   await assert.rejects(locks.runOnce(name, {}, never), /period must be/);
   await assert.rejects(locks.runOnce(name, { period: 2 * YEAR }, never), /366 days/);
   await assert.rejects(locks.runOnce(name, { period: 1000, offset: 1000 }, never), /offset/);
-});
-
-test('the example of the guide takes a permit and runs a job', async ({ program }) => {
-  const lines = await program(`const locks = await connect(); ${example('docs/clients/node.md', 'runOnce')}`).finish();
-  assert.match(lines.join('\n'), /^encoding on GPU 0\nthe report of .*:00:00.000Z$/);
 });

@@ -1,9 +1,9 @@
-// Values, watches, and the examples of the docs.
+// Values and watches.
 
 import assert from 'node:assert/strict';
 import { hostname } from 'node:os';
 import { ClosedError, LockLostError } from 'plumeria';
-import { example, force, test, until } from './support.mjs';
+import { test } from './support.mjs';
 
 test('a watch follows the leaders of exactly one name', async ({ locks, other, name }) => {
   const watch = other.watch(name);
@@ -51,23 +51,4 @@ test('a signal or a close ends a watch', async ({ locks, name }) => {
   controller.abort();
   await assert.rejects(aborted, { name: 'AbortError' });
   await Promise.all([assert.rejects(closed, ClosedError), locks.close()]);
-});
-
-test('the first program of the guide takes a lock', async ({ program }) => {
-  const [line] = await program(example('docs/clients/node.md', 'I hold')).finish();
-  assert.match(line, /^I hold orders\/42 with fencing token \d+$/);
-});
-
-test('the candidate of the guide stands again after a loss, and the follower sees it', async ({ program, locks }) => {
-  const start = "const locks = await connect(), ADDRESS = 'here';";
-  const step = 'const doOneStep = (token, { signal }) => sleep(3_600_000, console.log(token), { signal });';
-  const candidate = program(start + step + example('docs/clients/node.md', 'lock.publish'));
-  const token = Number(await candidate.line());
-  const follower = program(start + example('docs/clients/node.md', 'locks.watch'));
-  assert.equal(await follower.line(), 'the leader is here');
-  force({ name: 'leader', token });
-  assert(Number(await candidate.line()) > token);
-  assert.equal(await follower.line(), 'the leader is null');
-  await until(async () => (await follower.line()) === 'the leader is here');
-  assert.equal((await locks.inspect('leader')).value, 'here');
 });

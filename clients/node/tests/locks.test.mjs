@@ -13,7 +13,8 @@ test('import and require give the same functions and classes', async () => {
   for (const key in required) assert.equal(Reflect.get(plumeria, key), required[key], key);
 });
 
-test('a cached lock keeps its token until another client takes it', async ({ locks, other, name }) => {
+test('a cached lock keeps its token until another client takes it', async ({ open, other, name }) => {
+  const locks = await open({ cache: true });
   const first = await locks.acquire(name);
   assert(first.valid && Number.isInteger(first.validFor) && first.validFor > 0 && first.validFor <= 15_000);
   first[Symbol.dispose]();
@@ -54,7 +55,8 @@ test('two thousand requests of two clients lose no update', async ({ locks, othe
   assert.equal(counter, 2000);
 });
 
-test('a loop over a cached lock lets timers run', async ({ locks, name }) => {
+test('a loop over a cached lock lets timers run', async ({ open, name }) => {
+  const locks = await open({ cache: true });
   await locks.request(name, () => {});
   let hasFired = false;
   setTimeout(() => (hasFired = true), 1);
@@ -202,11 +204,12 @@ test('a wrong argument is named', async ({ locks }) => {
     [locks.requestAll([], never), /not 0/],
     // @ts-expect-error: A string is no list of names.
     [locks.requestAll('abc', never), /array of strings/],
-    [locks.requestAll(['a', 'b'], { timeout: 0 }, never), /tried/],
     [locks.watch('').next(), /empty/],
     [connect({ endpoints: [] }), /empty/],
     [connect({ endpoints: 'localhost:x' }), /localhost:x/],
     [connect({ lease: 15 }), /lease must be between 500 and 3600000 ms, not 15/],
+    // @ts-expect-error: A method is missing.
+    [connect({ logger: { warn() {} } }), /logger must be an object with the methods info and warn/],
     [connect({ tls: { cert: 'me.crt' } }), /LOCK_TLS_KEY/],
   ];
   await Promise.all(cases.map(([call, message]) => assert.rejects(call, { name: InvalidArgumentError.name, message })));

@@ -8,7 +8,7 @@ import { Program, force, isFree, test, waiters } from './support.mjs';
 
 /** @type {Record<string, [text: string, status: number]>} */
 const ENDINGS = {
-  'with a cached lock': ['await locks.request(NAME, (lock) => lock.signal)', 0],
+  'with a cached lock': ['await locks.request(NAME, { cache: true }, (lock) => lock.signal)', 0],
   'with a held lock': ['const lock = await locks.acquire(NAME); lock.signal; lock.validFor', 0],
   'with process.exit': ['await locks.request(NAME, (lock) => lock.validFor && process.exit(3))', 3],
   'with an exception': ['await locks.acquire(NAME); throw new Error()', 1],
@@ -49,7 +49,7 @@ test('a waiting request keeps the process alive', async ({ program, locks, name 
 
 test('a running callback keeps the process alive, until its client is closed', async ({ program, name }) => {
   const holder = program(`
-    const locks = await connect();
+    const locks = await connect({ lease: 2000, logger: { info() {}, warn() {} } });
     void locks.request(NAME, (lock) => new Promise(() => {
       lock.signal.onabort = () => locks.close().then(() => console.log('closed'));
       console.log(lock.token);

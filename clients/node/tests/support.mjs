@@ -15,11 +15,16 @@ import { startCluster } from 'plumeria/testing';
 
 /** Longest wait for something that must happen, in ms. */
 export const PATIENCE = 60_000;
+export const GUIDE = 'docs/clients/node.md';
+export const YEAR = 365 * 86_400_000;
+/** A period of which no boundary falls into the tests. */
+export const ONCE = { period: YEAR, offset: (Date.now() - YEAR / 2) % YEAR };
 
 for (const variable of Object.keys(process.env)) {
   if (variable.startsWith('LOCK_')) delete process.env[variable];
 }
-process.env.LOCK_ENDPOINTS = (await startCluster()).endpoints.join(',');
+export const cluster = await startCluster();
+process.env.LOCK_ENDPOINTS = cluster.endpoints.join(',');
 
 /**
  * @typedef {object} Context
@@ -131,13 +136,21 @@ export const force = ({ name, token }) => lockctl('force-release', '--now', `--t
 export const never = () => assert.fail('the callback was called');
 
 /**
+ * Returns the blocks of code on a page.
+ * @param {string} page
+ */
+export function examples(page, language = 'js') {
+  const blocks = readFileSync(`${process.env.CHECKOUT}/${page}`, 'utf8').matchAll(/^```(\w+)\n(.*?)^```/gms);
+  return [...blocks].filter((block) => block[1] === language).map((block) => block[2]);
+}
+
+/**
  * Returns the block of code on a page that contains the marker.
  * @param {string} page
  * @param {string} marker
  */
 export function example(page, marker, language = 'js') {
-  const blocks = readFileSync(`${process.env.CHECKOUT}/${page}`, 'utf8').matchAll(new RegExp(`\`{3}${language}\n(.*?)\`{3}`, 'gs'));
-  const block = [...blocks].find(([, text]) => text.includes(marker));
+  const block = examples(page, language).find((text) => text.includes(marker));
   assert(block, `${page} has no example with ${marker}`);
-  return block[1].replace("import { connect } from 'plumeria';", '');
+  return block.replace("import { connect } from 'plumeria';", '');
 }

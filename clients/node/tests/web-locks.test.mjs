@@ -1,4 +1,4 @@
-// The rules of the Web Locks API that docs/clients/node.md claims.
+// The rules of the Web Locks API that the library keeps.
 
 import assert from 'node:assert/strict';
 import { getEventListeners } from 'node:events';
@@ -10,7 +10,8 @@ test('a request resolves with the result of its callback, and is exclusive by de
   assert.equal(await locks.request(name, { mode: 'shared' }, async (lock) => lock.mode), 'shared');
 });
 
-test('the callback never runs before the request has returned, even for a cached lock', async ({ locks, name }) => {
+test('the callback never runs before the request has returned, even for a cached lock', async ({ open, name }) => {
+  const locks = await open({ cache: true });
   for (let round = 0; round < 2; round++) {
     let hasReturned = false;
     const request = locks.request(name, () => hasReturned);
@@ -74,7 +75,8 @@ test('ifAvailable calls the callback with null if the lock is in use', async ({ 
   });
 });
 
-test('an aborted signal rejects with its reason, even for a cached lock', async ({ locks, name }) => {
+test('an aborted signal rejects with its reason, even for a cached lock', async ({ open, name }) => {
+  const locks = await open({ cache: true });
   await locks.request(name, () => {});
   await assert.rejects(locks.request(name, { signal: AbortSignal.abort() }, never), { name: 'AbortError' });
   await assert.rejects(locks.request(name, { signal: AbortSignal.abort(7) }, never), (reason) => reason === 7);

@@ -9,7 +9,8 @@ use libtest_mimic::{Completion, Failed, Trial};
 
 use crate::{CHECKOUT, PATH, copy_files, native_module, run, skipped};
 
-const SUITES: [&str; 8] = ["frameworks", "processes", "cluster", "locks", "web-locks", "leaders", "jobs", "testing"];
+const SUITES: [&str; 10] =
+    ["frameworks", "processes", "cluster", "contract", "locks", "web-locks", "leaders", "jobs", "testing", "guide"];
 
 /// A copy of the package with its native module and its tests, or why Node cannot run them.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {

@@ -1,0 +1,53 @@
+// The examples of docs/clients/node.md. Those for Jest and bundlers are in frameworks.test.mjs.
+
+import assert from 'node:assert/strict';
+import { GUIDE, example, force, test, until } from './support.mjs';
+
+/** @param {string} marker */
+const connected = (marker) => `const locks = await connect(); ${example(GUIDE, marker)}`;
+
+test('the first program takes a lock', async ({ program }) => {
+  const [line] = await program(example(GUIDE, 'I hold')).finish();
+  assert.match(line, /^I hold orders\/42 with fencing token \d+$/);
+});
+
+test('the try and the set take their locks, unless they are in use', async ({ program, locks }) => {
+  const [tried, set] = await program(connected('requestAll')).finish();
+  assert.match(`${tried} ${set}`, /^mine \d+$/);
+  await locks.request('orders/42', async () => assert.equal(await program(connected('requestAll')).line(), 'in use'));
+});
+
+test('the example takes a permit and runs a job', async ({ program }) => {
+  const lines = await program(connected('runOnce')).finish();
+  assert.match(lines.join('\n'), /^encoding on GPU 0\nthe report of .*:00:00.000Z$/);
+});
+
+test('the candidate stands again after a loss, and the follower sees it', async ({ program, locks }) => {
+  const start = `const ADDRESS = 'here';
+    const doOneStep = (token, { signal }) => sleep(3_600_000, console.log(token), { signal });`;
+  const candidate = program(start + connected('lock.publish'));
+  const token = Number(await candidate.line());
+  const follower = program(connected('locks.watch'));
+  assert.equal(await follower.line(), 'the leader is here');
+  force({ name: 'leader', token });
+  assert(Number(await candidate.line()) > token);
+  assert.equal(await follower.line(), 'the leader is null');
+  await until(async () => (await follower.line()) === 'the leader is here');
+  assert.equal((await locks.inspect('leader')).value, 'here');
+});
+
+test('the handler of SIGTERM lets a callback stop, and frees its lock', async ({ program, locks, name }) => {
+  const worker = program(`
+    const locks = await connect({ lease: 3_600_000, lockDelay: 3_600_000 });
+    ${example(GUIDE, 'SIGTERM')}
+    await locks.request(NAME, async (lock) => {
+      console.log('entered');
+      await lock.lost();
+      await new Promise((resume) => setTimeout(resume, 100));
+      console.log('left');
+    }).catch(() => {});`);
+  await worker.line();
+  worker.process.kill('SIGTERM');
+  assert.deepEqual(await worker.finish(143), ['left']);
+  await locks.request(name, () => {});
+});
