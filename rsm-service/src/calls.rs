@@ -5,6 +5,10 @@
 //! not read is bounded. The connection is closed if the client reads nothing while an answer waits,
 //! sends something that is not a call, or sends a frame that is too large. Only the length of such
 //! a frame is read.
+//!
+//! A call that has arrived is started, also if the client has gone before it is read. See [`Draining`].
+
+mod draining;
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -18,6 +22,7 @@ use tarpc::server::{BaseChannel, Channel, Config, InFlightRequest};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use wire::Connection;
 
+use self::draining::Draining;
 use crate::{ConnectionCounters, TurnedAway};
 
 /// Most calls under way on one connection. tarpc refuses more, and stops reading from a client that
@@ -88,7 +93,8 @@ where
     Execution: Future<Output = ()> + Send + 'static,
 {
     let config = Config { pending_response_buffer: ANSWERS_MAX };
-    let channel = BaseChannel::new(config, wire::transport(connection)).max_concurrent_requests(CALLS_MAX);
+    let transport = Draining::new(wire::transport(connection));
+    let channel = BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX);
     let mut requests = std::pin::pin!(channel.requests());
     let places = Arc::new(Semaphore::new(LARGE_MAX));
     let open = Arc::new(());

@@ -9,6 +9,7 @@ mod break_points;
 mod cluster;
 mod command_line;
 mod go_client;
+mod gone_client;
 mod health;
 mod hostile;
 mod members;

@@ -1,0 +1,47 @@
+//! A client that exits right after its last requests.
+
+use std::time::Duration;
+
+use futures::SinkExt;
+use lock_protocol::{Command, LockServiceRequest, LockServiceResponse, Request, RequestNumber, Submission};
+use rustix::process::Signal;
+use tarpc::{ClientMessage, Response};
+use wire::{Hello, Role};
+
+use crate::cluster::{Client, Cluster, DEADLINE, context, name, run, signal, token};
+
+#[test]
+fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() {
+    const LOCKS: u64 = 20;
+    const LEASE: Duration = Duration::from_secs(600);
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let (mut holder, mut next) = (Client::open(&cluster, LEASE).await, Client::open(&cluster, LEASE).await);
+        let mut messages = Vec::new();
+        for lock in 0..LOCKS {
+            let token = token(&holder.acquire(&lock.to_string()).await);
+            let command = Command::Release { name: name(&lock.to_string()), token, requeue: None };
+            let requests = vec![Request { number: RequestNumber(LOCKS + 1 + lock), command }];
+            let submission = Submission { session: holder.session, floor: RequestNumber(LOCKS + 1), requests };
+            // The member answers a status at once, and that write fails.
+            messages.extend([LockServiceRequest::Status {}, LockServiceRequest::Submit { submission }]);
+        }
+        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
+        let (connection, ..) = wire::dial(&cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome");
+        let mut transport = wire::transport::<Response<LockServiceResponse>, _>(connection);
+        signal(cluster.pid(1), Signal::STOP);
+        for (id, message) in (0..).zip(messages) {
+            let call = ClientMessage::Request(tarpc::Request { context: context(), id, message });
+            transport.send(call).await.expect("it is open");
+        }
+        drop(transport);
+        signal(cluster.pid(1), Signal::CONT);
+
+        next.connect_callback(&cluster.endpoints[0]).await.expect("welcome");
+        for lock in (0..LOCKS).map(|lock| lock.to_string()) {
+            if next.acquire(&lock).await == lock_protocol::Outcome::Queued {
+                next.hears_grant(&lock).await;
+            }
+        }
+    });
+}

@@ -1,0 +1,74 @@
+//! Reads the last calls of a client that has gone.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures::{Sink, SinkExt, Stream, StreamExt};
+
+/// A transport that reports a closed connection only after its last message.
+///
+/// A client may send a call, such as the release of a lock, and exit at once. The write of an earlier
+/// answer then fails, and tarpc would end without reading that call.
+pub(super) struct Draining<T> {
+    transport: T,
+    /// The error of a write after the client has gone. Later answers are discarded.
+    gone: Option<io::Error>,
+    /// All messages were read. tarpc does not read again, so a write must report the error.
+    is_drained: bool,
+}
+
+impl<T> Draining<T> {
+    pub(super) fn new(transport: T) -> Self {
+        Draining { transport, gone: None, is_drained: false }
+    }
+
+    fn write(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(&mut T, &mut Context<'_>) -> Poll<io::Result<()>>,
+    ) -> Poll<io::Result<()>> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset};
+        if self.gone.is_none() {
+            match ready!(write(&mut self.transport, context)) {
+                Err(error)
+                    if !self.is_drained && matches!(wire::innermost(&error).kind(), BrokenPipe | ConnectionReset) =>
+                {
+                    self.gone = Some(error);
+                }
+                result => return Poll::Ready(result),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: Stream<Item = io::Result<In>> + Unpin, In> Stream for Draining<T> {
+    type Item = io::Result<In>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let message = ready!(self.transport.poll_next_unpin(context));
+        self.is_drained = message.is_none();
+        Poll::Ready(message.or_else(|| self.gone.take().map(Err)))
+    }
+}
+
+impl<T: Sink<Out, Error = io::Error> + Unpin, Out> Sink<Out> for Draining<T> {
+    type Error = io::Error;
+
+    fn poll_ready(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write(context, |transport, context| transport.poll_ready_unpin(context))
+    }
+
+    fn start_send(mut self: Pin<&mut Self>, message: Out) -> io::Result<()> {
+        if self.gone.is_some() { Ok(()) } else { self.transport.start_send_unpin(message) }
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write(context, |transport, context| transport.poll_flush_unpin(context))
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.transport.poll_close_unpin(context)
+    }
+}
