@@ -131,7 +131,10 @@ impl<E: Collected> Watchers<E> {
         self.collect(machine);
         let watch = || self.log.lock().watch(prefix, self.started.elapsed(), Arc::default);
         let position = watch().or_else(|| {
-            self.forget_idle(machine);
+            // Each fetch that waits has a reference to the notifier.
+            let is_awaited = |notifier: &Arc<Notify>| Arc::strong_count(notifier) > 1;
+            let forgotten = self.log.lock().forget_unattended(self.started.elapsed(), is_awaited);
+            forgotten.iter().for_each(|prefix| E::UNWATCH(machine, prefix));
             watch()
         });
         let position =

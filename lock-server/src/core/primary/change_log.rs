@@ -7,7 +7,7 @@
 //! - The position is from another primary, or from an earlier term of this one.
 //! - The log has dropped changes, because it has more than [`LOG_MAX_BYTES`].
 //! - No client has fetched the changes of the prefix for [`IDLE_MAX`], and the prefix was forgotten.
-//!   A new watch of the same prefix has another number, because the log lacks the changes in
+//!   While [`PREFIXES_MAX`] are watched, [`FULL_IDLE_MAX`] applies. A new watch of the same prefix has another number, because the log lacks the changes in
 //!   between.
 //!
 //! Why no change is missed: the watch of a prefix begins in the step in which the client's first
@@ -27,6 +27,9 @@ const LOG_MAX_BYTES: usize = 64 << 20;
 /// A prefix is forgotten if no client has fetched its changes for this time. Longer than
 /// [`lock_protocol::WATCH_WAIT_MAX_MS`].
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Like [`IDLE_MAX`], while there is no room for a new prefix. A watcher that keeps up fetches again
+/// within a round trip.
+const FULL_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Most prefixes that are watched at a time.
 pub const PREFIXES_MAX: usize = 10_000;
 /// Most changes that one step of a fetch looks at. The replica thread may have to wait for such a
@@ -114,7 +117,16 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
 
     /// Deletes the prefixes without a recent fetch, and returns them.
     pub fn forget_idle(&mut self, now: Duration) -> Vec<String> {
-        let is_idle = |watch: &Watch<N>| now.saturating_sub(watch.fetched) > IDLE_MAX;
+        self.forget(|watch| now.saturating_sub(watch.fetched) > IDLE_MAX)
+    }
+
+    /// Makes room for new prefixes (C7). Deletes those whose watchers have probably gone, and returns
+    /// them. `is_awaited` says whether a fetch waits for a notifier.
+    pub fn forget_unattended(&mut self, now: Duration, is_awaited: impl Fn(&N) -> bool) -> Vec<String> {
+        self.forget(|watch| now.saturating_sub(watch.fetched) > FULL_IDLE_MAX && !is_awaited(&watch.notifier))
+    }
+
+    fn forget(&mut self, is_idle: impl Fn(&Watch<N>) -> bool) -> Vec<String> {
         let idle: Vec<String> =
             self.prefixes.iter().filter(|(_, watch)| is_idle(watch)).map(|(prefix, _)| prefix.to_owned()).collect();
         idle.iter().for_each(|prefix| self.prefixes.remove(prefix));
@@ -279,6 +291,20 @@ mod tests {
         assert_eq!(log.fetch("a/", position, seconds(1)), Fetched::Nothing(position, 1));
         log.append(vec![event(10, "a/1")]);
         assert_eq!(ops(log.fetch("a/", position, seconds(1))).0, [10]);
+    }
+
+    #[test]
+    fn c7_watches_that_have_ended_make_room_for_new_ones_and_waiting_ones_stay() {
+        let mut log: ChangeLog<usize> = ChangeLog::default();
+        log.begin(7);
+        for prefix in 0..PREFIXES_MAX {
+            log.watch(&prefix.to_string(), seconds(0), || prefix).expect("there is room");
+        }
+        log.watch("1", seconds(2), || 1).expect("it joins the watch");
+        assert_eq!(log.watch("new", seconds(2), || 0), None);
+        assert_eq!(log.forget_unattended(seconds(2), |notifier| *notifier == 0).len(), PREFIXES_MAX - 2);
+        assert_eq!(log.prefixes.iter().map(|(prefix, _)| prefix).collect::<Vec<_>>(), ["0", "1"]);
+        assert!(log.watch("new", seconds(2), || 0).is_some());
     }
 
     #[test]
