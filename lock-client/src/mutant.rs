@@ -55,6 +55,11 @@ bug_switch::known_bugs! {
     }
 }
 
+/// Whether a known bug is switched on. Assertions then leave it to the tests to find the bug.
+pub(crate) fn is_any() -> bool {
+    MUTANTS.iter().any(|(_, mutant)| is(*mutant))
+}
+
 #[cfg(test)]
 mod tests {
     use std::panic::catch_unwind;

@@ -88,3 +88,8 @@ bug_switch::known_bugs! {
         MarkGoesBack = "mark-goes-back",
     }
 }
+
+/// Whether a known bug is switched on. Assertions then leave it to the tests to find the bug.
+pub(crate) fn is_any() -> bool {
+    MUTANTS.iter().any(|(_, mutant)| is(*mutant))
+}

@@ -271,6 +271,26 @@ impl<W> CachedLock<W> {
     pub fn settle(&mut self, step: &mut Step<'_, W>) {
         self.advance(step);
         self.note_contention(step.now_ns);
+        debug_assert!(
+            self.is_sound() || mutant::is_any(),
+            "{} has {} users in {:?}",
+            self.name,
+            self.users,
+            self.state
+        );
+    }
+
+    /// Whether the users fit each other and the state, and the grant in use is not dead (L23).
+    fn is_sound(&self) -> bool {
+        let fits_state = match self.state {
+            State::Held { grant, .. } => {
+                grant.token > self.forced && (grant.mode == Mode::Exclusive || !self.exclusive)
+            }
+            State::Flushing { to: Some(_), .. } | State::Downgrading { .. } => !self.exclusive,
+            State::Upgrading { .. } | State::Forced { .. } => true,
+            _ => self.users == 0,
+        };
+        fits_state && (!self.exclusive || self.users == 1) && (self.stale.is_none() || self.users == 0)
     }
 
     fn advance(&mut self, step: &mut Step<'_, W>) {

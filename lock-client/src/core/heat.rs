@@ -7,7 +7,7 @@
 //! The repeats of all locks count together, because a loop over many locks uses each of them rarely
 //! until they are cached.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use lock_protocol::LockName;
 
@@ -22,7 +22,7 @@ const NAMES_MAX: usize = 16_384;
 #[derive(Debug, Default)]
 pub(crate) struct Heat {
     /// Names of this period and of the one before.
-    recent: [HashSet<LockName>; 2],
+    recent: [BTreeSet<LockName>; 2],
     /// Number of this period since boot.
     period: u64,
     series: Series,

@@ -154,6 +154,7 @@ impl Outbox {
             self.doubtful.remove(number);
         }
         self.names_in_flight.append(&mut names);
+        debug_assert!(numbers.iter().all(|number| (floor.0..floor.0 + REQUEST_WINDOW).contains(&number.0)), "L20");
         let id = BatchId(self.next_batch);
         self.next_batch += 1;
         self.batches.insert(id, numbers);

@@ -89,6 +89,7 @@ impl<W> Permits<W> {
         let release = (name.clone(), outbox.send(Command::ReleasePermit { name, acquire }));
         self.releases.insert(acquire, release.clone());
         self.releases_by_name.insert(release.clone());
+        debug_assert!(self.releases.len() == self.releases_by_name.len() || mutant::is_any());
         Some(release)
     }
 

@@ -140,6 +140,7 @@ impl Session {
         let sent = if mutant::is(Mutant::LeaseFromAnswer) { now } else { sent };
         self.sent = self.sent.split_off(&(stamp + 1));
         self.silent = 0;
+        debug_assert!(sent.boot_ns <= now.boot_ns, "a lease must not begin in the future (L2)");
         let deadline_ns = sent.boot_ns.saturating_add(self.lease_ns - self.margin_ns);
         if deadline_ns >= self.deadline_ns {
             self.deadline_ns = deadline_ns;

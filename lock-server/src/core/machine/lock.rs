@@ -12,6 +12,7 @@ use lock_protocol::{FencingToken, Mode, RequestNumber, SessionId};
 
 use super::queue::Queue;
 use super::values::GrantValue;
+use crate::mutant;
 
 /// A period in which a session holds a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +201,7 @@ impl Lock {
 
     /// Returns to the short form if it can express the lock.
     pub(super) fn compact(&mut self) {
+        debug_assert!(self.is_sound() || mutant::is_any(), "{self:?}");
         if let Lock::Full(full) = self
             && full.queue.is_empty()
             && full.values.is_empty()
@@ -209,6 +211,15 @@ impl Lock {
         {
             *self = Lock::Simple(grant);
         }
+    }
+
+    /// Whether an exclusive holder is alone, and each value has a holder. Only the first and the last
+    /// holder are checked, so that this takes constant time.
+    fn is_sound(&self) -> bool {
+        let Lock::Full(full) = self else { return true };
+        let mut ends = full.holders.values().next().into_iter().chain(full.holders.values().next_back());
+        (full.holders.len() == 1 || ends.all(|grant| grant.mode() == Mode::Shared))
+            && full.values.len() <= full.holders.len()
     }
 }
 
