@@ -38,7 +38,16 @@ async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
     let guard = first.acquire("l", Exclusive).await.expect("the lock");
     assert!(clients[0].try_acquire("l", Exclusive).await.expect("an answer").is_none());
     drop(guard);
-    futures::future::join_all(clients.iter().map(|client| takes(client, "l"))).await;
+    let last_token = std::sync::Mutex::new((0, false));
+    let uses = clients.iter().map(async |client| {
+        let guard = client.acquire("l", Exclusive).await.expect("the lock");
+        let set = |is_used| std::mem::replace(&mut *last_token.lock().expect("no panic"), (guard.token().0, is_used));
+        let (before, is_used) = set(true);
+        assert!(!is_used && before < guard.token().0, "{guard:?} after {before}");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(set(false), (guard.token().0, true));
+    });
+    tokio::time::timeout(Duration::from_secs(60), futures::future::join_all(uses)).await.expect("in time");
     assert_eq!(cluster.control.hellos.load(SeqCst), 1);
 }
 

@@ -289,6 +289,10 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         let permit = acquire("index/a").await.expect("allowed");
         let period = Period::new(0, 1).expect("a period");
         assert!(matches!(indexer.run_once("index/a", period, Retry::Never).await, Ok(Once::Run(_))));
+        let run = indexer.run_once("billing/a", period, Retry::Never).await;
+        assert_eq!(run.expect_err("no rule allows it"), AcquireError::Denied(reason.into()).into());
+        assert_eq!(indexer.marks("index/").await.expect("allowed").len(), 1);
+        assert_eq!(operator.marks("billing/").await, Ok(Vec::new()));
 
         assert_eq!(indexer.semaphores("index/").await.expect("allowed").len(), 1);
         let force = ForceRelease { name: permit.name().clone(), token: permit.token(), now: true };

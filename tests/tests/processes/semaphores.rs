@@ -227,12 +227,15 @@ fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_rele
         assert!(matches!(&permit, Err(PermitError::Unsupported(why)) if why.contains(&member)), "{permit:?}");
         assert!(once.as_ref().is_err_and(|error| error.to_string().contains(&member)), "{once:?}");
         assert_eq!(client.semaphores("").await, Ok(Vec::new()), "listings need only the primary");
+        assert_eq!(client.marks("").await, Ok(Vec::new()), "the refused run has left no mark");
 
         cluster.launch(backup).expect("a process");
         until(async || encode.acquire().await.is_ok()).await;
         cluster.stop(backup, Blow::Kill).await.expect("it runs");
         let late = connect(cluster, "late").await;
         drop(late.semaphore("encode", 2).expect("a semaphore").acquire().await.expect("all members knew permits"));
+        let once = late.run_once("report", hour_at(SystemTime::now()), Retry::Never).await;
+        assert!(matches!(once, Ok(Once::Run(_))), "all members knew marks: {once:?}");
     });
 }
 

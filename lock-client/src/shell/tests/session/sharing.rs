@@ -98,6 +98,18 @@ fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
 pub(crate) fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
     script(|mut script| {
         let companions = script.companions(3);
+        script.renew_all(granted_lease);
+        script.run(2_100);
+        let (named, others): (Vec<_>, Vec<_>) =
+            script.renewals().concat().into_iter().partition(|sent| sent.session.0 == 101);
+        let answer = |script: &mut Script, sent: Vec<KeepAlive>| {
+            let answers = sent.into_iter().map(|sent| (sent.session, granted_lease(sent))).collect();
+            script.event(ClerkEvent::Renewed(Ok(RenewedSessions { answers, load: Load::default() })));
+        };
+        answer(&mut script, named);
+        let left_ms: Vec<_> = companions.iter().map(|companion| companion.lease_left().as_millis()).collect();
+        assert_eq!(left_ms, [6_900, 8_900, 6_900], "all have sent the same stamp");
+        answer(&mut script, others);
         for _ in 0..10 {
             script.run(1_000);
             script.renew_all(|keep_alive| match keep_alive.session.0 {

@@ -6,13 +6,13 @@ use super::*;
 
 impl Script {
     /// Lets time pass while the server answers each keep-alive and each acquire after `delay_ms`. A new
-    /// connection takes `dial_ms`. Returns how often the client left the server.
-    fn run_slow(&mut self, ms: u64, delay_ms: u64, dial_ms: u64) -> usize {
+    /// connection takes `dial_ms`. Returns the times at which the client left the server, ms.
+    fn run_slow(&mut self, ms: u64, delay_ms: u64, dial_ms: u64) -> Vec<u64> {
         let mut due: Vec<(u64, ClerkEvent)> = Vec::new();
-        let mut departures = 0;
+        let mut departures = Vec::new();
         for now_ms in (0..ms).step_by(100) {
             if self.has_left_server() {
-                departures += 1;
+                departures.push(now_ms);
                 self.effects.clear();
                 due = vec![
                     (now_ms + dial_ms, ClerkEvent::Connected),
@@ -37,7 +37,9 @@ fn a_client_keeps_its_lock_and_its_server_when_each_commit_takes_a_third_of_the_
     script(|mut script| {
         script.use_lock(5);
         let departures = script.run_slow(30_000, 3_300, 2_000);
-        assert!(departures <= 1 && script.is_valid('a'), "{departures} departures");
+        assert!(script.is_valid('a'));
+        // Before its first slow answer, the client cannot tell a slow server from a dead one.
+        assert!(departures.iter().all(|left_ms| *left_ms < 3_300), "it left its server at {departures:?} ms");
     });
 }
 
