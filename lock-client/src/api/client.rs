@@ -9,7 +9,6 @@ use wire::Tls;
 
 use crate::api::connect::Builder;
 use crate::core::cache::uses::CacheMode;
-use crate::core::session_events::Stage;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::background::Background;
 use crate::shell::connection::clerk::Link;
@@ -225,7 +224,7 @@ impl LockClient {
     /// ends.
     pub fn abandon(&self) {
         if !self.is_inherited() {
-            self.shared().end(Stage::Closed);
+            self.shared().abandon();
         }
     }
 

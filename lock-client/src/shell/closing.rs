@@ -18,7 +18,7 @@ use crate::shell::drop_wait::DropWait;
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
-use crate::shell::sync::atomic::{AtomicU8, Ordering};
+use crate::shell::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 /// How far the end of the session has come.
 #[derive(Debug)]
@@ -28,13 +28,21 @@ pub(crate) struct Closing {
     pub(super) leaving: Mutex<Leaving>,
     /// Becomes true when the session has ended and its locks know that.
     pub(super) over: watch::Sender<bool>,
+    /// The program has ended the session as if it had expired.
+    is_abandoned: AtomicBool,
     pub(crate) drop_wait: DropWait,
 }
 
 impl Closing {
     pub(super) fn new() -> Self {
         let (stage, leaving) = (AtomicU8::new(Stage::Open as u8), Mutex::new(Leaving::default()));
-        Closing { stage, leaving, over: watch::Sender::new(false), drop_wait: DropWait::new() }
+        Closing {
+            stage,
+            leaving,
+            over: watch::Sender::new(false),
+            is_abandoned: AtomicBool::new(false),
+            drop_wait: DropWait::new(),
+        }
     }
 }
 
@@ -141,9 +149,24 @@ impl Shared {
         self.leave_server(self.recoverer.is_required().then_some(SessionEnd::Flushed)).await
     }
 
+    /// Ends the session on this side only.
+    pub(crate) fn abandon(&self) {
+        self.note_abandoned();
+        self.end(Stage::Closed);
+    }
+
+    fn note_abandoned(&self) {
+        self.closing.is_abandoned.fetch_or(self.stage() == Stage::Open, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.closing.is_abandoned.load(Ordering::SeqCst)
+    }
+
     /// Ends guards and waiters, flushes nothing, and lets the server end the session as if its
     /// lease had expired.
     pub(crate) async fn abandon_now(&self) -> Result<(), CloseError> {
+        self.note_abandoned();
         self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
         match self.stage() {
             Stage::Closed => return Ok(()),

@@ -64,9 +64,9 @@ pub(crate) async fn lost(lease: &Lease, is_valid: impl Fn() -> bool) {
 pub enum Loss {
     /// The lease ran out before it was renewed.
     LeaseEnded,
-    /// The cluster has ended the session, or was replaced.
+    /// The cluster has ended the session or was replaced, or the program has abandoned the session.
     SessionLost,
-    /// The program has closed or abandoned the client.
+    /// The program has closed the client.
     Closed,
     /// An operator has taken the lock or permit by force.
     Forced,
@@ -80,6 +80,7 @@ impl Loss {
         match shared.map_or(Stage::Closed, Shared::stage) {
             _ if lease.origin.is_forked() => Loss::Inherited,
             _ if is_forced() => Loss::Forced,
+            _ if shared.is_some_and(Shared::is_abandoned) => Loss::SessionLost,
             Stage::Open => Loss::LeaseEnded,
             Stage::Lost => Loss::SessionLost,
             Stage::Closing | Stage::Leaving | Stage::Closed => Loss::Closed,
