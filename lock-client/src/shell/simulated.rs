@@ -25,7 +25,7 @@ use crate::error::{AcquireError, CloseError};
 use crate::shell::clock::Clock;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::{Flush, Job, Releaser};
-use crate::shell::locks::acquire::Acquire;
+use crate::shell::locks::acquire::{Acquire, Wanted};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::locks::sets;
@@ -87,8 +87,8 @@ async fn acquire_owned(
     mode: Mode,
     cache_mode: CacheMode,
 ) -> Result<LockGuard, AcquireError> {
-    let lock = shared.table.local(name.as_str(), shared.weak())?;
-    Acquire { shared: &shared, local: &lock, mode, cache_mode }.unlimited().await
+    let wanted = Wanted::new(&shared, shared.table.local(name.as_str(), shared.weak())?);
+    Acquire { shared: &shared, local: wanted.local(), mode, cache_mode }.unlimited().await
 }
 
 /// What the owner of a simulated client has to do.

@@ -2,8 +2,12 @@
 
 use test_cluster::fake;
 
+mod cache_modes;
+mod closing;
+mod clusters;
 mod connecting;
 mod hooks;
+mod outages;
 mod over_sockets;
 mod semaphores;
 mod sharing;

@@ -1,6 +1,7 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
 mod caching;
+mod hot;
 pub(crate) mod promises;
 pub(crate) mod sharing;
 mod slow;
@@ -16,6 +17,7 @@ use wire::Endpoint;
 
 use super::name;
 use crate::core::cache::reuse::Caching;
+use crate::core::cache::uses::CacheMode;
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure};
 use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;

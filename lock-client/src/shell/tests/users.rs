@@ -8,9 +8,9 @@ use shuttle::future::{block_on, yield_now};
 use shuttle::rand::{Rng, thread_rng};
 use tokio::sync::Notify;
 
-use crate::core::cache::uses::CacheMode;
 use super::oracle::Oracle;
 use crate::core::cache::tests::interleavings::Server;
+use crate::core::cache::uses::CacheMode;
 use crate::error::AcquireError;
 use crate::shell::hooks::releaser::{Job, Work};
 use crate::shell::locks::acquire::Acquire;

@@ -45,6 +45,8 @@ pub struct Control {
     pub freeze: AtomicBool,
     /// The members have the first release, which has no values and no watches.
     pub is_first_release: AtomicBool,
+    /// Id that the members give in their welcome. Each cluster starts with another one.
+    pub cluster: AtomicU64,
     /// Delay of every submission, and of keep-alives in the first release, ms.
     pub way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
@@ -148,15 +150,22 @@ pub struct Cluster {
 impl Cluster {
     /// Starts members on free ports. Member 0 is the primary.
     pub fn start(members: usize) -> Self {
-        let control = Arc::new(Control::default());
+        Cluster::start_at(vec!["127.0.0.1:0".to_owned(); members])
+    }
+
+    /// Starts a member at each of these addresses, for example those of a cluster that was killed.
+    pub fn start_at(addresses: Vec<String>) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(7);
+        let cluster = NEXT_ID.fetch_add(1, Ordering::Relaxed).into();
+        let control = Arc::new(Control { cluster, ..Control::default() });
         let (ready, started) = mpsc::channel();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let of_thread = Arc::clone(&control);
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async move {
-                for member in 0..members {
-                    let address = listen(Arc::clone(&of_thread), member, "127.0.0.1:0").await;
+                for (member, address) in addresses.iter().enumerate() {
+                    let address = listen(Arc::clone(&of_thread), member, address).await;
                     of_thread.addresses.lock().push(address);
                 }
                 ready.send(tokio::runtime::Handle::current()).expect("the thread is there");
@@ -205,7 +214,7 @@ async fn listen(control: Arc<Control>, member: usize, address: &str) -> String {
 async fn serve(control: Arc<Control>, member: usize, mut connection: Connection) {
     let Ok(hello) = connection.read_hello().await else { return };
     control.hellos.fetch_add(1, Ordering::SeqCst);
-    let cluster = 7;
+    let cluster = control.cluster.load(Ordering::SeqCst).into();
     let session = SessionId(hello.sender);
     if hello.role == wire::Role::Callback && control.table.lock().gone.contains(&session) {
         drop(connection.welcome(&Welcome::Refused(format!("session {session} has ended"))).await);

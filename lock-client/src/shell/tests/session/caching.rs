@@ -134,7 +134,7 @@ fn a_client_whose_locks_are_evicted_before_their_next_use_stops_caching() {
 }
 
 #[test]
-fn a_hook_or_a_setting_overrides_the_habit() {
+fn a_hook_or_a_setting_overrides_the_score() {
     user(ROOMY, true, |mut user| assert_eq!(user.use_moving_locks(), 100));
     user(CacheLimits { caching: Caching::Always, ..ROOMY }, false, |mut user| assert_eq!(user.use_moving_locks(), 100));
     user(CacheLimits { caching: Caching::Never, ..ROOMY }, true, |mut user| assert_eq!(user.use_locks(0..100), 0));
@@ -151,5 +151,54 @@ fn a_client_gives_back_its_idle_locks_when_the_cluster_is_near_its_limit() {
         user.script.event(renewed(answer, Load { spread_ms: 0, is_crowded: true }));
         user.serve();
         assert_eq!(user.held.len(), 5);
+    });
+}
+
+impl User {
+    /// Uses these locks in a loop until all of them are cached.
+    fn heat(&mut self, numbers: Range<u64>) {
+        self.script.client.set_cache_mode(CacheMode::Hot);
+        let rounds = (1..=200).find(|_| self.use_locks(numbers.clone()) == numbers.clone().count());
+        let uses = rounds.expect("the locks become hot") * numbers.count();
+        assert!((100..=160).contains(&uses), "{uses} uses");
+    }
+
+    fn rest(&mut self, ms: u64) -> usize {
+        self.script.run(ms);
+        self.serve();
+        self.held.len()
+    }
+}
+
+#[test]
+fn c1_hot_locks_stay_cached_until_they_are_unused_for_200_ms() {
+    user(ROOMY, false, |mut user| {
+        user.heat(0..20);
+        let last_token = user.last_token;
+        assert_eq!(user.rest(150), 20);
+        assert_eq!((user.use_locks(0..5), user.last_token), (5, last_token));
+        assert_eq!([user.rest(60), user.rest(130), user.rest(20)], [5, 5, 0]);
+        assert_eq!(user.use_locks(100..110), 0, "a hot client keeps no lock that it uses once");
+    });
+}
+
+#[test]
+fn c1_a_hot_lock_stays_cached_after_an_explicit_use() {
+    user(ROOMY, false, |mut user| {
+        user.heat(0..2);
+        user.script.client.set_cache_mode(CacheMode::Explicit);
+        user.use_locks(0..1);
+        assert_eq!((user.rest(1_000), user.held.contains_key(&numbered(0))), (1, true));
+    });
+}
+
+#[test]
+fn c1_a_hot_lock_is_released_at_the_end_of_a_long_use() {
+    user(ROOMY, false, |mut user| {
+        user.heat(0..1);
+        let guard = user.script.client.acquire(&numbered(0), Exclusive).now_or_never().expect("it is cached");
+        assert_eq!(user.rest(1_500), 1);
+        drop(guard);
+        assert_eq!(user.rest(0), 0);
     });
 }

@@ -1,6 +1,12 @@
 //! Every way in which a guard becomes invalid before the time that it reported (L28).
 
+use std::time::Duration;
+
+use lock_protocol::PermitSize;
+
 use super::*;
+use crate::shell::permits::held::HeldPermit;
+use crate::shell::validity::Loss;
 
 impl Script {
     /// User 'a' has the lock with token 5, and has read that its guard is valid for 9 s.
@@ -149,4 +155,53 @@ fn l28_abandoning_a_session_waits_for_a_hook_that_has_read_its_time() {
         script.poll(&mut abandon);
         assert!(script.is_leaving() && script.submitted().is_empty());
     });
+}
+
+impl Script {
+    /// A permit with token 6 and the request number 1.
+    fn permit(&mut self) -> HeldPermit {
+        let mut acquire = self.client.acquire_permit(&name(), PermitSize::new(1, 1).expect("a size"), true);
+        assert!((&mut acquire).now_or_never().is_none());
+        self.settle();
+        let is_submit = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Submit { .. }));
+        let submit = self.effects.extract_if(.., is_submit).next();
+        let Some(ClientEffect::Clerk(ClerkEffect::Submit { batch, .. })) = submit else { panic!("no request") };
+        self.answer(batch, Outcome::PermitGranted { token: FencingToken(6), slot: 0 });
+        acquire.now_or_never().expect("it is granted").expect("a permit").expect("it may wait")
+    }
+}
+
+#[test]
+pub(crate) fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() {
+    script(|mut script| {
+        let permit = script.permit();
+        script.now.real_ns += 5_000 * MS;
+        script.run_renewed(3_000);
+        assert!(script.is_told(SessionEvent::Resumed) && !script.client.lease_left(script.now).is_zero());
+        // The first question comes only now, so the permit cannot remember an earlier answer.
+        assert_eq!((permit.valid_for(), permit.loss()), (Duration::ZERO, Some(Loss::LeaseEnded)));
+    });
+}
+
+/// A user's thread asks for the validity while the clerk's thread takes in a renewal with a forced release.
+#[test]
+pub(crate) fn l28_a_lock_or_permit_that_was_taken_by_force_never_reports_the_renewed_lease() {
+    let run = || {
+        let mut script = Script::new(LIMITS, false);
+        let permit = script.permit();
+        script.use_lock(5);
+        let guard = script.guards.remove(&'a').and_then(|mut guards| guards.pop()).expect("a guard");
+        script.renew_newest(Vec::new());
+        script.run(2_100);
+        let user = shuttle::thread::spawn(move || {
+            let longest = (0..4).map(|_| guard.valid_for().max(permit.valid_for())).max();
+            (longest, guard, permit)
+        });
+        let lock = Notice::Forced { name: name(), token: FencingToken(5) };
+        script.renew_newest(vec![lock, Notice::PermitForced { name: name(), acquire: RequestNumber(1) }]);
+        let (longest, guard, permit) = user.join().expect("the schedule has failed");
+        assert!(longest <= Some(Duration::from_millis(6_900)), "{longest:?} is beyond the old deadline");
+        assert_eq!([guard.loss(), permit.loss()], [Some(Loss::Forced); 2]);
+    };
+    shuttle::Runner::new(shuttle::scheduler::RandomScheduler::new_from_seed(1, 100), shuttle::Config::new()).run(run);
 }

@@ -322,7 +322,9 @@ impl World {
         route.on_success();
         let id = session.id();
         let clocks = it.clock.read(now);
-        let session = SimulatedClient::new(clocks, (session, nonce), endpoint.clone(), route, limits, flushes, group);
+        let mut session =
+            SimulatedClient::new(clocks, (session, nonce), endpoint.clone(), route, limits, flushes, group);
+        session.set_cache_mode(plan.others.cache_mode);
         let connection = Connection { attempt, endpoint, timeout_us: 0, line, is_open: true };
         it.state = State::Open(Box::new(Opened {
             session,

@@ -1,5 +1,6 @@
 //! The parameters of a run of the lock service.
 
+use lock_client::CacheMode;
 use lock_client::cores::Caching;
 use lock_server::machine::Limits;
 
@@ -76,6 +77,8 @@ pub(crate) struct OthersPlan {
     /// Time over which the primary asks its clients to spread their reconnects.
     pub(crate) spread_us: u64,
     pub(crate) caching: Caching,
+    /// Cache mode of all acquires of the clients.
+    pub(crate) cache_mode: CacheMode,
 }
 
 impl OthersPlan {
@@ -105,6 +108,7 @@ impl OthersPlan {
                 Caching::Always,
                 Caching::Never,
             ]),
+            cache_mode: if dice.chance(150_000) { CacheMode::Hot } else { CacheMode::Explicit },
         }
     }
 }

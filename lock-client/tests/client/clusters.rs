@@ -1,0 +1,87 @@
+//! A client stays with its cluster (C4).
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lock_client::Mode::Exclusive;
+use lock_client::{Builder, ClusterIdentity, ConnectError, LockClient, SessionState};
+
+use crate::fake::{Cluster, soon, until};
+
+const LONG: Duration = Duration::from_secs(600);
+const SHORT: Duration = Duration::from_secs(1);
+
+async fn connect(builder: Builder) -> LockClient {
+    soon("a session", builder.connect()).await.expect("the cluster runs")
+}
+
+/// Waits until clients have dialled the cluster a few more times.
+async fn is_dialled(cluster: &Cluster) {
+    let before = cluster.control.hellos.load(SeqCst);
+    until("further dials", || cluster.control.hellos.load(SeqCst) > before + 2).await;
+}
+
+#[tokio::test]
+async fn c4_a_client_keeps_its_locks_while_another_cluster_runs_at_a_retired_address() {
+    let (own, foreign) = (Cluster::start(1), Cluster::start(1));
+    let builder = LockClient::builder([own.addresses(), foreign.addresses()].concat()).lease(LONG);
+    let builder = builder.cluster(&ClusterIdentity::default());
+    let client = connect(builder.clone()).await;
+    let guard = client.acquire("l", Exclusive).await.expect("the lock");
+    own.control.kill(0);
+    let second = async { builder.connect_timeout(LONG).connect().await.expect("a session") };
+    let restart = async {
+        is_dialled(&foreign).await;
+        own.restart(0).await;
+    };
+    let (second, ()) = soon("a session", async { tokio::join!(second, restart) }).await;
+
+    assert!(second.try_acquire("l", Exclusive).await.expect("an answer").is_none(), "a second holder");
+    until("the connection", || client.state() == SessionState::Connected).await;
+    assert!(guard.is_valid());
+    assert_eq!((foreign.control.callbacks_opened.load(SeqCst), foreign.control.grants()), (0, 0));
+}
+
+#[tokio::test]
+async fn c4_a_client_moves_to_a_cluster_that_has_replaced_its_own_when_its_lease_has_ended() {
+    let own = Cluster::start(1);
+    let log = Arc::new(Mutex::new(Vec::new()));
+    let of_client = Arc::clone(&log);
+    let builder = LockClient::builder(own.addresses()).lease(2 * SHORT).cluster(&ClusterIdentity::default());
+    let builder = builder.on_state_change(move |change| of_client.lock().expect("no panic").push(change.clone()));
+    let client = connect(builder.clone()).await;
+    let guard = client.acquire("l", Exclusive).await.expect("the lock");
+    own.control.kill(0);
+    let new = Cluster::start_at(own.addresses());
+
+    let next = connect(builder).await;
+    assert!(!guard.is_valid(), "it has moved during its lease");
+    drop(next.acquire("l", Exclusive).await.expect("the lock"));
+    assert_eq!(new.control.holders("l"), 1);
+    until("the loss of the session", || client.state() == SessionState::Lost).await;
+    let has_moved = || log.lock().expect("no panic").iter().any(|change| change.message.contains("moved to cluster"));
+    until("the line in the log", has_moved).await;
+}
+
+#[tokio::test]
+async fn c4_a_client_without_a_lease_does_not_move_to_half_of_its_endpoints() {
+    let (own, foreign) = (Cluster::start(1), Cluster::start(1));
+    let builder = LockClient::builder([own.addresses(), foreign.addresses()].concat()).lease(SHORT);
+    let client = connect(builder).await;
+    own.control.kill(0);
+    until("the end of the lease", || client.state() == SessionState::Suspended).await;
+    is_dialled(&foreign).await;
+    own.restart(0).await;
+    until("the session resumes", || client.state() == SessionState::Connected).await;
+    assert_eq!(foreign.control.callbacks_opened.load(SeqCst), 0);
+}
+
+#[tokio::test]
+async fn c4_a_member_without_a_cluster_opens_no_session() {
+    let cluster = Cluster::start(1);
+    cluster.control.cluster.store(0, SeqCst);
+    let connected = LockClient::builder(cluster.addresses()).connect_timeout(SHORT).connect().await;
+    assert!(matches!(connected, Err(ConnectError::NoPrimary { .. })), "{connected:?}");
+    assert_eq!(cluster.control.grants(), 0);
+}
