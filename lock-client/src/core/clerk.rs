@@ -29,7 +29,8 @@ use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection};
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange, SUBMIT_TIMEOUT};
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
-use crate::core::session_events::{self, Locks, Stage};
+use crate::core::session_events::{self, Stage};
+use crate::core::shared_session::SharedSession;
 use crate::core::view_check::{QUICK_QUESTIONS, ViewQuestion};
 use crate::mutant::{self, Mutant};
 pub use messages::{ClerkEffect, ClerkEvent, Failure, Pause};
@@ -63,7 +64,7 @@ pub(crate) struct Clerk<L> {
     effects: Vec<ClerkEffect>,
 }
 
-impl<L: Locks> Clerk<L> {
+impl<L: SharedSession> Clerk<L> {
     /// A clerk without sessions, whose connection to `endpoint` is open.
     pub(crate) fn new(now: Clocks, endpoint: Endpoint, route: Route) -> Self {
         Clerk {

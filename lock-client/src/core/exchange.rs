@@ -19,7 +19,8 @@ use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection};
 use crate::core::outbox::BatchId;
 use crate::core::session::{Session, nanoseconds};
-use crate::core::session_events::{self, Locks, Stage};
+use crate::core::session_events::{self, Stage};
+use crate::core::shared_session::SharedSession;
 use crate::mutant::{self, Mutant};
 
 /// Interval at which queued acquires are repeated: the longest delay that a lost notice can cause.
@@ -87,7 +88,7 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// The server has attached the session at this boot time, ns.
-    pub(crate) fn new(locks: &impl Locks, now_ns: u64, connection: &Connection) -> Self {
+    pub(crate) fn new(locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> Self {
         let session = locks.session().id();
         locks.session().on_connected();
         locks.recoveries().on_connected();
@@ -111,7 +112,7 @@ impl Exchange {
     /// The server does not answer in time, so the client must leave it.
     pub(crate) fn on_time(
         &mut self,
-        locks: &impl Locks,
+        locks: &impl SharedSession,
         now: Clocks,
         connection: &mut Connection,
         spread: Duration,
@@ -155,7 +156,7 @@ impl Exchange {
     /// session has waited for that.
     pub(crate) fn send(
         &mut self,
-        locks: &impl Locks,
+        locks: &impl SharedSession,
         now_ns: u64,
         (connection, is_turn): (&mut Connection, bool),
         effects: &mut Vec<ClerkEffect>,
@@ -173,7 +174,7 @@ impl Exchange {
         }
     }
 
-    fn next_call(&mut self, locks: &impl Locks, now_ns: u64) -> Option<(CallKey, ClerkEffect)> {
+    fn next_call(&mut self, locks: &impl SharedSession, now_ns: u64) -> Option<(CallKey, ClerkEffect)> {
         let session = self.session;
         if let Some(report) = locks.recoveries().report(now_ns, session) {
             return Some((CallKey::Report(report.dead), ClerkEffect::Report(report)));
@@ -196,7 +197,7 @@ impl Exchange {
     /// The client must leave the server.
     pub(crate) fn on_submitted(
         &mut self,
-        locks: &impl Locks,
+        locks: &impl SharedSession,
         now_ns: u64,
         batch: BatchId,
         answer: Result<Vec<Outcome>, Refusal>,
@@ -217,7 +218,7 @@ impl Exchange {
     }
 
     /// A keep-alive was answered.
-    pub(crate) fn on_renewed(&mut self, locks: &impl Locks, now: Clocks, renewed: Renewed) {
+    pub(crate) fn on_renewed(&mut self, locks: &impl SharedSession, now: Clocks, renewed: Renewed) {
         if session_events::on_renewed(locks, now, renewed) && !mutant::is(Mutant::TrustsCallback) {
             self.attach_ns.get_or_insert(now.boot_ns.saturating_add(nanoseconds(NOTICE_GRACE)));
         }
@@ -234,7 +235,7 @@ impl Exchange {
     /// The client must leave the server.
     pub(crate) fn on_closed(
         &mut self,
-        locks: &impl Locks,
+        locks: &impl SharedSession,
         now_ns: u64,
         answer: Result<(), Refusal>,
     ) -> Result<(), Departure> {
@@ -254,7 +255,12 @@ impl Exchange {
     ///
     /// # Errors
     /// The client must leave the server.
-    pub(crate) fn on_refusal(&mut self, locks: &impl Locks, now_ns: u64, refusal: Refusal) -> Result<(), Departure> {
+    pub(crate) fn on_refusal(
+        &mut self,
+        locks: &impl SharedSession,
+        now_ns: u64,
+        refusal: Refusal,
+    ) -> Result<(), Departure> {
         match refusal {
             Refusal::Busy(_) => self.hold_until_ns = now_ns.saturating_add(nanoseconds(BUSY_PAUSE)),
             Refusal::SessionGone => locks.end(Stage::Lost),
@@ -265,7 +271,13 @@ impl Exchange {
 
     /// Next boot time at which [`Exchange::on_time`] or [`Exchange::send`] may have something to do,
     /// ns. It may be in the past.
-    pub(crate) fn next_ns(&self, locks: &impl Locks, now_ns: u64, connection: &Connection, spread: Duration) -> u64 {
+    pub(crate) fn next_ns(
+        &self,
+        locks: &impl SharedSession,
+        now_ns: u64,
+        connection: &Connection,
+        spread: Duration,
+    ) -> u64 {
         let hold = (self.hold_until_ns > now_ns).then_some(self.hold_until_ns);
         let close = self.close_ns.filter(|_| locks.stage() == Stage::Leaving);
         let calls = [hold, close, locks.recoveries().next_ns()].into_iter().flatten().filter(|_| !self.is_blocked);
@@ -278,7 +290,7 @@ impl Exchange {
         calls.chain(timeouts).chain(self.attach_ns).fold(always, u64::min)
     }
 
-    fn next_sweep_ns(&self, locks: &impl Locks) -> u64 {
+    fn next_sweep_ns(&self, locks: &impl SharedSession) -> u64 {
         match locks.is_full() {
             true => self.sweep_ns.min(self.swept_ns.saturating_add(nanoseconds(SWEEP_FULL))),
             false => self.sweep_ns,

@@ -14,6 +14,7 @@ pub(crate) mod permits;
 pub(crate) mod recovery;
 pub(crate) mod session;
 pub(crate) mod session_events;
+pub(crate) mod shared_session;
 pub(crate) mod view_check;
 pub(crate) mod wait_graph;
 pub(crate) mod watch;

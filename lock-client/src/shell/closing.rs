@@ -12,7 +12,8 @@ use lock_protocol::{Refusal, SessionEnd};
 use tokio::sync::watch;
 
 use crate::core::cache::CachedLock;
-use crate::core::session_events::{self, Locks, Stage};
+use crate::core::session_events::{self, Stage};
+use crate::core::shared_session::{Ending, LockTable};
 use crate::error::{AcquireError, CloseError, QueryError};
 use crate::shell::drop_wait::DropWait;
 use crate::shell::locks::local_lock::Reply;
@@ -287,5 +288,23 @@ impl Shared {
     pub(crate) fn on_unused_lock(&self) {
         self.lease.changed.notify_waiters();
         self.closing.drop_wait.wait();
+    }
+}
+
+impl Ending for Shared {
+    fn stage(&self) -> Stage {
+        Stage::of(self.closing.stage.load(Ordering::SeqCst))
+    }
+
+    fn close_message(&self) -> Option<SessionEnd> {
+        self.closing.leaving.lock().message
+    }
+
+    fn on_close_refused(&self, refusal: Refusal) {
+        self.closing.leaving.lock().refusal = Some(refusal);
+    }
+
+    fn end(&self, stage: Stage) {
+        self.end(stage);
     }
 }

@@ -3,16 +3,19 @@
 //! Each job has a file with its part of the state and its methods of [`Shared`]: `connection/calls.rs`
 //! asks the primary, `closing.rs` ends the session, and `locks/maintenance.rs` serves the clerk.
 
+use std::ops::DerefMut;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{Opened, SessionId};
+use lock_protocol::{DeadSession, Opened, RequestNumber, SessionId};
 use tokio::runtime::Handle;
 
 use crate::core::outbox::Outbox;
+use crate::core::recovery::Recoveries;
 use crate::core::session::Session;
-use crate::core::session_events::CacheLimits;
+use crate::core::session_events::{CacheLimits, SessionEvent};
+use crate::core::shared_session::{LeaseTerms, LockTable, SharedSession};
 use crate::error::AcquireError;
 use crate::shell::clock::Clock;
 use crate::shell::closing::Closing;
@@ -170,6 +173,72 @@ impl Shared {
         match select(future, sleep).await {
             Either::Left((result, _)) => Some(result),
             Either::Right(_) => None,
+        }
+    }
+}
+
+impl SharedSession for Shared {
+    fn session(&self) -> impl DerefMut<Target = Session> {
+        self.session.lock()
+    }
+
+    fn outbox(&self) -> impl DerefMut<Target = Outbox> {
+        self.outbox.lock()
+    }
+
+    fn on_written(&self, release: RequestNumber) {
+        self.outbox.lock().on_written(release);
+        self.signals.written.notify_waiters();
+    }
+
+    fn recoveries(&self) -> impl DerefMut<Target = Recoveries> {
+        self.recoverer.core.lock()
+    }
+
+    fn recover(&self, dead: DeadSession) {
+        let mut recoveries = self.recoverer.core.lock();
+        // Read while the mutex is held, so that no hook starts after `Recoverer::end`.
+        if !self.is_over() {
+            recoveries.on_notice(self.lease.clock.boot_ns(), dead);
+        }
+        drop(recoveries);
+        // The clerk starts the hook and reports to the server.
+        self.signals.work.notify_one();
+    }
+
+    fn tell(&self, event: SessionEvent) {
+        match event {
+            SessionEvent::Suspended => tracing::warn!("the lease ran out before it was renewed: guards are invalid"),
+            SessionEvent::Resumed => {}
+            SessionEvent::Lost => tracing::error!("the session is lost, and its locks with it"),
+        }
+        self.releaser.tell(event);
+    }
+}
+
+impl LeaseTerms for Shared {
+    fn end_term(&self) -> u64 {
+        match self.is_over() {
+            true => self.lease.end(),
+            false => self.lease.end_term(),
+        }
+    }
+
+    fn end_guards(&self) -> u64 {
+        self.lease.end_guards()
+    }
+
+    fn on_locks_closed(&self) {
+        self.lease.on_locks_closed();
+    }
+
+    fn extend(&self) {
+        let has_lapsed = {
+            let session = self.session.lock();
+            session.is_live() && self.lease.extend(session.deadline_ns(), session.lead_max_ns())
+        };
+        if has_lapsed {
+            self.settle_all();
         }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use lock_protocol::SessionId;
 
-use crate::core::session_events::{Locks, Stage};
+use crate::core::session_events::Stage;
+use crate::core::shared_session::Ending;
 use crate::shell::shared::Shared;
 
 /// The state of a session; see [`crate::LockClient::state`].

@@ -13,7 +13,7 @@ use lock_protocol::{SessionId, lease_margin};
 use crate::core::clock::Clocks;
 use crate::core::exchange::Exchange;
 use crate::core::session::nanoseconds;
-use crate::core::session_events::Locks;
+use crate::core::shared_session::SharedSession;
 
 /// One session of a clerk.
 pub(super) struct Entry<L> {
@@ -48,7 +48,7 @@ pub(super) struct Schedule<L> {
     lead_ns: i64,
 }
 
-impl<L: Locks> Schedule<L> {
+impl<L: SharedSession> Schedule<L> {
     pub(super) fn new(now: Clocks) -> Self {
         let (entries, by_time, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         Schedule { entries, by_time, ready: Vec::new(), leases, lead_ns: now.lead_ns() }

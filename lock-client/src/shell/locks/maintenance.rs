@@ -2,16 +2,13 @@
 //! periodic work in small parts.
 
 use std::collections::BTreeSet;
-use std::ops::DerefMut;
 use std::time::Duration;
 
-use lock_protocol::{DeadSession, FencingToken, LockName, Outcome, Refusal, Request, RequestNumber, SessionEnd};
+use lock_protocol::LockName;
 
 use crate::core::cache::{CachedLock, Step};
-use crate::core::outbox::Outbox;
-use crate::core::recovery::Recoveries;
-use crate::core::session::Session;
-use crate::core::session_events::{CacheLimits, Locks, SessionEvent, Stage};
+use crate::core::session_events::CacheLimits;
+use crate::core::shared_session::{Eviction, LockTable};
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
@@ -40,7 +37,7 @@ pub(crate) struct Maintenance {
     /// Next shard of the table whose locks have to settle after a renewal of the lease.
     next_shard: AtomicUsize,
     /// Earliest boot time at which a lock's promise to its stale users ends, ns. `u64::MAX` if there is
-    /// none. [`Locks::settle_all`] computes it again.
+    /// none. [`LockTable::settle_all`] computes it again.
     promise_end_ns: AtomicU64,
 }
 
@@ -71,7 +68,7 @@ impl Shared {
     }
 }
 
-impl Locks for Shared {
+impl LockTable for Shared {
     type Waiter = Reply;
 
     fn step<R>(
@@ -101,10 +98,6 @@ impl Locks for Shared {
         self.wake_permits();
     }
 
-    fn promise_end_ns(&self) -> Option<u64> {
-        Some(self.maintenance.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
-    }
-
     fn settle_more(&self) {
         let mut settled = 0;
         while let Some(locals) = self.table.shard_cells(self.maintenance.next_shard.load(Ordering::Relaxed)) {
@@ -119,17 +112,31 @@ impl Locks for Shared {
         }
     }
 
+    fn promise_end_ns(&self) -> Option<u64> {
+        Some(self.maintenance.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
+    }
+
+    fn ask_queued_again(&self) {
+        let mut names = std::mem::take(&mut *self.maintenance.queued.lock());
+        names.retain(|name| {
+            let queued = self.table.find(name.as_str()).and_then(|local| local.look(CachedLock::queued));
+            if let Some((number, mode)) = queued {
+                self.outbox.lock().ask_again(number, name.clone(), mode);
+            }
+            queued.is_some()
+        });
+        self.maintenance.queued.lock().append(&mut names);
+        self.ask_permits_again();
+    }
+}
+
+impl Eviction for Shared {
     fn cooling_ns(&self) -> Option<u64> {
         self.cache_policy.next_check_ns()
     }
 
     fn cool(&self, now_ns: u64) {
         self.check_hot_locks(now_ns);
-    }
-
-    fn on_written(&self, release: RequestNumber) {
-        self.outbox.lock().on_written(release);
-        self.signals.written.notify_waiters();
     }
 
     fn sweep(&self) {
@@ -166,103 +173,5 @@ impl Locks for Shared {
 
     fn is_full(&self) -> bool {
         self.table.len() > self.maintenance.limits.locks
-    }
-
-    fn ask_queued_again(&self) {
-        let mut names = std::mem::take(&mut *self.maintenance.queued.lock());
-        names.retain(|name| {
-            let queued = self.table.find(name.as_str()).and_then(|local| local.look(CachedLock::queued));
-            if let Some((number, mode)) = queued {
-                self.outbox.lock().ask_again(number, name.clone(), mode);
-            }
-            queued.is_some()
-        });
-        self.maintenance.queued.lock().append(&mut names);
-        self.ask_permits_again();
-    }
-
-    fn end_term(&self) -> u64 {
-        match self.is_over() {
-            true => self.lease.end(),
-            false => self.lease.end_term(),
-        }
-    }
-
-    fn end_guards(&self) -> u64 {
-        self.lease.end_guards()
-    }
-
-    fn on_locks_closed(&self) {
-        self.lease.on_locks_closed();
-    }
-
-    fn extend(&self) {
-        let has_lapsed = {
-            let session = self.session.lock();
-            session.is_live() && self.lease.extend(session.deadline_ns(), session.lead_max_ns())
-        };
-        if has_lapsed {
-            self.settle_all();
-        }
-    }
-
-    fn session(&self) -> impl DerefMut<Target = Session> {
-        self.session.lock()
-    }
-
-    fn outbox(&self) -> impl DerefMut<Target = Outbox> {
-        self.outbox.lock()
-    }
-
-    fn recoveries(&self) -> impl DerefMut<Target = Recoveries> {
-        self.recoverer.core.lock()
-    }
-
-    fn recover(&self, dead: DeadSession) {
-        let mut recoveries = self.recoverer.core.lock();
-        // Read while the mutex is held, so that no hook starts after `Recoverer::end`.
-        if !self.is_over() {
-            recoveries.on_notice(self.lease.clock.boot_ns(), dead);
-        }
-        drop(recoveries);
-        // The clerk starts the hook and reports to the server.
-        self.signals.work.notify_one();
-    }
-
-    fn on_permit_outcome(&self, request: Request, outcome: Outcome) {
-        self.take_permit_outcome(request, outcome);
-    }
-
-    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
-        self.take_permit_grant(acquire, token, slot);
-    }
-
-    fn on_permit_forced(&self, acquire: RequestNumber) {
-        self.take_forced_permit(acquire);
-    }
-
-    fn tell(&self, event: SessionEvent) {
-        match event {
-            SessionEvent::Suspended => tracing::warn!("the lease ran out before it was renewed: guards are invalid"),
-            SessionEvent::Resumed => {}
-            SessionEvent::Lost => tracing::error!("the session is lost, and its locks with it"),
-        }
-        self.releaser.tell(event);
-    }
-
-    fn stage(&self) -> Stage {
-        Stage::of(self.closing.stage.load(Ordering::SeqCst))
-    }
-
-    fn close_message(&self) -> Option<SessionEnd> {
-        self.closing.leaving.lock().message
-    }
-
-    fn on_close_refused(&self, refusal: Refusal) {
-        self.closing.leaving.lock().refusal = Some(refusal);
-    }
-
-    fn end(&self, stage: Stage) {
-        self.end(stage);
     }
 }

@@ -11,6 +11,7 @@ use std::task::Waker;
 use lock_protocol::{FencingToken, Outcome, Request, RequestNumber};
 
 use crate::core::permits::{PermitState, Permits, Release};
+use crate::core::shared_session::PermitEvents;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::AtomicBool;
 use crate::shell::sync::{Mutex, Notify};
@@ -36,8 +37,8 @@ impl PermitTable {
     }
 }
 
-impl Shared {
-    pub(super) fn take_permit_outcome(&self, request: Request, outcome: Outcome) {
+impl PermitEvents for Shared {
+    fn on_permit_outcome(&self, request: Request, outcome: Outcome) {
         let is_release = outcome == Outcome::Cancelled;
         let waker = self.permits.core.lock().on_outcome(request, outcome, &mut self.outbox.lock());
         waker.into_iter().for_each(Waker::wake);
@@ -46,17 +47,19 @@ impl Shared {
         }
     }
 
-    pub(super) fn take_permit_grant(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
+    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
         let waker = self.permits.core.lock().on_answer(acquire, PermitState::Granted { token, slot });
         waker.into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn take_forced_permit(&self, acquire: RequestNumber) {
+    fn on_permit_forced(&self, acquire: RequestNumber) {
         let Some(waker) = self.permits.core.lock().on_forced(acquire) else { return };
         waker.into_iter().for_each(Waker::wake);
         self.lease.changed.notify_waiters();
     }
+}
 
+impl Shared {
     pub(super) fn ask_permits_again(&self) {
         self.permits.core.lock().ask_again(&mut self.outbox.lock());
     }

@@ -11,7 +11,8 @@ use shuttle::rand::{Rng, thread_rng};
 use super::users::Bench;
 use super::{LEASE_MS, name};
 use crate::core::cache::tests::interleavings::{Notice as Told, Server};
-use crate::core::session_events::{Locks, Stage, on_notices, on_outcomes, on_renewed, on_time};
+use crate::core::session_events::{Stage, on_notices, on_outcomes, on_renewed, on_time};
+use crate::core::shared_session::{Eviction, LockTable};
 use crate::shell::clock::Clocks;
 
 /// Numbers of the two clients in the model of the server.

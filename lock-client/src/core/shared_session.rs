@@ -1,0 +1,136 @@
+//! What the clerk needs of a session's shared state. The shell implements it with mutexes and atomics.
+
+use std::ops::DerefMut;
+use std::time::Duration;
+
+use lock_protocol::{DeadSession, FencingToken, LockName, Outcome, Refusal, Request, RequestNumber, SessionEnd};
+
+use crate::core::cache::{CachedLock, Step};
+use crate::core::outbox::Outbox;
+use crate::core::recovery::Recoveries;
+use crate::core::session::Session;
+use crate::core::session_events::{SessionEvent, Stage};
+
+/// The state of a session that its users, its hooks and the clerk share.
+pub(crate) trait SharedSession: LockTable + Eviction + LeaseTerms + PermitEvents + Ending {
+    /// The lease.
+    fn session(&self) -> impl DerefMut<Target = Session>;
+
+    /// The requests without an answer.
+    fn outbox(&self) -> impl DerefMut<Target = Outbox>;
+
+    /// This release was written to the socket.
+    fn on_written(&self, release: RequestNumber);
+
+    /// The recoveries that the server assigned to this session.
+    fn recoveries(&self) -> impl DerefMut<Target = Recoveries>;
+
+    /// The server assigned the recovery of `dead` to this session.
+    fn recover(&self, dead: DeadSession);
+
+    /// Tells the program about an event that the locks already know.
+    fn tell(&self, event: SessionEvent);
+}
+
+/// The locks of a session.
+pub(crate) trait LockTable {
+    /// Identifies a local waiter.
+    type Waiter;
+
+    /// Calls `decide` with a lock, and carries out the effects. If the client does not know the
+    /// lock, it creates the lock if `make` is true, and otherwise returns `None`.
+    fn step<R>(
+        &self,
+        name: &LockName,
+        make: bool,
+        decide: impl FnOnce(&mut CachedLock<Self::Waiter>, &mut Step<'_, Self::Waiter>) -> R,
+    ) -> Option<R>;
+
+    /// As [`LockTable::step`], for every lock that the client knows.
+    fn step_all(&self, decide: impl FnMut(&mut CachedLock<Self::Waiter>, &mut Step<'_, Self::Waiter>));
+
+    /// The lease is in force again: lets every lock serve its users and continue postponed work.
+    /// One call handles only some of the locks. [`LockTable::settle_more`] handles the others.
+    fn settle_all(&self);
+
+    /// Continues [`LockTable::settle_all`] if there are locks left.
+    fn settle_more(&self);
+
+    /// Earliest boot time at which a lock's promise to its stale users ends, ns.
+    fn promise_end_ns(&self) -> Option<u64>;
+
+    /// Asks the server again about every queued acquire.
+    fn ask_queued_again(&self);
+}
+
+/// The release of cached locks that no other client has asked for.
+pub(crate) trait Eviction {
+    /// Earliest boot time at which a hot lock may have become cold, ns.
+    fn cooling_ns(&self) -> Option<u64>;
+
+    /// Releases some of the hot locks that have become cold.
+    fn cool(&self, now_ns: u64);
+
+    /// Releases some of the cached locks that were idle for too long or exceed the cache's limit.
+    fn sweep(&self);
+
+    /// Time between two sweeps.
+    fn sweep_interval(&self) -> Duration;
+
+    /// The cluster is near its limit of lock entries. Begins a sweep for all locks that are not in
+    /// frequent use.
+    fn on_crowded(&self);
+
+    /// Whether the last sweep ended at its limit and should continue.
+    fn is_sweeping(&self) -> bool;
+
+    /// Whether the client knows more locks than it may cache.
+    fn is_full(&self) -> bool;
+}
+
+/// The lease as guards and permits see it.
+pub(crate) trait LeaseTerms {
+    /// Ends the lease and all guards, and returns the new lease term. Guards of earlier lease terms
+    /// stay invalid.
+    fn end_term(&self) -> u64;
+
+    /// Ends all guards, and returns the new lease term. The lease stays in force for the hooks that
+    /// flush.
+    fn end_guards(&self) -> u64;
+
+    /// To be called after [`LeaseTerms::end_guards`], when every lock is closed.
+    fn on_locks_closed(&self);
+
+    /// If the session is live, extends the validity of the current guards to the session's
+    /// deadline.
+    fn extend(&self);
+}
+
+/// What the server says about the permits of a session.
+pub(crate) trait PermitEvents {
+    /// The answer to a request for a permit.
+    fn on_permit_outcome(&self, request: Request, outcome: Outcome);
+
+    /// A queued permit was granted.
+    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32);
+
+    /// An operator took a permit by force.
+    fn on_permit_forced(&self, acquire: RequestNumber);
+}
+
+/// The end of a session.
+pub(crate) trait Ending {
+    /// How far the end of the session has come.
+    fn stage(&self) -> Stage;
+
+    /// Message that ends the session at the server, see [`ClerkEffect::Close`].
+    ///
+    /// [`ClerkEffect::Close`]: crate::core::clerk::ClerkEffect::Close
+    fn close_message(&self) -> Option<SessionEnd>;
+
+    /// The server did not end the session.
+    fn on_close_refused(&self, refusal: Refusal);
+
+    /// Ends the session on this side.
+    fn end(&self, stage: Stage);
+}
