@@ -4,12 +4,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{FetchChanges, Listed, LockName, LockServiceClient, PERMIT_REVISION};
+use lock_protocol::{FetchChanges, Listed, Listing, LockName, LockServiceClient, PERMIT_REVISION, PermitChanges};
 
 use crate::api::client::LockClient;
 use crate::api::listings::another_answer;
-use crate::core::permit_watch::{PermitQuestion, PermitWatching, SemaphoreEvent};
-use crate::core::watch::{WAIT_MS, WatchEvent, WatchQuestion, Watching};
+use crate::core::follower::{Follower, Question, WAIT_MS, Watched};
+use crate::core::permit_watch::{PermitWatching, SemaphoreEvent, WatchedPermits};
+use crate::core::watch::{WatchEvent, WatchQuestion, WatchedState, Watching};
 use crate::error::QueryError;
 use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
@@ -62,11 +63,10 @@ impl SemaphoreWatch {
 }
 
 /// The core of a watch, with its calls to the primary.
-trait Follower {
-    type Event;
-    const NEXT_EVENT: fn(&mut Self) -> Option<Self::Event>;
-    const IS_SILENT: fn(&Self) -> bool;
-    const ON_SILENCE: fn(&mut Self);
+trait Asks {
+    type State: Watched;
+
+    fn follower(&mut self) -> &mut Follower<Self::State>;
 
     /// Asks the next question, and takes in its answer.
     async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError>;
@@ -74,13 +74,13 @@ trait Follower {
 
 /// The lease shows whether a primary serves, because each renewal needs a commit. An answer to the
 /// watch does not: a primary that is cut off from the other members also reports no changes.
-async fn next_event<W: Follower>(shared: &Shared, watching: &mut W) -> Result<W::Event, QueryError> {
+async fn next_event<W: Asks>(shared: &Shared, watching: &mut W) -> Result<<W::State as Watched>::Event, QueryError> {
     let is_suspended = || shared.lease.left().is_zero() && !shared.is_over();
     loop {
-        if let Some(event) = W::NEXT_EVENT(watching) {
+        if let Some(event) = watching.follower().next_event() {
             return Ok(event);
         }
-        if W::IS_SILENT(watching) {
+        if watching.follower().is_silent() {
             shared.lease.until(|| !is_suspended()).await;
         }
         // The timeout matters only if the primary renews the lease and refuses the watch.
@@ -95,7 +95,7 @@ async fn next_event<W: Follower>(shared: &Shared, watching: &mut W) -> Result<W:
                 Either::Right((Err(error), _)) => return Err(error),
             };
         if !is_answered {
-            W::ON_SILENCE(watching);
+            watching.follower().on_silence();
         }
     }
 }
@@ -110,11 +110,12 @@ fn in_turn(shared: &Shared, fetch: &FetchChanges) -> FetchChanges {
     FetchChanges { wait_ms, ..fetch.clone() }
 }
 
-impl Follower for Watching {
-    type Event = WatchEvent;
-    const NEXT_EVENT: fn(&mut Self) -> Option<WatchEvent> = Self::next_event;
-    const IS_SILENT: fn(&Self) -> bool = Self::is_silent;
-    const ON_SILENCE: fn(&mut Self) = Self::on_silence;
+impl Asks for Watching {
+    type State = WatchedState;
+
+    fn follower(&mut self) -> &mut Follower<WatchedState> {
+        &mut self.follower
+    }
 
     async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError> {
         match self.question() {
@@ -137,31 +138,36 @@ impl Follower for Watching {
     }
 }
 
-impl Follower for PermitWatching {
-    type Event = SemaphoreEvent;
-    const NEXT_EVENT: fn(&mut Self) -> Option<SemaphoreEvent> = Self::next_event;
-    const IS_SILENT: fn(&Self) -> bool = Self::is_silent;
-    const ON_SILENCE: fn(&mut Self) = Self::on_silence;
+impl Asks for PermitWatching {
+    type State = WatchedPermits;
+
+    fn follower(&mut self) -> &mut Self {
+        self
+    }
 
     async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError> {
         match self.question() {
-            PermitQuestion::Read(listing) => {
+            Question::Read(after) => {
+                let listing = Listing::Permits { prefix: self.prefix.clone(), after, watch: true };
                 let ask = |service: LockServiceClient| {
                     let listing = listing.clone();
                     async move { service.list(context(), listing).await }
                 };
                 let page = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, timeout, ask).await?;
-                let Listed::Permits { op, permits, more, position: Some(position) } = page else {
+                let Listed::Permits { op, permits, more, position: position @ Some(_) } = page else {
                     return Err(another_answer());
                 };
                 self.on_page(op, permits, more, position);
             }
-            PermitQuestion::Fetch(fetch) => {
+            Question::Fetch(fetch) => {
                 let ask = |service: LockServiceClient| {
                     let fetch = in_turn(shared, &fetch);
                     async move { service.fetch_permit_changes(context(), fetch).await }
                 };
-                self.on_changes(shared.call_revision(PERMIT_REVISION, &shared.calls.fetches, timeout, ask).await?);
+                match shared.call_revision(PERMIT_REVISION, &shared.calls.fetches, timeout, ask).await? {
+                    PermitChanges::Next { events, position } => self.on_changes(events, position),
+                    PermitChanges::Lost => self.read_again(),
+                }
             }
         }
         Ok(())
@@ -224,6 +230,6 @@ impl LockClient {
 
     /// Like [`LockClient::watch`], for semaphores. The state has all their holders and waiters.
     pub fn watch_semaphores(&self, prefix: impl AsRef<str>) -> SemaphoreWatch {
-        SemaphoreWatch { client: self.clone(), watching: PermitWatching::new(prefix.as_ref()) }
+        SemaphoreWatch { client: self.clone(), watching: PermitWatching::new(prefix.as_ref().to_owned()) }
     }
 }

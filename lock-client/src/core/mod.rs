@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod exchange;
+pub(crate) mod follower;
 pub(crate) mod heat;
 pub(crate) mod opening;
 pub(crate) mod outbox;

@@ -1,18 +1,10 @@
-//! Watching the locks with a common prefix (L26).
-//!
-//! The watch first reads the state, page by page, and then fetches the changes. The pages show the
-//! state at different ops. So before the watch reports the state, it applies all changes up to the
-//! op of the last page, except those that a page already contains. The result is the state at the
-//! op of the last page. Every later change follows exactly once.
+//! Watching the locks with a common prefix, see [`follower`](crate::core::follower).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use lock_protocol::{
-    Changes, FetchChanges, LockEvent, LockName, LocksPage, PAGE_MAX_ENTRIES, ReadLocks, WatchPosition, WatchedLock,
-};
+use lock_protocol::{Changes, FetchChanges, LockEvent, LockName, LocksPage, PAGE_MAX_ENTRIES, ReadLocks, WatchedLock};
 
-/// How long the server may wait for a change, in ms.
-pub(crate) const WAIT_MS: u32 = 5_000;
+use crate::core::follower::{Follower, Question, Watched};
 
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,57 +54,47 @@ pub enum WatchQuestion {
     Fetch(FetchChanges),
 }
 
-/// A watch.
+impl Watched for WatchedState {
+    type Key = LockName;
+    type Entry = WatchedLock;
+    type Change = LockEvent;
+    type Event = WatchEvent;
+
+    const SILENT: WatchEvent = WatchEvent::Silent;
+    const RESUMED: WatchEvent = WatchEvent::Resumed;
+    const CHANGED: fn(LockEvent) -> WatchEvent = WatchEvent::Change;
+
+    fn add(&mut self, lock: WatchedLock) -> LockName {
+        let name = lock.name.clone();
+        self.locks.insert(name.clone(), lock);
+        name
+    }
+
+    fn locate(event: &LockEvent) -> (u64, LockName) {
+        (event.op, event.name.clone())
+    }
+
+    fn change(&mut self, event: LockEvent) {
+        self.apply(&event);
+    }
+
+    fn into_event(self, op: u64) -> WatchEvent {
+        WatchEvent::State(WatchedState { op, ..self })
+    }
+}
+
+/// A watch of locks.
 #[derive(Debug)]
 pub struct Watching {
-    prefix: String,
-    /// The watch covers only the lock whose name is `prefix`.
+    pub(crate) follower: Follower<WatchedState>,
+    /// The watch covers only the lock whose name is the prefix.
     is_exact: bool,
-    /// The watch has reported silence, and not yet its end.
-    is_silent: bool,
-    step: WatchStep,
-    /// Not reported yet.
-    events: VecDeque<WatchEvent>,
-}
-
-#[derive(Debug)]
-enum WatchStep {
-    /// Reads pages.
-    Reading(PartialState),
-    /// Fetches the changes up to the last page.
-    CatchingUp(PartialState, WatchPosition),
-    /// Has reported the state.
-    Following(WatchPosition),
-}
-
-/// What was read so far.
-#[derive(Debug, Default)]
-struct PartialState {
-    state: WatchedState,
-    /// Last lock name and op of each page, except for the last page.
-    pages: Vec<(LockName, u64)>,
-    /// Position after the first page.
-    position: Option<WatchPosition>,
-}
-
-impl PartialState {
-    /// Applies a change unless the page with this lock contains it.
-    fn apply(&mut self, event: &LockEvent) {
-        let page = self.pages.partition_point(|(last, _)| *last < event.name);
-        let read_op = self.pages.get(page).map_or(self.state.op, |(_, op)| *op);
-        if event.op > read_op {
-            let op = self.state.op;
-            self.state.apply(event);
-            self.state.op = op;
-        }
-    }
 }
 
 impl Watching {
     /// Begins a watch.
     pub fn new(prefix: impl Into<String>) -> Watching {
-        let step = WatchStep::Reading(PartialState::default());
-        Watching { prefix: prefix.into(), is_exact: false, is_silent: false, step, events: VecDeque::new() }
+        Watching { follower: Follower::new(prefix.into()), is_exact: false }
     }
 
     /// Begins a watch of one lock. Servers know only prefixes, so the watch ignores longer names.
@@ -122,121 +104,48 @@ impl Watching {
 
     /// No primary answers.
     pub fn on_silence(&mut self) {
-        if !std::mem::replace(&mut self.is_silent, true) {
-            self.events.push_back(WatchEvent::Silent);
-        }
-    }
-
-    /// Whether the watch has reported silence, and not yet its end.
-    pub fn is_silent(&self) -> bool {
-        self.is_silent
+        self.follower.on_silence();
     }
 
     /// The next thing to report.
     pub fn next_event(&mut self) -> Option<WatchEvent> {
-        self.events.pop_front()
+        self.follower.next_event()
     }
 
     /// What to ask the primary. To be called when [`Watching::next_event`] returns nothing, and again if
     /// there was no answer.
     pub fn question(&self) -> WatchQuestion {
-        let fetch =
-            |position, wait_ms| WatchQuestion::Fetch(FetchChanges { prefix: self.prefix.clone(), position, wait_ms });
-        match &self.step {
-            WatchStep::Reading(partial) => WatchQuestion::Read(ReadLocks {
-                prefix: self.prefix.clone(),
-                after: partial.pages.last().map(|(last, _)| last.clone()),
-                // A name comes before all longer names that begin with it.
-                limit: if self.is_exact { 1 } else { u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX) },
-                // Also for later pages, so that the server does not forget the watch before the last one.
-                watch: true,
-            }),
-            WatchStep::CatchingUp(_, position) => fetch(*position, 0),
-            WatchStep::Following(position) => fetch(*position, if self.is_silent { 0 } else { WAIT_MS }),
+        // A name comes before all longer names that begin with it.
+        let limit = if self.is_exact { 1 } else { u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX) };
+        match self.follower.question() {
+            Question::Read(after) => {
+                WatchQuestion::Read(ReadLocks { prefix: self.follower.prefix.clone(), after, limit, watch: true })
+            }
+            Question::Fetch(fetch) => WatchQuestion::Fetch(fetch),
         }
     }
 
     /// The answer to [`WatchQuestion::Read`].
     pub fn on_page(&mut self, mut page: LocksPage) {
         page.locks.retain(|lock| self.covers(&lock.name));
-        page.more &= !self.is_exact;
-        self.take_page(page);
-        self.end_silence();
-    }
-
-    fn take_page(&mut self, page: LocksPage) {
-        let WatchStep::Reading(partial) = &mut self.step else { return };
-        partial.position = partial.position.or(page.position);
-        let last = page.locks.last().map(|lock| lock.name.clone());
-        partial.state.locks.extend(page.locks.into_iter().map(|lock| (lock.name.clone(), lock)));
-        partial.state.op = page.op;
-        if page.more
-            && let Some(last) = last
-        {
-            partial.pages.push((last, page.op));
-            return;
-        }
-        let partial = std::mem::take(partial);
-        // A server that was asked for a position returns one.
-        let Some(position) = partial.position else { return };
-        match partial.pages.is_empty() {
-            true => self.report_state(partial.state, position),
-            false => self.step = WatchStep::CatchingUp(partial, position),
-        }
+        self.follower.on_page(page.op, page.locks, page.more && !self.is_exact, page.position);
     }
 
     /// The answer to [`WatchQuestion::Fetch`].
     pub fn on_changes(&mut self, changes: Changes) {
-        let Changes::Next { mut events, position } = changes else {
-            self.step = WatchStep::Reading(PartialState::default());
-            return;
-        };
+        let Changes::Next { mut events, position } = changes else { return self.follower.read_again() };
         events.retain(|event| self.covers(&event.name));
-        self.take_changes(events, position);
-        self.end_silence();
-    }
-
-    fn take_changes(&mut self, events: Vec<LockEvent>, next: WatchPosition) {
-        match &mut self.step {
-            WatchStep::Reading(_) => {}
-            WatchStep::Following(position) => {
-                *position = next;
-                self.events.extend(events.into_iter().map(WatchEvent::Change));
-            }
-            WatchStep::CatchingUp(partial, position) => {
-                *position = next;
-                let (earlier, later): (Vec<_>, Vec<_>) =
-                    events.into_iter().partition(|event| event.op <= partial.state.op);
-                let has_all = earlier.is_empty() || !later.is_empty();
-                earlier.iter().for_each(|event| partial.apply(event));
-                if has_all {
-                    let state = std::mem::take(&mut partial.state);
-                    self.report_state(state, next);
-                    self.events.extend(later.into_iter().map(WatchEvent::Change));
-                }
-            }
-        }
+        self.follower.on_changes(events, position);
     }
 
     fn covers(&self, name: &LockName) -> bool {
-        !self.is_exact || name.as_str() == self.prefix
-    }
-
-    fn end_silence(&mut self) {
-        if matches!(self.step, WatchStep::Following(_)) && std::mem::take(&mut self.is_silent) {
-            self.events.push_back(WatchEvent::Resumed);
-        }
-    }
-
-    fn report_state(&mut self, state: WatchedState, position: WatchPosition) {
-        self.events.push_back(WatchEvent::State(state));
-        self.step = WatchStep::Following(position);
+        !self.is_exact || name.as_str() == self.follower.prefix
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use lock_protocol::{FencingToken, Holder, LockChange, Mode, SessionId, WatchedHolder};
+    use lock_protocol::{FencingToken, Holder, LockChange, Mode, SessionId, WatchPosition, WatchedHolder};
 
     use super::*;
 

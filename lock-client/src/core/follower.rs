@@ -1,0 +1,149 @@
+//! The steps of a watch, for locks and for semaphores (L26).
+//!
+//! The watch first reads the state, page by page, and then fetches the changes. The pages show the
+//! state at different ops. So before the watch reports the state, it applies all changes up to the
+//! op of the last page, except those that a page already contains. The result is the state at the
+//! op of the last page. Every later change follows exactly once.
+
+use std::collections::VecDeque;
+use std::fmt::Debug;
+
+use lock_protocol::{FetchChanges, WatchPosition};
+
+/// How long the server may wait for a change, in ms.
+pub(crate) const WAIT_MS: u32 = 5_000;
+
+/// The state that a watch reads.
+pub(crate) trait Watched: Debug + Default {
+    /// Orders the entries in the pages.
+    type Key: Clone + Debug + Ord;
+    type Entry;
+    type Change;
+    /// What the watch reports.
+    type Event: Debug;
+
+    const SILENT: Self::Event;
+    const RESUMED: Self::Event;
+    const CHANGED: fn(Self::Change) -> Self::Event;
+
+    /// Adds an entry of a page, and returns its key.
+    fn add(&mut self, entry: Self::Entry) -> Self::Key;
+    /// The op of a change, and the key of its entry.
+    fn locate(change: &Self::Change) -> (u64, Self::Key);
+    fn change(&mut self, change: Self::Change);
+    /// The event that reports this state at this op.
+    fn into_event(self, op: u64) -> Self::Event;
+}
+
+/// The next question to the primary.
+pub(crate) enum Question<K> {
+    /// Read the page after this key. Each page must renew the watch, so that the server does not forget
+    /// it before the last one.
+    Read(Option<K>),
+    Fetch(FetchChanges),
+}
+
+/// A watch of all entries with a common prefix.
+#[derive(Debug)]
+pub(crate) struct Follower<W: Watched> {
+    pub(crate) prefix: String,
+    /// The watch has reported silence, and not yet its end.
+    is_silent: bool,
+    /// `None` after the state is reported.
+    unreported: Option<Unreported<W>>,
+    /// `None` before the first page.
+    position: Option<WatchPosition>,
+    events: VecDeque<W::Event>,
+}
+
+#[derive(Debug)]
+struct Unreported<W: Watched> {
+    state: W,
+    /// Last key and op of each page, except for the last page.
+    pages: Vec<(W::Key, u64)>,
+    /// Op of the last page, once it is read.
+    op: Option<u64>,
+}
+
+impl<W: Watched> Follower<W> {
+    pub(crate) fn new(prefix: String) -> Self {
+        let mut follower = Follower { prefix, is_silent: false, unreported: None, position: None, events: [].into() };
+        follower.read_again();
+        follower
+    }
+
+    /// The server does not have all changes since the position.
+    pub(crate) fn read_again(&mut self) {
+        self.unreported = Some(Unreported { state: W::default(), pages: Vec::new(), op: None });
+        self.position = None;
+    }
+
+    /// No primary answers.
+    pub(crate) fn on_silence(&mut self) {
+        if !std::mem::replace(&mut self.is_silent, true) {
+            self.events.push_back(W::SILENT);
+        }
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<W::Event> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn question(&self) -> Question<W::Key> {
+        match (self.unreported.as_ref().filter(|unreported| unreported.op.is_none()), self.position) {
+            (None, Some(position)) => {
+                let wait_ms = if self.is_silent || self.unreported.is_some() { 0 } else { WAIT_MS };
+                Question::Fetch(FetchChanges { prefix: self.prefix.clone(), position, wait_ms })
+            }
+            (reading, _) => Question::Read(reading.and_then(|read| read.pages.last()).map(|(last, _)| last.clone())),
+        }
+    }
+
+    /// The answer to [`Question::Read`].
+    pub(crate) fn on_page(&mut self, op: u64, entries: Vec<W::Entry>, more: bool, position: Option<WatchPosition>) {
+        let Some(unreported) = self.unreported.as_mut().filter(|unreported| unreported.op.is_none()) else { return };
+        self.position = self.position.or(position);
+        match entries.into_iter().fold(None, |_, entry| Some(unreported.state.add(entry))).filter(|_| more) {
+            Some(last) => unreported.pages.push((last, op)),
+            // A server that was asked for a position returns one.
+            None if self.position.is_none() => self.read_again(),
+            None if unreported.pages.is_empty() => self.report(op, Vec::new()),
+            None => unreported.op = Some(op),
+        }
+    }
+
+    /// The answer to [`Question::Fetch`].
+    pub(crate) fn on_changes(&mut self, changes: Vec<W::Change>, position: WatchPosition) {
+        let Some(unreported) = &mut self.unreported else {
+            self.position = Some(position);
+            return self.report(0, changes);
+        };
+        let Some(op) = unreported.op else { return };
+        self.position = Some(position);
+        let (earlier, later): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| W::locate(change).0 <= op);
+        let has_all = earlier.is_empty() || !later.is_empty();
+        for change in earlier {
+            let (change_op, key) = W::locate(&change);
+            let page = unreported.pages.get(unreported.pages.partition_point(|(last, _)| *last < key));
+            if page.is_some_and(|(_, read_op)| change_op > *read_op) {
+                unreported.state.change(change);
+            }
+        }
+        if has_all {
+            self.report(op, later);
+        }
+    }
+
+    /// Reports the state at `op` if it is not reported yet, and then the changes.
+    fn report(&mut self, op: u64, changes: Vec<W::Change>) {
+        self.events.extend(self.unreported.take().map(|unreported| unreported.state.into_event(op)));
+        self.events.extend(changes.into_iter().map(W::CHANGED));
+        if std::mem::take(&mut self.is_silent) {
+            self.events.push_back(W::RESUMED);
+        }
+    }
+}
