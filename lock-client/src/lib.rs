@@ -18,6 +18,9 @@
 //! than a microsecond. If its locks usually move to other clients before their next use, the client
 //! releases them after each use instead. Dropping the client releases all locks.
 //!
+//! The uses of a cached lock share one token, and the lock stays taken for a lease if the process is
+//! killed. [`LockClient::with_cache_mode`] avoids both. The crate `plumeria` does that by default.
+//!
 //! # Limit the wait
 //!
 //! ```no_run
@@ -84,8 +87,8 @@
 //! ```
 //!
 //! A process can be paused between the check and the write. If two writers at the same time would
-//! cause damage, send [`LockGuard::token`] with each write and let the resource refuse smaller
-//! tokens: see [`FencedStore`].
+//! cause damage, present [`LockGuard::token`] with each read and each write, and let the resource
+//! refuse smaller tokens: see [`FencedStore`].
 //!
 //! # Elect a leader
 //!
@@ -117,7 +120,8 @@
 //! ```
 //!
 //! `close` waits until all locks are flushed and released, and reports errors. Dropping the last
-//! handle also releases the locks, but waits at most 50 ms: see [`LockClient`].
+//! handle also releases the locks, but waits at most 50 ms: see [`LockClient`]. If work may still run
+//! under a lock, start with [`LockClient::begin_close`].
 //!
 //! # Without async
 //!
@@ -142,6 +146,7 @@
 //!   renewal succeeds, the session resumes with its cached locks.
 //! - If the server has ended the session, it is *lost*: [`LockClient::on_lost`] is called, and all
 //!   acquires fail. The program decides what the loss means, and connects again.
+//! - The client believes only the servers of its own [cluster](Builder::cluster).
 //! - If a member of a [recovery group](Builder::recovery_group) crashes, its exclusive locks become
 //!   free only after another member has repaired its unfinished work.
 //!
