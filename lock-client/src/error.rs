@@ -139,10 +139,10 @@ pub enum QueryError {
 }
 
 /// The text of [`QueryError::Refused`] if the primary is too old for a call.
-pub(crate) const UNKNOWN_CALL: &str = "the server has a release that does not know this call";
+pub(crate) const UNKNOWN_CALL: &str = "the server has a version that does not know this call";
 
 impl QueryError {
-    /// Whether the primary has an older release that does not know the call.
+    /// Whether the primary has an older version that does not know the call.
     pub fn is_unsupported(&self) -> bool {
         matches!(self, QueryError::Refused(reason) if reason == UNKNOWN_CALL)
     }

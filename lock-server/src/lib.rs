@@ -10,7 +10,7 @@
 //!     └── callbacks ◀──────────────────────────── revoker, retryer (threads)
 //! ```
 //!
-//! - One socket accepts members, clients, and callback connections of earlier releases. The first frame of a connection
+//! - One socket accepts members, clients, and callback connections of earlier versions. The first frame of a connection
 //!   says which of them it is.
 //! - The **edge** turns each request into an op, waits until the op is executed, and returns the
 //!   answer. It checks the access rules first. Between requests, it remembers which certificate owns
@@ -22,7 +22,7 @@
 //! - A second, optional socket serves metrics and health checks.
 //!
 //! [`primary`] contains the decisions of ticker, revoker and retryer, without clock and threads.
-//! After a fail-over, the new primary derives all revokes from the replicated state, and the
+//! After a failover, the new primary derives all revokes from the replicated state, and the
 //! clients ask again for the locks that they wait for.
 //!
 //! # Limits

@@ -224,7 +224,7 @@ impl Builder {
     /// does not keep `client` alive, and does not end with it.
     ///
     /// Use it if one process needs many sessions. Their renewals share messages. While the primary
-    /// has release 0.1.1 or an earlier one, and in a forked process, the new client gets a connection
+    /// has version 0.1.1 or an earlier one, and in a forked process, the new client gets a connection
     /// of its own.
     #[must_use]
     pub fn share_connection(mut self, client: &LockClient) -> Self {

@@ -161,7 +161,7 @@ impl LockClient {
     /// Returns one page of a listing.
     ///
     /// # Errors
-    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older release.
+    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
     pub async fn list(&self, listing: Listing) -> Result<Listed, QueryError> {
         self.ask_primary(|service| {
             let listing = listing.clone();

@@ -68,7 +68,7 @@ pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option
 }
 
 /// Returns the cluster's name and the version of one member's program. `None` if the member has a
-/// release that does not report them. Needs a tokio runtime.
+/// version that does not report them. Needs a tokio runtime.
 ///
 /// # Errors
 /// The endpoint is not an address, or the member did not answer.

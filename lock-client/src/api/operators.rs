@@ -55,7 +55,7 @@ impl LockClient {
     }
 
     /// Like [`LockClient::locks_page`], with the values that the holders have published. Servers of
-    /// the first release have no values.
+    /// the first version have no values.
     ///
     /// # Errors
     /// See [`QueryError`].

@@ -26,7 +26,7 @@ pub enum PermitError {
     /// The limit or the weight is not valid.
     #[error(transparent)]
     Size(#[from] PermitSizeError),
-    /// A member has a release without semaphores. Or this is the cluster's first use of them, and a
+    /// A member has a version without semaphores. Or this is the cluster's first use of them, and a
     /// member is not connected.
     #[error("{0}")]
     Unsupported(String),

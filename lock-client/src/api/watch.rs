@@ -36,7 +36,7 @@ impl Watch {
     /// [`WatchEvent::Resumed`]. Dropping the future loses no event.
     ///
     /// # Errors
-    /// The access rules do not allow the watch, the server has an older release, or the session has
+    /// The access rules do not allow the watch, the server has an older version, or the session has
     /// ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
         let shared = self.client.shared();

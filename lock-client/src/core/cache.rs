@@ -9,7 +9,7 @@
 //! - **Cancelling**: No user waits for the requested lock, so the client cancels the request.
 //! - **Held**: The lock is cached, or in use by one exclusive user or by any number of shared ones.
 //!   After a revoke it *yields*: it serves only some of the users that waited before.
-//! - **Flushing**: The flush hook runs. After it, the client releases or downgrades the lock.
+//! - **Flushing**: The revoke hook runs. After it, the client releases or downgrades the lock.
 //! - **Releasing**: The server has not confirmed the release. If local waiters need the lock, the
 //!   same request asks for it again, and Asking or Held follows. Otherwise Unknown follows.
 //! - **Downgrading** and **Upgrading**: The server has not answered the change of the mode.
@@ -148,7 +148,7 @@ pub struct CachedLock<W> {
     exclusive: bool,
     /// The lease term of the users counted above.
     term: u64,
-    /// Boot time until which the current users or the flush hook may rely on the grant, ns. 0 if
+    /// Boot time until which the current users or the revoke hook may rely on the grant, ns. 0 if
     /// they have no promise.
     promised_ns: u64,
     stale: Option<StaleUsers>,

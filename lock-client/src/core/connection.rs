@@ -66,7 +66,7 @@ pub(crate) struct Connection {
     ask_members_ns: u64,
     /// Boot time of the question for the members that the server has not answered, ns.
     members_ns: Option<u64>,
-    /// Boot time before which the client is patient with the server, ns. After a fail-over, the
+    /// Boot time before which the client is patient with the server, ns. After a failover, the
     /// members are busy with all clients that reconnect.
     quiet_until_ns: u64,
     /// Boot time at which the connection was opened, ns.

@@ -6,7 +6,7 @@
 //! server only if another member has become the primary in a later view. It keeps asking until the
 //! server answers or the client leaves it.
 //!
-//! Right after a fail-over the client is *patient* and asks later, because all clients come to the
+//! Right after a failover the client is *patient* and asks later, because all clients come to the
 //! new primary and make it slow.
 //!
 //! A server that hangs right after the client has connected has not reported its view. Then the
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_successor_is_right_after_several_fail_overs_since_the_last_known_view() {
+    fn the_successor_is_right_after_several_failovers_since_the_last_known_view() {
         let mut old = view(5, 1);
         old.members[0].role = Role::Primary;
         for (server, successor) in [(1, "h:2"), (2, "h:3"), (3, "h:1")] {

@@ -11,7 +11,7 @@ use crate::core::follower::{Follower, Question, Watched};
 #[non_exhaustive]
 pub enum WatchEvent {
     /// The current state. It replaces everything that the watch has reported before. It comes first,
-    /// and again if changes were missed: after a fail-over, or if the program was too slow.
+    /// and again if changes were missed: after a failover, or if the program was too slow.
     State(WatchedState),
     /// The next change.
     Change(LockEvent),

@@ -46,7 +46,7 @@ pub(crate) struct Lease {
     /// no lock serves a user in the new term before it is closed.
     lock_term: AtomicU64,
     /// The client is closing its locks. If the lease runs out and is renewed meanwhile, the locks
-    /// must not join the new term. Otherwise they would serve users while the flush hooks run.
+    /// must not join the new term. Otherwise they would serve users while the revoke hooks run.
     closing: AtomicBool,
     /// The lease is in force only while [`Clocks::lead_ns`] is at most this value, ns.
     lead_max_ns: AtomicI64,

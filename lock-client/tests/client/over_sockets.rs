@@ -304,9 +304,9 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
 }
 
 #[tokio::test]
-async fn a_client_lists_the_locks_of_servers_with_the_first_release() {
+async fn a_client_lists_the_locks_of_servers_with_the_first_version() {
     let cluster = Cluster::start(1);
-    cluster.control.is_first_release.store(true, Ordering::SeqCst);
+    cluster.control.is_first_version.store(true, Ordering::SeqCst);
     let client = connect(&cluster, 10_000).await;
     // The first question, before the client has its callback connection.
     let (none, _) = soon("the answer", client.values_page("", None, 100)).await.expect("an answer");

@@ -8,9 +8,9 @@ use lock_client::{AcquireError, LockClient, Mode, OnceError, Period, PermitError
 use crate::fake::{Cluster, soon};
 
 #[tokio::test]
-async fn l36_a_server_of_an_older_release_gets_no_request_for_a_permit_or_mark() {
+async fn l36_a_server_of_an_older_version_gets_no_request_for_a_permit_or_mark() {
     let cluster = Cluster::start(1);
-    cluster.control.is_first_release.store(true, Ordering::SeqCst);
+    cluster.control.is_first_version.store(true, Ordering::SeqCst);
     let client = LockClient::builder(cluster.addresses()).connect().await.expect("the cluster runs");
     let permit = soon("the refusal", client.semaphore("s", 1).expect("a semaphore").acquire()).await;
     assert!(matches!(permit, Err(PermitError::Unsupported(_))), "{permit:?}");

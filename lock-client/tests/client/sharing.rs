@@ -19,9 +19,9 @@ fn builder(cluster: &Cluster, lease: Duration) -> Builder {
     LockClient::builder(cluster.addresses()).lease(lease)
 }
 
-fn start(members: usize, is_first_release: bool) -> Cluster {
+fn start(members: usize, is_first_version: bool) -> Cluster {
     let cluster = Cluster::start(members);
-    cluster.control.is_first_release.store(is_first_release, SeqCst);
+    cluster.control.is_first_version.store(is_first_version, SeqCst);
     cluster
 }
 
@@ -67,14 +67,14 @@ async fn a_shared_connection_outlives_its_first_session_and_comes_back_after_its
 }
 
 #[tokio::test]
-async fn all_sessions_of_a_connection_get_their_revokes_after_a_fail_over_to_any_release() {
-    for is_first_release in [false, true] {
+async fn all_sessions_of_a_connection_get_their_revokes_after_a_failover_to_any_version() {
+    for is_first_version in [false, true] {
         let cluster = Cluster::start(2);
         let first = connect(builder(&cluster, LONG)).await;
         let second = connect(builder(&cluster, LONG).share_connection(&first)).await;
         takes(&first, "first").await;
         takes(&second, "second").await;
-        cluster.control.is_first_release.store(is_first_release, SeqCst);
+        cluster.control.is_first_version.store(is_first_version, SeqCst);
         cluster.control.set_primary(1);
         cluster.control.kill(0);
         let third = connect(builder(&cluster, LONG).share_connection(&first)).await;
@@ -84,7 +84,7 @@ async fn all_sessions_of_a_connection_get_their_revokes_after_a_fail_over_to_any
 }
 
 #[tokio::test]
-async fn a_member_of_the_first_release_renews_more_sessions_of_a_connection_than_it_accepts_calls() {
+async fn a_member_of_the_first_version_renews_more_sessions_of_a_connection_than_it_accepts_calls() {
     let (cluster, lease) = (Cluster::start(2), Duration::from_secs(10));
     let first = connect(builder(&cluster, lease)).await;
     let shared = (0..300).map(|_| connect(builder(&cluster, lease).share_connection(&first)));
@@ -92,17 +92,17 @@ async fn a_member_of_the_first_release_renews_more_sessions_of_a_connection_than
     let last = clients.iter().max_by_key(|client| client.session()).expect("there are some");
     let guard = last.acquire("l", Exclusive).await.expect("the lock");
     cluster.control.way_ms.store(500, SeqCst);
-    cluster.control.is_first_release.store(true, SeqCst);
+    cluster.control.is_first_version.store(true, SeqCst);
     cluster.control.set_primary(1);
     cluster.control.kill(0);
     let killed = Instant::now();
-    until("a renewal from after the fail-over", || killed.elapsed() + guard.valid_for() > lease * 91 / 100).await;
+    until("a renewal from after the failover", || killed.elapsed() + guard.valid_for() > lease * 91 / 100).await;
 }
 
 #[tokio::test]
-async fn a_session_that_ended_during_a_fail_over_is_lost_on_any_release() {
-    for is_first_release in [false, true] {
-        let cluster = start(2, is_first_release);
+async fn a_session_that_ended_during_a_failover_is_lost_on_any_version() {
+    for is_first_version in [false, true] {
+        let cluster = start(2, is_first_version);
         let client = connect(builder(&cluster, LONG)).await;
         let guard = client.acquire("l", Exclusive).await.expect("the lock");
         cluster.control.expire_all();
@@ -113,9 +113,9 @@ async fn a_session_that_ended_during_a_fail_over_is_lost_on_any_release() {
 }
 
 #[tokio::test]
-async fn l16_a_session_without_notices_is_attached_again_on_any_release() {
-    for is_first_release in [false, true] {
-        let cluster = start(1, is_first_release);
+async fn l16_a_session_without_notices_is_attached_again_on_any_version() {
+    for is_first_version in [false, true] {
+        let cluster = start(1, is_first_version);
         let lease = Duration::from_secs(2);
         let (one, two) = (connect(builder(&cluster, lease)).await, connect(builder(&cluster, lease)).await);
         takes(&one, "l").await;

@@ -1,5 +1,5 @@
 //! Passes the calls of the revoker and the retryer to the clients: to the mailbox of a session's
-//! connection, or to the callback connection of a client of an earlier release.
+//! connection, or to the callback connection of a client of an earlier version.
 //!
 //! Why it is right: this code decides nothing, and no thread waits for a client. Each call has a
 //! timeout, and its end is reported to the caller. The callers make at most one call per client at
@@ -41,7 +41,7 @@ pub(crate) struct Callbacks {
 enum Way {
     /// The connection that has attached the session.
     Mailbox(Weak<Mailbox>),
-    /// The callback connection of a client of an earlier release, and its number.
+    /// The callback connection of a client of an earlier version, and its number.
     Callback(u64, LockCallbackClient),
 }
 

@@ -126,7 +126,7 @@ fn token(outcome: Result<Outcome, Refusal>) -> FencingToken {
 }
 
 #[test]
-fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_and_after_a_fail_over() {
+fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_and_after_a_failover() {
     run(async {
         let mut secured = Secured::start();
         let (owner, thief) = (secured.issue("indexer-7"), secured.issue("indexer-8"));

@@ -223,7 +223,7 @@ fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_rele
         let encode = client.semaphore("encode", 2).expect("a semaphore");
         let (permit, once) =
             tokio::join!(encode.acquire(), client.run_once("report", hour_at(SystemTime::now()), Retry::Never));
-        let member = format!("member {backup} has an older release, or is not connected");
+        let member = format!("member {backup} has an older version, or is not connected");
         assert!(matches!(&permit, Err(PermitError::Unsupported(why)) if why.contains(&member)), "{permit:?}");
         assert!(once.as_ref().is_err_and(|error| error.to_string().contains(&member)), "{once:?}");
         assert_eq!(client.semaphores("").await, Ok(Vec::new()), "listings need only the primary");

@@ -1,6 +1,6 @@
 //! A grant that an operator ends by force (L23).
 //!
-//! The guards of the grant are invalid at once. But their users and the flush hook may still write,
+//! The guards of the grant are invalid at once. But their users and the revoke hook may still write,
 //! because they rely on the remaining validity that they read before. The client confirms the end
 //! with a release, and then the server can grant the lock again. So the client sends this release
 //! only when the last guard is dropped and the hook has stopped.

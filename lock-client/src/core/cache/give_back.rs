@@ -1,4 +1,4 @@
-//! Giving a grant back: the flush hook runs first, and then the client releases or downgrades the
+//! Giving a grant back: the revoke hook runs first, and then the client releases or downgrades the
 //! lock.
 
 use lock_protocol::{Command, FencingToken, Mode};
@@ -7,7 +7,7 @@ use super::{CachedLock, Effect, Grant, State, Step};
 use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
-    /// Runs the flush hook if a user has had the grant. After the hook, the client keeps the lock
+    /// Runs the revoke hook if a user has had the grant. After the hook, the client keeps the lock
     /// in the mode `to`, or releases it if `to` is `None`.
     pub(super) fn flush(&mut self, grant: Grant, to: Option<Mode>, step: &mut Step<'_, W>) {
         self.state = State::Flushing { grant, to, revoked: to.is_none() };

@@ -34,7 +34,7 @@ impl<W> CachedLock<W> {
         is_alive
     }
 
-    /// Like [`CachedLock::promise`], for the flush hook of a grant.
+    /// Like [`CachedLock::promise`], for the revoke hook of a grant.
     pub fn promise_hook(&mut self, token: FencingToken, until_ns: u64) -> bool {
         let may_write = self.is_to_flush(token);
         if may_write {

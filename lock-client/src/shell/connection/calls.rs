@@ -27,7 +27,7 @@ const QUESTIONS_MAX: usize = 64;
 /// server for changes.
 const FETCHES_MAX: usize = 128;
 
-/// Most keep-alives that are under way on the connection to a member of an earlier release, which
+/// Most keep-alives that are under way on the connection to a member of an earlier version, which
 /// takes one in each call.
 const KEEP_ALIVES_MAX: usize = 24;
 
@@ -71,10 +71,10 @@ impl Calls {
     }
 }
 
-/// Why a call that needs a later release has no answer.
+/// Why a call that needs a later version has no answer.
 #[derive(Debug)]
 pub(crate) enum CallError {
-    /// The primary has an older release without the call.
+    /// The primary has an older version without the call.
     UnknownCall,
     Query(QueryError),
 }

@@ -65,7 +65,7 @@ impl Ends {
 pub(crate) struct Server {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: LockServiceClient,
-    /// [`wire::REVISION`] of its release.
+    /// [`wire::REVISION`] of its version.
     pub(crate) revision: u32,
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct Connection {
     program: Arc<Calls>,
     server: Option<Server>,
     calls: FuturesUnordered<BoxFuture<'static, Done>>,
-    /// Exists if the server has an earlier release.
+    /// Exists if the server has an earlier version.
     callbacks: Option<Callbacks>,
     other: OtherMember,
 }

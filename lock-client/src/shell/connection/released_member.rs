@@ -1,5 +1,5 @@
 //! The calls of [`ATTACH_REVISION`](lock_protocol::ATTACH_REVISION), made of those that members of
-//! earlier releases know. Such a member calls each session on a connection of its own, and takes
+//! earlier versions know. Such a member calls each session on a connection of its own, and takes
 //! one keep-alive in each call.
 
 use std::collections::BTreeMap;

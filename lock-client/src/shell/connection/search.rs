@@ -106,7 +106,7 @@ impl Search {
     }
 
     /// Opens the session on the connection of a clerk, which searches for the primary. Returns `None` if
-    /// the primary has a release that cannot serve many sessions on one connection.
+    /// the primary has a version that cannot serve many sessions on one connection.
     pub(crate) async fn run_on(&mut self, calls: &Calls) -> Option<Result<OpenedSession, ConnectError>> {
         let (mut primary, mut last) = (calls.server.subscribe(), None);
         let left = self.limit.saturating_sub(self.started.elapsed());
@@ -132,7 +132,7 @@ impl Search {
         opened.unwrap_or_else(|_| Some(Err(ConnectError::NoPrimary { waited: self.started.elapsed(), tried })))
     }
 
-    /// If there are no options, uses the message that servers of every release know.
+    /// If there are no options, uses the message that servers of every version know.
     async fn open(&mut self, service: &LockServiceClient) -> OpenStep {
         let open = self.opening.transmit(Clocks::now(), rand::random());
         let answer = match self.options == SessionOptions::default() {

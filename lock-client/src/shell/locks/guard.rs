@@ -38,8 +38,8 @@ impl LockGuard {
     }
 
     /// Fencing token of the grant. A later grant of this lock has a greater token. Local users of
-    /// one grant have the *same* token. Send it with each write, and let the resource refuse
-    /// smaller ones: see [`crate::FencedStore`].
+    /// one grant have the *same* token. Present it with each read and each write, and let the
+    /// resource refuse smaller ones: see [`crate::FencedStore`].
     ///
     /// Without [`CacheMode::Explicit`], this call ends the grant after this use, so the next use has a
     /// greater token.

@@ -1,9 +1,9 @@
 //! The ops in the log, and their replies.
 //!
 //! Both consist of a byte for the format version and one postcard value. Logs and snapshots are
-//! read by later releases, so the enums are append-only: the number of a variant is its position.
+//! read by later versions, so the enums are append-only: the number of a variant is its position.
 //! Tests compare their bytes with fixed values. Bytes that are not decoded completely are refused,
-//! so an op that this release knows only in part has no effect.
+//! so an op that this version knows only in part has no effect.
 
 use lock_protocol::{
     FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked, Open, OpenWith, Opened, Outcome, Publish,
@@ -115,7 +115,7 @@ pub enum Reply {
     Closed,
     /// To `Read`.
     Answer(QueryAnswer),
-    /// The bytes are not an op that this release knows. They had no effect.
+    /// The bytes are not an op that this version knows. They had no effect.
     Malformed,
     /// An op with this number was executed before. This one had no effect.
     Replayed,
@@ -157,7 +157,7 @@ pub enum FormatError {
         found: u8,
     },
     /// Empty, cut short, or with additional bytes at the end.
-    #[error("the bytes are cut short, damaged, or of a later release")]
+    #[error("the bytes are cut short, damaged, or of a later version")]
     Damaged,
 }
 

@@ -40,13 +40,13 @@ pub(crate) struct PermitStatistics {
 
 impl Machine {
     /// Whether the log has had an op for permits or marks. Then all members know these ops (L36),
-    /// and snapshots have a format that older releases cannot read.
+    /// and snapshots have a format that older versions cannot read.
     pub fn has_permits_enabled(&self) -> bool {
         self.has_permits_enabled
     }
 
     pub(super) fn enable_permits(&mut self) {
-        // A release that knows permits also knows values.
+        // A version that knows permits also knows values.
         (self.has_permits_enabled, self.has_published) = (true, true);
     }
 

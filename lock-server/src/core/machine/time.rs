@@ -2,7 +2,7 @@
 //!
 //! It advances only by the elapsed time in tick ops, which one primary measures between two
 //! readings of its own clock. The elapsed time of a tick is cut to a cap, and the rest is lost. So
-//! service time never runs faster than real time. An outage, a paused primary or a fail-over makes
+//! service time never runs faster than real time. An outage, a paused primary or a failover makes
 //! it slower, which makes leases longer, never shorter.
 
 use std::time::Duration;

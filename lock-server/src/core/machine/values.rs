@@ -32,7 +32,7 @@ impl GrantValue {
 impl Machine {
     /// Whether any session has ever tried to publish a value, or permits are enabled. From then on,
     /// snapshots have a format
-    /// that releases without values cannot read.
+    /// that versions without values cannot read.
     pub fn has_published(&self) -> bool {
         self.has_published
     }

@@ -133,7 +133,7 @@ fn a_new_session_with_a_shorter_lease_makes_the_next_tick_earlier() {
 
 #[test]
 fn a_dead_client_expires_even_if_fail_overs_are_more_frequent_than_its_lease() {
-    // L8: each fail-over may lose the time since the last tick, and extends no lease.
+    // L8: each failover may lose the time since the last tick, and extends no lease.
     let mut primary = Primary::new();
     let session = primary.open(1, 10_000);
     for _ in 0..100 {
@@ -232,7 +232,7 @@ fn a_client_that_connects_later_gets_the_notice_of_its_grant_until_it_acknowledg
 }
 
 #[test]
-fn after_a_fail_over_the_waiter_learns_of_its_grant_by_asking() {
+fn after_a_failover_the_waiter_learns_of_its_grant_by_asking() {
     // L11: a new primary does not derive notices of grants.
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];

@@ -1,4 +1,4 @@
-//! Leases over random pauses, outages and fail-overs: no lease ends before its client expects it.
+//! Leases over random pauses, outages and failovers: no lease ends before its client expects it.
 //!
 //! The client counts from the sending of the last keep-alive that was answered, without a margin
 //! and with the primary's clock. So in production the margin has to cover only the difference

@@ -229,7 +229,7 @@ fn at_the_session_limit_only_a_client_that_can_recover_dead_sessions_is_admitted
 }
 
 #[test]
-fn l25_a_recovery_continues_after_a_fail_over() {
+fn l25_a_recovery_continues_after_a_failover() {
     let (mut primary, [dead, waiter, first, _], _) = dead_and_wanted();
     let right = primary.recovery_of(first, dead).expect("it is told");
     let before = (primary.machine.digest(), primary.retained());

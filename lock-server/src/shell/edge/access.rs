@@ -100,7 +100,7 @@ impl Access {
     }
 
     /// Refuses a prefix with `*`, which its author almost certainly meant as a wildcard. A member
-    /// only warns about it, because the first release accepted such a rule.
+    /// only warns about it, because the first version accepted such a rule.
     pub(crate) fn check_prefixes(&self) -> Result<(), String> {
         for (number, Rule { prefix, .. }) in (1..).zip(&self.0.rules.read().rule) {
             if prefix.contains('*') {

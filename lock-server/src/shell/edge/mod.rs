@@ -157,7 +157,7 @@ impl Edge {
         }
     }
 
-    /// Serves a callback connection, on which this member calls a client of an earlier release. At the beginning, all
+    /// Serves a callback connection, on which this member calls a client of an earlier version. At the beginning, all
     /// pending notices of the session are sent.
     async fn serve_callback(&self, connection: Connection, session: SessionId) {
         let new = LockCallbackClient::new(tarpc::client::Config::default(), wire::transport(connection));
@@ -221,7 +221,7 @@ impl Edge {
         match self.member_before(1) {
             None => Ok(()),
             Some(member) => Err(Refusal::Invalid(format!(
-                "the first value can be published when all members know values: member {member} has an older release, \
+                "the first value can be published when all members know values: member {member} has an older version, \
                  or is not connected"
             ))),
         }

@@ -1,7 +1,7 @@
 //! The handlers for semaphores, marks and listings.
 //!
 //! A member that does not know an op would stop. So no op for a permit or mark enters the log until
-//! all members have a release with these ops (L36). The first such op records that in the state.
+//! all members have a version with these ops (L36). The first such op records that in the state.
 //! From then on it does not matter whether a member is connected.
 
 use std::sync::atomic::Ordering;
@@ -54,7 +54,7 @@ impl Service {
             if Instant::now() >= deadline {
                 return Err(Refusal::Invalid(format!(
                     "semaphores and run-once can first be used when all members know them: member {member} has an \
-                     older release, or is not connected"
+                     older version, or is not connected"
                 )));
             }
             tokio::time::sleep(CONNECT_WAIT / 20).await;

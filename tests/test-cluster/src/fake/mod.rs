@@ -43,11 +43,11 @@ pub struct Control {
     pub mute_callbacks: AtomicBool,
     /// Keep-alives and closes are received, and never answered.
     pub freeze: AtomicBool,
-    /// The members have the first release, which has no values and no watches.
-    pub is_first_release: AtomicBool,
+    /// The members have the first version, which has no values and no watches.
+    pub is_first_version: AtomicBool,
     /// Id that the members give in their welcome. Each cluster starts with another one.
     pub cluster: AtomicU64,
-    /// Delay of every submission, and of keep-alives in the first release, ms.
+    /// Delay of every submission, and of keep-alives in the first version, ms.
     pub way_ms: AtomicU64,
     /// Delay of every page of a watch or with values, ms.
     pub page_ms: AtomicU64,
@@ -220,7 +220,7 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
         drop(connection.welcome(&Welcome::Refused(format!("session {session} has ended"))).await);
         return;
     }
-    let welcomed = match control.is_first_release.load(Ordering::SeqCst) {
+    let welcomed = match control.is_first_version.load(Ordering::SeqCst) {
         true => connection.write_all(&first_welcome(cluster, member as u64)).await,
         false => connection.welcome(&Welcome::Accepted { cluster, member: member as u64 }).await,
     };
@@ -252,7 +252,7 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     }
 }
 
-/// The welcome of the first release. It has no revision.
+/// The welcome of the first version. It has no revision.
 fn first_welcome(cluster: u128, member: u64) -> Vec<u8> {
     let (version, accepted, length) = (wire::VERSION.to_le_bytes(), [0], [0; 2]);
     [&b"PLUMERIA"[..], &version, &accepted, &cluster.to_le_bytes(), &member.to_le_bytes(), &length].concat()

@@ -82,7 +82,7 @@ impl LockService for Server {
     }
 
     async fn enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
-        assert!(!self.control.is_first_release.load(Ordering::SeqCst), "the first release does not know this call");
+        assert!(!self.control.is_first_version.load(Ordering::SeqCst), "the first version does not know this call");
         self.check_primary()
     }
 
@@ -120,7 +120,7 @@ impl LockService for Server {
     }
 
     async fn read_locks(self, context: Context, read: ReadLocks) -> Result<LocksPage, Refusal> {
-        assert!(!self.control.is_first_release.load(Ordering::SeqCst), "the first release does not know this call");
+        assert!(!self.control.is_first_version.load(Ordering::SeqCst), "the first version does not know this call");
         tokio::time::sleep(Duration::from_millis(self.control.page_ms.load(Ordering::SeqCst))).await;
         let ReadLocks { prefix, after, limit, watch } = read;
         match self.query(context, Query::Locks { prefix, after, limit }).await? {
@@ -146,7 +146,7 @@ impl LockService for Server {
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
-        if self.control.is_first_release.load(Ordering::SeqCst) {
+        if self.control.is_first_version.load(Ordering::SeqCst) {
             self.control.delay().await;
         }
         self.check_primary()?;
@@ -168,7 +168,7 @@ impl LockService for Server {
     }
 
     async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
-        assert!(!self.control.is_first_release.load(Ordering::SeqCst), "the first release does not know this call");
+        assert!(!self.control.is_first_version.load(Ordering::SeqCst), "the first version does not know this call");
         self.check_primary()?;
         proofs.iter().for_each(|proof| self.control.attach(proof.session, self.mailbox.clone()));
         Ok(proofs.iter().map(|proof| !self.control.table.lock().gone.contains(&proof.session)).collect())

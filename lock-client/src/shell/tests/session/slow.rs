@@ -53,7 +53,7 @@ fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_first_timeout() {
 }
 
 #[test]
-fn after_a_fail_over_on_a_slow_link_the_first_dial_has_enough_time() {
+fn after_a_failover_on_a_slow_link_the_first_dial_has_enough_time() {
     script(|mut script| {
         script.run(1_200);
         script.event(ClerkEvent::Members(Some((1, view(1, 1, [1, 2, 3])))));
