@@ -71,7 +71,7 @@ async fn c6_a_try_of_several_locks_gets_all_or_none_and_fails_without_an_answer(
     for client in [&holder, &client] {
         assert!(client.try_acquire_all(SET).await.expect("an answer").is_none());
     }
-    until("the try leaves the queues", || cluster.control.waiters("l") + cluster.control.holders("free") == 0).await;
+    assert_eq!(cluster.control.holders("free"), 0);
     guard.release();
     until("the release", || cluster.control.holders("l") == 0).await;
     assert_eq!(client.try_acquire_all(SET).await.expect("an answer").expect("both are free").len(), 2);

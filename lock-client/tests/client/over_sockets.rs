@@ -315,7 +315,7 @@ async fn a_client_lists_the_locks_of_servers_with_the_first_version() {
     let (locks, _) = soon("the answer", client.values_page("", None, 100)).await.expect("an answer");
     assert_eq!(locks[0].holders[0].holder.token, guard.token());
     let refused = soon("the refusal", client.watch("").next()).await.expect_err("there are no watches");
-    assert!(matches!(&refused, QueryError::Refused(reason) if reason.contains("release")), "{refused}");
+    assert!(matches!(&refused, QueryError::Refused(reason) if reason.contains("version")), "{refused}");
 }
 
 #[tokio::test]

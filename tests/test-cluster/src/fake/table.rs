@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use lock_protocol::{
-    Command, FencingToken, LockName, Mode, Notice, Outcome, Request, RequestNumber, Requeued, SessionId,
+    Command, FencingToken, LockName, LockSet, Mode, Notice, Outcome, Request, RequestNumber, Requeued, SessionId,
 };
 
 type Place = (SessionId, RequestNumber, Mode);
@@ -50,7 +50,7 @@ impl Entry {
 pub(super) struct Table {
     pub(super) ops: u64,
     pub(super) locks: BTreeMap<LockName, Entry>,
-    /// The permits of all semaphores together. They have no weights, slots or queues.
+    /// The permits of all semaphores together. They have no weights or slots, and a waiter gets none.
     permits: BTreeSet<(SessionId, RequestNumber)>,
     executed: BTreeMap<(SessionId, RequestNumber), Outcome>,
     pub(super) sessions: BTreeMap<u128, (SessionId, u64)>,
@@ -60,7 +60,9 @@ pub(super) struct Table {
 impl Table {
     fn execute_for_permit(&mut self, session: SessionId, request: &Request) -> Option<Outcome> {
         match request.command {
-            Command::AcquirePermit { size, .. } if !size.fits(self.permits.len() as u64) => Some(Outcome::NoPermit),
+            Command::AcquirePermit { size, wait, .. } if !size.fits(self.permits.len() as u64) => {
+                Some(if wait { Outcome::Queued } else { Outcome::NoPermit })
+            }
             Command::AcquirePermit { .. } => {
                 self.permits.insert((session, request.number));
                 self.ops += 1;
@@ -107,7 +109,7 @@ impl Table {
         let entry = self.locks.entry(name.clone()).or_default();
         let outcome = match &request.command {
             Command::Acquire { .. } => unreachable!("answered above"),
-            Command::AcquireAll { .. } => panic!("this server knows no sets"),
+            Command::AcquireAll { set } => self.acquire_all(session, number, set),
             Command::AcquirePermit { .. } | Command::ReleasePermit { .. } => unreachable!("answered above"),
             Command::Cancel { acquire, .. } => {
                 entry.queue.retain(|place| (place.0, place.1) != (session, *acquire));
@@ -157,6 +159,19 @@ impl Table {
         self.executed.insert((session, number), outcome.clone());
         self.grant(&name);
         outcome
+    }
+
+    /// A set that has to wait gets no place. Its client asks again when it repeats the request.
+    fn acquire_all(&mut self, session: SessionId, number: RequestNumber, set: &LockSet) -> Outcome {
+        if set.iter().any(|(name, _)| self.locks.get(name).is_some_and(|entry| !entry.holders.is_empty())) {
+            return Outcome::Queued;
+        }
+        self.ops += 1;
+        let token = FencingToken(self.ops);
+        for (name, mode) in set.iter() {
+            self.locks.entry(name.clone()).or_default().holders.push(((session, number, mode), token));
+        }
+        Outcome::Granted { token, others_waiting: false }
     }
 
     pub(super) fn place(&self, name: &LockName, session: SessionId, number: RequestNumber) -> Option<Outcome> {
