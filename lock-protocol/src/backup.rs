@@ -79,7 +79,7 @@ pub enum BackupError {
     /// The file does not begin like a backup.
     #[error("the file is not a backup of a Plumeria cluster")]
     Foreign,
-    /// A later release wrote the file.
+    /// A later version wrote the file.
     #[error("the backup has format {found}, this program reads format {}: use a newer program", MAGIC[NAME_BYTES])]
     Version {
         /// Version of the file.

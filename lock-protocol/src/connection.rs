@@ -8,7 +8,7 @@
 //!   submit, open, close, ...           ──▶
 //! ```
 //!
-//! A member of an earlier release does not know the first three calls. It needs a callback
+//! A member of an earlier version does not know the first three calls. It needs a callback
 //! connection for each session, and a call for each keep-alive.
 
 use serde::{Deserialize, Serialize};

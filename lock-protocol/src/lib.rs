@@ -30,7 +30,7 @@
 //! that a job has run in a period ([`SetMark`]).
 //!
 //! Each grant has a [`FencingToken`]. A later grant of the same lock has a greater one, also after
-//! a fail-over, a restart or a restore. A resource that refuses tokens smaller than the greatest it
+//! a failover, a restart or a restore. A resource that refuses tokens smaller than the greatest it
 //! has seen is safe from a holder that was paused beyond its lease. (Burrows, "The Chubby lock
 //! service for loosely-coupled distributed systems", OSDI 2006, section 2.4, calls the token a
 //! sequencer.)
@@ -54,7 +54,7 @@
 //!   and it does not refuse keep-alives because it is busy. (`lock-server/src/shell/tick.rs`)
 //! - **L7, death.** A session is dead once service time reaches its deadline, and no keep-alive
 //!   revives it. (`lock-server/src/core/machine/sessions.rs`)
-//! - **L8, fail-over.** A view change does not extend a lease.
+//! - **L8, failover.** A view change does not extend a lease.
 //!   (`lock-server/src/core/machine/sessions.rs`)
 //! - **L9, lease margin.** The client treats a lease as over a margin early, and also when real
 //!   time has run ahead of boot time by more than the margin. (`lock-client/src/core/session.rs`)
@@ -74,7 +74,7 @@
 //!   exclusive lock while it holds the lock shared. (`lock-server/src/core/machine/table.rs`)
 //! - **L16, second path.** The answer to a keep-alive repeats the session's revokes, and the client
 //!   attaches the session again if no notice delivered them. (`lock-client/src/core/exchange.rs`)
-//! - **L17, flush first.** The client gives back a used lock only after the owner's flush hook has
+//! - **L17, flush first.** The client gives back a used lock only after the owner's revoke hook has
 //!   succeeded. (`lock-client/src/core/cache.rs`)
 //! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
 //!   server has queued the client. (`lock-client/src/shell/locks/acquire.rs`)

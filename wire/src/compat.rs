@@ -1,4 +1,4 @@
-//! Former names, for programs that were written for an earlier release.
+//! Former names, for programs that were written for an earlier version.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //!          length u16 | reason
 //! ```
 //! All numbers are little endian. Magic and version come first and are checked before the rest. A
-//! welcome that accepts has the listener's revision (u32) in place of a reason. The first release
+//! welcome that accepts has the listener's revision (u32) in place of a reason. The first version
 //! leaves it out, and ignores it when it dials.
 
 use std::io;
@@ -156,7 +156,7 @@ impl Welcome {
         to.flush().await
     }
 
-    /// Returns the welcome and the listener's revision, which is 0 in the first release.
+    /// Returns the welcome and the listener's revision, which is 0 in the first version.
     pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> Result<(Self, u32), HelloError> {
         let frame: [u8; WELCOME_BYTES] = read_frame(from).await?;
         let mut fields = &frame[START_BYTES..];
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_of_the_first_release_has_revision_0() {
+    fn a_listener_of_the_first_version_has_revision_0() {
         let first = [&MAGIC[..], &VERSION.to_le_bytes(), &[0], &[0; 24], &[0, 0]].concat();
         let welcome = runtime().block_on(Welcome::read(&mut &first[..])).expect("read");
         assert_eq!(welcome, (Welcome::Accepted { cluster: 0, member: 0 }, 0));
