@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Member {
     pub(super) endpoint: Endpoint,
     /// The id of the store's cluster, or 0 if the member does not know it yet.
-    pub(super) cluster: u128,
+    pub(crate) cluster: u128,
     /// Whether its release knows databases, and the requests that came with them.
     pub(super) is_recent: bool,
     pub(super) client: StoreServiceClient,

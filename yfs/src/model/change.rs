@@ -23,7 +23,7 @@ pub(crate) type Token = u64;
 pub(crate) struct ExtentId {
     /// The mount that has written it.
     pub(crate) mount: MountId,
-    /// Number among the extents of that mount. Later ones are greater.
+    /// Number among the extents of that mount. The first one is random, and later ones are greater.
     pub(crate) number: u64,
 }
 

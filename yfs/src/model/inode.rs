@@ -85,6 +85,22 @@ pub(crate) struct Entry {
 }
 
 impl Inode {
+    /// A directory that belongs to root. Its parent is the root directory.
+    pub(crate) fn empty_directory(permissions: u32, time: Time) -> Self {
+        Inode {
+            mode: FileType::Directory.as_raw_mode() | permissions,
+            uid: 0,
+            gid: 0,
+            links: 2,
+            size: 0,
+            device: 0,
+            accessed: time,
+            modified: time,
+            changed: time,
+            extra: Extra::Directory { parent: Ino::ROOT, entries: 0, next_place: 1 },
+        }
+    }
+
     pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }

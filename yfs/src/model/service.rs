@@ -12,7 +12,8 @@ use super::ranges::Ranges;
 /// [`wire::REVISION`] of the members that know the requests after `status`.
 pub(crate) const DATABASE_REVISION: u32 = 4;
 
-/// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`].
+/// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`],
+/// except for `unneeded`.
 /// New requests are added at the end.
 #[tarpc::service]
 pub(crate) trait StoreService {
@@ -44,7 +45,8 @@ pub(crate) trait StoreService {
     /// The next rows. `None` if the reader has ended.
     async fn next_page(reader: ReaderId) -> Option<Page>;
     async fn end_reading(reader: ReaderId);
-    /// Those of the extents that will never be needed again.
+    /// Those of the extents that will never be needed again. Each serving replica answers from its own
+    /// state. Older versions answer only as the primary.
     async fn unneeded(extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal>;
     /// Reads extents. Returns for each whether this member has it without damage.
     async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;

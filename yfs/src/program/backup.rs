@@ -4,12 +4,12 @@
 //! file-system    its id
 //! state.redb     its rows, as in the directory of a member
 //! extents/       all its extents, also those of a bucket
+//! before-OP/     the earlier backup, if the store had lost data that it may have older versions of
 //! ```
 //!
-//! The rows get their name when all their extents are there, and the extents of an earlier backup are
+//! The rows get their name when all their readable extents are there, and the extents of an earlier backup are
 //! removed after that. So the directory has a complete backup at any time after the first one.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -17,25 +17,26 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::PROGRAM;
+use super::contents::Contents;
 use super::flags::BackupFlags;
 use super::progress::Progress;
+use super::{PROGRAM, check, verify_backup};
+use crate::client::bucket::ReadError;
 use crate::client::copies::Copies;
+use crate::client::primary::StoreClient;
 use crate::client::reader::Reader;
 use crate::model::change::ExtentId;
-use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
+use crate::model::limits::OPERATION_TIMEOUT;
 use crate::store::database::{Database, FILE};
 use crate::store::extents::{self, ExtentDir};
-use crate::store::state::checkpoints::Saved;
-use crate::store::state::image::Image;
-use crate::store::state::rows::Rows;
 
 /// Name of the file with the id. It is locked while a command uses the directory.
-pub(super) const ID: &str = "file-system";
+const ID: &str = "file-system";
 /// Name of the rows until the backup is complete.
 const UNFINISHED: &str = "state.new";
 /// Extents that are copied at the same time.
@@ -45,94 +46,207 @@ const ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause before an extent is read again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-pub(super) async fn run(flags: BackupFlags) -> ExitCode {
-    PROGRAM.start_log("warn");
-    match Box::pin(back_up(&flags)).await {
-        Ok(line) => PROGRAM.print(&line),
-        Err(line) => PROGRAM.complain(&line),
+/// What a command has done with a backup.
+pub(super) struct Outcome {
+    /// One line for each damaged file or other problem.
+    pub(super) problems: Vec<String>,
+    pub(super) summary: String,
+}
+
+impl Outcome {
+    /// Prints the lines, and returns the exit status.
+    pub(super) fn print(self) -> ExitCode {
+        let is_whole = self.problems.is_empty();
+        let printed = PROGRAM.print(&([self.problems, vec![self.summary]].concat().join("\n") + "\n"));
+        if is_whole { printed } else { ExitCode::from(rsm_service::EXIT_FAULT) }
     }
 }
 
-async fn back_up(flags: &BackupFlags) -> Result<String, String> {
+pub(super) async fn run(flags: BackupFlags) -> ExitCode {
+    PROGRAM.start_log("warn");
+    let outcome = match flags.verify {
+        true => {
+            verify_backup::verify(&flags.directory).map_err(|error| format!("{}: {error}", flags.directory.display()))
+        }
+        false => Box::pin(back_up(&flags)).await,
+    };
+    outcome.map_or_else(|line| PROGRAM.complain(&line), Outcome::print)
+}
+
+/// Keeps other commands from changing a complete backup.
+pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
+    let lock = File::open(dir.join(ID)).ok().filter(|_| dir.join(FILE).exists()).ok_or("it has no complete backup")?;
+    lock.try_lock_shared().map_err(|_| "a backup is writing to it")?;
+    Ok(lock)
+}
+
+async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
     let ((endpoints, tls), store, dir) = (flags.access.store()?, flags.access.client()?, &flags.directory);
     let copies = Copies::new(&endpoints, tls);
     let id = copies.wait_for_details(&store).await?.id.ok_or("the store has no database; run 'yfs upgrade' first")?;
     copies.use_bucket(flags.credentials.read()?.as_ref())?;
     copies.check_bucket().await?;
-    let _lock = claim(dir, id).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let (_lock, earlier) = claim(dir, id).map_err(|error| format!("{}: {error}", dir.display()))?;
     let reader = store.read_state(true).await.map_err(|error| error.to_string())?;
-    let saved = save(dir, &reader, &copies).await;
+    let saved = save(dir, earlier, &reader, &copies, &store).await;
     reader.end().await;
     saved
 }
 
-/// Makes sure that the directory belongs to this file system, and locks it.
-fn claim(dir: &Path, id: u128) -> io::Result<File> {
+/// Makes sure that the directory belongs to this file system, and locks it. Also returns its backup.
+fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
     daemon::files::create_dir(dir, 0o700)?;
     if !fs::exists(dir.join(ID))? && fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != "lost+found") {
         return Err(io::Error::other("it is not empty, and has no backup"));
     }
     let mut file = File::options().read(true).append(true).create(true).open(dir.join(ID))?;
     file.try_lock().map_err(|_| io::Error::other("another backup or a restore is using it"))?;
-    let (mut found, line) = (String::new(), format!("{id:032x}\n"));
-    if file.read_to_string(&mut found)? == 0 {
-        file.write_all(line.as_bytes()).and_then(|()| file.sync_all())?;
-    } else if found != line {
+    let earlier = fs::exists(dir.join(FILE))?.then(|| Contents::read(&dir.join(FILE)).unwrap_or_default());
+    let (mut found, line) = (Vec::new(), format!("{id:032x}\n"));
+    file.read_to_end(&mut found)?;
+    // The id in the database has a checksum, and the other one has none.
+    let verified = earlier.as_ref().and_then(|earlier| earlier.saved.as_ref()).map(|saved| saved.marker().id);
+    if !verified.map_or(found.is_empty() || found == line.as_bytes(), |verified| verified == id) {
         return Err(io::Error::other("it has a backup of another file system; use a new directory"));
     }
-    Ok(file)
+    if found != line.as_bytes() {
+        file.set_len(0).and_then(|()| file.write_all(line.as_bytes())).and_then(|()| file.sync_all())?;
+    }
+    Ok((file, earlier))
 }
 
-async fn save(dir: &Path, reader: &Reader, copies: &Copies) -> Result<String, String> {
+async fn save(
+    dir: &Path,
+    earlier: Option<Contents>,
+    reader: &Reader,
+    copies: &Copies,
+    store: &StoreClient,
+) -> Result<Outcome, String> {
     let in_dir = |error: io::Error| format!("{}: {error}", dir.display());
     let extents = Arc::new(ExtentDir::open(&dir.join(extents::FOLDER)).map_err(in_dir)?);
-    let mut database = Database::create(&dir.join(UNFINISHED)).map_err(in_dir)?;
+    let path = dir.join(UNFINISHED);
+    let mut database = Database::create(&path).map_err(in_dir)?;
     let mut progress = Progress::new("bytes of names and small files copied", None);
     reader.copy_to(&database, |bytes| progress.add(bytes)).await?;
     drop(progress);
-    let checkpoint = database.read().map_err(in_dir)?;
-    let totals = Saved::read(&*checkpoint)?.totals;
-    let image = Image::new(Rows::on(checkpoint), totals);
-    let needed: BTreeSet<ExtentId> = image.extents().collect();
-    let missing: Vec<ExtentId> = needed.iter().copied().filter(|extent| !extents.has(*extent)).collect();
-    let mut progress = Progress::new("extents copied", Some(missing.len() as u64));
-    let copy = async |extent: &ExtentId| {
-        let (extent, blocks) = (*extent, image.extent_use(*extent).unwrap_or_default().blocks);
-        let (data, extents) = (read(copies, extent, blocks).await?, Arc::clone(&extents));
-        spawn_blocking(move || extents.put(extent, &data)).await.map_err(|bug| bug.to_string())?.map_err(in_dir)
-    };
-    let copied = futures::stream::iter(&missing).map(copy).buffer_unordered(AT_ONCE).map_ok(|()| progress.add(1));
-    // If the reader has ended, an extent may be deleted. That fails the backup, but cannot damage it.
     let keep_alive = async {
         loop {
             sleep(ALIVE_INTERVAL).await;
             drop(reader.next_page().await);
         }
     };
-    tokio::select! {
-        copied = copied.try_collect::<()>() => copied?,
-        () = keep_alive => {}
+    let copy = async {
+        let contents = Arc::new(blocking(move || Contents::read(&path)).await.map_err(in_dir)?);
+        let saved = contents.saved.clone().filter(|_| contents.damage.is_none());
+        let saved = saved.ok_or_else(|| format!("{}: the disk has damaged the new database", dir.display()))?;
+        if earlier.as_ref().and_then(|earlier| earlier.saved.as_ref()).is_some_and(|earlier| earlier.op > saved.op) {
+            return Err(format!("{}: its backup is newer than the store; use a new directory", dir.display()));
+        }
+        let (copied, lost) = copy_extents(&contents, &extents, copies).await?;
+        Ok((contents, saved, copied, lost))
+    };
+    let (contents, saved, copied, lost) = tokio::select! {
+        copied = copy => copied?,
+        never = keep_alive => never,
+    };
+    if !check::unneeded(store, &lost).await?.is_empty() {
+        return Err("the store has deleted data during the backup, probably after a failover; repeat it".into());
+    }
+    let problems = [contents.name_files(&lost).map_err(in_dir)?, contents.problems.clone()].concat();
+    let (files, all) = (saved.totals.inodes, contents.extents.len());
+    let mut summary = format!("saved {files} files in {}; {copied} of {all} extents were new", dir.display());
+    if !problems.is_empty() {
+        summary += "; the backup has the damage above";
+    }
+    // An earlier backup that has the same damage has nothing to offer.
+    let is_better = |earlier: &Contents| {
+        lost.iter().any(|extent| !earlier.extents.contains_key(extent))
+            || earlier.problems.len() < contents.problems.len()
+    };
+    if earlier.as_ref().is_some_and(is_better) {
+        let kept = dir.join(format!("before-{}", saved.op));
+        keep(dir, &kept, &extents.present()).map_err(in_dir)?;
+        summary += &format!(", so the earlier one is kept in {}", kept.display());
     }
     database.rename(FILE).map_err(in_dir)?;
-    let mut unused = extents.present().into_iter().filter(|extent| !needed.contains(extent));
+    let mut unused = extents.present().into_iter().filter(|extent| !contents.extents.contains_key(extent));
     unused.try_for_each(|extent| extents.remove(extent)).map_err(in_dir)?;
-    Ok(format!(
-        "saved {} files in {}; {} of {} extents were new\n",
-        totals.inodes,
-        dir.display(),
-        missing.len(),
-        needed.len()
-    ))
+    Ok(Outcome { problems, summary })
 }
 
-/// Reads a whole extent that has at least this many blocks.
-async fn read(copies: &Copies, extent: ExtentId, blocks: u32) -> Result<bytes::Bytes, String> {
+/// Copies the extents that the directory lacks or has with damage. Returns their number, and the extents
+/// that the store has lost.
+async fn copy_extents(
+    contents: &Arc<Contents>,
+    dir: &Arc<ExtentDir>,
+    copies: &Copies,
+) -> Result<(usize, Vec<ExtentId>), String> {
+    let copy = async |extent: ExtentId| -> Result<_, String> {
+        let (own, dir) = (Arc::clone(contents), Arc::clone(dir));
+        if spawn_blocking(move || own.extent(extent).is_some()).await.unwrap_or(false) {
+            return Ok((false, None));
+        }
+        let data = read(copies, extent).await?.filter(|data| contents.is_complete(extent, data));
+        let Some(data) = data else { return Ok((false, Some(extent))) };
+        let put = blocking(move || dir.put(extent, &data)).await;
+        put.map(|()| (true, None)).map_err(|error| format!("extent {extent} cannot be saved: {error}"))
+    };
+    let mut progress = Progress::new("extents saved", Some(contents.extents.len() as u64));
+    let mut results = futures::stream::iter(contents.extents.keys().copied()).map(copy).buffer_unordered(AT_ONCE);
+    let (mut copied, mut lost) = (0, Vec::new());
+    while let Some((is_new, missing)) = results.try_next().await? {
+        copied += usize::from(is_new);
+        lost.extend(missing);
+        progress.add(1);
+    }
+    Ok((copied, lost))
+}
+
+/// Reads a whole extent. Returns `None` only if the bucket or a majority of the members answers that it is
+/// missing or damaged. An outage is an error, so that the earlier backup stays.
+async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String> {
     let began = Instant::now();
     loop {
-        match copies.get(extent, 0, u32::MAX).await {
-            Some(data) if data.len() >= blocks as usize * BLOCK_BYTES => return Ok(data),
-            _ if began.elapsed() < OPERATION_TIMEOUT => sleep(RETRY_PAUSE).await,
-            _ => return Err(format!("extent {extent} cannot be read; repeat the backup, or run 'yfs check --data'")),
+        let is_late = began.elapsed() >= OPERATION_TIMEOUT;
+        let problem = if let Some(bucket) = copies.bucket_of(extent) {
+            match bucket.get(extent, 0, u32::MAX).await {
+                Ok(data) => return Ok(Some(data)),
+                // A server that has lost the whole bucket gives the same answer.
+                Err(ReadError::Lost(_)) => return bucket.check().await.map(|()| None),
+                Err(error) => error.to_string(),
+            }
+        } else if let Some(data) = copies.get(extent, 0, u32::MAX).await {
+            return Ok(Some(data));
+        } else {
+            let answers = copies.verify(&[extent]).await;
+            let answers: Vec<bool> = answers.into_iter().flatten().flatten().collect();
+            if !answers.contains(&true) && answers.len() as u64 >= copies.details().majority {
+                return Ok(None);
+            }
+            "too few members answer".into()
+        };
+        if is_late {
+            return Err(format!("extent {extent} cannot be read: {problem}; repeat the backup"));
         }
+        sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Makes `kept` a backup with the present files of `dir`, with hard links if possible.
+fn keep(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
+    let link = |name: &Path| {
+        let (from, to) = (dir.join(name), kept.join(name));
+        fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()))
+    };
+    let folder = Path::new(extents::FOLDER);
+    fs::create_dir(kept).and_then(|()| fs::create_dir(kept.join(folder)))?;
+    extents.iter().try_for_each(|extent| link(&folder.join(extents::name(*extent))))?;
+    File::open(kept.join(folder))?.sync_all()?;
+    daemon::files::create(&kept.join(ID), &fs::read(dir.join(ID))?, 0o600)?;
+    link(Path::new(FILE))?;
+    [kept, dir].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    spawn_blocking(work).await?
 }

@@ -3,22 +3,30 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
+use bytes::Bytes;
 use futures::StreamExt;
+use wire::Tls;
 
 use super::PROGRAM;
 use super::flags::CheckFlags;
 use super::progress::Progress;
 use crate::client::bucket::{Bucket, ReadError};
 use crate::client::copies::Copies;
+use crate::client::member::Member;
 use crate::client::primary::{StoreClient, StoreError};
 use crate::client::reader::Reader;
-use crate::model::change::ExtentId;
+use crate::model::change::{Command, ExtentId};
 use crate::model::inode::Ino;
-use crate::model::limits::VERIFIED_MAX;
+use crate::model::limits::{OPERATION_TIMEOUT, VERIFIED_MAX};
+use crate::model::service::Marker;
+use crate::store::sole_writer::{SHARED, shared_line};
 use crate::store::state::check::{Checker, PROBLEMS_MAX};
 
+/// Extents in one question to the primary.
+const ASKED_MAX: usize = 10_000;
+
 pub(super) async fn run(flags: CheckFlags) -> ExitCode {
-    match check(flags).await {
+    match Box::pin(check(flags)).await {
         Ok(problems) if problems.is_empty() => {
             PROGRAM.print("no errors\n");
             ExitCode::SUCCESS
@@ -38,13 +46,11 @@ async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
         Err(StoreError::OldRelease) if !flags.data => return store.check().await.map_err(|error| error.to_string()),
         reader => reader.map_err(|error| error.to_string())?,
     };
-    let checked = check_rows(&reader).await;
-    reader.end().await;
-    let checker = checked?;
+    let checker = check_rows(reader).await?;
     let mut lost = Vec::new();
     if flags.data {
         let (endpoints, tls) = flags.access.store()?;
-        let copies = Copies::new(&endpoints, tls);
+        let copies = Copies::new(&endpoints, tls.clone());
         copies.wait_for_details(&store).await?;
         copies.use_bucket(flags.credentials.read()?.as_ref())?;
         let (objects, files): (Vec<_>, Vec<_>) =
@@ -53,6 +59,7 @@ async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
         if let Some(bucket) = copies.bucket() {
             lost.extend(check_objects(&store, &bucket, &objects).await?);
         }
+        lost.extend(check_databases(&copies, tls.as_ref()).await);
     }
     Ok([checker.finish(), lost].concat())
 }
@@ -71,8 +78,7 @@ async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, 
         }
         // Files may have changed since the rows were read.
         let is_fine = answers.iter().flatten().all(|is_good| *is_good);
-        let unneeded =
-            if is_fine { Vec::new() } else { store.unneeded(&ids).await.map_err(|error| error.to_string())? };
+        let unneeded = if is_fine { Vec::new() } else { unneeded(store, &ids).await? };
         for (index, (extent, ino)) in some.iter().enumerate().filter(|(_, (extent, _))| !unneeded.contains(extent)) {
             match answers.iter().filter(|answer| answer.get(index) == Some(&true)).count() {
                 0 if problems.len() < PROBLEMS_MAX => {
@@ -99,6 +105,9 @@ async fn check_objects(
     extents: &[(ExtentId, Ino)],
 ) -> Result<Vec<String>, String> {
     bucket.check().await?;
+    if bucket.read_note(SHARED).await?.is_some() {
+        PROGRAM.warn(&shared_line(bucket));
+    }
     let (mut problems, mut progress) = (Vec::new(), Progress::new("objects checked", Some(extents.len() as u64)));
     let reads = extents.iter().map(async |(extent, ino)| (ino, bucket.get(*extent, 0, u32::MAX).await.err()));
     let mut reads = futures::stream::iter(reads).buffered(VERIFIED_MAX);
@@ -106,7 +115,7 @@ async fn check_objects(
         match error {
             Some(ReadError::Failed(line)) => return Err(line),
             Some(lost @ ReadError::Lost(extent)) => {
-                let is_needed = store.unneeded(&[extent]).await.map_err(|error| error.to_string())?.is_empty();
+                let is_needed = unneeded(store, &[extent]).await?.is_empty();
                 problems.extend(is_needed.then(|| format!("inode {ino}: {lost}")));
             }
             None => {}
@@ -116,16 +125,49 @@ async fn check_objects(
     Ok(problems)
 }
 
-async fn check_rows(reader: &Reader) -> Result<Checker, String> {
-    let (mut checker, mut progress) = (Checker::default(), Progress::new("rows checked", None));
-    loop {
-        let page = reader.next_page().await?;
-        progress.add(page.rows.len() as u64);
-        for (key, value) in page.rows {
-            checker.add(&key, &value.unwrap_or_default());
+/// Lets the backups read their databases. Returns one line for each that fails.
+async fn check_databases(copies: &Copies, tls: Option<&Tls>) -> Vec<String> {
+    let (Some(id), mut problems) = (copies.details().id, Vec::new()) else { return Vec::new() };
+    for (endpoint, report) in copies.reports().await {
+        if report.is_ok_and(|(status, _)| !status.is_primary)
+            && let Ok(member) = Member::dial(&endpoint, tls, OPERATION_TIMEOUT).await
+        {
+            match Reader::of_checkpoints(member, Marker { id, op: 0 }).await {
+                Ok(reader) => problems.extend(read_rows(reader, |_, _| {}).await.err()),
+                Err(line) => PROGRAM.warn(&format!("the database of {endpoint} was not checked: {line}")),
+            }
         }
+    }
+    problems
+}
+
+/// Those of the extents that the primary does not need any more.
+pub(super) async fn unneeded(store: &StoreClient, extents: &[ExtentId]) -> Result<Vec<ExtentId>, String> {
+    let mut unneeded = Vec::new();
+    for some in extents.chunks(ASKED_MAX) {
+        // The command finds the primary. A backup would answer from an older state.
+        store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
+        unneeded.extend(store.unneeded(some).await.map_err(|error| error.to_string())?);
+    }
+    Ok(unneeded)
+}
+
+pub(super) async fn check_rows(reader: Reader) -> Result<Checker, String> {
+    let mut checker = Checker::default();
+    read_rows(reader, |key, value| checker.add(key, value)).await?;
+    Ok(checker)
+}
+
+async fn read_rows(reader: Reader, mut visit: impl FnMut(&Bytes, &[u8])) -> Result<(), String> {
+    let mut progress = Progress::new("rows checked", None);
+    loop {
+        let hint = |line| format!("{line}; a member stops if its database is damaged, so see its log");
+        let page = reader.next_page().await.map_err(hint)?;
+        progress.add(page.rows.len() as u64);
+        page.rows.iter().for_each(|(key, value)| visit(key, value.as_deref().unwrap_or_default()));
         if page.is_last {
-            return Ok(checker);
+            reader.end().await;
+            return Ok(());
         }
     }
 }

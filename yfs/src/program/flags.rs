@@ -58,11 +58,13 @@ pub(super) enum Command {
     /// Save the whole file system in a directory, as it is at one moment
     ///
     /// Mounts can keep running. If the directory has an earlier backup of this file system, that backup
-    /// is replaced, and only new data of large files is copied.
+    /// is verified and replaced, and only new or damaged data of large files is copied. Files that cannot
+    /// be read are named, and the exit status is then 1.
     Backup(BackupFlags),
     /// Create the first member of a new store from a backup
     ///
-    /// It takes the flags of 'yfs store'. Then start that member, and add the others.
+    /// It takes the flags of 'yfs store'. Then start that member, and add the others. Files that are
+    /// damaged in the backup are named, and the exit status is then 1.
     Restore(Box<RestoreFlags>),
 }
 
@@ -75,10 +77,24 @@ pub(super) enum MembersCommand {
         /// Number of the member
         id: u64,
         #[command(flatten)]
+        loss: LossFlag,
+        #[command(flatten)]
         access: AccessFlags,
     },
     /// Give a lost member a new address. Then start it there with an empty directory
-    Replace(MemberFlags),
+    Replace {
+        #[command(flatten)]
+        member: MemberFlags,
+        #[command(flatten)]
+        loss: LossFlag,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct LossFlag {
+    /// Do not prove first that the other members have all file data. Data that only this member has is lost
+    #[arg(long)]
+    pub(super) accept_data_loss: bool,
 }
 
 #[derive(Debug, Args)]
@@ -96,6 +112,9 @@ pub(super) struct MemberFlags {
 pub(super) struct BackupFlags {
     /// A new or empty directory, or that of an earlier backup
     pub(super) directory: PathBuf,
+    /// Only read the backup in the directory, and report its damage. This needs no store
+    #[arg(long)]
+    pub(super) verify: bool,
     #[command(flatten)]
     pub(super) access: AccessFlags,
     #[command(flatten)]
@@ -230,7 +249,7 @@ pub(super) struct StatusFlags {
 pub(super) struct CheckFlags {
     #[command(flatten)]
     pub(super) access: AccessFlags,
-    /// Also read all copies of all file data. Members replace the damaged copies that they find
+    /// Also read all copies of all file data and of the database. Members replace the damaged copies that they find
     #[arg(long)]
     pub(super) data: bool,
     #[command(flatten)]

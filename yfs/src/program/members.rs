@@ -1,15 +1,21 @@
 //! `yfs members`: adds, removes and replaces members of the store.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use super::PROGRAM;
 use super::flags::{AccessFlags, MemberFlags, MembersCommand};
+use super::progress::Progress;
+use super::{PROGRAM, check};
 use crate::client::copies::Copies;
+use crate::client::member::{Member, context};
 use crate::client::primary::StoreClient;
-use crate::model::limits::REFRESH_INTERVAL;
+use crate::model::change::ExtentId;
+use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL, VERIFIED_MAX};
 use crate::model::service::MemberChange;
 
+/// Most files that a refusal names.
+const NAMED_MAX: usize = 10;
 /// Pause between two looks at the members.
 const LOOK: Duration = Duration::from_millis(200);
 /// Time between two lines about a wait.
@@ -20,29 +26,35 @@ const KNOWN_AFTER: Duration = REFRESH_INTERVAL.saturating_mul(3);
 pub(super) async fn run(command: MembersCommand) -> ExitCode {
     let start =
         |id, address| format!("member {id} has the address {address}; start it there with an empty directory\n");
-    let (access, change, done) = match command {
+    let (access, change, accepts_loss, done) = match command {
         MembersCommand::Add(MemberFlags { id, address, access }) => {
-            (access, MemberChange::Add(id, address.to_string()), start(id, address))
+            (access, MemberChange::Add(id, address.to_string()), false, start(id, address))
         }
-        MembersCommand::Replace(MemberFlags { id, address, access }) => {
-            (access, MemberChange::Replace(id, address.to_string()), start(id, address))
+        MembersCommand::Replace { member: MemberFlags { id, address, access }, loss } => {
+            (access, MemberChange::Replace(id, address.to_string()), loss.accept_data_loss, start(id, address))
         }
-        MembersCommand::Remove { id, access } => {
-            (access, MemberChange::Remove(id), format!("member {id} is removed\n"))
+        MembersCommand::Remove { id, loss, access } => {
+            (access, MemberChange::Remove(id), loss.accept_data_loss, format!("member {id} is removed\n"))
         }
     };
-    match make(&access, &change).await {
+    match Box::pin(make(&access, &change, accepts_loss)).await {
         Ok(()) => PROGRAM.print(&done),
         Err(line) => PROGRAM.complain(&line),
     }
 }
 
-async fn make(access: &AccessFlags, change: &MemberChange) -> Result<(), String> {
+async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<(), String> {
     let ((endpoints, tls), store) = (access.store()?, access.client()?);
     let copies = Copies::new(&endpoints, tls);
     match *change {
         MemberChange::Remove(id) => {
-            wait_for_others(&copies, &store, id).await?;
+            if copies.wait_for_details(&store).await?.members.iter().all(|(other, _)| *other != id) {
+                return Err(format!("the store has no member {id}"));
+            }
+            if !accepts_loss {
+                wait_for_others(&copies, &store, id).await?;
+                prove_other_copies(access, &copies, &store, id).await?;
+            }
             wait_for_mounts(&copies, &store).await?;
         }
         // The store gives up the present directory of that member, and with it copies of extents.
@@ -51,19 +63,64 @@ async fn make(access: &AccessFlags, change: &MemberChange) -> Result<(), String>
             if !listed && copies.refresh().await?.iter().any(|(status, _)| status.member == id && status.is_serving) {
                 return Err(format!("member {id} still serves; stop it first"));
             }
+            if !listed && !accepts_loss {
+                prove_other_copies(access, &copies, &store, id).await?;
+            }
         }
         MemberChange::Add(..) => {}
     }
     store.change_members(change).await.map_err(|error| error.to_string())?
 }
 
+/// Returns an error unless a member other than `leaving` has read each extent without damage. An extent that
+/// is written meanwhile is on a majority of the members.
+async fn prove_other_copies(
+    access: &AccessFlags,
+    copies: &Copies,
+    store: &StoreClient,
+    leaving: u64,
+) -> Result<(), String> {
+    let ((_, tls), bucket) = (access.store()?, copies.wait_for_details(store).await?.bucket);
+    let reader = store.read_state(false).await.map_err(|error| error.to_string())?;
+    let mut unproven: BTreeMap<_, _> = check::check_rows(reader).await?.extents().into_iter().collect();
+    unproven.retain(|extent, _| !bucket.as_ref().is_some_and(|bucket| bucket.has(*extent)));
+    let mut progress = Progress::new("extents found on other members", Some(unproven.len() as u64));
+    for (endpoint, report) in copies.reports().await {
+        let details = copies.details();
+        let stays = |id: u64| id != leaving && details.members.iter().any(|(listed, _)| *listed == id);
+        if !report.is_ok_and(|(status, _)| stays(status.member)) {
+            continue;
+        }
+        let Ok(member) = Member::dial(&endpoint, tls.as_ref(), OPERATION_TIMEOUT).await else { continue };
+        for some in unproven.keys().copied().collect::<Vec<ExtentId>>().chunks(VERIFIED_MAX) {
+            let Ok(answers) = member.ask(|client| client.verify(context(), some.to_vec())).await else { break };
+            for (extent, _) in some.iter().zip(answers).filter(|(_, is_good)| *is_good) {
+                unproven.remove(extent);
+                progress.add(1);
+            }
+        }
+    }
+    for extent in check::unneeded(store, &unproven.keys().copied().collect::<Vec<_>>()).await? {
+        unproven.remove(&extent);
+    }
+    if unproven.is_empty() {
+        return Ok(());
+    }
+    let files: BTreeSet<_> = unproven.values().collect();
+    let named: Vec<String> = files.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    Err(format!(
+        "no other running member has {} extents of {} files (inodes {}); run all members until they have copied \
+         them, or give up this data with --accept-data-loss",
+        unproven.len(),
+        files.len(),
+        named.join(", ")
+    ))
+}
+
 /// Waits until the other members have all extents that exist now. A later extent is on a majority of the
 /// members, so at least one of them has it.
 async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> Result<(), String> {
     let (primary, mut said_at) = (copies.wait_for_details(store).await?, Instant::now());
-    if primary.members.iter().all(|(id, _)| *id != removed) {
-        return Err(format!("the store has no member {removed}"));
-    }
     for (id, _) in primary.members.iter().filter(|(id, _)| *id != removed) {
         loop {
             let reports = copies.refresh().await?;
@@ -75,7 +132,9 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
             }
             if said_at.elapsed() >= LINE_INTERVAL {
                 let missing = status.missing_extents.map_or("its".into(), |missing| missing.to_string());
-                PROGRAM.warn(&format!("waiting until member {id} has copied {missing} extents"));
+                PROGRAM.warn(&format!(
+                    "waiting until member {id} has copied {missing} extents; if that never ends, run 'yfs check --data'"
+                ));
                 said_at = Instant::now();
             }
             tokio::time::sleep(LOOK).await;

@@ -3,6 +3,7 @@
 mod backup;
 mod bucket;
 mod check;
+mod contents;
 mod dev;
 mod flags;
 mod members;
@@ -15,6 +16,7 @@ mod status;
 mod store;
 mod umount_helper;
 mod upgrade;
+mod verify_backup;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! `yfs restore`: creates the first member of a new store from a backup.
 //!
 //! The new file system has a new id, so it never uses databases, locks or objects of the old one. Its
-//! directory is made under another name and then renamed.
+//! directory is made under another name and then renamed. Damage in the backup costs only the files
+//! that it touches.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -11,16 +12,22 @@ use std::process::ExitCode;
 
 use rsm::NodeSettings;
 
+use super::PROGRAM;
+use super::backup::{self, Outcome};
+use super::contents::Contents;
 use super::flags::RestoreFlags;
 use super::progress::Progress;
-use super::{PROGRAM, backup};
-use crate::model::limits::BLOCK_BYTES;
-use crate::store::database::{Database, FILE};
+use crate::store::database::{self, Database, FILE};
 use crate::store::extents::{self, ExtentDir};
 use crate::store::state::checkpoints::Saved;
 use crate::store::state::image::Image;
 use crate::store::state::keys;
-use crate::store::state::rows::{Order, Rows};
+use crate::store::state::machine::Head;
+use crate::store::state::rows::Rows;
+use crate::store::state::salvage::Salvage;
+
+/// Size of the salvaged rows that are written in one transaction, in bytes.
+const TRANSACTION_BYTES: usize = 32 << 20;
 
 pub(super) fn run(flags: RestoreFlags) -> ExitCode {
     let settings = match PROGRAM.resolve(flags.store.serve, flags.store.config, |_| Ok(())) {
@@ -29,20 +36,13 @@ pub(super) fn run(flags: RestoreFlags) -> ExitCode {
     };
     rsm_service::make_new_files_private();
     match restore(&flags.backup, &settings) {
-        Ok(files) => PROGRAM.print(&format!(
-            "restored {files} files into {}; start member {}, then add the others with 'yfs members add'\n",
-            settings.data_dir.display(),
-            settings.member
-        )),
+        Ok(outcome) => outcome.print(),
         Err(error) => PROGRAM.complain(&format!("{} cannot be restored: {error}", flags.backup.display())),
     }
 }
 
-/// Returns the number of files.
-fn restore(backup: &Path, settings: &NodeSettings) -> Result<u64, Box<dyn Error>> {
-    let lock = File::open(backup.join(backup::ID)).ok().filter(|_| backup.join(FILE).exists());
-    let lock = lock.ok_or("it has no complete backup")?;
-    lock.try_lock_shared().map_err(|_| "a backup is writing to it")?;
+fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
+    let _lock = backup::lock_to_read(backup)?;
     let dir = std::path::absolute(&settings.data_dir)?.components().collect::<std::path::PathBuf>();
     if fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(format!("{} is not empty; name a new data directory", dir.display()).into());
@@ -54,44 +54,93 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<u64, Box<dyn Error>
     fs::remove_dir_all(&work)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     daemon::files::create_dir(&work, 0o700)?;
-    let made = make(backup, &work, settings).and_then(|files| {
+    let made = make(backup, &work, settings).and_then(|outcome| {
         let problem = |error| format!("{}: {error}; if it is a mount point, name a directory in it", dir.display());
         fs::rename(work.join("member"), &dir).map_err(problem)?;
         File::open(parent)?.sync_all()?;
-        Ok(files)
+        Ok(outcome)
     });
     drop(fs::remove_dir_all(&work));
     made
 }
 
 /// Creates the directory `member` in `work`.
-fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<u64, Box<dyn Error>> {
-    fs::copy(backup.join(FILE), work.join(FILE))?;
-    let database = Database::open(&work.join(FILE))?;
-    let checkpoint = database.read()?;
-    let saved = Saved::read(&*checkpoint)?;
-    let (mut head, mut image) = (saved.head(), Image::new(Rows::on(checkpoint), saved.totals));
-    // Reading a row verifies it.
-    let mut progress = Progress::new("rows checked", None);
-    image.rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|_| progress.add(1));
-    drop(progress);
+fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
+    let (from, to) = (backup.join(FILE), work.join(FILE));
+    let contents = Contents::read(&from)?;
+    // The scan ignores some fields of the header, which redb may refuse.
+    let whole = contents.saved.as_ref().filter(|_| contents.damage.is_none()).and_then(|saved| {
+        let (database, image) = copy(&from, &to, saved).ok()?;
+        Some((database, saved.head(), image, Vec::new()))
+    });
+    let (mut database, mut head, mut image, mut problems) = whole.map_or_else(|| salvage(&from, &to), Ok)?;
+    if let Some(damage) = &contents.damage {
+        if contents.saved.is_none() && image.totals.inodes <= 1 {
+            return Err(format!("{FILE}: {damage}, and no file can be read").into());
+        }
+        let line = format!("{FILE}: {damage}");
+        match contents.has_gaps {
+            true => problems.insert(0, line + "; rows are lost"),
+            false => PROGRAM.warn(&(line + "; nothing is lost")),
+        }
+    }
     head.restore_as(rand::random(), &mut image);
-    let saved = Saved::new(saved.op, &head, &image);
+    let saved = Saved::new(contents.saved.as_ref().map_or(1, |saved| saved.op), &head, &image);
     image.rows.set(keys::HEAD, Some(keys::encode(&saved)));
     database.write(&image.rows.freeze())?;
+    database.rename(FILE)?;
 
-    let member = work.join("member");
+    let (member, data_dir) = (work.join("member"), &settings.data_dir);
     let settings = NodeSettings { data_dir: member.clone(), ..settings.clone() };
     rsm::make_restored_store(&settings, saved.op, &saved.marker().to_snapshot())?;
-    let (from, to) = (ExtentDir::open(&backup.join(extents::FOLDER))?, ExtentDir::open(&member.join(extents::FOLDER))?);
+    let [old, new] = [backup, &member].map(|dir| dir.join(extents::FOLDER));
+    let (dir, mut lost) = (ExtentDir::open(&new)?, Vec::new());
     let mut progress = Progress::new("extents copied", Some(image.extents().count() as u64));
     for extent in image.extents() {
-        let bytes = image.extent_use(extent).unwrap_or_default().blocks as usize * BLOCK_BYTES;
-        let data = from.get(extent, 0, u32::MAX).filter(|data| data.len() >= bytes);
-        to.put(extent, &data.ok_or_else(|| format!("its extent {extent} is missing or damaged"))?)?;
+        if let Some(data) = contents.extent(extent) {
+            dir.put(extent, &data)?;
+        } else {
+            // Each block has its own checksum, so the intact ones stay readable. The others give errors.
+            let name = extents::name(extent);
+            drop(fs::copy(old.join(&name), new.join(&name)));
+            lost.push(extent);
+        }
         progress.add(1);
     }
-    fs::rename(work.join(FILE), member.join(FILE))?;
+    fs::rename(to, member.join(FILE))?;
     File::open(&member)?.sync_all()?;
-    Ok(saved.totals.inodes)
+    let problems = [problems, contents.name_files(&lost)?, contents.problems].concat();
+    let summary = format!(
+        "restored {} files into {}{}; start member {}, then add the others with 'yfs members add'",
+        saved.totals.inodes,
+        data_dir.display(),
+        if problems.is_empty() { "" } else { ", with the damage above" },
+        settings.member
+    );
+    Ok(Outcome { problems, summary })
+}
+
+fn copy(from: &Path, to: &Path, saved: &Saved) -> io::Result<(Database, Image)> {
+    io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+    let database = Database::open(to)?;
+    let image = Image::new(Rows::on(database.read()?), saved.totals);
+    Ok((database, image))
+}
+
+/// Writes the readable rows of a damaged database to a new one. Also returns one line for each loss.
+fn salvage(from: &Path, to: &Path) -> io::Result<(Database, Head, Image, Vec<String>)> {
+    let (database, mut salvage) = (Database::create(to)?, Salvage::default());
+    let mut progress = Progress::new("rows salvaged", None);
+    database::scan(from, |row| {
+        salvage.add(row);
+        progress.add(1);
+        let rows = &mut salvage.image.rows;
+        if rows.recent_bytes() >= TRANSACTION_BYTES {
+            database.write(&rows.freeze())?;
+            rows.rebase(database.read()?);
+        }
+        Ok(())
+    })?;
+    let (head, image, losses) = salvage.finish();
+    Ok((database, head, image, losses))
 }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rsm::{Handle, Kind};
 use wire::{Endpoint, Tls};
 
+use super::deletions::{ASKED_MAX, Deletions};
 use super::extents::ExtentDir;
 use super::state::image::Image;
 use super::state::machine::{Head, Store};
@@ -20,8 +21,6 @@ use crate::model::change::{Command, ExtentId};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause is at least this many times as long as the comparison.
 const PAUSE_FACTOR: u32 = 30;
-/// Extents about which a witness asks the primary at once.
-const ASKED_MAX: usize = 10_000;
 
 /// The task and what it reports.
 pub(super) struct Copier {
@@ -66,7 +65,7 @@ impl Copier {
         }
     }
 
-    pub(super) async fn run(self: Arc<Self>) {
+    pub(super) async fn run(self: Arc<Self>, mut deletions: Deletions) {
         let (mut done, mut is_registered) = (None, false);
         loop {
             let (status, mut pause) = (self.handle.status(), INTERVAL);
@@ -78,13 +77,15 @@ impl Copier {
                 self.all.set_members(&members);
                 self.primary.set_members(members);
             }
+            // Removing comes first, because the copies may need the space.
+            self.remove(deletions.take_agreed().await).await;
             if status.serving && done != now {
                 let look = |store: &mut Store| (store.head().clone(), store.image().clone());
                 let is_done = if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
                     is_registered = is_registered || self.register().await;
-                    is_registered && self.ask_and_remove(&mut pause).await
+                    is_registered && self.ask_for_unused(&mut deletions, &mut pause).await
                 } else if let Some((head, image)) = self.handle.visit(look).await {
-                    self.compare(head, image, &mut pause).await
+                    self.compare(head, image, &mut deletions, &mut pause).await
                 } else {
                     false
                 };
@@ -103,14 +104,14 @@ impl Copier {
         self.primary.execute(&command).await.inspect_err(warn).is_ok()
     }
 
-    /// Removes the unused extents of a witness, which has no state. It copies none.
-    async fn ask_and_remove(&self, pause: &mut Duration) -> bool {
+    /// Finds the unused extents of a witness, which has no state. It copies none.
+    async fn ask_for_unused(&self, deletions: &mut Deletions, pause: &mut Duration) -> bool {
         *self.missing.lock() = Some(0);
         for some in self.dir.present().chunks(ASKED_MAX) {
             let began = Instant::now();
             let Ok(unused) = self.primary.unneeded(some).await else { return false };
             *pause += began.elapsed().min(INTERVAL) * PAUSE_FACTOR;
-            self.remove(unused).await;
+            deletions.propose(unused);
         }
         true
     }
@@ -123,9 +124,9 @@ impl Copier {
         }
     }
 
-    /// Removes unused extents and copies missing ones. Returns whether the directory has all extents
+    /// Finds unused extents and copies missing ones. Returns whether the directory has all extents
     /// that files refer to.
-    async fn compare(&self, head: Head, image: Image, pause: &mut Duration) -> bool {
+    async fn compare(&self, head: Head, image: Image, deletions: &mut Deletions, pause: &mut Duration) -> bool {
         if head.copies.get(&self.handle.member().0) != Some(&self.dir.id()) {
             self.register().await;
             return false;
@@ -143,8 +144,7 @@ impl Copier {
         };
         let Ok((unused, missing, time)) = tokio::task::spawn_blocking(compare).await else { return false };
         *pause = INTERVAL.max(time * PAUSE_FACTOR);
-        // Removing comes first, because the copies may need the space.
-        self.remove(unused).await;
+        deletions.propose(unused);
         *self.missing.lock() = Some(missing.len() as u64);
         for extent in &missing {
             if let Err(error) = self.dir.check_room() {

@@ -1,7 +1,7 @@
 //! A database file with the rows of a file system, in the format of redb.
 //!
-//! It has one table. Each value ends with the CRC-32C of key and value, because redb does not verify
-//! what it reads.
+//! It has one table. Each value ends with the CRC-32C of key and value. `pages` verifies each page that
+//! redb reads, so a search never misses a row.
 
 use std::fmt::{self, Display};
 use std::fs::{self, File};
@@ -12,7 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{Builder, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::state::rows::{Base, Order, RowIterator};
+use super::pages::{self, Found, VerifiedFile};
+use super::state::rows::{Base, Order, Row, RowIterator};
 use crate::program::PROGRAM;
 
 /// Name of the file in a data directory.
@@ -25,6 +26,7 @@ const CACHE_BYTES: usize = 256 << 20;
 #[derive(Clone)]
 pub(crate) struct Database {
     file: Arc<redb::Database>,
+    pages: Arc<VerifiedFile>,
     path: PathBuf,
 }
 
@@ -37,16 +39,19 @@ pub(crate) struct Checkpoint {
 
 impl Database {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let file = Builder::new().set_cache_size(CACHE_BYTES).open(path).map_err(io::Error::other)?;
-        Ok(Database { file: Arc::new(file), path: path.to_owned() })
+        Database::on(VerifiedFile::open(File::options().read(true).write(true).open(path)?)?, path)
     }
 
     /// Creates an empty database. It replaces the file, which must not be in use.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         remove(path)?;
         daemon::files::create(path, &[], 0o600)?;
-        let file = Builder::new().set_cache_size(CACHE_BYTES).create(path).map_err(io::Error::other)?;
-        Ok(Database { file: Arc::new(file), path: path.to_owned() })
+        Database::on(VerifiedFile::new(File::options().read(true).write(true).open(path)?), path)
+    }
+
+    fn on(pages: Arc<VerifiedFile>, path: &Path) -> io::Result<Self> {
+        let file = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages.backend()?);
+        Ok(Database { file: Arc::new(file.map_err(io::Error::other)?), pages, path: path.to_owned() })
     }
 
     /// Sets and removes rows in one durable transaction.
@@ -74,8 +79,10 @@ impl Database {
         Ok(Arc::new(Checkpoint { table, database: self.clone() }))
     }
 
-    /// Moves the file within its directory, durably. It replaces a file of that name.
+    /// Moves the complete file within its directory, durably. It replaces a file of that name.
     pub(crate) fn rename(&mut self, name: &str) -> io::Result<()> {
+        // One bit without a checksum selects the last commit or the one before it. So both must be complete.
+        self.write([])?;
         let path = self.path.with_file_name(name);
         fs::rename(&self.path, &path)?;
         self.path = path;
@@ -85,10 +92,7 @@ impl Database {
 
 impl Checkpoint {
     fn verified(&self, key: &[u8], stored: &[u8]) -> Bytes {
-        match stored.split_last_chunk() {
-            Some((value, found)) if *found == checksum(key, value) => Bytes::copy_from_slice(value),
-            _ => self.fail("a row has a wrong checksum"),
-        }
+        value_of(key, stored).unwrap_or_else(|| self.fail("a row has a wrong checksum"))
     }
 
     fn fail(&self, problem: impl Display) -> ! {
@@ -112,6 +116,10 @@ impl Base for Checkpoint {
             Order::Descending => Box::new(rows.rev()),
         }
     }
+
+    fn verify(&self, from: &[u8], to: &[u8]) {
+        self.database.pages.verify(from..to).unwrap_or_else(|error| self.fail(error));
+    }
 }
 
 impl fmt::Debug for Database {
@@ -126,6 +134,33 @@ impl fmt::Debug for Checkpoint {
     }
 }
 
+/// Reads all rows of a file that may be damaged, and does not change it. `visit` gets `None` where rows are
+/// lost. Returns the first damage.
+pub(crate) fn scan(path: &Path, mut visit: impl FnMut(Option<Row>) -> io::Result<()>) -> io::Result<Option<String>> {
+    let file = File::open(path)?;
+    let mut damage = VerifiedFile::open(file.try_clone()?).err();
+    pages::walk_rows(&file, &mut |found| match found {
+        Found::Page(..) => Ok(()),
+        Found::Row(key, stored) => {
+            let value = value_of(key, stored);
+            damage = damage.take().or_else(|| value.is_none().then(|| io::Error::other("a row has a wrong checksum")));
+            visit(value.map(|value| (Bytes::copy_from_slice(key), value)))
+        }
+        Found::Damage(error) => {
+            damage.get_or_insert(error);
+            Ok(())
+        }
+        Found::Gap => visit(None),
+    })?;
+    Ok(damage.map(|error| error.to_string()))
+}
+
+/// `None` if the checksum is wrong.
+fn value_of(key: &[u8], stored: &[u8]) -> Option<Bytes> {
+    let (value, found) = stored.split_last_chunk()?;
+    (*found == checksum(key, value)).then(|| Bytes::copy_from_slice(value))
+}
+
 fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(key), value).to_le_bytes()
 }
@@ -137,8 +172,8 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 
 pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
     format!(
-        "the database {} cannot be read: {problem}; if it is that of a member and damaged, move it away and start \
-         the member, which then copies it from another one",
+        "the database {} cannot be read: {problem}; if it is damaged, move it away and start the member, which \
+         then copies it from another one; without another member, restore a backup",
         path.display()
     )
 }
@@ -151,24 +186,4 @@ pub(super) fn stop(line: &str) -> ! {
     PROGRAM.warn(line);
     daemon::output::flush();
     std::process::exit(rsm_service::EXIT_FAULT.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[should_panic(expected = "a row has a wrong checksum")]
-    fn y10_a_damaged_row_is_never_returned() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join(FILE);
-        let (key, value) = (Bytes::from("key"), Bytes::from("the only value"));
-        Database::create(&path).expect("created").write([(&key, &Some(value.clone()))]).expect("written");
-        assert_eq!(Database::open(&path).and_then(|file| file.read()).expect("opened").get(&key), Some(value.clone()));
-        let mut bytes = fs::read(&path).expect("read");
-        let offset = bytes.windows(value.len()).position(|window| window == value).expect("the value is stored");
-        bytes[offset] ^= 1;
-        fs::write(&path, bytes).expect("damaged");
-        Database::open(&path).and_then(|file| file.read()).expect("opened").get(&key);
-    }
 }

@@ -47,15 +47,16 @@ impl ExtentDir {
     /// Opens or creates the directory.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         daemon::files::create_dir(dir, 0o700)?;
-        let id = match fs::read_to_string(dir.join(ID)) {
-            Ok(text) => text.trim().parse().map_err(io::Error::other)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let id: CopyId = rand::random();
-                write_durably(dir, ID, &[id.to_string().as_bytes()])?;
-                id
-            }
+        let stored = match fs::read(dir.join(ID)) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().ok(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
+        // A damaged id is replaced. The member then registers the directory again.
+        let id: CopyId = stored.unwrap_or_else(rand::random);
+        if stored.is_none() {
+            write_durably(dir, ID, &[id.to_string().as_bytes()])?;
+        }
         let mut present = BTreeSet::new();
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
@@ -96,9 +97,9 @@ impl ExtentDir {
         }
     }
 
-    /// Stores an extent durably.
+    /// Stores an extent durably. It replaces a file of that name that has other contents.
     pub(crate) fn put(&self, extent: ExtentId, data: &[u8]) -> io::Result<()> {
-        if !self.has(extent) {
+        if !self.has(extent) || !read(&self.dir, extent, 0, u32::MAX).is_ok_and(|stored| stored == data) {
             self.check_room()?;
             let checksums: Vec<u8> =
                 data.chunks(BLOCK_BYTES).flat_map(|block| crc32c::crc32c(block).to_le_bytes()).collect();
@@ -111,7 +112,7 @@ impl ExtentDir {
     /// Reads blocks of an extent, at most up to its end. `None` if it is not here or damaged.
     pub(crate) fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
         let was_present = self.has(extent);
-        let error = match self.read(extent, first as usize, count as usize) {
+        let error = match read(&self.dir, extent, first, count) {
             Ok(data) => return Some(data),
             Err(error) => error,
         };
@@ -132,28 +133,29 @@ impl ExtentDir {
         self.losses.load(Ordering::Relaxed)
     }
 
-    fn read(&self, extent: ExtentId, first: usize, count: usize) -> io::Result<Bytes> {
-        let file = File::open(self.dir.join(name(extent)))?;
-        let blocks =
-            usize::try_from(file.metadata()?.len()).map_err(io::Error::other)? / (BLOCK_BYTES + CHECKSUM_BYTES);
-        let count = count.min(blocks.saturating_sub(first));
-        let (mut data, mut checksums) = (vec![0; count * BLOCK_BYTES], vec![0; count * CHECKSUM_BYTES]);
-        file.read_exact_at(&mut data, (first * BLOCK_BYTES) as u64)?;
-        file.read_exact_at(&mut checksums, (blocks * BLOCK_BYTES + first * CHECKSUM_BYTES) as u64)?;
-        let is_whole = |(block, checksum): (&[u8], &[u8])| crc32c::crc32c(block).to_le_bytes() == checksum;
-        if blocks > 0 && data.chunks(BLOCK_BYTES).zip(checksums.chunks(CHECKSUM_BYTES)).all(is_whole) {
-            return Ok(data.into());
-        }
-        Err(io::Error::other("it is damaged"))
-    }
-
     pub(crate) fn remove(&self, extent: ExtentId) -> io::Result<()> {
         self.present.lock().remove(&extent);
         fs::remove_file(self.dir.join(name(extent)))
     }
 }
 
-fn name(extent: ExtentId) -> String {
+/// Reads and verifies blocks of an extent in a directory, at most up to its end.
+pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::Result<Bytes> {
+    let (file, first) = (File::open(dir.join(name(extent)))?, first as usize);
+    let blocks = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)? / (BLOCK_BYTES + CHECKSUM_BYTES);
+    let count = (count as usize).min(blocks.saturating_sub(first));
+    let (mut data, mut checksums) = (vec![0; count * BLOCK_BYTES], vec![0; count * CHECKSUM_BYTES]);
+    file.read_exact_at(&mut data, (first * BLOCK_BYTES) as u64)?;
+    file.read_exact_at(&mut checksums, (blocks * BLOCK_BYTES + first * CHECKSUM_BYTES) as u64)?;
+    let is_whole = |(block, checksum): (&[u8], &[u8])| crc32c::crc32c(block).to_le_bytes() == checksum;
+    if blocks > 0 && data.chunks(BLOCK_BYTES).zip(checksums.chunks(CHECKSUM_BYTES)).all(is_whole) {
+        return Ok(data.into());
+    }
+    Err(io::Error::other("it is damaged"))
+}
+
+/// Name of the file of an extent.
+pub(crate) fn name(extent: ExtentId) -> String {
     extent.to_string()
 }
 

@@ -5,10 +5,15 @@ mod catch_up;
 mod chores;
 mod copier;
 pub(crate) mod database;
+mod deletions;
 mod disk;
 pub(crate) mod extents;
+#[cfg(test)]
+mod flips;
+mod pages;
 mod readers;
 mod scrub;
 pub(crate) mod server;
+pub(crate) mod sole_writer;
 pub(crate) mod state;
 mod sweeper;

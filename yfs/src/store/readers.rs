@@ -89,7 +89,9 @@ impl Reader {
             Left::From(from) => {
                 let rows = self.rows.range(from.clone(), keys::END, Order::Ascending);
                 let page = fill(rows.map(|(key, value)| (key, Some(value))));
-                *from = page.rows.last().map_or(keys::END, |(key, _)| keys::after(key));
+                let next = page.rows.last().map_or(keys::END, |(key, _)| keys::after(key));
+                self.rows.verify(from, &next);
+                *from = next;
                 page
             }
             Left::Keys(keys) => {

@@ -1,6 +1,6 @@
 //! Reads all data of a member slowly, so that damage is found while the other members have good copies.
 //!
-//! The copier replaces a damaged extent. A damaged row of the database stops the member (Y10).
+//! The copier replaces a damaged extent. A damaged page of the database stops the member (Y10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,12 +46,15 @@ async fn read_rows(handle: &Handle) -> Option<()> {
         let rows = handle.visit(|store: &mut Store| store.image().rows.clone()).await?;
         let step = move || {
             let mut bytes = 0;
-            rows.range(from, keys::END, Order::Ascending).find(|(_, value)| {
+            let last = rows.range(from.clone(), keys::END, Order::Ascending).find(|(_, value)| {
                 bytes += ROW_BYTES + value.len();
                 bytes >= STEP_BYTES
-            })
+            });
+            let next = last.map(|(key, _)| keys::after(&key));
+            rows.verify(&from, &next.clone().unwrap_or(keys::END));
+            next
         };
-        from = keys::after(&spawn_blocking(step).await.ok()??.0);
+        from = spawn_blocking(step).await.ok()??;
         sleep(STEP_PAUSE).await;
     }
 }

@@ -17,6 +17,7 @@ use wire::{Connection, Hello};
 
 use super::catch_up::CatchUp;
 use super::copier::Copier;
+use super::deletions::{self, Deletions};
 use super::disk::{Files, MemberDisk};
 use super::extents::{self, ExtentDir};
 use super::readers::Readers;
@@ -57,15 +58,16 @@ pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credenti
         let problem = |error: io::Error| StartError::Content { dir: dir.clone(), problem: error.to_string() };
         let (extents, handle) = (Arc::new(ExtentDir::open(&dir).map_err(problem)?), member.handle().clone());
         let endpoints = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
-        let copier = Arc::new(Copier::new(handle.clone(), Arc::clone(&extents), endpoints, tls));
-        member.spawn(Arc::clone(&copier).run());
+        let copier = Arc::new(Copier::new(handle.clone(), Arc::clone(&extents), endpoints, tls.clone()));
+        let deletions = || Deletions::new(handle.clone(), tls.clone());
+        member.spawn(Arc::clone(&copier).run(deletions()));
         catch_up.handle.get_or_init(|| handle.clone());
         member.spawn(async move { drop(copying.join_all().await) });
         let readers = Arc::<Readers>::default();
         member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
         member.spawn(chores::lead(handle.clone(), Arc::clone(&readers)));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
-        member.spawn(sweeper::run(handle.clone(), credentials));
+        member.spawn(sweeper::run(handle.clone(), deletions(), credentials));
         let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
@@ -265,18 +267,14 @@ impl StoreService for Service {
         self.readers.end(reader);
     }
 
-    async fn unneeded(self, _: Context, mut extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal> {
-        // Each committed state gives a safe answer, but only that of a primary is recent.
-        if !self.handle.status().is_primary {
+    async fn unneeded(self, _: Context, extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal> {
+        let status = self.handle.status();
+        let own = status.view.as_ref().and_then(|view| view.slot(self.handle.member()));
+        // A member without a recent state refuses with the address of the primary.
+        if !status.serving || own.is_none_or(|slot| slot.kind == Kind::Witness) {
             submit(&self.handle, &Command::NOTHING).await?;
         }
-        let look = |store: &mut Store| (store.head().clone(), store.image().clone());
-        let (head, image) = self.handle.visit(look).await.ok_or(Refusal::Unavailable)?;
-        let filter = move || {
-            extents.retain(|extent| !head.needs(&image, *extent));
-            extents
-        };
-        spawn_blocking(filter).await.map_err(|_| Refusal::Unavailable)
+        deletions::unneeded(&self.handle, extents).await.ok_or(Refusal::Unavailable)
     }
 
     async fn verify(self, _: Context, extents: Vec<ExtentId>) -> Vec<bool> {

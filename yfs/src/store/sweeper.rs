@@ -1,4 +1,4 @@
-//! Deletes the extents in the bucket that are not needed any more (Y11). Only the primary does this.
+//! Deletes the extents in the bucket that are not needed any more (Y11, Y12). Only the primary does this.
 //!
 //! It deletes an extent soon after its last use. It also lists the whole bucket, because a mount can
 //! crash between a request to the bucket and its record, and because an earlier primary may have ended
@@ -12,12 +12,16 @@ use futures::StreamExt;
 use rsm::Handle;
 use tokio::time::sleep;
 
-use super::state::machine::Store;
+use super::deletions::{self, Deletions};
+use super::sole_writer::Writer;
+use super::state::machine::{Head, Store};
 use crate::client::bucket::Bucket;
 use crate::client::credentials::Credentials;
 use crate::model::change::{ExtentId, MountId};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two looks at the role of the member. A new primary writes its note at once.
+const LOOK: Duration = Duration::from_millis(50);
 /// Pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Longest time between two listings.
@@ -28,10 +32,12 @@ const PAUSE_FACTOR: u32 = 30;
 const CHUNK: usize = 1000;
 
 /// What a primary knows.
-#[derive(Default)]
 struct Sweeper {
     bucket: Option<Bucket>,
-    dropped: Vec<ExtentId>,
+    deletions: Deletions,
+    writer: Writer,
+    /// The last mount, and the last extent of each mount, when the note in the bucket was written.
+    noted: Option<(u64, Vec<(MountId, u64)>)>,
     listed: Option<Listed>,
 }
 
@@ -43,10 +49,13 @@ struct Listed {
     mounts: (BTreeSet<MountId>, u64),
 }
 
-pub(super) async fn run(handle: Handle, credentials: Option<Credentials>) {
-    let mut sweeper = Sweeper::default();
+pub(super) async fn run(handle: Handle, deletions: Deletions, credentials: Option<Credentials>) {
+    let mut sweeper = Sweeper { bucket: None, deletions, writer: Writer::new(), noted: None, listed: None };
     loop {
-        sleep(INTERVAL).await;
+        let (began, was_leading) = (Instant::now(), is_leading(&handle));
+        while began.elapsed() < INTERVAL && is_leading(&handle) == was_leading {
+            sleep(LOOK).await;
+        }
         if let Err(line) = sweeper.sweep(&handle, credentials.as_ref()).await {
             tracing::warn!("unused data stays in the bucket for now: {line}");
             sleep(RETRY_PAUSE).await;
@@ -54,12 +63,18 @@ pub(super) async fn run(handle: Handle, credentials: Option<Credentials>) {
     }
 }
 
+fn is_leading(handle: &Handle) -> bool {
+    let status = handle.status();
+    status.is_primary && status.serving
+}
+
 impl Sweeper {
     async fn sweep(&mut self, handle: &Handle, credentials: Option<&Credentials>) -> Result<(), String> {
         let look = |store: &mut Store| (store.take_dropped(), store.head().clone());
         let Some((dropped, head)) = handle.visit(look).await else { return Ok(()) };
-        let (Some(upgraded), Some(used), true) = (&head.upgraded, head.bucket(), handle.status().is_primary) else {
-            *self = Sweeper::default();
+        let (Some(upgraded), Some(used), true) = (&head.upgraded, head.bucket(), is_leading(handle)) else {
+            self.deletions.clear();
+            (self.bucket, self.noted, self.listed) = (None, None, None);
             return Ok(());
         };
         let bucket = match self.bucket.take().filter(|bucket| bucket.address == used.address) {
@@ -67,13 +82,16 @@ impl Sweeper {
             None => Bucket::new(&used.address, upgraded.id, credentials)?,
         };
         let bucket = self.bucket.insert(bucket);
-        self.dropped.extend(dropped.into_iter().filter(|extent| used.has(*extent)));
-        while !self.dropped.is_empty() {
-            let rest = self.dropped.len().saturating_sub(CHUNK);
-            if delete_unneeded(handle, bucket, self.dropped[rest..].to_vec()).await?.is_none() {
-                return Ok(());
-            }
-            self.dropped.truncate(rest);
+        self.deletions.propose(dropped.into_iter().filter(|extent| used.has(*extent)));
+        let (agreed, written) = (self.deletions.take_agreed().await, Some(written(&head)));
+        if self.noted != written || !agreed.is_empty() {
+            self.noted = None;
+            let delete = async {
+                self.writer.confirm(handle, bucket).await?;
+                bucket.delete(&agreed).await
+            };
+            delete.await.inspect_err(|_| self.deletions.propose(agreed))?;
+            self.noted = written;
         }
         let mounts: BTreeSet<MountId> = head.mounts.keys().copied().collect();
         let is_due = self.listed.as_ref().is_none_or(|Listed { ended, took, mounts: (before, last) }| {
@@ -84,7 +102,11 @@ impl Sweeper {
         if is_due && !head.is_pinned() {
             let (began, mut chunks) = (Instant::now(), pin!(bucket.list().chunks(CHUNK)));
             while let Some(chunk) = chunks.next().await {
-                if delete_unneeded(handle, bucket, chunk.into_iter().collect::<Result<_, _>>()?).await?.is_none() {
+                let mut extents: Vec<ExtentId> = chunk.into_iter().collect::<Result<_, _>>()?;
+                extents.retain(|extent| used.has(*extent));
+                self.deletions.propose(deletions::unneeded(handle, extents).await.unwrap_or_default());
+                // All extents count as needed during a backup, so the listing is repeated after it.
+                if handle.visit(|store: &mut Store| store.head().is_pinned()).await != Some(false) {
                     return Ok(());
                 }
             }
@@ -95,13 +117,7 @@ impl Sweeper {
     }
 }
 
-/// Returns `None` if the extents have to be compared again later.
-async fn delete_unneeded(handle: &Handle, bucket: &Bucket, mut extents: Vec<ExtentId>) -> Result<Option<()>, String> {
-    let look = |store: &mut Store| (store.head().clone(), store.image().clone());
-    let Some((head, image)) = handle.visit(look).await.filter(|(head, _)| !head.is_pinned()) else { return Ok(None) };
-    let filter = move || {
-        extents.retain(|extent| head.is_in_bucket(*extent) && !head.needs(&image, *extent));
-        extents
-    };
-    bucket.delete(&tokio::task::spawn_blocking(filter).await.map_err(|bug| bug.to_string())?).await.map(Some)
+/// A value that changes whenever the mounts may have stored further extents.
+fn written(head: &Head) -> (u64, Vec<(MountId, u64)>) {
+    (head.last_mount, head.mounts.iter().map(|(id, mount)| (*id, mount.last_extent)).collect())
 }

@@ -15,8 +15,8 @@
 //!   `rsm` releases only log entries that the database has.
 //! - **Y9.** A member skips the ops that its database includes. It uses a database only after a marker or
 //!   the command `Upgrade` has named its id.
-//! - **Y10.** Answers and hashes do not depend on when checkpoints happen. A failed read stops the member
-//!   and never becomes an answer.
+//! - **Y10.** Answers and hashes do not depend on when checkpoints happen. Each page is verified when it
+//!   is read. A failed read stops the member and never becomes an answer, not even the absence of a row.
 
 use std::fmt::Debug;
 use std::sync::Arc;

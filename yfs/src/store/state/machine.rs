@@ -16,11 +16,13 @@
 //!   removed when it ends, when another mount recovers its session, and when one of its records is
 //!   refused.
 //! - **Y4.** An inode exists as long as it has a name or a mount has it open.
-//! - **Y5.** Numbers of inodes, mounts and extents are never used again.
+//! - **Y5.** Numbers of inodes, mounts and extents are never used again. A mount's first extent has a random
+//!   number, so a copy of the store does not repeat names either.
 //! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably,
 //!   or the bucket has.
 //! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it, no record can
-//!   still refer to it, and no backup runs.
+//!   still refer to it, and no backup runs. `deletions.rs` requires this of two replicas, after a delay.
+//! - **Y12.** A store deletes no objects in a bucket that a copy of it has used, too: see `sole_writer.rs`.
 //!
 //! `checkpoints.rs` has the rules for the database.
 
@@ -28,7 +30,6 @@ use std::collections::BTreeMap;
 
 use imbl::OrdSet;
 use rsm::{Application, RunningHash, SnapshotPart, StateMachine};
-use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::{Disk, Progress};
@@ -40,7 +41,7 @@ use crate::model::change::{
     BucketAddress, BucketUse, Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token,
     Used,
 };
-use crate::model::inode::{Extra, Ino, Inode, Time};
+use crate::model::inode::{Ino, Inode, Time};
 use crate::model::service::{Marker, Totals};
 use crate::mutant::{self, Mutant};
 
@@ -58,6 +59,8 @@ pub(crate) struct Store {
     snapshot: Option<UnderWay>,
     pub(super) disk: Box<dyn Disk>,
     pub(super) progress: Progress,
+    /// Last op that the state included when this member last began to serve as the primary.
+    inherited_op: u64,
 }
 
 #[derive(Debug)]
@@ -81,7 +84,7 @@ pub(crate) struct Head {
     pub(crate) copies: BTreeMap<u64, CopyId>,
     /// Number of the last mount.
     pub(crate) last_mount: u64,
-    next_ino: u64,
+    pub(super) next_ino: u64,
     /// `None` while the store has no database. Snapshots of format 1 do not contain it.
     #[serde(skip)]
     pub(crate) upgraded: Option<Upgraded>,
@@ -152,7 +155,13 @@ impl Head {
 
 impl Store {
     pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
-        Store { head: Head::default(), image: Image::default(), snapshot: None, disk, progress: Progress::default() }
+        let (head, image, progress) = Default::default();
+        Store { head, image, snapshot: None, disk, progress, inherited_op: 0 }
+    }
+
+    /// The last op when this member began to serve as the primary, and the last op now.
+    pub(crate) fn ops(&self) -> (u64, u64) {
+        (self.inherited_op, self.progress.included)
     }
 
     /// The used space as mounts count it. A store with a database has no limit in memory.
@@ -274,18 +283,7 @@ impl Store {
     }
 
     fn create_root(&mut self, time: Time) {
-        let inode = Inode {
-            mode: FileType::Directory.as_raw_mode() | 0o755,
-            uid: 0,
-            gid: 0,
-            links: 2,
-            size: 0,
-            device: 0,
-            accessed: time,
-            modified: time,
-            changed: time,
-            extra: Extra::Directory { parent: Ino::ROOT, entries: 0, next_place: 1 },
-        };
+        let inode = Inode::empty_directory(0o755, time);
         let root = Object::Inode(Box::new(Known { inode, lock: LockAge::default() }));
         self.image.set(Key::new(Ino::ROOT, Part::Inode), Some(root));
         self.head.next_ino = Ino::ROOT.0 + 1;
@@ -458,7 +456,9 @@ impl StateMachine for Store {
 }
 
 impl Application for Store {
-    fn serving(&mut self) {}
+    fn serving(&mut self) {
+        self.inherited_op = self.progress.included;
+    }
 
     fn stopped_serving(&mut self) {}
 

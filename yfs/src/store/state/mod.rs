@@ -7,8 +7,10 @@ pub(crate) mod checkpoints;
 pub(crate) mod image;
 pub(crate) mod keys;
 pub(crate) mod machine;
+pub(crate) mod paths;
 mod records;
 pub(crate) mod rows;
+pub(crate) mod salvage;
 mod snapshot;
 mod space;
 #[cfg(test)]

@@ -31,6 +31,9 @@ pub(crate) trait Base: Debug + Send + Sync {
 
     /// The rows from `from` up to `to`.
     fn range(&self, from: &[u8], to: &[u8], order: Order) -> RowIterator<'_>;
+
+    /// Reads the stored form of these rows, even if a cache has them, to find damage.
+    fn verify(&self, _from: &[u8], _to: &[u8]) {}
 }
 
 #[derive(Clone, Debug, Default)]
@@ -71,6 +74,11 @@ impl Rows {
             };
         }
         rows
+    }
+
+    /// See [`Base::verify`].
+    pub(crate) fn verify(&self, from: &[u8], to: &[u8]) {
+        self.base.iter().for_each(|base| base.verify(from, to));
     }
 
     /// Sets or removes a row.

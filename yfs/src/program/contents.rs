@@ -1,0 +1,96 @@
+//! What the database of a backup contains, and what is wrong with it. Nothing here writes to the backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use rustix::fs::FileType;
+
+use super::progress::Progress;
+use crate::model::change::ExtentId;
+use crate::model::inode::Ino;
+use crate::model::limits::BLOCK_BYTES;
+use crate::store::state::check::Checker;
+use crate::store::state::checkpoints::Saved;
+use crate::store::state::image::Object;
+use crate::store::state::keys::{self, Key, Part};
+use crate::store::state::paths::Paths;
+use crate::store::{database, extents};
+
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    path: PathBuf,
+    /// `None` if that row is lost.
+    pub(super) saved: Option<Saved>,
+    /// The extents that files refer to, each with its file and its least number of blocks.
+    pub(super) extents: BTreeMap<ExtentId, (Ino, u32)>,
+    /// The first damage of the file.
+    pub(super) damage: Option<String>,
+    /// Some rows cannot be read.
+    pub(super) has_gaps: bool,
+    /// Contradictions between the rows, if there are no gaps.
+    pub(super) problems: Vec<String>,
+}
+
+impl Contents {
+    pub(super) fn read(path: &Path) -> io::Result<Self> {
+        let mut contents = Contents { path: path.to_owned(), ..Contents::default() };
+        let (mut checker, mut progress) = (Checker::default(), Progress::new("rows checked", None));
+        contents.damage = database::scan(path, |row| {
+            let Some((key, value)) = row else {
+                contents.has_gaps = true;
+                return Ok(());
+            };
+            progress.add(1);
+            checker.add(&key, &value);
+            if key == keys::HEAD {
+                contents.saved = Some(Saved::decode(&value).map_err(io::Error::other)?);
+            } else if let Some((key, Object::Run(run))) = object(&key, &value) {
+                let (_, blocks) = contents.extents.entry(run.extent).or_insert((key.ino, 0));
+                *blocks = (*blocks).max(run.first + run.count);
+            }
+            Ok(())
+        })?;
+        if !contents.has_gaps {
+            contents.problems = checker.finish();
+        }
+        Ok(contents)
+    }
+
+    /// Whether data of an extent has all blocks that files use.
+    pub(super) fn is_complete(&self, extent: ExtentId, data: &Bytes) -> bool {
+        self.extents.get(&extent).is_some_and(|(_, blocks)| data.len() >= *blocks as usize * BLOCK_BYTES)
+    }
+
+    /// Reads an extent of the backup. `None` if it is missing or damaged.
+    pub(super) fn extent(&self, extent: ExtentId) -> Option<Bytes> {
+        let read = extents::read(&self.path.with_file_name(extents::FOLDER), extent, 0, u32::MAX);
+        read.ok().filter(|data| self.is_complete(extent, data))
+    }
+
+    /// Returns one line for each file that uses one of these extents.
+    pub(super) fn name_files(&self, lost: &[ExtentId]) -> io::Result<Vec<String>> {
+        let files: BTreeSet<Ino> = lost.iter().filter_map(|extent| Some(self.extents.get(extent)?.0)).collect();
+        let mut paths = Paths::default();
+        if !files.is_empty() {
+            database::scan(&self.path, |row| {
+                if let Some((Key { ino: dir, part: Part::Entry(name) }, Object::Entry(entry))) =
+                    row.and_then(|(key, value)| object(&key, &value))
+                    && (files.contains(&entry.ino) || entry.kind == FileType::Directory.as_raw_mode())
+                {
+                    paths.add(dir, name, entry.ino);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(files
+            .into_iter()
+            .map(|ino| format!("{}: a part of its data is missing or damaged", paths.of(ino)))
+            .collect())
+    }
+}
+
+fn object(key: &Bytes, value: &[u8]) -> Option<(Key, Object)> {
+    Some((Key::from_bytes(key)?, postcard::from_bytes(value).ok()?))
+}

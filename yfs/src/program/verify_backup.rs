@@ -1,0 +1,25 @@
+//! `yfs backup --verify`: reads a whole backup, without the store.
+
+use std::error::Error;
+use std::path::Path;
+
+use super::backup::{self, Outcome};
+use super::contents::Contents;
+use super::progress::Progress;
+use crate::store::database::FILE;
+
+pub(super) fn verify(dir: &Path) -> Result<Outcome, Box<dyn Error>> {
+    let _lock = backup::lock_to_read(dir)?;
+    let contents = Contents::read(&dir.join(FILE))?;
+    let mut progress = Progress::new("extents checked", Some(contents.extents.len() as u64));
+    let extents = contents.extents.keys().copied().inspect(|_| progress.add(1));
+    let lost: Vec<_> = extents.filter(|extent| contents.extent(*extent).is_none()).collect();
+    let effect = if contents.has_gaps { "a restore names the lost files" } else { "a restore can correct this" };
+    let damage = contents.damage.iter().map(|damage| format!("{FILE}: {damage}; {effect}")).collect();
+    let problems = [damage, contents.name_files(&lost)?, contents.problems].concat();
+    let summary = match problems.is_empty() {
+        true => "no errors".into(),
+        false => format!("the backup is damaged; 'yfs backup {}' repairs and updates it", dir.display()),
+    };
+    Ok(Outcome { problems, summary })
+}

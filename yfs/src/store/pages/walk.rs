@@ -1,0 +1,111 @@
+//! Reads the trees of a database file directly, without redb and its cache.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use super::format::{self, HEADER_BYTES, Link, Node, PAGE_BYTES, Widths};
+
+/// What a walk finds, in the order of the keys. An error of the visitor ends the walk.
+pub(crate) enum Found<'a> {
+    /// A verified page with its offset.
+    Page(u64, &'a [u8]),
+    /// A key and its value in a verified page.
+    Row(&'a [u8], &'a [u8]),
+    /// A page is damaged. If the walk continues, it corrects a single flipped bit or reports a gap.
+    Damage(io::Error),
+    /// Rows are lost here.
+    Gap,
+}
+
+pub(super) type Visitor<'a> = &'a mut dyn FnMut(Found<'_>) -> io::Result<()>;
+
+/// A visitor that ends the walk at the first damage.
+pub(super) fn strictly(found: Found<'_>) -> io::Result<()> {
+    if let Found::Damage(error) = found { Err(error) } else { Ok(()) }
+}
+
+/// Visits all rows of a file that no process writes.
+pub(crate) fn walk_rows(file: &File, visit: Visitor<'_>) -> io::Result<()> {
+    walk_last_commit(file, &header(file)?, None, visit)
+}
+
+pub(super) fn header(file: &File) -> io::Result<[u8; HEADER_BYTES]> {
+    let mut header = [0; HEADER_BYTES];
+    file.read_exact_at(&mut header, 0).map(|()| header)
+}
+
+/// Visits the leaves of the program's tables that may have keys in this range, or all of them.
+pub(super) fn walk_last_commit(
+    file: &File,
+    header: &[u8; HEADER_BYTES],
+    keys: Option<&Range<&[u8]>>,
+    visit: Visitor<'_>,
+) -> io::Result<()> {
+    let mut slot = format::slot(header);
+    if !format::is_whole_slot(&slot) {
+        visit(Found::Damage(damaged(0)))?;
+        if !correct(&mut slot, usize::MAX, format::is_whole_slot) {
+            return visit(Found::Gap);
+        }
+    }
+    let [list, _] = format::lists(&slot);
+    tables(file, list, visit)?.into_iter().try_for_each(|(root, widths)| walk(file, root, widths, keys, visit))
+}
+
+/// Returns the roots of the tables in a list. The visitor gets everything except for rows.
+pub(super) fn tables(file: &File, list: Option<Link>, visit: Visitor<'_>) -> io::Result<Vec<(Link, Widths)>> {
+    let mut tables = Vec::new();
+    let mut note = |found: Found<'_>| {
+        let Found::Row(_, definition) = found else { return visit(found) };
+        tables.extend(format::table(definition));
+        Ok(())
+    };
+    list.map_or(Ok(()), |list| walk(file, list, Widths::default(), None, &mut note))?;
+    Ok(tables)
+}
+
+pub(super) fn walk(
+    file: &File,
+    link: Link,
+    widths: Widths,
+    range: Option<&Range<&[u8]>>,
+    visit: Visitor<'_>,
+) -> io::Result<()> {
+    let mut page = vec![0; link.bytes];
+    let is_whole = |page: &[u8]| format::checksum(page, widths) == Some(link.checksum);
+    if let Err(error) = file.read_exact_at(&mut page, link.offset) {
+        return visit(Found::Damage(error)).and_then(|()| visit(Found::Gap));
+    }
+    if !is_whole(&page) {
+        visit(Found::Damage(damaged(link.offset)))?;
+        let suspect_bytes = format::used_bytes(&page, widths).unwrap_or(0).max(PAGE_BYTES);
+        if !correct(&mut page, suspect_bytes, is_whole) {
+            return visit(Found::Gap);
+        }
+    }
+    visit(Found::Page(link.offset, &page))?;
+    match format::node(&page, widths).ok_or_else(|| damaged(link.offset))? {
+        Node::Leaf(rows) => rows.into_iter().try_for_each(|(key, value)| visit(Found::Row(key, value))),
+        Node::Branch { children, keys } => {
+            let index = |bound: &[u8]| keys.partition_point(|key| *key < bound);
+            let wanted = range.map_or(0..=keys.len(), |range| index(range.start)..=index(range.end));
+            wanted.into_iter().try_for_each(|index| walk(file, children[index], widths, range, visit))
+        }
+    }
+}
+
+/// Tries each bit of the first `suspect_bytes`. A checksum has 128 bits, so a match is the original.
+fn correct(bytes: &mut [u8], suspect_bytes: usize, is_whole: impl Fn(&[u8]) -> bool) -> bool {
+    (0..8 * suspect_bytes.min(bytes.len())).any(|bit| {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        let is_found = is_whole(bytes);
+        bytes[bit / 8] ^= u8::from(!is_found) << (bit % 8);
+        is_found
+    })
+}
+
+pub(super) fn damaged(offset: u64) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the page at offset {offset} is damaged"))
+}

@@ -1,0 +1,58 @@
+//! Finds out whether another store uses the same folder of the bucket (Y12).
+//!
+//! A copy of the members' directories has the same id as the original, and would treat the other's objects
+//! as unused. So each primary notes a committed op in the bucket. A later primary of the same history has
+//! executed that op before it serves. A primary that has not is part of another history. It leaves a second
+//! note, and no store deletes objects until an operator has removed that note.
+
+use rsm::Handle;
+
+use super::server::submit;
+use super::state::machine::Store;
+use crate::client::bucket::Bucket;
+use crate::model::change::Command;
+
+/// Name of the object with an op and the id of the process that has written it.
+const WRITER: &str = "writer";
+/// Name of the object that exists after two stores have used the folder.
+pub(crate) const SHARED: &str = "shared";
+
+/// The part of a member.
+pub(super) struct Writer {
+    /// Random id of this process.
+    id: u128,
+}
+
+impl Writer {
+    pub(super) fn new() -> Self {
+        Writer { id: rand::random() }
+    }
+
+    /// Renews the note. Returns an error unless this store is the only one that uses the folder.
+    pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<(), String> {
+        let progress = async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member has ended");
+        let (note, (_, last_op)) = (bucket.read_note(WRITER).await?, progress().await?);
+        // This proves that no successor has written the note, and commits an op after `last_op`.
+        submit(handle, &Command::NOTHING).await.map_err(|refusal| refusal.to_string())?;
+        let (inherited_op, _) = progress().await?;
+        if note.as_deref().and_then(parse).is_some_and(|(op, id)| id != self.id && op > inherited_op) {
+            bucket.write_note(SHARED, "Two copies of a yfs store have used this folder.\n".into()).await?;
+        }
+        bucket.write_note(WRITER, format!("{} {}\n", last_op + 1, self.id)).await?;
+        bucket.read_note(SHARED).await?.map_or(Ok(()), |_| Err(shared_line(bucket)))
+    }
+}
+
+/// Explains the object [`SHARED`].
+pub(crate) fn shared_line(bucket: &Bucket) -> String {
+    format!(
+        "two copies of this store have used the bucket {}, so neither deletes objects; when you have given up \
+         the other copy, delete the object '{SHARED}' beside the object 'id'",
+        bucket.address
+    )
+}
+
+fn parse(note: &[u8]) -> Option<(u64, u128)> {
+    let (op, id) = std::str::from_utf8(note).ok()?.trim_end().split_once(' ')?;
+    Some((op.parse().ok()?, id.parse().ok()?))
+}

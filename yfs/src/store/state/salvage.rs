@@ -1,0 +1,197 @@
+//! Builds a consistent file system from the readable rows of a damaged database.
+//!
+//! A file that may lack data is left out, because a missing block would read as zeros. A file whose name
+//! is lost moves to a new directory in the root.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustix::fs::FileType;
+
+use super::checkpoints::Saved;
+use super::image::{Image, Known, LockAge, Object};
+use super::keys::{self, Key, Part};
+use super::machine::Head;
+use super::paths::Paths;
+use super::rows::Row;
+use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
+use crate::model::limits::BLOCK_BYTES;
+
+/// Takes the rows in order. It keeps about 200 bytes for each inode.
+#[derive(Debug, Default)]
+pub(crate) struct Salvage {
+    pub(crate) image: Image,
+    /// The head, with numbers that exceed those of the rows even if its own row is lost.
+    head: Head,
+    /// The inodes of which any row was found.
+    found: BTreeSet<Ino>,
+    entries: Vec<(Ino, Name, Entry)>,
+    /// The inode that may have further rows.
+    unfinished: Option<Ino>,
+    /// The inodes with a gap among or directly after their rows.
+    torn: BTreeSet<Ino>,
+    /// Stored numbers of blocks of the torn inodes.
+    block_counts: BTreeMap<Ino, u32>,
+}
+
+/// What the remaining entries say about an inode.
+#[derive(Default)]
+struct Counts {
+    names: u32,
+    parent: Option<Ino>,
+    entries: u64,
+    directories: u32,
+    last_place: u64,
+}
+
+impl Salvage {
+    /// Takes the next row, or `None` for a gap.
+    pub(crate) fn add(&mut self, row: Option<Row>) {
+        let Some((key, value)) = row else { return self.torn.extend(self.unfinished) };
+        if key == keys::HEAD {
+            self.head = Saved::decode(&value).map(|saved| saved.head()).unwrap_or_default();
+        } else if let Some((key, object)) = Key::from_bytes(&key).zip(postcard::from_bytes(&value).ok()) {
+            match (&key.part, &object) {
+                (Part::Entry(name), Object::Entry(entry)) => self.entries.push((key.ino, name.clone(), *entry)),
+                (_, Object::Inode(known)) => self.head.lock_services = self.head.lock_services.max(known.lock.0),
+                (_, Object::Run(run)) => self.head.last_mount = self.head.last_mount.max(run.extent.mount.0),
+                _ => {}
+            }
+            self.found.insert(key.ino);
+            self.unfinished = Some(key.ino);
+            self.image.set(key, Some(object));
+        } else if let Some(ino) = self.unfinished.take()
+            && key == keys::block_count(ino)
+            && self.torn.contains(&ino)
+        {
+            self.block_counts.insert(ino, keys::decode(&value));
+        }
+    }
+
+    /// Returns the state, and one line for each loss.
+    pub(crate) fn finish(mut self) -> (Head, Image, Vec<String>) {
+        let mut losses = self.remove_incomplete();
+        self.replace_directories(&mut losses);
+        let mut paths = Paths::default();
+        self.entries.iter().for_each(|(dir, name, entry)| paths.add(*dir, name.clone(), entry.ino));
+        for (dir, name, entry) in std::mem::take(&mut self.entries) {
+            if self.found.contains(&entry.ino) {
+                self.entries.push((dir, name, entry));
+            } else {
+                self.image.set(Key::new(dir, Part::Entry(name)), None);
+                losses.insert(entry.ino, "it is left out, because its inode or a part of its data is lost".into());
+            }
+        }
+        let counts = self.counts();
+        for ino in self.found.iter().copied() {
+            let found = counts.get(&ino).map_or(0, |counts| counts.entries);
+            if let Some(Extra::Directory { entries, .. }) = self.image.inode(ino).map(|inode| inode.extra)
+                && entries > found
+            {
+                losses.insert(ino, format!("{} of its {entries} entries are lost", entries - found));
+            }
+        }
+        self.head.next_ino = self.head.next_ino.max(self.found.last().map_or(0, |ino| ino.0 + 1));
+        for (dir, name, entry) in self.name_orphans(&counts) {
+            losses.entry(entry.ino).or_insert_with(|| "its former name is lost".into());
+            self.image.set(Key::new(dir, Part::Entry(name.clone())), Some(Object::Entry(entry)));
+            paths.add(dir, name.clone(), entry.ino);
+            self.entries.push((dir, name, entry));
+        }
+        self.correct_counts();
+        let lines = losses.into_iter().map(|(ino, loss)| format!("{}: {loss}", paths.of(ino))).collect();
+        (self.head, self.image, lines)
+    }
+
+    fn remove_incomplete(&mut self) -> BTreeMap<Ino, String> {
+        let mut losses = BTreeMap::new();
+        for ino in self.found.clone() {
+            let (inode, blocks) = (self.image.inode(ino), self.image.block_count(ino));
+            let has_data = |inode: &Inode| {
+                inode.kind() != FileType::RegularFile
+                    || u64::from(blocks) >= inode.size.div_ceil(BLOCK_BYTES as u64)
+                    || self.block_counts.get(&ino) == Some(&blocks)
+            };
+            match inode.filter(|inode| inode.links > 0) {
+                Some(_) if !self.torn.contains(&ino) => {}
+                Some(inode) if has_data(&inode) => drop(losses.insert(ino, "it may lack extended attributes".into())),
+                _ => {
+                    self.image.remove_inode(ino, usize::MAX);
+                    self.found.remove(&ino);
+                }
+            }
+        }
+        losses
+    }
+
+    /// Creates the directories whose inodes are lost, with their remaining entries.
+    fn replace_directories(&mut self, losses: &mut BTreeMap<Ino, String>) {
+        let mut lost: BTreeSet<Ino> = self.entries.iter().map(|(dir, ..)| *dir).chain([Ino::ROOT]).collect();
+        lost.retain(|dir| !self.found.contains(dir));
+        for (dir, name, entry) in self.entries.iter().filter(|(dir, ..)| lost.contains(dir)) {
+            self.image.set(Key::new(*dir, Part::Entry(name.clone())), Some(Object::Entry(*entry)));
+        }
+        for dir in lost {
+            self.create_directory(dir);
+            losses.insert(dir, "its owner, permissions and possibly entries are lost".into());
+        }
+    }
+
+    /// Creates a directory that only root can use.
+    fn create_directory(&mut self, ino: Ino) {
+        let inode = Inode::empty_directory(0o700, Time::now());
+        let known = Object::Inode(Box::new(Known { inode, lock: LockAge::default() }));
+        self.image.set(Key::new(ino, Part::Inode), Some(known));
+        self.found.insert(ino);
+    }
+
+    /// Returns new entries for the inodes without a name, and for their directory.
+    fn name_orphans(&mut self, counts: &BTreeMap<Ino, Counts>) -> Vec<(Ino, Name, Entry)> {
+        let dir = Ino(self.head.next_ino);
+        let is_orphan = |ino: &&Ino| **ino != Ino::ROOT && counts.get(ino).is_none_or(|counts| counts.names == 0);
+        let entry = |(place, ino): (u64, &Ino)| {
+            let kind = self.image.inode(*ino)?.kind().as_raw_mode();
+            Some((dir, ino.to_string().into(), Entry { ino: *ino, kind, place }))
+        };
+        let mut entries: Vec<_> = (1..).zip(self.found.iter().filter(is_orphan)).filter_map(entry).collect();
+        if !entries.is_empty() {
+            self.head.next_ino += 1;
+            self.create_directory(dir);
+            let place = counts.get(&Ino::ROOT).map_or(0, |counts| counts.last_place) + 1;
+            let entry = Entry { ino: dir, kind: FileType::Directory.as_raw_mode(), place };
+            entries.push((Ino::ROOT, format!("lost+found-{dir}").into(), entry));
+        }
+        entries
+    }
+
+    fn counts(&self) -> BTreeMap<Ino, Counts> {
+        let mut all = BTreeMap::<Ino, Counts>::new();
+        for (dir, _, entry) in &self.entries {
+            let named = all.entry(entry.ino).or_default();
+            (named.names, named.parent) = (named.names + 1, Some(*dir));
+            let dir = all.entry(*dir).or_default();
+            dir.entries += 1;
+            dir.directories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
+            dir.last_place = dir.last_place.max(entry.place);
+        }
+        all
+    }
+
+    fn correct_counts(&mut self) {
+        let mut counts = self.counts();
+        for ino in self.found.iter().copied() {
+            let (Some(before), counts) = (self.image.known(ino), counts.remove(&ino).unwrap_or_default()) else {
+                continue;
+            };
+            let mut known = before.clone();
+            known.inode.links = counts.names;
+            if let Extra::Directory { parent, entries, next_place } = &mut known.inode.extra {
+                (*parent, *entries) = (counts.parent.unwrap_or(Ino::ROOT), counts.entries);
+                *next_place = (*next_place).max(counts.last_place + 1);
+                known.inode.links = 2 + counts.directories;
+            }
+            if known != before {
+                self.image.set(Key::new(ino, Part::Inode), Some(Object::Inode(Box::new(known))));
+            }
+        }
+    }
+}
