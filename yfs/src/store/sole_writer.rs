@@ -28,8 +28,9 @@ impl Writer {
         Writer { id: rand::random() }
     }
 
-    /// Renews the note. Returns an error unless this store is the only one that uses the folder.
-    pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<(), String> {
+    /// Returns an error unless this store is the only one that uses the folder. Also renews the note, and returns
+    /// whether that has succeeded. A full bucket refuses the note, and must not stop deletions.
+    pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<bool, String> {
         let progress = async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member has ended");
         let (note, (_, last_op)) = (bucket.read_note(WRITER).await?, progress().await?);
         // This proves that no successor has written the note, and commits an op after `last_op`.
@@ -38,8 +39,11 @@ impl Writer {
         if note.as_deref().and_then(parse).is_some_and(|(op, id)| id != self.id && op > inherited_op) {
             bucket.write_note(SHARED, "Two copies of a yfs store have used this folder.\n".into()).await?;
         }
-        bucket.write_note(WRITER, format!("{} {}\n", last_op + 1, self.id)).await?;
-        bucket.read_note(SHARED).await?.map_or(Ok(()), |_| Err(shared_line(bucket)))
+        let renewed = bucket.write_note(WRITER, format!("{} {}\n", last_op + 1, self.id)).await;
+        bucket
+            .read_note(SHARED)
+            .await?
+            .map_or(Ok(renewed.inspect_err(|line| bucket.warn(line)).is_ok()), |_| Err(shared_line(bucket)))
     }
 }
 

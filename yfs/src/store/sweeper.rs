@@ -87,11 +87,11 @@ impl Sweeper {
         if self.noted != written || !agreed.is_empty() {
             self.noted = None;
             let delete = async {
-                self.writer.confirm(handle, bucket).await?;
-                bucket.delete(&agreed).await
+                let is_noted = self.writer.confirm(handle, bucket).await?;
+                bucket.delete(&agreed).await.map(|()| is_noted)
             };
-            delete.await.inspect_err(|_| self.deletions.propose(agreed))?;
-            self.noted = written;
+            let is_noted = delete.await.inspect_err(|_| self.deletions.propose(agreed))?;
+            self.noted = written.filter(|_| is_noted);
         }
         let mounts: BTreeSet<MountId> = head.mounts.keys().copied().collect();
         let is_due = self.listed.as_ref().is_none_or(|Listed { ended, took, mounts: (before, last) }| {
