@@ -13,13 +13,17 @@ use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until, yfs_
 
 /// A store that commit 51de296 has written: a snapshot, and log entries after it.
 pub(crate) fn old_store(test: &str) -> Option<Cluster> {
-    can_mount(test).then(|| {
-        let dir = tempfile::tempdir().expect("a directory");
-        let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/store-51de296.tar.xz");
-        let unpacked = Command::new("tar").args(["-xf", fixture, "-C"]).arg(dir.path()).status();
-        assert!(unpacked.expect("tar runs").success());
-        Cluster::start_in(dir, &["--replicas", "1", "--mounts", "1", "--lease", "1"])
-    })
+    can_mount(test)
+        .then(|| Cluster::start_in(unpack("store-51de296"), &["--replicas", "1", "--mounts", "1", "--lease", "1"]))
+}
+
+/// A directory with the contents of a fixture. All fixtures have the files of [`assert_has_old_files`].
+pub(crate) fn unpack(name: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    let fixture = format!("{}/tests/fixtures/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
+    let unpacked = Command::new("tar").args(["-xf", &fixture, "-C"]).arg(dir.path()).status();
+    assert!(unpacked.expect("tar runs").success());
+    dir
 }
 
 /// What `yes` prints.
@@ -27,7 +31,7 @@ fn repeated(line: &str, length: usize) -> Vec<u8> {
     format!("{line}\n").bytes().cycle().take(length).collect()
 }
 
-fn assert_has_old_files(cluster: &Cluster) {
+pub(crate) fn assert_has_old_files(cluster: &Cluster) {
     let root = cluster.mount(1);
     let read = |name: &str| fs::read(root.join(name)).expect(name);
     (1..=100)
@@ -109,6 +113,20 @@ fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
     let log = fs::read_to_string(cluster.dir().join("store-1.log")).expect("read");
     assert!(log.contains("state.redb is missing"), "{log}");
     cluster.signal("mount 1", Signal::KILL);
+}
+
+#[test]
+fn a_store_of_6184f6a8_opens_with_its_database() {
+    if !can_mount("a store of 6184f6a8") {
+        return;
+    }
+    let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &["--replicas", "1", "--mounts", "1"]);
+    assert_has_old_files(&cluster);
+    write_files(&cluster.mount(1).join("new"), 20);
+    cluster.crash_and_restart(|_| {});
+    assert_has_old_files(&cluster);
+    assert_has_files(&cluster.mount(1).join("new"), 20);
+    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! mounts of one folder they must fail. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`.
 //! `YFS_TEST_BUCKET=1` keeps the extents of all tests in a bucket. It needs `weed` in `PATH`.
 
+mod backups;
 mod bucket;
 mod bucket_faults;
 mod cluster;
@@ -11,6 +12,7 @@ mod coherence;
 mod command_line;
 mod conventions;
 mod crashes;
+mod damage;
 mod database;
 mod durability;
 mod link;

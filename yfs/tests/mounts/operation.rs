@@ -147,9 +147,6 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     let line = restore("store-1");
     assert!(line.starts_with("restored "), "{line}");
     assert!(restore("store-1").contains("is not empty"));
-    let extent = fs::read_dir(backup.join("extents")).expect("listed").flatten().find(|file| file.file_name() != "id");
-    fs::write(extent.expect("an extent").path(), "damage").expect("damaged");
-    assert!(restore("other").contains("is missing or damaged") && !dir.path().join("other").exists());
 
     let restored = Cluster::start_in(dir, &["--replicas", "1", "--mounts", "1"]);
     let names: Vec<_> =

@@ -1,0 +1,142 @@
+//! Backups that are damaged, backups of a damaged store, and a backup of an older version.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::cluster::{Cluster, can_mount, yfs_command};
+use crate::damage::{FILE_BYTES, ONE, assert_has, flip, flip_inner_keys, free_address, write};
+use crate::database::{assert_has_old_files, unpack};
+use crate::space::random_bytes;
+
+/// The exit status of `yfs` with these arguments and a path, and its output.
+fn run(arguments: &[&str], path: &Path) -> (i32, String) {
+    let output = yfs_command().args(arguments).arg(path).output().expect("yfs runs");
+    (output.status.code().expect("it exits"), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
+}
+
+fn back_up(cluster: &Cluster, backup: &Path) -> (i32, String) {
+    run(&["backup", "--store", cluster.addresses().0], backup)
+}
+
+fn verify(backup: &Path) -> (i32, String) {
+    run(&["backup", "--verify"], backup)
+}
+
+/// Restores a backup and mounts the result. Also returns the exit status and output of the command.
+fn restore(backup: &Path) -> (Cluster, (i32, String)) {
+    let (dir, host) = (tempfile::tempdir().expect("a directory"), format!("127.42.{}.2", rand::random::<u8>()));
+    let addresses = [(); 2].map(|()| free_address(&host));
+    fs::write(dir.path().join("addresses"), addresses.join("\n")).expect("written");
+    let (members, data) = (format!("--cluster=1={}", addresses[1]), dir.path().join("store-1"));
+    let flags = ["--id=1", "--log-mib=8", "--allow-volatile=true", &members, "--data-dir", &data.to_string_lossy()];
+    let result = run(&[&["restore"], &flags[..]].concat(), backup);
+    assert!(result.1.contains("restored "), "{result:?}");
+    (Cluster::start_in(dir, &ONE), result)
+}
+
+#[track_caller]
+fn assert_names_only(result: &(i32, String), path: &str) {
+    let named: Vec<_> = result.1.lines().filter(|line| line.starts_with('/')).collect();
+    let expected = format!("{path}: a part of its data is missing or damaged");
+    assert!(result.0 == 1 && named == [expected], "{result:?}");
+}
+
+/// The extent in this directory that has the data of a file of [`write`].
+fn extent_of(dir: &Path, number: u64) -> PathBuf {
+    let mut files = fs::read_dir(dir.join("extents")).expect("listed").flatten().map(|file| file.path());
+    let data = random_bytes(number, FILE_BYTES);
+    files.find(|path| fs::read(path).is_ok_and(|found| found.starts_with(&data))).expect("an extent")
+}
+
+fn store_with_backup(test: &str, files: u64) -> Option<(Cluster, PathBuf)> {
+    let cluster = can_mount(test).then(|| Cluster::without_bucket(&ONE))?;
+    write(&cluster.mount(1), 0..files);
+    let backup = cluster.dir().join("backup");
+    assert_eq!(back_up(&cluster, &backup).0, 0);
+    Some((cluster, backup))
+}
+
+#[test]
+fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup() {
+    let Some((cluster, backup)) = store_with_backup("a damaged extent of a backup", 20) else { return };
+    flip(&extent_of(&backup, 7), 5);
+    ["file-system", "extents/id"].into_iter().for_each(|name| flip(&backup.join(name), 7));
+    let (restored, result) = restore(&backup);
+    assert_names_only(&result, "/7");
+    assert_has(&restored.mount(1), (0..20).filter(|number| *number != 7));
+    assert!(restored.ask(&["check", "--data"]).contains("no good copy"));
+    fs::remove_file(restored.mount(1).join("7")).expect("removed");
+    write(&restored.mount(1), 7..8);
+    assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
+
+    assert_names_only(&verify(&backup), "/7");
+    let repaired = back_up(&cluster, &backup);
+    assert!(repaired.0 == 0 && repaired.1.contains("1 of 20 extents were new"), "{repaired:?}");
+    assert_eq!(verify(&backup), (0, "no errors\n".into()));
+}
+
+#[test]
+fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_kept() {
+    let Some((cluster, backup)) = store_with_backup("a backup of a damaged store", 3) else { return };
+    fs::create_dir(cluster.mount(1).join("new")).expect("created");
+    write(&cluster.mount(1).join("new"), 3..6);
+    fs::remove_file(cluster.mount(1).join("0"))
+        .and_then(|()| fs::File::open(cluster.mount(1))?.sync_all())
+        .expect("ok");
+    // The backup has the first of these.
+    for number in [1, 4] {
+        fs::remove_file(extent_of(&cluster.dir().join("store-1"), number)).expect("removed");
+    }
+    (0..2).for_each(|_| assert_names_only(&back_up(&cluster, &backup), "/new/4"));
+    let (restored, result) = restore(&backup);
+    assert_names_only(&result, "/new/4");
+    assert_has(&restored.mount(1), 1..3);
+    assert_has(&restored.mount(1).join("new"), [3, 5]);
+    let mut kept: Vec<_> = fs::read_dir(&backup).expect("listed").flatten().map(|entry| entry.path()).collect();
+    kept.retain(|path| path.to_string_lossy().contains("/before-"));
+    assert_eq!(kept.iter().map(|path| verify(path).0).collect::<Vec<_>>(), [0]);
+    assert_has(&restore(&kept[0]).0.mount(1), 0..3);
+}
+
+#[test]
+fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
+    let Some((cluster, backup)) = store_with_backup("a damaged inner page of a backup", 40) else { return };
+    flip_inner_keys(&backup.join("state.redb"), &[1, 0, 0, 0]);
+    let (restored, result) = restore(&backup);
+    assert_has(&restored.mount(1), 0..40);
+    assert!(result.0 == 0 && result.1.contains("nothing is lost"), "{result:?}");
+    assert_eq!((verify(&backup).0, back_up(&cluster, &backup).0, verify(&backup).0), (1, 0, 0));
+}
+
+#[test]
+fn a_backup_without_the_page_of_its_root_directory_is_restored_with_the_other_files() {
+    let Some((_cluster, backup)) = store_with_backup("a lost page of a backup", 40) else { return };
+    let path = backup.join("state.redb");
+    let bytes = fs::read(&path).expect("read");
+    // This leaf begins with the head, whose key has one byte, and the root's inode.
+    let is_first = |page: &[u8]| page[0] == 1 && page[4 + 8 * usize::from(page[2])..].starts_with(&[0, 1, 0, 0, 0]);
+    let offset = 4096 * bytes.chunks(4096).position(is_first).expect("the first leaf") as u64;
+    fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(&[0; 4096], offset)).expect("written");
+    let (restored, result) = restore(&backup);
+    assert!(result.0 == 1 && result.1.contains("/: its owner, permissions"), "{result:?}");
+    let list = |dir: PathBuf| fs::read_dir(dir).expect("listed").flatten().map(|entry| entry.path());
+    let files = list(restored.mount(1)).flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] });
+    let found: Vec<_> = files.map(|path| fs::read(path).expect("read")).collect();
+    let count = (0..40).filter(|number| found.contains(&random_bytes(*number, FILE_BYTES))).count();
+    // The first inodes are in the lost page, together with their names.
+    assert!(count == found.len() && (10..40).contains(&count), "{count} files: {result:?}");
+    write(&restored.mount(1), 100..102);
+    assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
+}
+
+#[test]
+fn a_backup_of_6184f6a8_is_verified_and_restored() {
+    if can_mount("a backup of 6184f6a8") {
+        let dir = unpack("backup-6184f6a8");
+        assert_eq!(verify(&dir.path().join("backup")), (0, "no errors\n".into()));
+        let (restored, (status, _)) = restore(&dir.path().join("backup"));
+        assert_has_old_files(&restored);
+        assert_eq!((status, &*restored.ask(&["check", "--data"])), (0, "no errors\n"));
+    }
+}

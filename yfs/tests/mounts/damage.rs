@@ -1,0 +1,274 @@
+//! Damage on one member, last copies, and copies of a whole store.
+//!
+//! `YFS_FLIPS=N` sets the number of random flips in the files of members.
+
+use std::fs::{self, File, Permissions};
+use std::net::TcpListener;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rand::{RngExt, SeedableRng};
+use rand_pcg::Pcg64;
+use rustix::process::Signal;
+use test_bucket::S3Server;
+
+use crate::bucket;
+use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until};
+use crate::space::random_bytes;
+
+/// Size of the smallest file that has an extent.
+pub(crate) const FILE_BYTES: u64 = 64 << 10;
+/// Time for which an unused extent stays.
+const DELAY: Duration = Duration::from_secs(10);
+pub(crate) const ONE: [&str; 4] = ["--replicas", "1", "--mounts", "1"];
+
+/// Stores files with one extent each. Name and contents follow from the number.
+pub(crate) fn write(dir: &Path, numbers: Range<u64>) {
+    for number in numbers {
+        fs::write(dir.join(number.to_string()), random_bytes(number, FILE_BYTES)).expect("written");
+    }
+    File::open(dir).and_then(|dir| dir.sync_all()).expect("stored");
+}
+
+pub(crate) fn assert_has(dir: &Path, numbers: impl IntoIterator<Item = u64>) {
+    for number in numbers {
+        let read = fs::read(dir.join(number.to_string())).unwrap_or_else(|error| panic!("file {number}: {error}"));
+        assert!(read == random_bytes(number, FILE_BYTES), "file {number} has other contents");
+    }
+}
+
+pub(crate) fn flip(path: &Path, bit: usize) {
+    let (file, mut byte) = (File::options().read(true).write(true).open(path).expect("opened"), [0]);
+    file.read_exact_at(&mut byte, bit as u64 / 8).expect("read");
+    file.write_all_at(&[byte[0] ^ 1 << (bit % 8)], bit as u64 / 8).expect("written");
+}
+
+/// In each inner page of a database, flips one bit of a key with this prefix.
+pub(crate) fn flip_inner_keys(path: &Path, prefix: &[u8]) {
+    let offsets = inner_keys(&fs::read(path).expect("read"), prefix);
+    assert!(!offsets.is_empty(), "no inner page has such a key");
+    offsets.into_iter().for_each(|offset| flip(path, 8 * offset));
+}
+
+/// For each inner page, the offset of the middle one of the keys with this prefix.
+fn inner_keys(database: &[u8], prefix: &[u8]) -> Vec<usize> {
+    let key = |(number, page): (usize, &[u8])| {
+        let (count, ends) = (usize::from(page[2]), 32 + 24 * usize::from(page[2]));
+        let end = |index: usize| Some(u32::from_le_bytes(*page.get(ends + 4 * index..)?.first_chunk()?) as usize);
+        let starts = [ends + 4 * count].into_iter().chain((0..count).filter_map(end)).take(count);
+        let starts: Vec<_> =
+            starts.filter(|start| page.get(*start..).is_some_and(|it| it.starts_with(prefix))).collect();
+        Some(4096 * number + starts.get(starts.len() / 2)?)
+    };
+    database.chunks(4096).enumerate().filter(|(_, page)| page[0] == 2 && page[3] == 0).filter_map(key).collect()
+}
+
+pub(crate) fn free_address(host: &str) -> String {
+    TcpListener::bind((host, 0)).and_then(|port| port.local_addr()).expect("a port").to_string()
+}
+
+fn log(cluster: &Cluster, id: usize) -> String {
+    fs::read_to_string(cluster.dir().join(format!("store-{id}.log"))).expect("read")
+}
+
+/// Waits until the database of a member has an inner page with such a key.
+fn wait_for_checkpoint(cluster: &Cluster, id: usize, prefix: &[u8]) {
+    let path = cluster.dir().join(format!("store-{id}/state.redb"));
+    wait_until("a checkpoint", || fs::read(&path).is_ok_and(|bytes| !inner_keys(&bytes, prefix).is_empty()));
+}
+
+/// Starts a store with one member on a bucket, if that is possible.
+fn with_bucket(test: &str) -> Option<(Cluster, Arc<S3Server>)> {
+    let server = (can_run_long(test) && bucket::can_run(test)).then(bucket::running_server)?;
+    let endpoint = server.endpoint();
+    Some((Cluster::without_bucket(&[&ONE[..], &["--bucket", "s3://test", "--endpoint", &endpoint]].concat()), server))
+}
+
+#[test]
+fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
+    let Some((mut cluster, _server)) = with_bucket("a damaged inner page") else { return };
+    write(&cluster.mount(1), 0..300);
+    wait_for_checkpoint(&cluster, 1, &[2, 0, 0, 0]);
+    cluster.signal("mount 1", Signal::KILL);
+    cluster.kill_member(1);
+    let [database, whole] = ["store-1/state.redb", "whole"].map(|name| cluster.dir().join(name));
+    fs::copy(&database, &whole).expect("copied");
+    flip_inner_keys(&database, &[2, 0, 0, 0]);
+    let mut member = cluster.start_member(1);
+    wait_until("the member stops", || member.0.try_wait().expect("it exists").is_some());
+    assert!(log(&cluster, 1).contains("is damaged"), "{}", log(&cluster, 1));
+    cluster.crash_and_restart(|_| fs::rename(whole, database).expect("moved"));
+    assert_eq!(cluster.ask(&["check", "--data"]).lines().next(), Some("no errors"));
+    assert_has(&cluster.mount(1), (0..300).step_by(30));
+}
+
+#[test]
+fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache() {
+    if !can_run_long("damage behind the cache") {
+        return;
+    }
+    let cluster = Cluster::without_bucket(&["--mounts", "1"]);
+    write(&cluster.mount(1), 0..60);
+    let members = cluster.status()["members"].as_array().expect("a list").clone();
+    let id = &members.iter().find(|member| member["primary"] == false).expect("a backup")["id"];
+    let id = id.as_u64().expect("a number") as usize;
+    wait_for_checkpoint(&cluster, id, &[1, 0, 0, 0]);
+    // A checkpoint may replace the damaged page before the check.
+    wait_until("the check reports it", || {
+        flip_inner_keys(&cluster.dir().join(format!("store-{id}/state.redb")), &[1, 0, 0, 0]);
+        !cluster.ask(&["check", "--data"]).starts_with("no errors\n") || log(&cluster, id).contains("is damaged")
+    });
+    wait_until("the member stops", || log(&cluster, id).contains("is damaged"));
+    assert_has(&cluster.mount(1), 0..60);
+}
+
+#[test]
+fn an_unused_extent_stays_until_a_second_member_agrees() {
+    if !can_run_long("the agreement on a deletion") {
+        return;
+    }
+    let cluster = Cluster::without_bucket(&["--mounts", "1"]);
+    write(&cluster.mount(1), 0..1);
+    wait_until("member 1 has the extent", || cluster.extents(1).len() == 1);
+    let began = Instant::now();
+    fs::remove_file(cluster.mount(1).join("0")).and_then(|()| File::open(cluster.mount(1))?.sync_all()).expect("ok");
+    sleep(DELAY / 3);
+    [2, 3].into_iter().for_each(|id| cluster.kill_member(id));
+    let is_in_time = began.elapsed() < DELAY;
+    sleep(DELAY + DELAY / 3);
+    assert!(cluster.extents(1).len() == 1 || !is_in_time);
+    let _member = cluster.start_member(2);
+    wait_until("the extent is deleted", || cluster.extents(1).is_empty());
+}
+
+#[test]
+fn a_member_with_the_last_copy_is_replaced_only_with_a_flag() {
+    if !can_mount("the last copy") {
+        return;
+    }
+    let cluster = Cluster::without_bucket(&["--mounts", "1"]);
+    write(&cluster.mount(1), 0..5);
+    wait_until("all members have the extents", || (1..=3).all(|id| cluster.extents(id).len() == 5));
+    cluster.signal("mount 1", Signal::TERM);
+    cluster.kill_member(3);
+    for (id, (name, _)) in
+        [1, 2].into_iter().flat_map(|id| cluster.extents(id).into_iter().take(2).map(move |it| (id, it)))
+    {
+        flip(&cluster.dir().join(format!("store-{id}/extents")).join(name), 0);
+    }
+    let address = free_address(cluster.addresses().0.split(':').next().expect("a host"));
+    let refusal = cluster.ask(&["members", "replace", "3", &address]);
+    assert!(refusal.contains("no other running member has 2 extents of 2 files"), "{refusal}");
+    wait_until("the flag replaces it", || {
+        cluster.ask(&["members", "replace", "3", &address, "--accept-data-loss"]).contains("start it there")
+    });
+}
+
+#[test]
+fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_original() {
+    let Some((mut cluster, _server)) = with_bucket("an old copy of a store") else { return };
+    let swap = |dir: &Path| {
+        let [used, other] = ["store-1", "other"].map(|name| dir.join(name));
+        rustix::fs::renameat_with(rustix::fs::CWD, used, rustix::fs::CWD, other, rustix::fs::RenameFlags::EXCHANGE)
+            .expect("exchanged");
+    };
+    write(&cluster.mount(1), 0..2);
+    cluster.crash_and_restart(|dir| {
+        assert!(Command::new("cp").args(["-a", "store-1", "other"]).current_dir(dir).status().expect("run").success());
+    });
+    write(&cluster.mount(1), 2..5);
+    cluster.crash_and_restart(swap);
+    fs::remove_file(cluster.mount(1).join("0")).expect("removed");
+    write(&cluster.mount(1), 5..7);
+    // The end of the mount starts a listing of the bucket, and so does the restart.
+    cluster.crash_and_restart(|_| {});
+    sleep(DELAY + DELAY / 2);
+    assert_has(&cluster.mount(1), [1, 5, 6]);
+    cluster.crash_and_restart(swap);
+    assert_has(&cluster.mount(1), 0..5);
+    assert!(cluster.ask(&["check", "--data"]).contains("two copies of this store"));
+}
+
+/// Flips a bit in a part of a member's files that is not empty. Returns the place.
+fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
+    let list = |dir: &Path| {
+        let mut paths: Vec<_> = fs::read_dir(dir).expect("listed").flatten().map(|file| file.path()).collect();
+        paths.sort();
+        paths
+    };
+    loop {
+        let mut path = if random.random() { dir.join("state.redb") } else { dir.to_owned() };
+        while path.is_dir() {
+            let mut paths = list(&path);
+            path = paths.swap_remove(random.random_range(0..paths.len()));
+        }
+        let bytes = fs::read(&path).expect("read");
+        let wants_inner = path.ends_with("state.redb") && random.random();
+        let is_wanted = |page: &[u8]| if wants_inner { page[0] == 2 } else { page != &[0; 4096][..page.len()] };
+        let pages: Vec<_> = bytes.chunks(4096).enumerate().filter(|(_, page)| is_wanted(page)).collect();
+        if !pages.is_empty() {
+            let (number, page) = pages[random.random_range(0..pages.len())];
+            let used = page.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap_or(0) + 1;
+            let bit = 8 * 4096 * number + random.random_range(0..8 * used);
+            flip(&path, bit);
+            return format!("bit {bit} of {}", path.display());
+        }
+    }
+}
+
+/// Starts a member, and does what the manual says if it stops. Returns when all members have all data.
+fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
+    let (mut member, dir) = (cluster.start_member(id), cluster.dir().join(format!("store-{id}")));
+    let is_whole = || {
+        let is_whole = |member: &&serde_json::Value| member["serving"] == true && member["missing_extents"] == 0;
+        cluster.status()["members"].as_array().is_some_and(|members| members.iter().filter(is_whole).count() == 3)
+    };
+    wait_until("the member has recovered", || {
+        if member.0.try_wait().expect("it exists").is_some() {
+            let log = log(cluster, id);
+            let line = log.lines().rfind(|line| line.starts_with("yfs: ")).unwrap_or_else(|| panic!("{log}"));
+            eprintln!("{line}");
+            match line.contains("state.redb") {
+                true => fs::remove_file(dir.join("state.redb")).expect("removed"),
+                false => fs::remove_dir_all(&dir).expect("removed"),
+            }
+            member = cluster.start_member(id);
+        }
+        is_whole() && cluster.ask(&["check", "--data"]) == "no errors\n"
+    });
+    member
+}
+
+#[test]
+fn random_flips_in_the_files_of_one_member_lose_nothing() {
+    const FILES: u64 = 40;
+    if !can_mount("random flips") {
+        return;
+    }
+    let flips = std::env::var("YFS_FLIPS").map(|count| count.parse().expect("YFS_FLIPS is a number"));
+    let (cluster, mut members) = (Cluster::without_bucket(&[]), [None, None, None]);
+    let (writer, reader) = (cluster.mount(1), cluster.mount(2));
+    write(&writer, 0..FILES);
+    for seed in 0..flips.unwrap_or_else(|_| test_size::short_or_long(2, 30)) {
+        let random = &mut Pcg64::seed_from_u64(seed);
+        let id = random.random_range(1..=3);
+        fs::write(writer.join("last"), seed.to_string())
+            .and_then(|()| File::open(&writer)?.sync_all())
+            .expect("stored");
+        members[id - 1].take().map_or_else(|| cluster.kill_member(id), drop);
+        eprintln!("seed {seed}: {}", flip_anywhere(&cluster.dir().join(format!("store-{id}")), random));
+        members[id - 1] = Some(start_and_repair(&cluster, id));
+        // A change by the other mount empties the reader's cache of that file.
+        for number in 0..FILES {
+            fs::set_permissions(writer.join(number.to_string()), Permissions::from_mode(0o600)).expect("changed");
+        }
+        assert_has(&reader, 0..FILES);
+        assert_eq!(fs::read_to_string(reader.join("last")).expect("read"), seed.to_string());
+    }
+    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+}
