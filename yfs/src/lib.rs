@@ -13,7 +13,7 @@
 //! - `store` has the connections of a member, its database, and large files on its disk.
 //! - `store/state` is the replicated state machine, without I/O. It has all inodes, entries and small
 //!   files, and executes the records of the mounts. Its modules `machine` and `checkpoints` have the
-//!   rules Y1 to Y11.
+//!   rules Y1 to Y12.
 //! - `mount` turns each request of the kernel into locks, cached state and one record.
 //! - `client` sends requests to the members of the store, and to the bucket.
 //!
