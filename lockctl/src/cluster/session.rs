@@ -27,7 +27,7 @@ pub(crate) async fn connect_with(
     settings: impl FnOnce(Builder) -> Builder,
 ) -> Result<LockClient, Failure> {
     let builder = LockClient::builder(common.endpoints.iter().map(ToString::to_string));
-    let builder = builder.name(client_name(common)).lease(lease).connect_timeout(limit);
+    let builder = builder.name(client_name(common)).lease(lease).connect_timeout(limit).cluster(&common.cluster);
     let builder = match &common.tls {
         Some(tls) => builder.tls(tls.clone()),
         None => builder,

@@ -55,6 +55,9 @@ pub(crate) struct Common {
     pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) tls_options: TlsOptions,
+    /// Keeps all sessions of this process in the cluster of the first one (C4).
+    #[arg(skip)]
+    pub(crate) cluster: lock_client::ClusterIdentity,
     /// From the option, the variable or the default; set by `variables`.
     #[arg(skip)]
     pub(crate) endpoints: Vec<Endpoint>,
