@@ -116,7 +116,15 @@ impl From<Problem> for HttpAnswer {
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::Gone => Problem::new(StatusCode::GONE, "the session has ended, and its locks are released"),
+            // Another service, or an earlier run of this one, may still have the session's locks.
+            Refusal::Gone => Problem::new(
+                StatusCode::GONE,
+                "the session has ended, or this service has not opened it; its locks can stay taken until its lease ends",
+            ),
+            Refusal::Overtaken => Problem::new(
+                StatusCode::BAD_REQUEST,
+                "a later request of this session has released what this one asks for",
+            ),
             Refusal::Conflict(reason) => Problem::new(StatusCode::BAD_REQUEST, reason),
             Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),
             Refusal::Denied(reason) => Problem::new(StatusCode::FORBIDDEN, reason),

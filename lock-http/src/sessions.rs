@@ -15,6 +15,7 @@
 //!   never confirms the loss, the client library does so when the validity that the guard reported
 //!   is over.
 //! - **A request cannot end a promise that was made after it was sent.** See [`promise`].
+//! - **An acquire takes no effect after a later release of the same lock.** See [`releases`].
 //! - **A request looks only at its own session.** Indexes find expired sessions and repeated opens.
 //!
 //! Times are durations since the start of the service.
@@ -22,6 +23,7 @@
 mod holdings;
 mod messages;
 mod promise;
+mod releases;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -156,10 +158,7 @@ impl<G: Grant> Sessions<G> {
         sent: Sent,
         items: &[Item],
     ) -> Result<Vec<LostLock>, Refusal> {
-        self.request(now, key, |session, effects| {
-            session.end_waits(sent, |item| items.contains(item), effects);
-            Ok(items.iter().filter_map(|item| session.holdings.release(sent, item, effects)).collect())
-        })
+        self.request(now, key, |session, effects| Ok(session.release(sent, items, effects)))
     }
 
     /// Returns the grant for a request that changes a held lock.

@@ -17,6 +17,8 @@ use crate::sessions::{Asked, HeldLock, Item, Refusal, Sent, SessionKey, Terms, W
 const TRY_WAIT: Duration = Duration::from_millis(250);
 /// Longest additional time in which the cluster grants the locks or reports them as in use.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
+/// Longest wait for a report after which the previous one still counts.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Number of waiters at which the cluster cuts the list of a lock.
 const WAITERS_LISTED_MAX: usize = 1000;
 
@@ -71,7 +73,12 @@ impl Service {
                 // The channel never has a message. It closes when the request is over.
                 _ = over.changed() => {}
                 looked = look => {
-                    report = looked.unwrap_or(report);
+                    report = match looked {
+                        Ok(report) => report,
+                        // The cluster has stopped answering, so its earlier report says nothing now (C6).
+                        Err(_) if end - next_look > SILENCE_MAX => Report { answer: Err(unanswered()), is_final: true },
+                        Err(_) => report,
+                    };
                     next_look = end.min(Instant::now() + TICK);
                 }
             }

@@ -161,8 +161,10 @@ pub(crate) struct Locks {
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The session has ended, or never existed.
+    /// The session has ended, or this service never had it.
     Gone,
+    /// The session has released one of these locks after it sent this acquire.
+    Overtaken,
     /// The request contradicts the state of its session.
     Conflict(String),
     /// A limit is reached.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::holdings::Holdings;
+use super::releases::Releases;
 use super::{Asked, Effect, Grant, Item, LostLock, NewSession, Refusal, Sent, SessionKey, Terms, WaitId, Wanted};
 
 enum Progress<G> {
@@ -45,6 +46,7 @@ pub(super) struct Session<G> {
     pub(super) holdings: Holdings<G>,
     waits: Vec<Wait<G>>,
     last_wait: WaitId,
+    releases: Releases,
 }
 
 impl<G: Grant> Session<G> {
@@ -58,6 +60,7 @@ impl<G: Grant> Session<G> {
             holdings: Holdings::new(new.lease),
             waits: Vec::new(),
             last_wait: WaitId { session: key, number: 0 },
+            releases: Releases::default(),
         }
     }
 
@@ -97,6 +100,9 @@ impl<G: Grant> Session<G> {
         earlier: Option<WaitId>,
         effects: &mut Vec<Effect<G>>,
     ) -> Result<Option<Asked>, Refusal> {
+        if self.releases.have_overtaken(sent, &wanted.items, earlier) {
+            return Err(Refusal::Overtaken);
+        }
         if let Some(held) = self.holdings.acquire(now, sent, wanted)? {
             return Ok(Some(Asked::Held(held)));
         }
@@ -165,6 +171,13 @@ impl<G: Grant> Session<G> {
             wait.kept_until = wait.kept_until.max(kept_until);
             self.renew(now);
         }
+    }
+
+    /// See [`Sessions::release`](super::Sessions::release).
+    pub(super) fn release(&mut self, sent: Sent, items: &[Item], effects: &mut Vec<Effect<G>>) -> Vec<LostLock> {
+        items.iter().for_each(|item| self.releases.record(sent, item, self.last_wait));
+        self.end_waits(sent, |item| items.contains(item), effects);
+        items.iter().filter_map(|item| self.holdings.release(sent, item, effects)).collect()
     }
 
     /// Stops waiting for the locks that `is_named` selects, unless the caller asked for them after it

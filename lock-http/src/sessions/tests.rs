@@ -8,6 +8,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 mod lifetime;
+mod overtaken;
 
 const LEASE: Duration = Duration::from_secs(10);
 /// A request without a number, on the first connection.

@@ -44,6 +44,59 @@ fn a_numbered_release_that_arrives_after_a_later_acquire_does_nothing() {
 }
 
 #[test]
+fn a_waiting_acquire_gets_nothing_after_a_later_release() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let (holder, waiter) = (service.open("holder", 60_000), service.open("waiter", 60_000));
+    let token = service.acquire(&holder, "a");
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| numbered(&service, &waiter, "POST", &format!("{LOCK}&wait=50s"), "1"));
+        until("it waits", || service.waiters("locks", "a") == ["waiter"]);
+        assert_eq!(numbered(&service, &waiter, "DELETE", LOCK, "2").0, 200);
+        assert_eq!(service.of(&holder, "DELETE", LOCK).0, 200);
+        let (status, answer) = first.join().expect("an answer");
+        assert_eq!(status, 400, "{answer}");
+    });
+    assert_eq!(service.of(&waiter, "PUT", "/v1/session").1["held"], json!([]));
+    assert!(service.acquire(&holder, "a") > token, "each use has a token of its own");
+}
+
+#[test]
+fn another_service_does_not_say_that_the_locks_of_a_session_are_released() {
+    let server = Server::start();
+    let (service, other) = (Service::start(&server.endpoint), Service::start(&server.endpoint));
+    let holder = service.open("holder", 60_000);
+    let token = service.acquire(&holder, "a");
+    for path in [LOCK, "/v1/session"] {
+        let (status, answer) = other.of(&holder, "DELETE", path);
+        let text = answer["error"].as_str().expect("a text");
+        assert!(status == 410 && text.contains("can stay taken") && !text.contains("released"), "{status} {text}");
+    }
+    assert_eq!(service.of(&holder, "PUT", "/v1/session").1["held"][0]["token"], token);
+}
+
+#[test]
+fn a_wait_that_ends_during_an_outage_does_not_report_the_lock_as_in_use() {
+    let mut server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let (holder, waiter) = (service.open("holder", 60_000), service.open("waiter", 60_000));
+    // Behind a waiting set, the lock has no holder, so the service keeps asking the cluster about it.
+    service.acquire(&holder, "b");
+    let _set = service.wait_in_background(&service.open("set", 60_000), "/v1/locks?name=a&name=b");
+    until("the set waits", || service.waiters("locks", "a") == ["set"]);
+    std::thread::scope(|scope| {
+        let (sent, waiting) = (Instant::now(), scope.spawn(|| service.of(&waiter, "POST", LOCK)));
+        until("it waits", || service.waiters("locks", "a") == ["set", "waiter"]);
+        std::thread::sleep(Duration::from_millis(500));
+        server.kill(0);
+        // On a busy machine, the outage can begin so late that the cluster's last report still counts.
+        let is_late = sent.elapsed() > Duration::from_secs(3);
+        let (status, answer) = waiting.join().expect("an answer");
+        assert!(status == 503 || is_late, "{status} {answer}");
+    });
+}
+
+#[test]
 fn a_request_whose_connection_is_closed_is_not_executed() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);

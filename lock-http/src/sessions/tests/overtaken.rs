@@ -1,0 +1,56 @@
+//! Acquires that a later release has overtaken.
+
+use super::*;
+
+#[test]
+fn a_release_ends_a_waiting_acquire_unless_the_numbers_say_that_it_is_older() {
+    for (acquire, release, ends) in [
+        (PLAIN, PLAIN, true),
+        (numbered(1), numbered(2), true),
+        (numbered(1), PLAIN, true),
+        (PLAIN, numbered(1), true),
+        (numbered(2), numbered(1), false),
+    ] {
+        let mut script = Script::new();
+        let (holder, key) = (script.open(1), script.open(2));
+        script.take(holder, "a");
+        let ask = |script: &mut Script, earlier| {
+            let asked = script.sessions.ask(script.now, key, acquire, &wanted(&["a", "b"]), earlier);
+            script.cluster();
+            asked
+        };
+        let Ok(Asked::Waits(id)) = ask(&mut script, None) else { panic!("it waits") };
+        script.release(key, release);
+        script.release(holder, PLAIN);
+        assert_eq!(ask(&mut script, Some(id)).err(), ends.then_some(Refusal::Overtaken), "{acquire:?} {release:?}");
+        assert_eq!(script.held.is_empty(), ends);
+        assert!(script.acquiring.is_empty());
+    }
+}
+
+#[test]
+fn an_acquire_that_arrives_after_a_later_release_takes_nothing() {
+    let mut script = Script::new();
+    let key = script.open(1);
+    script.release(key, numbered(2));
+    assert_eq!(script.try_take(key, numbered(1)), None);
+    assert!(script.held.is_empty());
+    assert!(matches!(script.sessions.ask(script.now, key, numbered(1), &wanted(&["b"]), None), Ok(Asked::Waits(_))));
+    assert!(script.try_take(key, numbered(3)).is_some());
+}
+
+#[test]
+fn a_forgotten_release_still_refuses_older_acquires_and_ends_no_wait_for_another_lock() {
+    let mut script = Script::new();
+    let (holder, key) = (script.open(1), script.open(2));
+    script.take(holder, "b");
+    let ask =
+        |script: &mut Script, earlier| script.sessions.ask(script.now, key, numbered(1), &wanted(&["b"]), earlier);
+    let Ok(Asked::Waits(id)) = ask(&mut script, None) else { panic!("it waits") };
+    script.release(key, numbered(3));
+    for number in 4..2 * LOCKS_MAX as u64 {
+        script.sessions.release(script.now, key, numbered(number), &[name(&number.to_string())]).expect("it lives");
+    }
+    assert_eq!(script.try_take(key, numbered(2)), None);
+    assert_eq!(ask(&mut script, Some(id)), Ok(Asked::Waits(id)));
+}
