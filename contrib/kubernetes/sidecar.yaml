@@ -1,5 +1,5 @@
 # A program with `lockctl serve` beside it, on Kubernetes 1.29 or later. The program reaches the
-# cluster of plumeria.yaml at http://127.0.0.1:7180. See docs/clients/http.md.
+# cluster of plumeria.yaml at http://127.0.0.1:7180. See docs/operate/http-service.md.
 #
 #   kubectl create secret generic plumeria-client \
 #     --from-file=tls/ca.crt --from-file=tls/me.crt --from-file=tls/me.key
