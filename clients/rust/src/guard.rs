@@ -69,7 +69,9 @@ impl<F: Form> Guard<F> {
         }
     }
 
-    /// The fencing token. A later exclusive use has a greater one, because this call ends the grant with
+    /// The fencing token. Present it to the resource with each read and each write.
+    ///
+    /// A later exclusive use has a greater one, because this call ends the grant with
     /// this use. With explicit caching, the uses of one client share a token instead.
     pub fn token(&self) -> u64 {
         match self.using() {

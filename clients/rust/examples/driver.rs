@@ -1,0 +1,210 @@
+//! Executes the commands of the conformance suite and of the fault campaign, which
+//! tests/conformance/README.md describes.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::str::FromStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use plumeria::blocking::{Client, Guard, GuardSet};
+use plumeria::{Error, ErrorKind, Job, Lock, LockSet, Outcome, Period, Semaphore, Update};
+use rustix::process::{Signal, getpid, kill_process};
+
+/// Number of notices of a lost session.
+static LOSSES: AtomicUsize = AtomicUsize::new(0);
+
+struct Driver {
+    client: Client,
+    /// The uses by the id of their command.
+    uses: Mutex<BTreeMap<String, Use>>,
+}
+
+enum Use {
+    One(Guard),
+    Set(GuardSet),
+}
+
+pub(crate) fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_env_filter("plumeria=info").with_ansi(false).with_writer(io::stderr).init();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let driver = match client(&arguments) {
+        Ok(client) => Arc::new(Driver { client, uses: Mutex::default() }),
+        Err(error) => {
+            println!("0 invalid {error}");
+            return ExitCode::from(2);
+        }
+    };
+    for line in io::stdin().lines().map_while(Result::ok) {
+        let driver = Arc::clone(&driver);
+        std::thread::spawn(move || driver.serve(&line));
+    }
+    // Open commands must not answer any more.
+    let _output = io::stdout().lock();
+    driver.uses().clear();
+    drop(driver.client.close());
+    std::process::exit(0)
+}
+
+fn client(arguments: &[String]) -> Result<Client, Error> {
+    let [endpoints, name, lease_ms, settings @ ..] = arguments else {
+        panic!("the arguments are ENDPOINTS NAME LEASE_MS [KEY=VALUE...]")
+    };
+    let mut builder = Client::builder().name(name).lease(ms(lease_ms));
+    if endpoints != "-" {
+        builder = builder.endpoints(endpoints.split(','));
+    }
+    for setting in settings {
+        builder = match setting.split_once('=') {
+            Some(("cache", cache)) => builder.cache(parsed(cache)),
+            Some(("lock_delay_ms", delay)) => builder.lock_delay(ms(delay)),
+            Some(("hook", file)) => {
+                let file = file.to_owned();
+                builder.on_revoke_blocking(move |revocation| {
+                    let line = format!("{}\n", revocation.name);
+                    File::options().create(true).append(true).open(&file)?.write_all(line.as_bytes())
+                })
+            }
+            _ => panic!("unknown setting '{setting}'"),
+        };
+    }
+    builder.on_session_lost(|| _ = LOSSES.fetch_add(1, Ordering::Relaxed)).build_blocking()
+}
+
+impl Driver {
+    fn serve(&self, line: &str) {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let [command, id, arguments @ ..] = words.as_slice() else { return };
+        let answer = self.execute(command, id, arguments).unwrap_or_else(|error| Some(refusal(&error)));
+        if let Some(answer) = answer {
+            println!("{id} {}", answer.trim_end());
+        }
+    }
+
+    fn execute(&self, command: &str, id: &str, arguments: &[&str]) -> Result<Option<String>, Error> {
+        let client = &self.client;
+        Ok(Some(match (command, arguments) {
+            ("acquire", &[name, mode, timeout_ms]) => {
+                let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) };
+                self.keep(id, Use::One(client.lock(limited(lock, timeout_ms, Lock::timeout))?))
+            }
+            ("all", &[timeout_ms, ref names @ ..]) => {
+                let set = LockSet::new(names.iter().copied());
+                self.keep(id, Use::Set(client.lock(limited(set, timeout_ms, LockSet::timeout))?))
+            }
+            ("hold", &[name, max_hold_ms]) => {
+                self.keep(id, Use::One(client.lock(Lock::new(name).max_hold(ms(max_hold_ms)))?))
+            }
+            ("permit", &[name, limit, weight, timeout_ms]) => {
+                let semaphore = Semaphore::new(name, parsed(limit)).weight(parsed(weight));
+                self.keep(id, Use::One(client.lock(limited(semaphore, timeout_ms, Semaphore::timeout))?))
+            }
+            ("valid", []) => {
+                let left = self.uses().get(id).and_then(|it| it.guards().iter().map(Guard::valid_for).min());
+                format!("valid {}", left.unwrap_or_default().as_millis())
+            }
+            ("release", []) => {
+                let ended = self.uses().remove(id);
+                drop(ended);
+                "released".to_owned()
+            }
+            ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)))?,
+            ("use", &[name, count, reads]) => self.blocks(name, count, reads == "token")?,
+            ("last", &[name, count]) => {
+                self.blocks(name, count, false)?;
+                kill_process(getpid(), Signal::KILL).expect("a process can kill itself");
+                return Ok(None);
+            }
+            ("block", &[name, stop_ms]) => {
+                let ended = client.with_lock(name, |guard| {
+                    println!("{id} entered");
+                    guard.lost();
+                    std::thread::sleep(ms(stop_ms));
+                    println!("{id} left");
+                });
+                return ended.or_else(|error| error.loss().map(drop).ok_or(error)).map(|()| None);
+            }
+            ("watch", &[name, form]) => {
+                let mut watch = if form == "prefix" { client.watch_prefix(name)? } else { client.watch(name)? };
+                let Update::State(locks) = watch.next()? else { return Ok(Some("error no state".to_owned())) };
+                let held = locks.iter().filter(|lock| !lock.holders.is_empty());
+                format!("watching {}", held.map(|lock| lock.name.as_str()).collect::<Vec<_>>().join(" "))
+            }
+            ("state", []) => format!("state {} {}", client.state(), LOSSES.load(Ordering::Relaxed)),
+            ("close", []) => client.close().map(|()| "closed".to_owned())?,
+            _ => format!("error unknown command '{command}'"),
+        }))
+    }
+
+    fn uses(&self) -> MutexGuard<'_, BTreeMap<String, Use>> {
+        self.uses.lock().expect("no command panics")
+    }
+
+    fn keep(&self, id: &str, used: Use) -> String {
+        let numbers = used.guards().iter().flat_map(|guard| [Some(guard.token()), guard.slot().map(u64::from)]);
+        let answer = numbers.flatten().fold("granted".to_owned(), |answer, number| format!("{answer} {number}"));
+        self.uses().insert(id.to_owned(), used);
+        answer
+    }
+
+    fn blocks(&self, name: &str, count: &str, reads_token: bool) -> Result<String, Error> {
+        let mut tokens = Vec::new();
+        for _ in 0..parsed::<u32>(count) {
+            tokens.extend(self.client.with_lock(name, |guard| reads_token.then(|| guard.token().to_string()))?);
+        }
+        Ok(format!("used {}", tokens.join(" ")))
+    }
+
+    fn once(&self, job: &Job) -> Result<String, Error> {
+        let mut period = None;
+        let outcome: Result<Outcome<()>, Error> = self.client.run_once(job, |guard| {
+            period = guard.period();
+            Ok(())
+        });
+        // A run has started even if its lock was lost afterwards.
+        match period.map(Period::from_ms) {
+            Some(start_ms) => Ok(format!("started {start_ms}")),
+            None => outcome.map(|_| "skipped".to_owned()),
+        }
+    }
+}
+
+impl Use {
+    fn guards(&self) -> &[Guard] {
+        match self {
+            Use::One(guard) => std::slice::from_ref(guard),
+            Use::Set(guards) => guards,
+        }
+    }
+}
+
+fn refusal(error: &Error) -> String {
+    let matches = [
+        ("timeout", error.is_timeout()),
+        ("unavailable", error.is_unavailable()),
+        ("lost", error.kind() == ErrorKind::Lost),
+        ("closed", error.kind() == ErrorKind::Closed),
+    ];
+    let kinds: Vec<&str> = matches.into_iter().filter_map(|(kind, is_match)| is_match.then_some(kind)).collect();
+    match kinds.as_slice() {
+        _ if error.is_in_use() => "timeout".to_owned(),
+        [] => format!("error {error}"),
+        kinds => format!("lost {} {error}", kinds.join("+")),
+    }
+}
+
+/// Applies a timeout, unless it is -1.
+fn limited<R>(request: R, timeout_ms: &str, timeout: fn(R, Duration) -> R) -> R {
+    if timeout_ms == "-1" { request } else { timeout(request, ms(timeout_ms)) }
+}
+
+fn ms(word: &str) -> Duration {
+    Duration::from_millis(parsed(word))
+}
+
+fn parsed<T: FromStr>(word: &str) -> T {
+    word.parse().unwrap_or_else(|_| panic!("'{word}' is not a valid argument"))
+}

@@ -1,0 +1,33 @@
+//! The samples of the guide, in a process of their own that has the variables.
+
+use std::process::Command;
+
+use crate::cluster;
+
+/// The argument with which this program runs the samples.
+pub(crate) const SAMPLES: &str = "--samples";
+
+crate::trials![each_sample_of_the_guide_is_in_the_tests, the_samples_of_the_guide_run];
+
+async fn each_sample_of_the_guide_is_in_the_tests() {
+    let words = |text: &str| text.split_whitespace().collect::<String>();
+    let (guide, tested) = (include_str!("../../../../docs/clients/rust.md"), words(include_str!("samples.rs")));
+    let samples: Vec<_> = guide.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    assert!(!samples.is_empty());
+    for sample in samples {
+        assert!(tested.contains(&words(sample)), "samples.rs lacks:\n{sample}");
+    }
+}
+
+async fn the_samples_of_the_guide_run() {
+    let (cluster, this) = (cluster(1), std::env::current_exe().expect("this program"));
+    let mut command = Command::new(&this);
+    command.arg(SAMPLES).env("LOCK_ENDPOINTS", cluster.endpoints().join(",")).env("PLUMERIA_SERVER", &this);
+    let output = command.output().expect("it runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{text}");
+    for line in ["I hold orders/42 with", "shipping", "was free", "flushed orders/42", "wrote 3", "following 10.0.0.7"]
+    {
+        assert!(text.contains(line), "no '{line}' in:\n{text}");
+    }
+}

@@ -1,0 +1,204 @@
+//! Locks, sets, permits, jobs, values and hooks while the cluster is healthy.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::{Duration, SystemTime};
+
+use plumeria::{Client, Error, ErrorKind, Job, Lock, LockSet, Mode, Outcome, Semaphore, blocking};
+
+use crate::{DEADLINE, client, cluster, until};
+
+crate::trials![
+    blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token,
+    a_request_overrides_the_caching_of_its_client,
+    a_try_and_a_timeout_report_a_holder_and_name_the_lock,
+    a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases,
+    a_set_is_ordered_by_name_and_keeps_the_stronger_mode,
+    wrong_settings_and_requests_are_invalid,
+    a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run,
+    a_follower_sees_each_value_of_exactly_its_lock,
+    a_hook_runs_before_the_next_grant_and_cannot_call_its_own_client,
+];
+
+async fn blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token() {
+    let cluster = cluster(1);
+    let (clients, (tokens, seen)) = ([client(&cluster), client(&cluster)], mpsc::channel());
+    let inside = Arc::new(AtomicU32::new(0));
+    let mut users = Vec::new();
+    for client in clients {
+        let (blocking, sender, count) = (blocking::Client::from(client.clone()), tokens.clone(), Arc::clone(&inside));
+        users.push(tokio::task::spawn_blocking(move || {
+            let block = |guard: &blocking::Guard| {
+                assert_eq!(count.load(Ordering::SeqCst), 0);
+                sender.send(guard.token()).expect("sent");
+            };
+            (0..20).for_each(|_| blocking.with_lock("a", block).expect("held"));
+        }));
+        let (sender, count) = (tokens.clone(), Arc::clone(&inside));
+        users.push(tokio::spawn(async move {
+            for _ in 0..20 {
+                let used = client.with_lock("a", async |guard| {
+                    assert_eq!(count.fetch_add(1, Ordering::SeqCst), 0);
+                    tokio::task::yield_now().await;
+                    sender.send(guard.token()).expect("sent");
+                    count.fetch_sub(1, Ordering::SeqCst);
+                });
+                used.await.expect("held");
+            }
+        }));
+    }
+    futures::future::try_join_all(users).await.expect("no user panics");
+    let seen: Vec<u64> = seen.try_iter().collect();
+    assert!(seen.len() == 80 && seen.is_sorted_by(|earlier, later| earlier < later), "{seen:?}");
+}
+
+async fn a_request_overrides_the_caching_of_its_client() {
+    let cluster = cluster(1);
+    for (of_client, of_request, is_shared) in [
+        (None, None, false),
+        (None, Some(true), true),
+        (Some(true), None, true),
+        (Some(true), Some(false), false),
+        (Some(false), Some(true), true),
+    ] {
+        let client = of_client.into_iter().fold(cluster.builder(), plumeria::Builder::cache).build().expect("a client");
+        let lock = of_request.into_iter().fold(Lock::new("a"), Lock::cache);
+        let token = async || client.lock(lock).await.expect("held").token();
+        assert_eq!(token().await == token().await, is_shared, "{of_client:?} {of_request:?}");
+    }
+}
+
+async fn a_try_and_a_timeout_report_a_holder_and_name_the_lock() {
+    let cluster = cluster(1);
+    let (holder, other) = (client(&cluster), client(&cluster));
+    let (_lock, _permit) = (holder.lock("b").await, holder.lock(Semaphore::new("b", 3).weight(2)).await);
+    for client in [&other, &holder] {
+        assert!(client.try_lock("b").await.expect("an answer").is_none());
+        assert!(client.try_lock(LockSet::new(["a", "b"])).await.expect("an answer").is_none());
+        assert!(client.try_lock(Semaphore::new("b", 3).weight(2)).await.expect("an answer").is_none());
+    }
+    let error = other.lock(Lock::shared("b").timeout(Duration::from_secs(1))).await.expect_err("in use");
+    assert!(error.is_timeout() && error.is_in_use() && !error.is_unavailable(), "{error:?}");
+    assert_eq!(error.name(), Some("b"));
+    assert_eq!(other.try_lock(Semaphore::new("b", 3)).await.expect("an answer").expect("free").slot(), Some(1));
+}
+
+async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {
+    let cluster = cluster(1);
+    let (holder, other) = (client(&cluster), client(&cluster));
+    let counts = async || holder.inspect("a").await.map(|lock| (lock.holders.len(), lock.waiters.len()));
+    let in_block = holder.clone();
+    let block =
+        tokio::spawn(async move { in_block.with_lock("a", async |_| std::future::pending::<()>().await).await });
+    until("the block runs", async || counts().await == Ok((1, 0))).await;
+    tokio::select! {
+        guard = other.lock("a") => panic!("{guard:?}"),
+        () = until("it waits", async || counts().await == Ok((1, 1))) => {}
+    }
+    until("it has left", async || counts().await == Ok((1, 0))).await;
+    block.abort();
+    until("the lock is free", async || counts().await == Ok((0, 0))).await;
+    // The lease is 15 s, for which a close would wait if it still counted the block.
+    assert_eq!(tokio::time::timeout(Duration::from_secs(10), holder.close()).await, Ok(Ok(())));
+}
+
+async fn a_set_is_ordered_by_name_and_keeps_the_stronger_mode() {
+    let cluster = cluster(1);
+    let (holder, other) = (client(&cluster), client(&cluster));
+    let set = holder.lock(LockSet::new(["b", "a"]).and_shared("rates").and_shared("a")).await.expect("held");
+    let locks: Vec<_> = set.iter().map(|guard| (guard.name(), guard.mode())).collect();
+    assert_eq!(locks, [("a", Mode::Exclusive), ("b", Mode::Exclusive), ("rates", Mode::Shared)]);
+    assert!(set.is_valid() && !set.valid_for().is_zero() && set.get("b").is_some() && set.get("c").is_none());
+    assert!(other.try_lock(Lock::shared("rates")).await.expect("an answer").is_some());
+    set.release().await.expect("it was valid");
+    drop(other.lock(LockSet::new(["a", "b", "rates"]).timeout(DEADLINE)).await.expect("free"));
+}
+
+async fn wrong_settings_and_requests_are_invalid() {
+    let builder = Client::builder().endpoints(["127.0.0.1:1"]);
+    for wrong in [
+        builder.clone().lease(Duration::ZERO),
+        builder.clone().lease(Duration::MAX),
+        builder.clone().lock_delay(Duration::MAX),
+        builder.clone().endpoints([""; 0]),
+        builder.clone().tls_cert("only.pem"),
+    ] {
+        assert_eq!(wrong.build().expect_err("refused").kind(), ErrorKind::Invalid);
+    }
+    let (client, now) = (builder.build().expect("it needs no cluster"), SystemTime::now());
+    let run = async |job: Job| client.run_once(&job, async |_| Ok::<_, Error>(())).await.map(drop);
+    for refused in [
+        client.lock("").await.map(drop),
+        client.lock(LockSet::new([""; 0])).await.map(drop),
+        client.lock(Semaphore::new("a", 1).weight(2)).await.map(drop),
+        run(Job::every("a", Duration::ZERO)).await,
+        run(Job::between("a", now, now - DEADLINE)).await,
+        run(Job::between("a", now, now + DEADLINE).offset(DEADLINE)).await,
+        client.watch("").map(drop),
+        client.watch_prefix("").expect("all locks").next_value().await.map(drop),
+    ] {
+        assert_eq!(refused.expect_err("refused").kind(), ErrorKind::Invalid);
+    }
+}
+
+async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
+    type Failure = Box<dyn std::error::Error>;
+    let cluster = cluster(1);
+    let (first, second) = (cluster.builder().name("first").build().expect("a client"), client(&cluster));
+    let job = |name| Job::between(name, SystemTime::now() - DEADLINE, SystemTime::now() + 10 * DEADLINE);
+    let (once, retried) = (job("once").max_hold(Duration::MAX), job("retried").retry(true));
+    for job in [&once, &retried] {
+        let failed = first.run_once(job, async |_| {
+            let skip = second.run_once(job, async |_| Ok::<_, Failure>(())).await?;
+            assert!(matches!(&skip, Outcome::Active(Some(holder)) if holder.client == "first"), "{skip:?}");
+            Err::<(), Failure>("no disk".into())
+        });
+        assert_eq!(failed.await.expect_err("its own error").to_string(), "no disk");
+    }
+    let run = |job| blocking::Client::from(first.clone()).run_once(job, |_| Ok::<_, Error>(7)).expect("an answer");
+    assert!(matches!(run(&once), Outcome::Done(mark) if mark.client == "first"));
+    assert_eq!(run(&retried), Outcome::Ran(7));
+    assert!(matches!(run(&retried), Outcome::Done(_)));
+}
+
+async fn a_follower_sees_each_value_of_exactly_its_lock() {
+    let cluster = cluster(1);
+    let (leader, follower) = (client(&cluster), client(&cluster));
+    let longer = leader.lock("leader/2").await.expect("held");
+    longer.publish("wrong").await.expect("published");
+    let mut watch = follower.watch("leader").expect("a name");
+    assert_eq!(watch.next_value().await, Ok(None));
+    let guard = leader.lock("leader").await.expect("held");
+    for address in ["10.0.0.7:80", "10.0.0.7:81"] {
+        guard.publish(address).await.expect("published");
+        assert_eq!(watch.next_value().await, Ok(Some(address.to_owned())));
+        assert_eq!(follower.value("leader").await, Ok(Some(address.to_owned())));
+    }
+    cluster.lose_locks(&follower).expect("ended");
+    drop(guard);
+    assert_eq!(watch.next_value().await, Ok(None));
+    let guard = leader.lock("leader").await.expect("held");
+    guard.publish("again").await.expect("published");
+    until("the watch has a new session", async || watch.next_value().await == Ok(Some("again".to_owned()))).await;
+}
+
+async fn a_hook_runs_before_the_next_grant_and_cannot_call_its_own_client() {
+    let cluster = cluster(1);
+    let (own, other, (sender, calls)) = (Arc::new(OnceLock::<Client>::new()), client(&cluster), mpsc::channel());
+    let (in_hook, another) = (Arc::clone(&own), other.clone());
+    let builder = cluster.builder().on_revoke(move |revocation| {
+        let (own, another, sender) = (in_hook.get().expect("set").clone(), another.clone(), sender.clone());
+        async move {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            let results = [own.lock("cached").await.map(drop), own.close().await, another.lock("c").await.map(drop)];
+            sender.send((revocation.name.to_string(), results.map(|result| result.map_err(|error| error.kind()))))
+        }
+    });
+    let own = own.get_or_init(|| builder.build().expect("a client"));
+    drop((own.lock("a").await, own.lock("cached").await));
+    drop(other.lock("a").await.expect("held"));
+    let refused = Err(ErrorKind::Invalid);
+    assert_eq!(calls.try_recv(), Ok(("a".to_owned(), [refused, refused, Ok(())])));
+    own.close().await.expect("closed");
+    assert_eq!(calls.try_recv().expect("the close flushes").0, "cached");
+}

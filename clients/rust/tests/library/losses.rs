@@ -1,0 +1,133 @@
+//! Losses, outages and the close.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use lock_client::{FencingToken, ForceRelease, LockClient, LockName};
+use plumeria::testing::Cluster;
+use plumeria::{ErrorKind, Lock, LockSet, Loss, Semaphore, State, blocking};
+
+use crate::{DEADLINE, client, cluster, until};
+
+crate::trials![
+    a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session,
+    a_block_reports_a_forced_release_and_a_maximum_hold,
+    an_outage_ends_the_lease_and_is_not_reported_as_a_holder,
+    reading_the_state_connects_a_client_whose_first_call_failed,
+    a_close_waits_for_an_async_block_but_not_for_a_bare_guard,
+    a_lock_survives_the_stop_of_each_member,
+    the_test_cluster_says_what_is_wrong,
+];
+
+async fn a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session() {
+    let (cluster, (sender, notices)) = (cluster(1), mpsc::channel());
+    let builder = cluster.builder().cache(true).on_session_lost(move || sender.send(()).expect("sent"));
+    let client = builder.build().expect("a client");
+    assert_eq!(client.state(), State::Idle);
+    drop(client.lock("cached").await);
+    let cached = client.lock("cached").await.expect("held");
+    let permit = client.lock(Semaphore::new("encode", 1)).await.expect("held");
+    let set = client.lock(LockSet::new(["a", "b"])).await.expect("held");
+    assert_eq!(client.state(), State::Connected);
+    cluster.lose_locks(&client).expect("ended");
+    for error in
+        [cached.lost().await, permit.lost().await, set.lost().await, cached.publish("x").await.expect_err("lost")]
+    {
+        assert_eq!((error.kind(), error.loss()), (ErrorKind::Lost, Some(Loss::SessionLost)), "{error}");
+    }
+    notices.recv_timeout(DEADLINE).expect("a notice");
+    let again = client.lock("cached").await.expect("a new session");
+    assert!(again.token() > cached.token() && !cached.is_valid());
+    drop(again);
+    assert!(client.lock("cached").await.expect("from the new cache").is_valid());
+    assert_eq!(set.release().await.expect_err("lost").name(), Some("a"));
+    assert!(notices.try_recv().is_err(), "one notice for one loss");
+}
+
+async fn a_block_reports_a_forced_release_and_a_maximum_hold() {
+    let cluster = cluster(1);
+    let (client, operator) =
+        (client(&cluster), LockClient::builder(cluster.endpoints()).connect().await.expect("open"));
+    let forced = client.with_lock("a", async |guard| {
+        let (name, token) = (LockName::new("a").expect("a name"), FencingToken(guard.token()));
+        operator.force_release(ForceRelease { name, token, now: false }).await.expect("forced");
+        guard.lost().await
+    });
+    assert_eq!(forced.await.expect_err("lost").loss(), Some(Loss::Forced));
+    let limited = Lock::new("a").max_hold(Duration::from_millis(100));
+    let overdue = blocking::Client::from(client).with_lock(limited, |guard| {
+        assert!(guard.lost_within(DEADLINE).is_some() && guard.valid_for().is_zero());
+    });
+    assert_eq!(overdue.expect_err("lost").to_string(), "the lock 'a' is lost: its maximum hold has passed");
+}
+
+async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
+    let cluster = cluster(1);
+    let client = cluster.builder().lease(Duration::from_secs(2)).build().expect("a client");
+    let guard = client.lock("a").await.expect("held");
+    cluster.stop_member(1).expect("stopped");
+    for client in [&client, &crate::client(&cluster)] {
+        let error = client.lock(Lock::new("b").timeout(Duration::from_millis(300))).await.expect_err("no answer");
+        assert!(error.is_timeout() && error.is_unavailable() && !error.is_in_use(), "{error:?}");
+        until("it is disconnected", async || client.state() == State::Disconnected).await;
+    }
+    assert_eq!(guard.lost().await.loss(), Some(Loss::LeaseEnded));
+    cluster.start_member(1).expect("started");
+    drop(client.lock("b").await.expect("held"));
+    assert_eq!(client.state(), State::Connected);
+}
+
+async fn reading_the_state_connects_a_client_whose_first_call_failed() {
+    let cluster = cluster(1);
+    let client = cluster.builder().connect_timeout(Duration::from_millis(500)).build().expect("a client");
+    cluster.stop_member(1).expect("stopped");
+    assert_eq!(client.try_lock("a").await.expect_err("no answer").kind(), ErrorKind::Unavailable);
+    assert_eq!(client.state(), State::Disconnected);
+    cluster.start_member(1).expect("started");
+    until("it is connected", async || client.state() == State::Connected).await;
+}
+
+async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
+    let cluster = cluster(1);
+    let (client, other, has_stopped) = (client(&cluster), client(&cluster), Arc::new(AtomicBool::new(false)));
+    let bare = client.lock("bare").await.expect("held");
+    let block = client.with_lock("a", async |guard| {
+        guard.lost().await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        has_stopped.store(true, Ordering::SeqCst);
+    });
+    let close = async {
+        until("the block runs", async || other.inspect("a").await.is_ok_and(|lock| !lock.holders.is_empty())).await;
+        let next = async { other.lock(LockSet::new(["a", "bare"])).await.map(|_| has_stopped.load(Ordering::SeqCst)) };
+        tokio::join!(client.close(), tokio::time::timeout(Duration::from_secs(10), next))
+    };
+    let (ended, (closed, next)) = tokio::join!(block, close);
+    assert_eq!((closed, next), (Ok(()), Ok(Ok(true))));
+    assert_eq!([ended, bare.check()].map(|result| result.expect_err("lost").loss()), [Some(Loss::Closed); 2]);
+    assert_eq!(client.lock("a").await.expect_err("closed").kind(), ErrorKind::Closed);
+    assert_eq!((client.state(), client.close().await), (State::Closed, Ok(())));
+}
+
+async fn a_lock_survives_the_stop_of_each_member() {
+    let cluster = cluster(3);
+    let client = cluster.builder().lease(DEADLINE).build().expect("a client");
+    let guard = client.lock("a").await.expect("held");
+    for member in 1..=3 {
+        cluster.stop_member(member).expect("stopped");
+        assert!(std::net::TcpStream::connect(&cluster.endpoints()[usize::from(member) - 1]).is_err());
+        drop(client.lock("b").await.expect("a majority serves"));
+        cluster.start_member(member).expect("started");
+    }
+    guard.release().await.expect("it stayed valid");
+}
+
+async fn the_test_cluster_says_what_is_wrong() {
+    let this = std::env::current_exe().expect("this program");
+    let missing = Cluster::start_with(this.with_file_name("missing"), 1).expect_err("no program");
+    assert!(missing.message().contains("install the Plumeria server"), "{missing}");
+    let empty = Cluster::start_with(&this, 0).expect_err("no members");
+    assert!(empty.message().contains("--replicas"), "{empty}");
+    let unknown = cluster(1).stop_member(2).expect_err("no such member");
+    assert_eq!(unknown.message(), "the members have the numbers 1 to 1, not 2");
+}

@@ -1,0 +1,142 @@
+//! The samples of docs/clients/rust.md, exactly as they are there.
+
+use std::time::Duration;
+
+use plumeria::{Client, Error, Job, Lock, LockSet, Outcome, Semaphore};
+use tokio::sync::Notify;
+
+/// The follower has seen the leader.
+static FOLLOWED: Notify = Notify::const_new();
+
+/// Runs all samples against the cluster in `LOCK_ENDPOINTS`.
+pub(crate) async fn run() -> Result<(), Error> {
+    let client = &Client::new()?;
+    first().await?;
+    blocking()?;
+    requests(client).await?;
+    wait_and_try(client).await?;
+    stop_after_a_loss(client).await?;
+    hook().await?;
+    for _ in 0..2 {
+        semaphore_and_job(client).await?;
+    }
+    tokio::select! {
+        led = candidate(client) => led?,
+        followed = follower(client) => followed?,
+    }
+    test_cluster()
+}
+
+async fn first() -> Result<(), Error> {
+    let client = plumeria::Client::new()?;
+    let guard = client.lock("orders/42").await?;
+    println!("I hold {} with fencing token {}", guard.name(), guard.token());
+    Ok(())
+}
+
+fn blocking() -> Result<(), Error> {
+    let client = plumeria::blocking::Client::new()?;
+    client.with_lock("orders/42", |_guard| println!("shipping"))?;
+    Ok(())
+}
+
+async fn requests(client: &Client) -> Result<(), Error> {
+    let rates = client.lock(Lock::shared("rates")).await?;
+    let accounts = client.lock(LockSet::new(["accounts/7", "accounts/3"])).await?;
+    let permit = client.lock(Semaphore::new("encode", 3)).await?;
+    assert!(rates.is_valid() && accounts.is_valid() && permit.is_valid());
+    Ok(())
+}
+
+async fn wait_and_try(client: &Client) -> Result<(), Error> {
+    match client.lock(Lock::new("orders/42").timeout(Duration::from_secs(5))).await {
+        Ok(guard) => guard.release().await?,
+        Err(error) if error.is_in_use() => println!("somebody has kept it"),
+        Err(error) => return Err(error),
+    }
+    if let Some(guard) = client.try_lock("orders/42").await? {
+        println!("{} was free", guard.name());
+    }
+    Ok(())
+}
+
+async fn stop_after_a_loss(client: &Client) -> Result<(), Error> {
+    let guard = client.lock(Lock::new("orders/42").max_hold(Duration::from_secs(60))).await?;
+    tokio::select! {
+        () = ship(guard.token()) => guard.release().await?,
+        error = guard.lost() => return Err(error),
+    }
+    Ok(())
+}
+
+async fn hook() -> Result<(), Error> {
+    let client = Client::builder().on_revoke(async |lock| flush(lock.name.as_str()).await).build()?;
+    client.with_lock("orders/42", async |guard| ship(guard.token()).await).await?;
+    client.close().await?;
+    Ok(())
+}
+
+async fn semaphore_and_job(client: &Client) -> Result<(), Error> {
+    let encode = Semaphore::new("encode", 3);
+    client.with_lock(encode, async |permit| println!("encoding on GPU {:?}", permit.slot())).await?;
+
+    let report = Job::every("report", Duration::from_secs(3600));
+    match client.run_once(&report, async |_guard| write_report().await).await? {
+        Outcome::Ran(pages) => println!("wrote {pages} pages"),
+        Outcome::Done(mark) => println!("{} has written it", mark.host),
+        Outcome::Active(holder) => println!("still running: {holder:?}"),
+    }
+    Ok(())
+}
+
+async fn candidate(client: &Client) -> Result<(), Error> {
+    let leader = client.lock("leader").await?;
+    leader.publish("10.0.0.7:8080").await?;
+    tokio::select! {
+        () = lead(leader.token()) => {}
+        error = leader.lost() => println!("{error}"),
+    }
+    Ok(())
+}
+
+async fn follower(client: &Client) -> Result<(), Error> {
+    let mut watch = client.watch("leader")?;
+    loop {
+        follow(watch.next_value().await?);
+    }
+}
+
+fn test_cluster() -> Result<(), Error> {
+    let cluster = plumeria::testing::Cluster::start(3)?;
+    let client = cluster.builder().build_blocking()?;
+    let guard = client.lock("orders/42")?;
+    cluster.stop_member(1)?;
+    assert!(guard.is_valid());
+    cluster.lose_locks(&client)?;
+    assert!(!guard.is_valid());
+    Ok(())
+}
+
+async fn ship(token: u64) {
+    assert!(token > 0);
+}
+
+async fn flush(name: &str) -> std::io::Result<()> {
+    println!("flushed {name}");
+    Ok(())
+}
+
+async fn write_report() -> Result<u32, Error> {
+    Ok(3)
+}
+
+async fn lead(_token: u64) {
+    FOLLOWED.notified().await;
+}
+
+fn follow(address: Option<String>) {
+    if let Some(address) = address {
+        println!("following {address}");
+        FOLLOWED.notify_one();
+    }
+}
