@@ -1,5 +1,5 @@
 //! Runs the tests of the libraries for Python and Node, against the native modules that Cargo has
-//! just built. `cargo test -p lock-binding node_` selects one language.
+//! just built, and the conformance suite for all libraries. `cargo test -p lock-binding node_` selects one language.
 //!
 //! Under the names `lock-server` and `lockctl`, this program is those programs. Both libraries share
 //! it, because it takes long to link.
@@ -13,8 +13,12 @@ use std::{env, fs, io};
 
 use libtest_mimic::{Arguments, Completion, Failed};
 
+mod conformance;
+mod interface;
 mod node;
 mod python;
+#[path = "../../../rust/examples/driver.rs"]
+mod rust_driver;
 
 const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Default of `--test-threads`. It is more than two cores, because the suites mostly wait for leases to end.
@@ -35,10 +39,12 @@ fn main() -> ExitCode {
     match this_program().file_name().and_then(|name| name.to_str()) {
         Some("lock-server") => lock_server::command_line(),
         Some("lockctl") => lockctl::main(env::args_os()),
+        Some(conformance::RUST_DRIVER) => rust_driver::main(),
         _ => {
             let mut arguments = Arguments::from_args();
             arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
-            libtest_mimic::run(&arguments, python::trials().chain(node::trials()).collect()).exit_code()
+            let trials = conformance::trials().chain(interface::trials()).chain(python::trials()).chain(node::trials());
+            libtest_mimic::run(&arguments, trials.collect()).exit_code()
         }
     }
 }
