@@ -34,6 +34,11 @@ pub enum Error {
     /// The storage with this name ignores or refuses create-if-absent.
     #[error("{0} cannot create a file only if it is absent, so a paused client could damage the data")]
     Unsupported(String),
+    /// The bucket with this name keeps deleted files. See [`Journal::open_versioned`](crate::Journal::open_versioned).
+    #[error(
+        "{0} keeps deleted files, which slows down or breaks its listings: use a bucket without versioning, or read about Journal::open_versioned"
+    )]
+    Versioned(String),
     /// A file has a wrong checksum or an unknown format.
     #[error("the file {0} is damaged or has an unknown format")]
     Damaged(Path),

@@ -13,6 +13,7 @@ use crate::cache::{Cache, Locked};
 use crate::error::Error;
 use crate::format::escape;
 use crate::log::Log;
+use crate::probe::{Versioning, probe};
 use crate::replay::{recover, replay};
 use crate::storage::{Storage, in_parallel};
 use crate::transaction::Transaction;
@@ -40,9 +41,27 @@ impl Journal {
     /// The name is the journal's folder in the storage, and the start of the names of its locks and its
     /// recovery group. `locks` has the settings of the session. A recovery group in them is replaced.
     pub async fn open(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
-        let runtime = Handle::current();
-        let (storage, id) = Storage::probe(store, name).await?;
-        let name = format!("{name}/{id:08x}");
+        Journal::start(locks, store, name, Versioning::Refuse).await
+    }
+
+    /// Like [`Journal::open`], but accepts a bucket with versioning.
+    ///
+    /// Each write leaves a delete marker in such a bucket. Use this function only if a lifecycle rule
+    /// removes old versions and their markers, and if the server's listings are complete with any number
+    /// of markers. Those of SeaweedFS 4.18 are not, and an object then reads as absent.
+    pub async fn open_versioned(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
+        Journal::start(locks, store, name, Versioning::Accept).await
+    }
+
+    async fn start(
+        locks: Builder,
+        store: Arc<dyn ObjectStore>,
+        name: &str,
+        versioning: Versioning,
+    ) -> Result<Journal, Error> {
+        let (runtime, storage) = (Handle::current(), Storage::new(store, name)?);
+        probe(&storage, versioning).await?;
+        let name = format!("{name}/{:08x}", storage.id().await?);
         // The hooks move their work to one runtime, because the connections to a bucket belong to it.
         let (of_hook, on) = (storage.clone(), runtime.clone());
         let locks = locks.recovery_group(&name, move |dead| {
@@ -56,7 +75,14 @@ impl Journal {
         let (weak, of_hook, on) = (Arc::downgrade(&cache), Arc::clone(&prefix), runtime.clone());
         cache.client.on_revoke(move |revocation| revoke(weak.clone(), Arc::clone(&of_hook), on.clone(), revocation));
 
-        let presence = join(&cache, &format!("{name}/logs/")).await?;
+        let presence = match join(&cache, &format!("{name}/logs/")).await {
+            Ok(presence) => presence,
+            Err(error) => {
+                // A log that stays registered would get a seal, which is never deleted.
+                drop(cache.close().await);
+                return Err(error);
+            }
+        };
         let (in_use, dropped) = oneshot::channel();
         drop(runtime.spawn(maintain(Arc::clone(&cache), presence, dropped)));
         Ok(Journal { cache, runtime, prefix, _in_use: Arc::new(in_use) })

@@ -15,7 +15,7 @@
 //! # Invariants
 //!
 //! - **J1, log first.** A version is written or returned to a reader only after its entry is in the
-//!   log. A transaction has happened if its entry is complete. (`cache.rs`)
+//!   log. A transaction has happened if its entry exists. (`cache.rs`)
 //! - **J2, objects before locks.** A client gives up an exclusive lock only when no append is in
 //!   progress and the object's newest version is in the storage. If the result of an append is
 //!   unknown, the client abandons its session, and the servers retain its locks until the log is
@@ -35,6 +35,9 @@
 //!   owners the lock servers do not know. Only then does it lock an object. So if the servers lose their
 //!   state, no client of the old cluster commits after a client of the new one has read. (`journal.rs`)
 //! - **J7, cache.** A cached object is used only under the grant in which it was read. (`cache.rs`)
+//! - **J8, verified answers.** Only the storage's answer "not found" proves that a file is absent. Only a
+//!   create that it has answered proves that a file is durable. A file with a wrong checksum is damaged,
+//!   never unfinished. (`folder.rs`, `objects.rs`, `replay.rs`)
 //!
 //! Several clients can replay one log at the same time. A replay deletes files only after it has
 //! written all objects. After that, the other replays have nothing left to do, whatever they find.
@@ -42,20 +45,22 @@
 
 mod cache;
 mod error;
+mod folder;
 mod format;
 mod journal;
 mod log;
 #[doc(hidden)]
 pub mod mutant;
 mod objects;
+mod probe;
 mod replay;
 mod storage;
 mod transaction;
 
 pub use crate::error::Error;
+pub use crate::folder::folder;
 pub use crate::journal::Journal;
 pub use crate::log::TRANSACTION_MAX_BYTES;
-pub use crate::storage::folder;
 pub use crate::transaction::Transaction;
 pub use bytes::Bytes;
 pub use object_store;

@@ -11,6 +11,7 @@ use lock_client::SessionId;
 use object_store::path::Path;
 
 use crate::error::Error;
+use crate::format::SEAL;
 use crate::mutant::{self, Mutant};
 use crate::storage::{Storage, numbered};
 
@@ -64,8 +65,12 @@ impl Log {
     /// Creates the owner's next entry. After [`Error::Ended`], no replay has seen it or will see it.
     pub(crate) async fn append(&self, number: u64, entry: Bytes) -> Result<(), Error> {
         let uncertain = |error| Error::Uncertain(Box::new(error));
-        if self.storage.create(&self.entry(number), entry.clone()).await.map_err(uncertain)? == entry {
+        let found = self.storage.create(&self.entry(number), entry.clone()).await.map_err(uncertain)?;
+        if found == entry {
             return Ok(());
+        }
+        if found != SEAL {
+            return Err(uncertain(Error::Damaged(self.entry(number))));
         }
         // If this seal is not the last file, a slow replay has put it in the place of a replayed entry.
         // That entry came from an earlier attempt of this call.

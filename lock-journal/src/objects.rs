@@ -21,7 +21,7 @@ pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error>
     object.filter(|object| object.version == version).ok_or(Error::Damaged(path))
 }
 
-/// Writes a logged version, unless the object has this version or a later one. Then deletes the older
+/// Writes a logged version, unless the object has a later one. Then deletes the older
 /// versions. This needs no lock: if a greater version appears meanwhile, it hides the new file, and
 /// the next write deletes it.
 pub(crate) async fn store(storage: &Storage, name: &str, mut object: Object) -> Result<(), Error> {
@@ -31,10 +31,16 @@ pub(crate) async fn store(storage: &Storage, name: &str, mut object: Object) -> 
     if mutant::is(Mutant::IgnoresVersions) {
         object.version = object.version.max(stored + 1);
     }
-    if stored < object.version {
-        storage.create(&numbered(&folder, object.version), encode(&object)).await?;
-    } else {
+    if stored >= object.version {
         versions.pop();
+    }
+    // A listed file with this version may come from a write that failed, so it is created again (J8).
+    if stored <= object.version {
+        let (path, file) = (numbered(&folder, object.version), encode(&object));
+        let found = storage.create(&path, file.clone()).await?;
+        if found != file && decode::<Object>(&found).is_none() {
+            return Err(Error::Damaged(path));
+        }
     }
     storage.delete(versions.into_iter().map(|version| numbered(&folder, version)).collect()).await
 }

@@ -45,25 +45,16 @@ async fn seal(log: &Log) -> Result<u64, Error> {
     Ok(number)
 }
 
-/// Returns the last version of each object in the entries before the first incomplete one.
+/// Returns the last version of each object in these entries.
 async fn read(log: &Log, numbers: &[u64]) -> Result<Changes, Error> {
     let paths: Vec<_> = numbers.iter().map(|number| log.entry(*number)).collect();
     let files = in_parallel(paths.iter().map(|path| log.storage.read(path)).collect()).await?;
-    let (mut changes, mut incomplete) = (Changes::new(), None);
+    let mut changes = Changes::new();
     for (&number, file) in numbers.iter().zip(files) {
         // The entry's objects are written, so it was deleted. A slow replay may have put a seal there.
         let Some(file) = file.filter(|file| *file != SEAL) else { continue };
-        // The owner has appended after that entry, so it has confirmed it.
-        if let Some(damaged) = incomplete {
-            return Err(Error::Damaged(log.entry(damaged)));
-        }
-        match decode::<Entry>(&file).filter(|entry| entry.number == number) {
-            Some(entry) => changes.extend(entry.changes),
-            None => incomplete = Some(number),
-        }
-    }
-    if let Some(number) = incomplete {
-        tracing::warn!(entry = %log.entry(number), "ignored the incomplete last entry of a log");
+        let entry = decode::<Entry>(&file).filter(|entry| entry.number == number);
+        changes.extend(entry.ok_or_else(|| Error::Damaged(log.entry(number)))?.changes);
     }
     Ok(changes)
 }

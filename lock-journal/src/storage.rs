@@ -1,15 +1,15 @@
-//! The requests that the journal makes, and the probe of a storage.
+//! The requests that the journal makes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::error::Error;
+use crate::folder;
 use crate::format::{FORMAT, escape};
 
 /// Requests that one operation has in progress. Enough to hide the latency of a bucket.
@@ -18,48 +18,28 @@ const REQUESTS_AT_ONCE: usize = 16;
 /// does not repeat a conditional write whose answer was lost.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(100), Duration::from_secs(1)];
 
-/// Returns an existing folder as a storage whose writes are flushed to the disk.
-///
-/// Use it instead of a plain [`LocalFileSystem`], which loses writes in a power failure.
-pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>, Error> {
-    Ok(Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true).with_automatic_cleanup(true)))
-}
-
 /// The files of one journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Storage {
-    store: Arc<dyn ObjectStore>,
+    pub(crate) store: Arc<dyn ObjectStore>,
     root: Path,
 }
 
 impl Storage {
-    /// Checks the format of the journal, and that the storage has create-if-absent. Also returns the
-    /// journal's random id, which tells it apart from journals with the same name in other storages.
-    pub(crate) async fn probe(store: Arc<dyn ObjectStore>, journal: &str) -> Result<(Self, u32), Error> {
-        let storage = Storage { store, root: Path::from(escape(journal)?) };
-        match storage.create_twice().await {
-            Ok(Some(id)) => Ok((storage, id)),
-            Ok(None) | Err(Error::Storage(StoreError::NotImplemented { .. } | StoreError::NotSupported { .. })) => {
-                Err(Error::Unsupported(storage.store.to_string()))
-            }
-            Err(error) => Err(error),
-        }
+    pub(crate) fn new(store: Arc<dyn ObjectStore>, journal: &str) -> Result<Self, Error> {
+        Ok(Storage { store, root: Path::from(escape(journal)?) })
     }
 
-    /// Returns the journal's id if the storage refuses to create the file `format` again.
-    async fn create_twice(&self) -> Result<Option<u32>, Error> {
+    /// Checks the format of the journal, or creates it. Returns the journal's random id, which tells it
+    /// apart from journals with the same name in other storages.
+    pub(crate) async fn id(&self) -> Result<u32, Error> {
         let path = self.path(["format"]);
         let format = match self.read(&path).await? {
             Some(format) => format,
             None => self.create(&path, format!("{FORMAT}{:08x}", rand::random::<u32>()).into()).await?,
         };
         let id = str::from_utf8(&format).ok().and_then(|text| u32::from_str_radix(text.strip_prefix(FORMAT)?, 16).ok());
-        let Some(id) = id else { return Err(Error::Damaged(path)) };
-        match self.store.put_opts(&path, format.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(None),
-            Err(StoreError::AlreadyExists { .. }) => Ok(Some(id)),
-            Err(error) => Err(error.into()),
-        }
+        id.ok_or(Error::Damaged(path))
     }
 
     pub(crate) fn path<'a>(&self, parts: impl IntoIterator<Item = &'a str>) -> Path {
@@ -79,6 +59,7 @@ impl Storage {
                     Ok(None) => error.into(),
                     Err(error) => error,
                 },
+                Err(error) if folder::is_final(&error) => return Err(error.into()),
                 Err(error) => error.into(),
             };
             tokio::time::sleep(pauses.next().ok_or(error)?).await;

@@ -5,7 +5,7 @@
 //!
 //! - `stop` prints "stopped" and waits for [`BreakPoints::resume`]. `fail` returns an error. `report`
 //!   prints "passed".
-//! - The moment is `before`, `after`, or `during`, which writes half of the file.
+//! - The moment is `before` or `after`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use lock_journal::Bytes;
 use lock_journal::object_store::path::Path;
 use lock_journal::object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
@@ -22,11 +21,20 @@ use lock_journal::object_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+/// How the storage treats create-if-absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conditions {
+    Atomic,
+    /// Like Garage.
+    Ignored,
+    /// The check and the write are two steps.
+    CheckedFirst,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct BreakPoints {
     store: Arc<dyn ObjectStore>,
-    /// Writes without the condition, like Garage.
-    pub(crate) ignores_conditions: bool,
+    pub(crate) conditions: Conditions,
     armed: Arc<Mutex<Vec<String>>>,
     requests: Arc<Mutex<Vec<String>>>,
     resumed: Arc<Notify>,
@@ -35,7 +43,7 @@ pub(crate) struct BreakPoints {
 impl BreakPoints {
     pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Self {
         let (armed, requests, resumed) = Default::default();
-        BreakPoints { store, ignores_conditions: false, armed, requests, resumed }
+        BreakPoints { store, conditions: Conditions::Atomic, armed, requests, resumed }
     }
 
     pub(crate) fn arm(&self, point: &str) {
@@ -95,15 +103,14 @@ impl ObjectStore for BreakPoints {
     async fn put_opts(&self, path: &Path, payload: PutPayload, mut options: PutOptions) -> Result<PutResult> {
         self.record("put", path);
         assert_eq!(options.mode, PutMode::Create, "the journal overwrites nothing");
-        if self.ignores_conditions {
+        if self.conditions == Conditions::CheckedFirst && self.store.head(path).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+            options.mode = PutMode::Overwrite;
+        }
+        if self.conditions == Conditions::Ignored {
             options.mode = PutMode::Overwrite;
         }
         self.act(self.take("before put", path)).await?;
-        if let Some(action) = self.take("during put", path) {
-            let half = Bytes::from(payload.clone()).slice(..payload.content_length() / 2);
-            self.store.put(path, half.into()).await?;
-            self.act(Some(action)).await?;
-        }
         let result = self.store.put_opts(path, payload, options).await;
         self.act(self.take("after put", path)).await?;
         result

@@ -24,7 +24,7 @@ use test_cluster::DEADLINE;
 
 use crate::bank;
 use crate::break_points::BreakPoints;
-use crate::setup::{Setup, open_store, runtime};
+use crate::setup::{IMPATIENT, Setup, open_store, runtime};
 
 /// The process, as a test sees it. Dropping it sends SIGKILL.
 pub(crate) struct Client {
@@ -38,6 +38,7 @@ impl Client {
         let mut command = Command::new(std::env::current_exe().expect("it runs"));
         let (server, lease) = (setup.servers.endpoints[0].to_string(), lease.as_millis().to_string());
         command.args(["--as-client", &server, &setup.storage, name, &lease]);
+        command.envs(setup.has_faults.then_some((IMPATIENT, "1")));
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
         let (output, (sender, lines)) = (BufReader::new(process.stdout.take().expect("a pipe")), mpsc::channel());
         std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
@@ -82,6 +83,10 @@ impl Client {
     #[track_caller]
     pub(crate) fn assert_waits(&self) {
         assert_eq!(self.lines.recv_timeout(Duration::from_millis(500)), Err(mpsc::RecvTimeoutError::Timeout));
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.id()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -134,10 +139,12 @@ pub(crate) fn main(arguments: &[String]) -> ExitCode {
             let process = Arc::clone(&process);
             match command.as_str() {
                 "resume" => process.store.resume(),
-                "teller" => {
+                "teller" => loop {
                     let ended = bank::teller(process.locks.clone(), Arc::new(process.store.clone()), name).await;
-                    panic!("the teller has ended: {ended:?}");
-                }
+                    let error = ended.as_ref().err().and_then(|error| error.downcast_ref());
+                    let goes_on = std::env::var_os(IMPATIENT).is_some() && matches!(error, Some(Error::Storage(_)));
+                    assert!(goes_on, "the teller has ended: {ended:?}");
+                },
                 _ => drop(tokio::spawn(async move {
                     println!("{}", process.execute(&command).await.unwrap_or_else(|error| format!("{error:?}")));
                 })),

@@ -23,18 +23,33 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(180);
 /// A fault stops a bank for about a lease, so several banks run at a time.
 pub(crate) fn kills_and_pauses_keep_the_sum_and_every_confirmed_transfer(setup: Setup) {
     let (banks, faults) = short_or_long((3, 4), (5, 200));
-    let names: Vec<_> = (0..banks).map(|bank| format!("{}-{bank}", setup.name)).collect();
-    let outputs: Vec<_> = std::thread::scope(|threads| {
-        let runs: Vec<_> = names.iter().map(|name| threads.spawn(|| disturb(&setup, name, faults))).collect();
-        runs.into_iter().map(|run| run.join().expect("no panic")).collect()
-    });
-    let confirmed: usize =
-        names.iter().zip(&outputs).map(|(name, output)| setup.run(audit(&setup, name, output))).sum();
-    eprintln!("{} kills and pauses, {confirmed} confirmed transfers", banks * faults);
+    run_banks(&setup, banks, Plan { faults, at_least: Duration::ZERO }, || {});
 }
 
-/// Returns the output of all tellers.
-fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
+/// What happens to one bank.
+#[derive(Clone, Copy)]
+pub(crate) struct Plan {
+    /// Kills and pauses. There are more if they take less than `at_least`.
+    pub(crate) faults: usize,
+    pub(crate) at_least: Duration,
+}
+
+/// Disturbs the banks, calls `heal`, and audits them.
+pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: Plan, heal: impl FnOnce()) {
+    let names: Vec<_> = (0..banks).map(|bank| format!("{}-{bank}", setup.name)).collect();
+    let outputs: Vec<_> = std::thread::scope(|threads| {
+        let runs: Vec<_> = names.iter().map(|name| threads.spawn(|| disturb(setup, name, plan))).collect();
+        runs.into_iter().map(|run| run.join().expect("no panic")).collect()
+    });
+    heal();
+    let audits = names.iter().zip(&outputs).map(|(name, (_, output))| setup.run(audit(setup, name, output)));
+    let (confirmed, faults): (usize, usize) = (audits.sum(), outputs.iter().map(|(faults, _)| faults).sum());
+    eprintln!("{faults} kills and pauses, {confirmed} confirmed transfers");
+}
+
+/// Returns the number of faults, and the output of all tellers.
+fn disturb(setup: &Setup, bank: &str, plan: Plan) -> (usize, Vec<String>) {
+    let end = Instant::now() + plan.at_least;
     let lease = short_or_long(SHORT_LEASE, SHORTEST_LEASE);
     let start = || {
         let teller = Client::start(setup, bank, lease);
@@ -43,7 +58,8 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
     };
     let sleep_up_to = |limit: Duration| std::thread::sleep(limit.mul_f64(rand::random()));
     let (mut tellers, mut output): (Vec<_>, Vec<String>) = ((0..TELLERS).map(|_| start()).collect(), Vec::new());
-    for fault in 0..faults {
+    let mut fault = 0;
+    while fault < plan.faults || Instant::now() < end {
         // Every third fault does not wait for progress, so that it can hit a start or a replay.
         if fault % 3 == 2 {
             sleep_up_to(2 * lease);
@@ -70,9 +86,10 @@ fn disturb(setup: &Setup, bank: &str, faults: usize) -> Vec<String> {
             sleep_up_to(lease + PAUSE_BEYOND_LEASE);
             tellers[victim].signal(Signal::CONT);
         }
+        fault += 1;
     }
     output.extend(tellers.into_iter().flat_map(Client::kill));
-    output
+    (fault, output)
 }
 
 /// Describes what the tellers wait for.

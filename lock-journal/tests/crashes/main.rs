@@ -6,7 +6,9 @@
 #[path = "../../examples/bank.rs"]
 mod bank;
 mod break_points;
+mod bucket;
 mod client;
+mod damage;
 mod faults;
 mod late_writes;
 mod recovery;
@@ -39,7 +41,6 @@ fn main() -> ExitCode {
     let tests = tests![
         faults::kills_and_pauses_keep_the_sum_and_every_confirmed_transfer,
         recovery::a_crash_before_the_write_of_the_log_changes_nothing,
-        recovery::a_crash_during_the_write_of_the_log_changes_nothing,
         recovery::a_crash_after_the_write_of_the_log_changes_all_objects,
         recovery::a_crash_between_the_writes_of_two_objects_changes_both,
         recovery::a_crash_of_the_recovering_client_before_the_seal_loses_nothing,
@@ -49,9 +50,11 @@ fn main() -> ExitCode {
         recovery::a_replay_that_ignores_versions_deletes_that_file,
         recovery::a_log_is_replayed_after_all_clients_have_died,
         recovery::a_log_is_replayed_after_the_servers_have_lost_their_state,
-        recovery::a_damaged_entry_in_the_middle_of_a_log_is_reported,
         recovery::a_crash_of_a_closing_client_frees_its_locks,
         recovery::a_journal_with_the_same_name_in_another_storage_is_independent,
+        damage::a_damaged_entry_in_the_middle_of_a_log_is_reported,
+        damage::a_damaged_newest_entry_is_reported_and_kept,
+        damage::a_damaged_version_does_not_replace_its_log_entry,
         late_writes::a_paused_client_cannot_extend_its_log,
         late_writes::a_paused_client_cannot_overwrite_a_newer_version_or_a_tombstone,
         late_writes::the_slower_of_two_recovering_clients_changes_nothing,
@@ -71,20 +74,31 @@ fn main() -> ExitCode {
         usage::a_storage_without_create_if_absent_is_refused,
         usage::a_lock_taken_by_force_hides_unwritten_changes,
     ];
+    let in_folder = tests![
+        damage::an_object_whose_file_gives_an_error_is_not_absent,
+        damage::a_commit_whose_folder_is_not_flushed_is_uncertain,
+        damage::a_journal_of_version_0_1_2_opens_completely,
+    ];
+    let on_s3 = tests![
+        bucket::a_bucket_with_versioning_is_refused_unless_the_program_accepts_it,
+        bucket::failing_requests_keep_the_sum_and_every_confirmed_transfer,
+    ];
     // The first test on S3 starts the server, and the end of this function stops it.
     let s3 = Arc::new(OnceLock::new());
     let mut trials = Vec::new();
-    for (name, test) in tests {
-        let s3 = Arc::clone(&s3);
+    for (name, test) in tests.into_iter().chain(in_folder) {
         trials.push(Trial::test(format!("folder::{name}"), move || {
             test(Setup::in_folder());
             Ok(())
         }));
-        let on_s3 = Trial::test(format!("s3::{name}"), move || {
+    }
+    for (name, test) in tests.into_iter().chain(on_s3) {
+        let s3 = Arc::clone(&s3);
+        let trial = Trial::test(format!("s3::{name}"), move || {
             test(Setup::on_s3(s3.get_or_init(|| test_bucket::S3Server::start(setup::files()))));
             Ok(())
         });
-        trials.push(on_s3.with_ignored_flag(!cfg!(feature = "s3-tests")));
+        trials.push(trial.with_ignored_flag(!cfg!(feature = "s3-tests")));
     }
     if !cfg!(feature = "s3-tests") {
         eprintln!("SKIPPED: the tests s3::* (they need the feature s3-tests and SeaweedFS)");

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use lock_journal::object_store::ObjectStoreExt;
+use lock_journal::Journal;
 use lock_journal::object_store::memory::InMemory;
-use lock_journal::{Error, Journal};
 use rustix::process::Signal;
 
 use crate::client::{Client, read};
@@ -25,10 +24,6 @@ fn crash_in_commit(setup: &Setup, point: &str) -> String {
 
 pub(crate) fn a_crash_before_the_write_of_the_log_changes_nothing(setup: Setup) {
     assert_eq!(crash_in_commit(&setup, "before put logs/"), "a=1 b=1 c=");
-}
-
-pub(crate) fn a_crash_during_the_write_of_the_log_changes_nothing(setup: Setup) {
-    assert_eq!(crash_in_commit(&setup, "during put logs/"), "a=1 b=1 c=");
 }
 
 pub(crate) fn a_crash_after_the_write_of_the_log_changes_all_objects(setup: Setup) {
@@ -126,22 +121,6 @@ pub(crate) fn a_log_is_replayed_after_the_servers_have_lost_their_state(mut setu
     // Its lease is still valid, so only the seal stops it.
     assert_eq!(without_entries.ask("end"), "Ended");
     assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b c d"), "a=1 b=2 c=2 d=");
-}
-
-pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setup) {
-    let victim = Client::open(&setup, LONG_LEASE);
-    ["commit a=1", "commit b=1", "commit c=1"].into_iter().for_each(|commit| victim.run(commit));
-    victim.kill();
-    drop(setup.replace_servers());
-    let second = setup.list("logs")[1].as_str().into();
-    setup.run(async {
-        setup.store.put(&second, "damaged entry".into()).await.expect("written");
-        let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
-        assert!(matches!(&opened, Err(Error::Damaged(path)) if *path == second), "{opened:?}");
-        // The operator gives up that transaction.
-        setup.store.delete(&second).await.expect("deleted");
-        assert_eq!(read(&setup.open().await, "a b c").await.expect("read"), "a=1 b= c=1");
-    });
 }
 
 pub(crate) fn a_crash_of_a_closing_client_frees_its_locks(setup: Setup) {

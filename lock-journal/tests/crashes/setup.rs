@@ -19,6 +19,9 @@ pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(2);
 /// Lease of a client that must survive.
 pub(crate) const LONG_LEASE: Duration = Duration::from_secs(60);
 
+/// Variable that gives a client's requests a timeout of 3 s instead of 30 s.
+pub(crate) const IMPATIENT: &str = "JOURNAL_TEST_IMPATIENT";
+
 pub(crate) fn files() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR"))
 }
@@ -46,6 +49,8 @@ pub(crate) struct Setup {
     /// Name of the journal. The tests on S3 share one bucket.
     pub(crate) name: String,
     pub(crate) store: Arc<dyn ObjectStore>,
+    /// Whether requests of the client processes can hang. They then end sooner, and a teller goes on.
+    pub(crate) has_faults: bool,
     runtime: Runtime,
     _folder: Option<TempDir>,
 }
@@ -63,7 +68,7 @@ impl Setup {
     fn new(storage: String, folder: Option<TempDir>) -> Self {
         let (runtime, name) = (runtime(), format!("j{:08x}", rand::random::<u32>()));
         let servers = runtime.block_on(Launcher::start(1));
-        Setup { servers, store: open_store(&storage), storage, name, runtime, _folder: folder }
+        Setup { servers, store: open_store(&storage), storage, name, has_faults: false, runtime, _folder: folder }
     }
 
     /// Gives later clients a new cluster that knows nothing. Returns the old one, which still runs.
@@ -113,6 +118,8 @@ pub(crate) fn open_store(storage: &str) -> Arc<dyn ObjectStore> {
         // This fails if an earlier call has installed it.
         drop(rustls::crypto::ring::default_provider().install_default());
         let options = lock_journal::object_store::ClientOptions::new().with_no_system_certificates(true);
+        let is_impatient = std::env::var_os(IMPATIENT).is_some();
+        let options = if is_impatient { options.with_timeout(Duration::from_secs(3)) } else { options };
         let bucket = lock_journal::object_store::aws::AmazonS3Builder::new()
             .with_client_options(options.with_allow_http(true))
             .with_endpoint(storage)

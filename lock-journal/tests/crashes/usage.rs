@@ -8,7 +8,7 @@ use lock_journal::{Bytes, Error, Journal, TRANSACTION_MAX_BYTES};
 use rustix::process::Signal;
 use test_cluster::signal;
 
-use crate::break_points::BreakPoints;
+use crate::break_points::{BreakPoints, Conditions};
 use crate::client::{begin, read};
 use crate::setup::Setup;
 
@@ -144,11 +144,13 @@ pub(crate) fn a_dropped_journal_closes_itself(setup: Setup) {
 }
 
 pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
-    let mut store = BreakPoints::new(Arc::clone(&setup.store));
-    store.ignores_conditions = true;
     setup.run(async {
-        let opened = Journal::open(setup.locks(), Arc::new(store), &setup.name).await;
-        assert!(matches!(opened, Err(Error::Unsupported(_))), "{opened:?}");
+        for conditions in [Conditions::Ignored, Conditions::CheckedFirst] {
+            let mut store = BreakPoints::new(Arc::clone(&setup.store));
+            store.conditions = conditions;
+            let opened = Journal::open(setup.locks(), Arc::new(store), &setup.name).await;
+            assert!(matches!(opened, Err(Error::Unsupported(_))), "{conditions:?}: {opened:?}");
+        }
 
         setup
             .store

@@ -1,0 +1,60 @@
+//! Checks that a storage keeps the promises on which the journal relies.
+
+use futures::future::join_all;
+use object_store::path::Path;
+use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode};
+
+use crate::error::Error;
+use crate::storage::Storage;
+
+/// Requests that create the same file at once. Some servers check the condition before they write, and
+/// refuse a second create only after the first one has finished.
+const RIVALS: u8 = 4;
+
+/// What `open` does with a bucket that keeps deleted files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Versioning {
+    Refuse,
+    Accept,
+}
+
+/// Creates and deletes one file with a new name.
+pub(crate) async fn probe(storage: &Storage, versioning: Versioning) -> Result<(), Error> {
+    let path = storage.path(["probes", &format!("{:016x}", rand::random::<u64>())]);
+    let version = race(&*storage.store, &path).await;
+    let deleted = storage.delete(vec![path.clone()]).await;
+    let version = version?;
+    deleted?;
+    if version.is_none() || versioning == Versioning::Accept {
+        return Ok(());
+    }
+    // Some stores name a version even if they keep only the newest one.
+    match storage.store.get_opts(&path, GetOptions { version, ..GetOptions::default() }).await {
+        Err(StoreError::NotFound { .. }) => Ok(()),
+        Ok(_) | Err(StoreError::PermissionDenied { .. }) => Err(Error::Versioned(storage.store.to_string())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Checks that at most one of several creates succeeds. Returns the store's version id of the file.
+async fn race(store: &dyn ObjectStore, path: &Path) -> Result<Option<String>, Error> {
+    let unsupported = || Error::Unsupported(store.to_string());
+    let create = |rival| store.put_opts(path, vec![rival].into(), PutMode::Create.into());
+    let mut results = join_all((0..RIVALS).map(create)).await;
+    results.push(create(RIVALS).await);
+    let (mut created, mut refused, mut failure) = (Vec::new(), 0, None);
+    for result in results {
+        match result {
+            Ok(result) => created.push(result.version),
+            Err(StoreError::AlreadyExists { .. }) => refused += 1,
+            Err(StoreError::NotImplemented { .. } | StoreError::NotSupported { .. }) => return Err(unsupported()),
+            Err(error) => failure = Some(error),
+        }
+    }
+    match (created.len(), failure) {
+        (2.., _) => Err(unsupported()),
+        (_, Some(error)) if refused == 0 => Err(error.into()),
+        // The winner's answer can be lost. The next open then checks the versioning.
+        _ => Ok(created.pop().flatten().filter(|version| version != "null")),
+    }
+}

@@ -1,0 +1,44 @@
+//! A bucket with versioning, and one whose requests fail.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_journal::{Error, Journal};
+use test_bucket::{ACCESS_KEY, BUCKET, Fault, Proxy, REGION, S3Server, SECRET_KEY};
+
+use crate::client::{begin, read};
+use crate::faults::{Plan, run_banks};
+use crate::setup::{Setup, files, open_store};
+
+pub(crate) fn a_bucket_with_versioning_is_refused_unless_the_program_accepts_it(setup: Setup) {
+    // The other tests share a bucket without versioning.
+    let server = S3Server::start(files());
+    let body = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    let mut curl = Command::new("curl");
+    curl.args(["-fsS", "--noproxy", "*", "-XPUT", "-Hx-amz-content-sha256: UNSIGNED-PAYLOAD", "-d", body]);
+    curl.args(["--aws-sigv4", &format!("aws:amz:{REGION}:s3"), "-u", &format!("{ACCESS_KEY}:{SECRET_KEY}")]);
+    assert!(curl.arg(format!("{}/{BUCKET}?versioning=", server.endpoint())).status().expect("curl runs").success());
+    let store = open_store(&server.endpoint());
+    setup.run(async {
+        let opened = Journal::open(setup.locks(), Arc::clone(&store), "shop").await;
+        assert!(matches!(opened, Err(Error::Versioned(_))), "{opened:?}");
+        let journal = Journal::open_versioned(setup.locks(), store, "shop").await.expect("it opens");
+        begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
+        assert_eq!(read(&journal, "a").await.expect("read"), "a=1");
+    });
+}
+
+/// `JOURNAL_FAULT_SECONDS` sets the duration.
+pub(crate) fn failing_requests_keep_the_sum_and_every_confirmed_transfer(mut setup: Setup) {
+    let seconds = std::env::var("JOURNAL_FAULT_SECONDS").map_or(20, |text| text.parse().expect("a number"));
+    let (proxy, seed) = (Proxy::before(&setup.storage), rand::random());
+    proxy.fail_at_random(seed, 40, &Fault::TRANSIENT);
+    // The tellers use this address, and the audit uses the store that the setup has opened.
+    (setup.storage, setup.has_faults) = (proxy.endpoint(), true);
+    let plan = Plan { faults: 3, at_least: Duration::from_secs(seconds) };
+    run_banks(&setup, 1, plan, || proxy.heal());
+    let counts = proxy.counts();
+    eprintln!("seed {seed}: {counts:?}");
+    assert!(counts.faults > 0);
+}

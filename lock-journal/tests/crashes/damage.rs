@@ -1,0 +1,129 @@
+//! Damaged files, and errors of a folder.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use lock_journal::object_store::ObjectStoreExt;
+use lock_journal::object_store::path::Path;
+use lock_journal::{Bytes, Error, Journal};
+
+use crate::bank::balances;
+use crate::client::{Client, begin, read};
+use crate::setup::{LONG_LEASE, Setup};
+
+/// Flips one bit of a file, and returns its former content.
+async fn flip(setup: &Setup, path: &Path) -> Bytes {
+    let good = setup.store.get(path).await.expect("it exists").bytes().await.expect("read");
+    let mut bad = good.to_vec();
+    bad[rand::random_range(0..good.len())] ^= 1 << rand::random_range(0..8);
+    setup.store.put(path, bad.into()).await.expect("written");
+    good
+}
+
+/// Leaves a log with one entry for each commit, and no cluster that knows its owner.
+fn dead_log(setup: &mut Setup, commits: &[&str]) -> Vec<Path> {
+    let victim = Client::open(setup, LONG_LEASE);
+    commits.iter().for_each(|commit| victim.run(&format!("commit {commit}")));
+    victim.kill();
+    drop(setup.replace_servers());
+    setup.list("logs").into_iter().map(Path::from).collect()
+}
+
+async fn assert_damaged(setup: &Setup, file: &Path) {
+    let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
+    assert!(matches!(&opened, Err(Error::Damaged(path)) if path == file), "{opened:?}");
+}
+
+pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setup) {
+    let entries = dead_log(&mut setup, &["a=1", "b=1", "c=1"]);
+    setup.run(async {
+        flip(&setup, &entries[1]).await;
+        assert_damaged(&setup, &entries[1]).await;
+        // The operator gives up that transaction.
+        setup.store.delete(&entries[1]).await.expect("deleted");
+        assert_eq!(read(&setup.open().await, "a b c").await.expect("read"), "a=1 b= c=1");
+    });
+}
+
+pub(crate) fn a_damaged_newest_entry_is_reported_and_kept(mut setup: Setup) {
+    let entries = dead_log(&mut setup, &["a=1 b=1", "a=2 b=2"]);
+    setup.run(async {
+        let good = flip(&setup, &entries[1]).await;
+        for _ in 0..3 {
+            assert_damaged(&setup, &entries[1]).await;
+        }
+        setup.store.put(&entries[1], good.into()).await.expect("restored");
+        assert_eq!(read(&setup.open().await, "a b").await.expect("read"), "a=2 b=2");
+    });
+    assert_eq!(setup.list("logs").len(), 1, "the failed opens leave no seal");
+    assert_eq!(setup.list("probes"), [""; 0]);
+}
+
+pub(crate) fn a_damaged_version_does_not_replace_its_log_entry(mut setup: Setup) {
+    let victim = Client::open(&setup, LONG_LEASE);
+    victim.run("commit a=1");
+    victim.run("flush");
+    victim.kill();
+    drop(setup.replace_servers());
+    let version = setup.list("objects")[0].as_str().into();
+    setup.run(async {
+        flip(&setup, &version).await;
+        assert_damaged(&setup, &version).await;
+        setup.store.delete(&version).await.expect("deleted");
+        assert_eq!(read(&setup.open().await, "a").await.expect("read"), "a=1");
+    });
+}
+
+pub(crate) fn an_object_whose_file_gives_an_error_is_not_absent(setup: Setup) {
+    setup.run(async {
+        let journal = setup.open().await;
+        begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
+        journal.close().await.expect("closed");
+    });
+    let file = std::path::Path::new(&setup.storage).join(&setup.list("objects")[0]);
+    let good = std::fs::read(&file).expect("read");
+    // A link to itself makes each `stat` fail.
+    std::fs::remove_file(&file).and_then(|()| std::os::unix::fs::symlink(&file, &file)).expect("replaced");
+    setup.run(async {
+        let journal = setup.open().await;
+        let value = journal.read("a").await;
+        assert!(matches!(value, Err(Error::Storage(_))), "{value:?}");
+        std::fs::remove_file(&file).and_then(|()| std::fs::write(&file, good)).expect("restored");
+        assert_eq!(read(&journal, "a").await.expect("read"), "a=1");
+    });
+}
+
+pub(crate) fn a_commit_whose_folder_is_not_flushed_is_uncertain(setup: Setup) {
+    let client = Client::open(&setup, LONG_LEASE);
+    client.run("commit a=1 b=1");
+    let entry = std::path::Path::new(&setup.storage).join(&setup.list("logs")[0]);
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-etrace=fsync", "-einject=fsync:error=EIO:when=1", "-p", &client.pid().to_string(), "-P"]);
+    let Ok(mut strace) = strace.arg(entry.parent().expect("a folder")).stderr(Stdio::piped()).spawn() else {
+        return eprintln!("SKIPPED: a_commit_whose_folder_is_not_flushed_is_uncertain (no strace)");
+    };
+    let mut lines = BufReader::new(strace.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    if lines.any(|line| line.contains(" attached")) {
+        let answer = client.ask("commit a=2 b=2");
+        assert!(answer.starts_with("Uncertain"), "{answer}");
+        assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b"), "a=2 b=2");
+    } else {
+        eprintln!("SKIPPED: a_commit_whose_folder_is_not_flushed_is_uncertain (strace may not attach)");
+    }
+    drop(client);
+    strace.wait().expect("it ends with the client");
+}
+
+/// The example wrote the fixture, and was killed. So it has objects, and a log that is not replayed.
+pub(crate) fn a_journal_of_version_0_1_2_opens_completely(setup: Setup) {
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/bank-6184f6a8.tar.gz");
+    assert!(Command::new("tar").args(["xzf", fixture, "-C", &setup.storage]).status().expect("tar runs").success());
+    let file = |name: &str| std::fs::read_to_string(format!("{}/{name}", setup.storage)).expect("in the fixture");
+    setup.run(async {
+        let journal = Journal::open(setup.locks(), Arc::clone(&setup.store), "bank").await.expect("it opens");
+        assert_eq!(format!("{:?}, sum 1000\n", balances(&journal).await.expect("read")), file("audit.txt"));
+        let receipts = journal.read_all(file("confirmed.txt").lines()).await.expect("read");
+        assert!(receipts.len() > 128 && receipts.iter().all(Option::is_some));
+    });
+}
