@@ -182,7 +182,7 @@ impl<M: StateMachine> Replica<M> {
         let timing = self.settings.timing;
         let Role::Backup(backup) = &mut self.role else { return };
         let unhealthy = backup.health.is_some_and(|health| {
-            health.quorum_contact_ms * 1000 > timing.suspect || health.stalled_ms * 1000 > timing.stall
+            health.quorum_contact_ms > timing.suspect / 1000 || health.stalled_ms > timing.stall / 1000
         });
         // The first heartbeat waits until the primary has learned the view and durably entered it.
         let timeout = if backup.health.is_some() { timing.suspect } else { self.pace.timeout(timing.suspect) };

@@ -9,7 +9,7 @@ use rand_pcg::rand_core::{Rng, SeedableRng};
 use super::script::Script;
 use crate::{ClusterId, Identity, Incarnation, Input, Kind, MemberId, Message};
 
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 500;
 const FORGED_PER_SEED: usize = 150;
 
 /// Three members that serve, and their messages while one was down and was replaced.
