@@ -89,3 +89,23 @@ fn switch_paxos(mutant: Option<Mutant>) {
         _ => None,
     });
 }
+
+#[cfg(any(test, feature = "mutants"))]
+thread_local! {
+    static ASSERTS_KNOWN_BUGS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Lets a known bug of this thread fail the replica's assertions. Otherwise they ignore it, so that the
+/// tests show whether their own checks notice its effects.
+#[cfg(any(test, feature = "mutants"))]
+pub fn assert_known_bugs() {
+    ASSERTS_KNOWN_BUGS.set(true);
+}
+
+/// Whether the replica's assertions ignore a broken rule: never in a normal build.
+pub(crate) fn hides_assertions() -> bool {
+    #[cfg(any(test, feature = "mutants"))]
+    return ALL.iter().any(|bug| is(*bug)) && !ASSERTS_KNOWN_BUGS.get();
+    #[cfg(not(any(test, feature = "mutants")))]
+    false
+}

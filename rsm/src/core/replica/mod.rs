@@ -5,6 +5,7 @@
 //!
 //! - `rules.rs`: what is committed, which log a view starts from, what may be acknowledged and
 //!   dropped (S3, S4, S13, S14).
+//! - `assertions.rs`: the rules that a member checks before it acts.
 //! - `normal.rs`: normal operation: entries, acknowledgements, commits (S3, S8).
 //! - `view_change.rs`: start of a view: reports, fetching the chosen log, the barrier (S4, S8).
 //! - `views.rs`: deciding views by Paxos, entering them, and proposing planned ones (S1, S2, S5,
@@ -30,6 +31,7 @@
 
 #[cfg(any(test, feature = "model"))]
 mod abstraction;
+mod assertions;
 mod bootstrap;
 #[cfg(any(test, feature = "mutants"))]
 mod broken_rules;
@@ -151,6 +153,7 @@ impl<M: StateMachine> Replica<M> {
         self.execute(out);
         self.tend_snapshot(out);
         self.measure(now);
+        self.assert_state();
     }
 
     /// Measures how long flushes and commits take.

@@ -298,6 +298,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn send_ack(&mut self, to: MemberId, out: &mut Output) {
         let view = self.view_number();
         let verified = self.log.acknowledgeable();
+        self.assert_may_acknowledge(verified);
         if let Role::Backup(backup) = &mut self.role {
             backup.acknowledged = backup.acknowledged.max(verified);
         }
@@ -361,6 +362,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(barrier) = primary.barrier() else { return };
         let committed = rule::committed(view, barrier, |member| self.acknowledged_by(member));
         if let Some(committed) = committed.filter(|committed| *committed > self.log.commit()) {
+            self.assert_may_commit(view, barrier, committed);
             self.log.commit_upto(committed);
             if let Role::Primary(primary) = &mut self.role {
                 primary.moved_at = now;
@@ -373,7 +375,9 @@ impl<M: StateMachine> Replica<M> {
     /// has verified (S9).
     pub(super) fn learn_commit(&mut self, commit: Viewstamp, out: &mut Output) {
         let verified = if mutant::is(Mutant::ExecutesUnverified) { self.log.last() } else { self.log.verified() };
-        self.learn(commit.min(verified), out);
+        let upto = commit.min(verified);
+        self.assert_may_execute(upto);
+        self.learn(upto, out);
     }
 
     /// Executes the log up to a committed viewstamp.

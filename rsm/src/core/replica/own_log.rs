@@ -69,6 +69,11 @@ impl OwnLog {
         rule::acknowledgeable(self.verified, self.held())
     }
 
+    /// Whether the log is durable up to this viewstamp, and mirrored if it has a mirror.
+    pub(super) fn is_safe(&self, upto: Viewstamp) -> bool {
+        upto <= self.durable && self.mirrored.is_none_or(|mirrored| upto <= mirrored)
+    }
+
     pub(super) fn is_flushed(&self) -> bool {
         self.unflushed.is_empty()
     }

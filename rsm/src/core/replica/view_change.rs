@@ -205,6 +205,7 @@ impl<M: StateMachine> Replica<M> {
     /// The barrier may be sent before it is durable here, because a restarted primary never resumes
     /// its view (S8). This member counts its own copy only when it is durable.
     fn start_view(&mut self, now: Micros, out: &mut Output) {
+        self.assert_may_start_view();
         let previous = self.log.last();
         let barrier = Viewstamp { view: self.view_number(), op: previous.op + 1 };
         let others = self.others();

@@ -175,8 +175,9 @@ impl<M: StateMachine> Replica<M> {
     /// Proposes a view if it may follow the last one.
     pub(super) fn propose_view(&mut self, now: Micros, value: View, out: &mut Output) -> bool {
         let Some(node) = &mut self.paxos else { return false };
-        let primary = value.primary;
-        let Ok(effects) = node.propose(value) else { return false };
+        let (last, primary) = (node.last().clone(), value.primary);
+        let Ok(effects) = node.propose(value.clone()) else { return false };
+        Self::assert_may_propose(&last, &value);
         self.election.propose(now, Some(primary).filter(|primary| *primary != self.identity.member));
         self.carry_out(now, effects, out);
         true

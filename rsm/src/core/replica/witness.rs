@@ -53,6 +53,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let Some(upto) = self.releasable() else { return };
+        self.assert_may_release(upto);
         for member in witnesses {
             self.send(member, Message::Release { view, upto }, out);
         }

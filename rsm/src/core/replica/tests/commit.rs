@@ -59,6 +59,13 @@ fn s3_s7_a_syncing_members_acknowledgement_does_not_commit() {
     assert!(newcomer_counts(Some(Mutant::SyncingCounts)), "the scenario notices the known bug");
 }
 
+#[test]
+#[should_panic(expected = "S3: in-sync members that are a majority hold a committed entry")]
+fn s3_a_primary_that_would_commit_without_a_majority_stops() {
+    crate::mutant::assert_known_bugs();
+    newcomer_counts(Some(Mutant::SyncingCounts));
+}
+
 /// Member 1 sends two entries only to member 2 and fails. View 2 starts from members 1 and 3
 /// without them. Returns whether member 2 then acknowledges its old entries, and whether it
 /// executes them.
