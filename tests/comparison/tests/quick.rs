@@ -29,7 +29,7 @@ fn a_short_comparison_fills_the_tables_of_both_pages() {
         let place = |name: &&str| format!("<!-- {name} -->\n<!-- end of {name} -->\n");
         names.iter().map(place).collect::<String>()
     };
-    std::fs::write(&page, places(&["comparison", "growth", "workloads", "goals"])).expect("a page");
+    std::fs::write(&page, places(&["comparison", "growth", "workloads", "ratios"])).expect("a page");
     std::fs::write(&readme, places(&["figures"])).expect("a page");
     let mut plot = Command::new(tests.join("plot-comparison"));
     assert_eq!(run(plot.arg(&results).arg(&page).arg(&readme)), 0);
@@ -42,8 +42,8 @@ fn a_short_comparison_fills_the_tables_of_both_pages() {
     let peers = if fetched == 0 { 2 } else { 0 };
     assert!(cells(&page, "| acquire a lock from the servers |") >= 2 + peers, "{page}");
     assert!(cells(&page, "| per second, each name once |") >= 3 + 2 * peers, "{page}");
-    assert!(cells(&page, "| permits of a semaphore") == 3, "{page}");
-    assert!(cells(&page, "| cache hits of the names that stay") == 2, "{page}");
+    assert!(cells(&page, "| permits of a semaphore") == 2, "{page}");
+    assert!(cells(&page, "| cache hits of the names that stay") == 1, "{page}");
     assert!(cells(&readme, "| names move between clients |") > 2 * peers, "{readme}");
     assert!(cells(&page, "with three and with five members") == 3, "{page}");
 }

@@ -126,20 +126,24 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     }
     if !outcomes.is_empty() {
         let page = arguments.page.as_deref().filter(|_| many.iter().all(|(case, _)| arguments.includes(*case)));
-        publish(&goal_table(&machine, &load, &outcomes), page, "clients")?;
+        println!("{}", goal_table(&machine, &load, &outcomes));
+        let rows: Vec<Row> = outcomes.into_iter().map(|Outcome { what, figure, .. }| Row { what, figure }).collect();
+        publish(&table(&machine, &load, &rows), page, "clients")?;
     }
     match (&arguments.former, scale.server.parent()) {
         _ if !arguments.includes(Case::One) => {}
         (Some(former), Some(new)) => {
             let outcomes = runtime.block_on(run_one_client(&scale, former, new)).map_err(explained)?;
-            publish(&goal_table(&machine, &load, &outcomes), arguments.page.as_deref(), "one client")?;
+            println!("{}", goal_table(&machine, &load, &outcomes));
         }
         _ => println!("SKIPPED: the case `one` (it needs --former)"),
     }
     if arguments.includes(Case::Locks) {
         let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);
         let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(explained)?;
-        publish(&table(&machine, &load, &rows), arguments.page.as_deref(), "scale")?;
+        let table = table(&machine, &load, &rows);
+        println!("{table}");
+        publish(&table, arguments.page.as_deref(), "scale")?;
     }
     Ok(())
 }
@@ -173,9 +177,8 @@ fn explained(failure: Failure) -> String {
     format!("{failure}\n{}", last_words())
 }
 
-/// Prints a table, and writes it between the page's markers of this name.
+/// Writes a table between the page's markers of this name.
 fn publish(table: &str, page: Option<&Path>, name: &str) -> Result<(), String> {
-    println!("{table}");
     let Some(page) = page else { return Ok(()) };
     let failed = |error: std::io::Error| format!("{}: {error}", page.display());
     let text = page_with(&std::fs::read_to_string(page).map_err(failed)?, name, table);
