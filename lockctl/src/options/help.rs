@@ -44,8 +44,8 @@ would lose the lock.
 lockctl cannot end processes with their own session (daemons, setsid) or of
 another user: write 'sudo lockctl run ...', not 'lockctl run ... sudo'. It
 cannot act while it is stopped or its host is suspended. If two writers at once
-would do damage, send LOCK_TOKEN with each write, and let the storage refuse a
-token that is smaller than an earlier one.
+would do damage, send LOCK_TOKEN with each read and write, and let the storage
+refuse a token that is smaller than an earlier one.
 
 Name all locks that the command needs. A run inside a run can wait for ever.
 
@@ -92,7 +92,7 @@ Examples:
 pub(crate) const ACQUIRE: &str = "\
 For scripts that cannot be one command. Prefer 'lockctl run' where possible: it
 ends the command if the lock is lost. 'acquire' ends nothing. So send the token
-with each write, and check the exit status of 'lockctl release'.
+with each read and write, and check the exit status of 'lockctl release'.
 
 A background process holds the lock until 'lockctl release NAME', or until the
 script that called lockctl ends. If 'acquire' is the script's last command,
