@@ -43,6 +43,8 @@ fn main() -> ExitCode {
         l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone,
         l29_a_child_can_connect_a_client_of_its_own,
         l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection,
+        c4_a_child_stays_with_the_cluster_of_its_parent,
+        c9_a_client_has_no_descriptor_after_its_close_and_drop,
     ];
     libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, tests).exit_code()
 }
@@ -231,4 +233,29 @@ fn l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection
         });
         assert_eq!(cluster.control.holders("l"), holders);
     }
+}
+
+fn c4_a_child_stays_with_the_cluster_of_its_parent() {
+    let (own, foreign) = (Cluster::start(1), Cluster::start(1));
+    let identity = lock_client::ClusterIdentity::default();
+    let builder = |addresses| LockClient::builder(addresses).lease(HOUR).cluster(&identity);
+    let _parent = builder(own.addresses()).connect_blocking().expect("the cluster runs");
+    in_child([foreign.addresses(), own.addresses()].concat(), |addresses| {
+        drop(builder(addresses).connect_blocking().expect("the second address is of its cluster"));
+    });
+    assert_eq!((foreign.control.hellos.load(Ordering::SeqCst), foreign.control.grants()), (1, 0));
+}
+
+/// It runs in a child, whose descriptors no other thread changes.
+fn c9_a_client_has_no_descriptor_after_its_close_and_drop() {
+    let cluster = Cluster::start(1);
+    in_child(cluster.addresses(), |addresses| {
+        let after_a_client = || {
+            connect(&addresses).close().expect("a clean close");
+            std::fs::read_dir("/dev/fd").expect("the system lists descriptors").count()
+        };
+        // Other crates of a build can make tokio open descriptors for signals, once.
+        let first = after_a_client();
+        assert_eq!([(); 10].map(|()| after_a_client()), [first; 10]);
+    });
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{LockName, Mode, SessionId};
+use tokio::sync::watch;
 use wire::Tls;
 
 use crate::api::connect::Builder;
@@ -54,12 +55,16 @@ struct ClientHandle {
     link: Arc<Link>,
     /// Keeps the timers of waiting users valid.
     runtime: Arc<Background>,
+    /// Closes when the clerk has let go of the session.
+    served: watch::Receiver<()>,
 }
 
 impl Drop for ClientHandle {
     fn drop(&mut self) {
         if self.shared.lease.origin.is_forked() {
             std::mem::forget((Arc::clone(&self.shared), Arc::clone(&self.link), Arc::clone(&self.runtime)));
+            // The drop of the last receiver would lock a mutex.
+            std::mem::forget(self.served.clone());
         } else if !self.shared.is_over() {
             self.shared.lease.set_orphaned();
             self.shared.closing.drop_wait.begin();
@@ -77,8 +82,13 @@ impl LockClient {
         Builder::new(endpoints.into_iter().map(Into::into).collect())
     }
 
-    pub(crate) fn new(shared: Arc<Shared>, runtime: Arc<Background>, link: Arc<Link>) -> Self {
-        LockClient { handle: Arc::new(ClientHandle { shared, link, runtime }), cache_mode: CacheMode::Explicit }
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        runtime: Arc<Background>,
+        link: Arc<Link>,
+        served: watch::Receiver<()>,
+    ) -> Self {
+        LockClient { handle: Arc::new(ClientHandle { shared, link, runtime, served }), cache_mode: CacheMode::Explicit }
     }
 
     /// Returns a clone whose acquires and lock handles have this cache mode. A new client has
@@ -197,7 +207,7 @@ impl LockClient {
     /// See [`CloseError`]. After `Unflushed` the session still exists, and `close` can be called
     /// again.
     pub async fn close(&self) -> Result<(), CloseError> {
-        self.shared().confine(CloseError::SessionLost, self.shared().close()).await
+        self.end(self.shared().close()).await
     }
 
     /// The first step of a close that waits for running work. All guards and permits become invalid,
@@ -217,7 +227,21 @@ impl LockClient {
     /// # Errors
     /// See [`LockClient::close`].
     pub async fn close_unused(&self) -> Result<(), CloseError> {
-        self.shared().confine(CloseError::SessionLost, self.shared().close_unused()).await
+        self.end(self.shared().close_unused()).await
+    }
+
+    /// Ends the session, and waits for the clerk. So the drop of the last handle closes the client's last
+    /// descriptors, and no thread does that later (C9).
+    async fn end(&self, ending: impl Future<Output = Result<(), CloseError>>) -> Result<(), CloseError> {
+        let ended = async {
+            let result = ending.await;
+            if self.shared().is_over() {
+                // The channel has no messages, so this returns when it is closed.
+                self.handle.served.clone().changed().await.ok();
+            }
+            result
+        };
+        self.shared().confine(CloseError::SessionLost, ended).await
     }
 
     /// Ends the session like a crash: nothing is flushed, and the locks are free when the lease
@@ -236,7 +260,7 @@ impl LockClient {
     /// # Errors
     /// No primary confirmed the end. The locks are free when the lease ends.
     pub async fn abandon_now(&self) -> Result<(), CloseError> {
-        self.shared().confine(CloseError::SessionLost, self.shared().abandon_now()).await
+        self.end(self.shared().abandon_now()).await
     }
 
     /// State of the session and its connection. This asks no server.

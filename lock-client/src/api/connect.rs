@@ -8,7 +8,7 @@ use lock_protocol::{
     ClientIdentity, DeadSession, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, NameError, RecoveryGroup,
     SessionOptions,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use wire::Tls;
 
 use crate::api::client::LockClient;
@@ -18,7 +18,7 @@ use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
 use crate::shell::clock::Clock;
-use crate::shell::connection::clerk::{ClerkThread, Join, Link, Start};
+use crate::shell::connection::clerk::{ClerkThread, Join, Link, Served, Start};
 use crate::shell::connection::cluster::{Cluster, ClusterIdentity};
 use crate::shell::connection::search::Search;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
@@ -275,15 +275,16 @@ impl Builder {
         let (recoverer, limits) = (Recoverer::new(self.recovery_hook(), self.recovery_limit), self.limits);
         let observer = self.observer.clone();
         Box::new(move |opened| {
+            let (in_use, served) = watch::channel(());
             let client = opened.map(|(session, context, runtime)| {
                 tracing::debug!(session = %session.id(), "opened a session");
                 let shared = Shared::new(session, releaser, recoverer, limits, context, Clock::default());
-                LockClient::new(shared, runtime, link)
+                LockClient::new(shared, runtime, link, served)
             });
             let shared = client.as_ref().ok().map(|client| Arc::clone(client.shared()));
             // If the caller has dropped the future, this drops the client, which ends the session.
             drop(answer.send(client));
-            shared.map(|shared| (shared, observer))
+            shared.map(|shared| Served { shared, observer, in_use })
         })
     }
 

@@ -4,13 +4,14 @@
 //! It is one task on a runtime of its own. So the client works under any executor or none, and no
 //! task of the program can keep a lease from being renewed. The thread ends with its last session.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use wire::route::Route;
 
@@ -31,8 +32,18 @@ use crate::shell::sync::Mutex;
 /// Makes the state of a session that was opened, and passes the result to the program.
 pub(crate) type Start =
     Box<dyn FnOnce(Result<(Session, &ClerkContext, Arc<Background>), ConnectError>) -> Started + Send>;
-/// The session to serve, and the program's function for changes of its state.
-type Started = Option<(Arc<Shared>, Option<Observer>)>;
+type Started = Option<Served>;
+
+/// A session to serve.
+pub(crate) struct Served {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) observer: Option<Observer>,
+    pub(crate) in_use: InUse,
+}
+
+/// The clerk drops this when it has let go of a session. If that was its last one, it has closed its
+/// sockets and dropped its runtime before (C9).
+pub(crate) type InUse = watch::Sender<()>;
 
 /// The request for a session. The clerk drops it without an answer if its thread ends first.
 pub(crate) struct Join {
@@ -63,16 +74,18 @@ impl ClerkThread {
     /// # Errors
     /// The system refuses a thread or a runtime.
     pub fn start() -> io::Result<Self> {
-        spawn(|_| std::future::pending()).map(ClerkThread)
+        spawn(|_| std::future::pending::<()>()).map(ClerkThread)
     }
 }
 
-fn spawn<F: Future<Output = ()>>(
-    work: impl FnOnce(Arc<Background>) -> F + Send + 'static,
-) -> io::Result<Arc<Background>> {
+/// The thread drops the result of the work after its reference to the runtime.
+fn spawn<F: Future>(work: impl FnOnce(Arc<Background>) -> F + Send + 'static) -> io::Result<Arc<Background>> {
     let runtime = Arc::new(Background::new()?);
     let own = Arc::clone(&runtime);
-    let run = move || own.runtime().block_on(work(Arc::clone(&own)));
+    let run = move || {
+        let result = own.runtime().block_on(work(Arc::clone(&own)));
+        drop((own, result));
+    };
     std::thread::Builder::new().name("plumeria-clerk".to_owned()).spawn(run)?;
     Ok(runtime)
 }
@@ -119,18 +132,19 @@ impl Link {
     }
 }
 
+/// Serves sessions until the last one has ended.
 async fn run(
     mut route: Route,
     link: Arc<Link>,
     runtime: Arc<Background>,
     Join { search, start }: Join,
     mut joins: mpsc::UnboundedReceiver<Join>,
-) {
+) -> Vec<InUse> {
     mark_clerk();
     // Boxed, so that a connection does not keep the memory of the search.
     let (opened, found) = match Box::pin(search.run(&mut route, &link.cluster)).await {
         Ok(found) => found,
-        Err(error) => return drop(start(Err(error))),
+        Err(error) => return start(Err(error)).map(|served| served.in_use).into_iter().collect(),
     };
     let context = ClerkContext::new(tokio::runtime::Handle::current());
     let mut core = Clerk::new(Clocks::now(), found.0.clone(), route);
@@ -141,21 +155,27 @@ async fn run(
                  opened: Result<(Session, u128), ConnectError>| {
         let nonce = opened.as_ref().map_or(0, |(_, nonce)| *nonce);
         let shared = start(opened.map(|(session, _)| (session, &context, Arc::clone(&runtime))));
-        let Some((shared, observer)) = shared else { return };
+        let Served { shared, observer, in_use } = shared?;
+        let session = shared.session_id();
         observer.into_iter().for_each(|observer| observers.add(Arc::clone(&shared), observer));
         core.add(shared, nonce);
+        Some((session, in_use))
     };
     let mut observers = Observers::default();
-    begin(&mut core, &mut observers, start, Ok(opened));
+    let mut served = BTreeMap::from_iter(begin(&mut core, &mut observers, start, Ok(opened)));
     let mut opens = FuturesUnordered::new();
     let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
     loop {
         context.inbox.take(|session| core.on_work(session));
         let now = Clocks::now();
+        let mut ended = Vec::new();
         let visited = |shared: &Shared| {
             link.cluster.on_lease(shared.session.lock().deadline_ns());
             match shared.is_over() {
-                true => connection.forget(shared.session_id()),
+                true => {
+                    connection.forget(shared.session_id());
+                    ended.extend(served.remove(&shared.session_id()));
+                }
                 false => shared.recoverer.carry_out(shared.weak()),
             }
             observers.check(shared.session_id(), || connection.describe());
@@ -168,8 +188,10 @@ async fn run(
         if !core.is_needed() && opens.is_empty() {
             // The runtime must run once more to close the sockets. Handles can keep it for a long time.
             drop((connection, joins));
-            return tokio::task::yield_now().await;
+            tokio::task::yield_now().await;
+            return ended;
         }
+        drop(ended);
         // A timer that ends too early costs one turn. Moving it for each request costs more.
         let next = Instant::now() + until_next(&core, now);
         if timer.is_elapsed() || next < timer.deadline() {
@@ -179,7 +201,7 @@ async fn run(
             biased;
             event = connection.event() => core.on_event(Clocks::now(), event),
             Some((opened, join)) = opens.next() => match (opened, join) {
-                (Some(opened), Join { start, .. }) => begin(&mut core, &mut observers, start, opened),
+                (Some(opened), Join { start, .. }) => served.extend(begin(&mut core, &mut observers, start, opened)),
                 // The session needs a connection of its own. After an error, the caller asks again.
                 (None, join) => drop(link.start(join, mpsc::unbounded_channel().1)),
             },
