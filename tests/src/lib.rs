@@ -17,12 +17,7 @@ pub mod watch_bench;
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
-/// Compiles the examples of the page about leader election.
+/// Compiles the example of the page about recovery groups.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/leaders.md")]
-struct Leaders;
-
-/// Compiles the examples of the page about semaphores.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/semaphores.md")]
-struct Semaphores;
+#[doc = include_str!("../../docs/guides/recovery-groups.md")]
+struct RecoveryGroups;

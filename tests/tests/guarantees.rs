@@ -14,7 +14,7 @@ fn each_file(dir: &Path, ending: &str, look: &mut impl FnMut(&Path, &str)) {
     for entry in fs::read_dir(dir).expect("a directory of the workspace") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if path.is_dir() && name != "target" && !name.starts_with('.') {
+        if path.is_dir() && name != "target" && name != "node_modules" && !name.starts_with('.') {
             each_file(&path, ending, look);
         } else if name.ends_with(ending) {
             look(&path, &fs::read_to_string(&path).expect("a text"));
@@ -49,7 +49,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn every_guarantee_names_existing_tests() {
     let tests = tests();
-    let page = fs::read_to_string(root().join("docs/concepts/guarantees.md")).expect("the page");
+    let page = fs::read_to_string(root().join("docs/internals/guarantees.md")).expect("the page");
     let table = page.lines().skip_while(|line| !line.starts_with("| guarantee")).skip(2);
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     assert!(rows.len() >= 12, "only {} guarantees", rows.len());
@@ -88,6 +88,12 @@ fn anchor(heading: &str) -> String {
     text.chars().filter(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_')).collect()
 }
 
+/// Whether the file exists, and has this anchor unless that is empty.
+fn leads_somewhere(file: &Path, heading: &str) -> bool {
+    let has_heading = |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line) == heading);
+    if heading.is_empty() { file.exists() } else { fs::read_to_string(file).is_ok_and(has_heading) }
+}
+
 #[test]
 fn every_link_of_a_page_leads_to_a_file_and_a_heading() {
     let mut links = 0;
@@ -96,16 +102,42 @@ fn every_link_of_a_page_leads_to_a_file_and_a_heading() {
         for target in targets.filter(|target| !target.contains("://")) {
             let (file, heading) = target.split_once('#').unwrap_or((target, ""));
             let file = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
-            assert!(file.exists(), "{}: there is no file for the link {target}", page.display());
-            if !heading.is_empty() {
-                let text = fs::read_to_string(&file).expect("a page");
-                let exists = text.lines().any(|line| line.starts_with('#') && anchor(line) == heading);
-                assert!(exists, "{}: there is no heading for the link {target}", page.display());
-            }
+            assert!(leads_somewhere(&file, heading), "{}: the link {target} is broken", page.display());
             links += 1;
         }
     });
     assert!(links >= 40, "only {links} links");
+}
+
+/// Messages, help texts, alerts and comments name pages by their path in the checkout.
+#[test]
+fn every_page_that_a_program_or_script_names_exists() {
+    let mut named = 0;
+    for ending in [".rs", ".py", ".js", ".ts", ".go", ".java", ".yaml", ".json", ".service", ".example"] {
+        each_file(&root(), ending, &mut |path, text| {
+            let is_in_link = |letter: &char| letter.is_ascii_alphanumeric() || "/._#-".contains(*letter);
+            for (start, _) in text.match_indices("docs/") {
+                let link: String = text[start..].chars().take_while(is_in_link).collect();
+                let link = link.trim_end_matches('.');
+                let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+                if file.ends_with(".md") {
+                    assert!(leads_somewhere(&root().join(file), heading), "{} names {link}", path.display());
+                    named += 1;
+                }
+            }
+        });
+    }
+    assert!(named >= 20, "only {named} pages are named");
+}
+
+#[test]
+fn the_index_links_to_every_page() {
+    let docs = root().join("docs");
+    let index = fs::read_to_string(docs.join("README.md")).expect("the index");
+    each_file(&docs, ".md", &mut |page, _| {
+        let name = page.strip_prefix(&docs).expect("it lies below").display().to_string();
+        assert!(name == "README.md" || index.contains(&format!("]({name})")), "the index lacks {name}");
+    });
 }
 
 #[test]

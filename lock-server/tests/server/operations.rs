@@ -102,7 +102,7 @@ fn metrics_show_the_role_the_view_and_the_lag_of_each_member() {
 
 #[test]
 fn the_guide_lists_exactly_the_metrics_of_the_page() {
-    let guide = include_str!("../../../docs/operate/monitoring.md");
+    let guide = include_str!("../../../docs/reference/metrics.md");
     let in_guide: Vec<(String, String, String)> = guide
         .lines()
         .filter_map(|line| {

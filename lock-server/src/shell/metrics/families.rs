@@ -1,4 +1,4 @@
-//! The metrics of locks and sessions. docs/operate/monitoring.md has the same help texts.
+//! The metrics of locks and sessions. docs/reference/metrics.md has the same help texts.
 
 rsm_service::families! {
     TERMS: Counter "terms_total" "Number of times that the member began to serve as primary.";

@@ -1,4 +1,4 @@
-//! The metrics that all programs have. docs/operate/monitoring.md has the same help texts.
+//! The metrics that all programs have. docs/reference/metrics.md has the same help texts.
 
 /// Declares constants of the type [`Family`](crate::Family). Each has a kind, a name without the
 /// prefix of the program, and a help text.

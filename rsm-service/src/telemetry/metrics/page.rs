@@ -1,6 +1,6 @@
 //! A page in Prometheus' text format, version 0.0.4.
 //!
-//! A family consists of its name, its type, a line of help, and its samples. docs/operate/monitoring.md has
+//! A family consists of its name, its type, a line of help, and its samples. docs/reference/metrics.md has
 //! the same help texts, and a test compares them.
 
 use std::fmt::{self, Display, Write};
