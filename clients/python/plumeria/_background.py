@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from plumeria._waiting import wait
+from plumeria._waiting import sleep_of_new_thread, wait
 
 if TYPE_CHECKING:
     from plumeria._native import Operation
@@ -33,11 +33,11 @@ class Consumer:
         self, take: Callable[[], Operation[T | None]], handle: Callable[[T], None]
     ) -> None:
         """Starts the thread, unless another caller has just done so."""
-        pid = os.getpid()
+        pid, sleep = os.getpid(), sleep_of_new_thread()
 
         def run() -> None:
             try:
-                while (item := wait(take())) is not None:
+                while (item := wait(take(), sleep)) is not None:
                     handle(item)
             except RuntimeError:
                 # A greenlet survives a fork, but its wait belongs to the parent.

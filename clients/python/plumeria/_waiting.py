@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import select
+import sys
 import time
 import weakref
+from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from plumeria._native import Doorbell
@@ -18,19 +20,25 @@ if TYPE_CHECKING:
     from plumeria._native import Operation
 
 T = TypeVar("T")
+# Waits until a descriptor is readable. The number is a hint: a timeout in seconds.
+Sleep = Callable[[int, float], object]
 
 # Longest single call of poll(), whose limit in ms must fit into a C int.
 _POLL_MAX_S = 86_400.0
+# The event of gevent's loop for a readable descriptor.
+_GEVENT_READ = 1
 
 
-def wait(operation: Operation[T]) -> T:
+def wait(operation: Operation[T], sleep: Sleep | None = None) -> T:
     """Blocks until the operation has finished, and returns its result."""
-    result = wait_at_most(operation, None)
+    result = wait_at_most(operation, None, sleep)
     assert result is not None
     return result[0]
 
 
-def wait_at_most(operation: Operation[T], timeout: float | None) -> tuple[T] | None:
+def wait_at_most(
+    operation: Operation[T], timeout: float | None, sleep: Sleep | None = None
+) -> tuple[T] | None:
     """Returns `(result,)`, or `None` after `timeout` seconds."""
     deadline = None if timeout is None else time.monotonic() + timeout
     # No doorbell outlives its wait, so a program can close all descriptors later.
@@ -40,7 +48,7 @@ def wait_at_most(operation: Operation[T], timeout: float | None) -> tuple[T] | N
             left = _POLL_MAX_S if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 break
-            _wait_readable(doorbell.fileno(), min(left, _POLL_MAX_S))
+            (sleep or _wait_readable)(doorbell.fileno(), min(left, _POLL_MAX_S))
             doorbell.drain()
         return result
     finally:
@@ -56,6 +64,30 @@ def _wait_readable(descriptor: int, timeout: float) -> None:
         poller.poll(timeout * 1000)
     else:
         select.select([descriptor], [], [], timeout)
+
+
+def sleep_of_new_thread() -> Sleep:
+    """How a background thread that is started now must wait without a timeout.
+
+    After monkey patching it is a greenlet, which must not block its hub, even if the
+    program has left `select` alone. Nor may it keep `gevent.wait()` from returning.
+    """
+    monkey, patcher = (
+        sys.modules.get("gevent.monkey"),
+        sys.modules.get("eventlet.patcher"),
+    )
+    if monkey is not None and monkey.is_module_patched("threading"):
+        return _wait_in_gevent
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        hubs = sys.modules["eventlet.hubs"]
+        return lambda descriptor, _timeout: hubs.trampoline(descriptor, read=True)
+    return _wait_readable
+
+
+def _wait_in_gevent(descriptor: int, _timeout: float) -> None:
+    hub = sys.modules["gevent"].get_hub()
+    with hub.loop.io(descriptor, _GEVENT_READ, ref=False) as watcher:
+        hub.wait(watcher)
 
 
 class _Dispatcher:

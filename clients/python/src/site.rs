@@ -15,7 +15,7 @@ use pyo3::sync::PyOnceLock;
 /// names, no block counts as a `with` statement, and no deadlock is reported.
 const WITH: [&str; 4] = ["SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"];
 /// The instructions that then call and await that method.
-const CALL: [&str; 6] = ["CACHE", "CALL", "GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_FROM"];
+const CALL: [&str; 7] = ["CACHE", "CALL", "EXTENDED_ARG", "GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_FROM"];
 /// Length of an instruction in bytes.
 const INSTRUCTION_BYTES: usize = 2;
 

@@ -213,23 +213,16 @@ def test_an_async_client_reports_a_loss_in_its_loop(cluster, name):
 MODULE = pathlib.Path(plumeria._native.__file__)
 TOKIO_SOCKETS = 2 if b"failed to create UnixStream" in MODULE.read_bytes() else 0
 
-FIRST_USE = f"""
+FIRST_USE = """
         import asyncio, socket
 
         def descriptors():
-            return {{n for n in range(3, 100) if os.path.exists(f"/dev/fd/{{n}}")}}
-
-        def settled(most):
-            # The client's native thread ends just after the close.
-            deadline = time.monotonic() + 30
-            while len(descriptors()) > most and time.monotonic() < deadline:
-                time.sleep(0.01)
-            return descriptors()
+            return {n for n in range(3, 100) if os.path.exists(f"/dev/fd/{n}")}
 
         with plumeria.Client(on_revoke=repr) as client:
             with client.lock(NAME, timeout=30, max_hold=30) as held:
                 held.wait_lost(0.01)
-        kept = settled({TOKIO_SOCKETS})
+        kept = descriptors()
         print(len(kept))
 """
 
@@ -244,7 +237,7 @@ def test_a_closed_client_leaves_no_descriptor_for_a_daemon_to_close(script):
         loop = asyncio.new_event_loop()
         before = descriptors()
         loop.run_until_complete(use())
-        print(len(settled(len(before)) - before))
+        print(len(descriptors() - before))
     """)
     assert program.finish() == [str(TOKIO_SOCKETS), "0"]
 

@@ -110,7 +110,8 @@ class Shop:
         with self.stalled(begin):
             self.process.terminate()
             assert self.observer.inspect(self.lock).holders
-        self.process.wait(PATIENCE)
+        # The thread of RQ's subscription can delay its exit by a minute.
+        self.process.wait(2 * PATIENCE)
         assert self.shipped == shipped + 1
         self.await_free_lock()
 
@@ -184,7 +185,7 @@ def start_celery(shop, broker, options):
     shop.cleanup.callback(app.close)
 
     def send(task="ship_order", **limits):
-        sent = app.send_task(f"shop.{task}", [shop.order], ignore_result=True, **limits)
+        sent = app.send_task(f"shop.{task}", [shop.order], **limits)
         return lambda: outcome(app, sent.id)
 
     return send
@@ -228,6 +229,35 @@ def test_celery_with_greenlets(shop, broker, pool):
         shop.await_free_lock()
     assert shop.shipped == 20
     shop.shut_down_during(send)
+
+
+PATCHES = {
+    "gevent": "gevent.monkey.patch_all()",
+    "gevent, no select": "gevent.monkey.patch_thread()",
+    "eventlet": "eventlet.monkey_patch()",
+    "eventlet, no select": "eventlet.monkey_patch(thread=True)",
+}
+
+
+@pytest.mark.parametrize("patch", PATCHES)
+def test_the_greenlet_that_logs_holds_nothing_up(script, patch):
+    program = script(f"""
+        import logging, warnings
+        logging.disable()
+        warnings.simplefilter("ignore")
+        import {"gevent.monkey" if "gevent" in patch else "eventlet"}
+        {PATCHES[patch]}
+        from plumeria.testing import lose_locks
+        lost = threading.Event()
+        client = plumeria.Client(on_session_lost=lambda error: lost.set())
+        with client.lock(NAME):
+            pass
+        {"gevent.wait()" if "gevent" in patch else ""}
+        lose_locks(client)
+        print(lost.wait(60))
+        client.close()
+    """)
+    assert program.finish() == ["True"]
 
 
 def test_rq(shop, broker):
