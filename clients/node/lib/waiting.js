@@ -2,6 +2,7 @@
 'use strict';
 
 const { addAbortListener } = require('node:events');
+const { setImmediate } = require('node:timers');
 const { timeoutOf } = require('./arguments.js');
 const { LockTimeoutError, typed } = require('./errors.js');
 const { Operations } = require('./native.js');
@@ -15,12 +16,27 @@ const operations = new Operations((operation) => resumers.get(operation)?.());
 
 /** Number of waits and clients that keep the event loop alive. */
 let foreground = 0;
+/** Whether the native module keeps the event loop alive. */
+let isAlive = false;
+let isSettling = false;
 
-/** @param {1 | -1} change */
+/**
+ * Lets the event loop go only in its next turn, because a loop over a cached lock would switch twice for each use.
+ * @param {1 | -1} change
+ */
 function keepAlive(change) {
-  const wasNeeded = foreground > 0;
   foreground += change;
-  if (wasNeeded !== foreground > 0) operations.keepAlive(!wasNeeded);
+  if (foreground > 0) {
+    if (!isAlive) operations.keepAlive((isAlive = true));
+  } else if (!isSettling) {
+    isSettling = true;
+    setImmediate(settle);
+  }
+}
+
+function settle() {
+  isSettling = false;
+  if (foreground === 0) operations.keepAlive((isAlive = false));
 }
 
 /**
