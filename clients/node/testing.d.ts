@@ -27,7 +27,7 @@ export interface Cluster extends AsyncDisposable {
   readonly endpoints: string[];
   /** Kills a member, counted from 1, and waits for its end. It keeps its data. */
   stopMember(member: number): Promise<void>;
-  /** Starts a stopped member, and waits until it accepts connections. It serves when a majority runs. */
+  /** Starts a stopped member, and waits until it answers. It serves when a majority runs. */
   startMember(member: number): Promise<void>;
   /**
    * Ends the client's session as if it had expired. Its locks and permits become invalid, no revoke hook runs, and its

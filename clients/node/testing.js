@@ -8,10 +8,6 @@ const { join } = require('node:path');
 const { createInterface } = require('node:readline');
 const { RULES, check, checkOptions } = require('./lib/arguments.js');
 const { PlumeriaError } = require('./lib/errors.js');
-const { Member } = require('./lib/member.js');
-
-/** `cat` ends when this process closes its pipe or dies, and the cluster ends with `cat`. */
-const COMMAND = 'echo "$LOCK_ENDPOINTS"; exec cat';
 
 /** Returns the server of the package `plumeria-server`, or else the name to search in `PATH`. */
 function findServer() {
@@ -36,8 +32,10 @@ async function loseLocks(client) {
 /** @type {typeof import('./testing.js').startCluster} */
 async function startCluster(options = {}) {
   checkOptions(options, { members: RULES.count, program: RULES.text });
-  const { members: count = 1, program = findServer() } = options;
-  const server = spawn(program, ['dev', '--base-port=0', `--replicas=${count}`, '--exec', COMMAND], { detached: true });
+  const { members = 1, program = findServer() } = options;
+  // The cluster ends when this process closes the pipe for the commands, or dies.
+  const flags = ['dev', '--base-port=0', `--replicas=${members}`, '--control', '--restart'];
+  const server = spawn(program, flags, { detached: true });
   try {
     await once(server, 'spawn');
   } catch (cause) {
@@ -46,41 +44,59 @@ async function startCluster(options = {}) {
     throw new PlumeriaError(`'${program}' ${problem}; ${remedy}`, { cause });
   }
 
-  /** @type {string[]} */
-  const errors = [];
-  const log = createInterface(server.stderr).on('line', (line) => errors.push(line));
+  let errors = '';
+  /** @param {string} text */
+  const collect = (text) => (errors += text);
+  server.stderr.setEncoding('utf8').on('data', collect);
+  // A command for a cluster that has ended fails by its missing answer.
+  server.stdin.on('error', () => {});
   const ended = once(server, 'close');
-  const [line] = await Promise.race([once(createInterface(server.stdout), 'line'), ended.then(() => [])]);
-  if (!line) throw new PlumeriaError(`the cluster did not start: ${errors.join('\n')}`);
+  const lines = createInterface(server.stdout)[Symbol.asyncIterator]();
+  const { value: endpoints } = await lines.next();
+  if (!endpoints) {
+    await ended;
+    throw new PlumeriaError(`the cluster did not start: ${errors.trim()}`);
+  }
+  server.stderr.off('data', collect);
 
-  const endpoints = String(line).split(',');
-  const members = endpoints.map((endpoint, index) => new Member(index + 1, endpoint));
-  log.removeAllListeners('line').on('line', (line) => {
-    const [, id, command] = /member (\d) .*?; start it again with: (.*)/.exec(line) ?? [];
-    if (id) members[Number(id) - 1].onEnded(command);
-  });
+  // Only calls keep the process alive, so a test that forgets to stop the cluster still ends.
+  const handles = [server, .../** @type {import('node:net').Socket[]} */ ([server.stdin, server.stdout, server.stderr])];
+  let calls = 0;
+  for (const handle of handles) handle.unref();
 
-  // A test that forgets to stop the cluster still ends.
-  const pipes = /** @type {import('node:net').Socket[]} */ ([server.stdin, server.stdout, server.stderr]);
-  for (const handle of [server, ...pipes]) handle.unref();
+  /**
+   * @template T
+   * @param {Promise<T>} result
+   */
+  async function keptAlive(result) {
+    if (calls++ === 0) for (const handle of handles) handle.ref();
+    try {
+      return await result;
+    } finally {
+      if (--calls === 0) for (const handle of handles) handle.unref();
+    }
+  }
 
-  /** @param {number} id */
-  function member(id) {
-    check('the member', id, [`a whole number from 1 to ${count}`, () => Number.isInteger(id) && id >= 1 && id <= count]);
-    return members[id - 1];
+  /**
+   * @param {'stop' | 'start'} verb
+   * @param {number} id
+   */
+  async function command(verb, id) {
+    check('the member', id, [`a whole number from 1 to ${members}`, () => Number.isInteger(id) && id >= 1 && id <= members]);
+    server.stdin.write(`${verb} ${id}\n`);
+    const { value: answer = 'the cluster has ended' } = await keptAlive(lines.next());
+    if (answer !== 'ok') throw new PlumeriaError(`member ${id} did not ${verb}: ${answer.replace(/^error /, '')}`);
   }
 
   async function stop() {
-    await Promise.all(members.map((member) => member.remove()));
-    for (const handle of [server, ...pipes]) handle.ref();
     server.kill();
-    await ended;
+    await keptAlive(ended);
   }
 
   return {
-    endpoints,
-    stopMember: async (id) => await member(id).stop(),
-    startMember: async (id) => await member(id).start(),
+    endpoints: endpoints.split(','),
+    stopMember: (id) => command('stop', id),
+    startMember: (id) => command('start', id),
     loseLocks,
     stop,
     [Symbol.asyncDispose]: stop,

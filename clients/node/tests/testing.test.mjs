@@ -32,15 +32,19 @@ test('a test cluster ends with a program that does not stop it, also after a res
 test('a stopped member starts again with its locks', async ({ open, defer, name }) => {
   const { endpoints, stop, stopMember, startMember } = await startCluster();
   defer(stop);
-  const { token } = await (await open({ endpoints, lease: 600_000 })).acquire(name);
+  const [locks, other] = [await open({ endpoints, lease: 600_000 }), await open({ endpoints, lease: 600_000 })];
+  const { token } = await locks.acquire(name);
   for (let round = 0; round < 2; round++) {
     const pid = firstPid(endpoints);
     await Promise.all([stopMember(1), stopMember(1)]);
     assert(!existsSync(`/proc/${pid}`));
     await Promise.all([startMember(1), startMember(1)]);
-    assert.equal((await (await open({ endpoints })).inspect(name)).holders[0].token, token);
+    assert.equal((await other.inspect(name)).holders[0].token, token);
   }
   await assert.rejects(stopMember(2), { name: 'InvalidArgumentError', message: /from 1 to 1, not 2/ });
+  await Promise.all([locks.close(), other.close()]);
+  await stop();
+  await assert.rejects(startMember(1), /member 1 did not start: the cluster has ended/);
 });
 
 test('a member that dies starts again, and ends with its cluster', async ({ open, defer }) => {
