@@ -199,13 +199,20 @@ func TestACampaignWithAKnownBugIsRefused(t *testing.T) {
 	check(t, err)
 	campaign, err := filepath.Abs(filepath.Join(folder, "campaign"))
 	check(t, err)
-	source, err := os.ReadFile(library + "/lock.go")
-	check(t, err)
-	mutant := strings.Replace(string(source), "return (mode == Shared || g.mode == Exclusive) && ", "return ", 1)
-	if mutant == string(source) {
-		t.Fatal("lock.go does not have the rule that the bug removes")
+	mutants := map[string]string{}
+	for file, change := range map[string][2]string{
+		"lock.go": {"return (mode == Shared || g.mode == Exclusive) && ", "return "},
+		// The bug needs a cached grant.
+		"config.go": {"&c.Caching, HotCache", "&c.Caching, AlwaysCache"},
+	} {
+		path := filepath.Join(library, file)
+		source, err := os.ReadFile(path)
+		if check(t, err); !strings.Contains(string(source), change[0]) {
+			t.Fatalf("%s does not contain %q", file, change[0])
+		}
+		mutants[path] = write(t, strings.Replace(string(source), change[0], change[1], 1))
 	}
-	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{library + "/lock.go": write(t, mutant)}})
+	overlay, err := json.Marshal(map[string]any{"Replace": mutants})
 	check(t, err)
 	work := t.TempDir()
 	if output, err := execute(library, "go", "build", "-buildvcs=false", "-overlay", write(t, string(overlay)), "-o", work+"/go",
@@ -213,7 +220,7 @@ func TestACampaignWithAKnownBugIsRefused(t *testing.T) {
 		t.Fatalf("%v\n%s", err, output)
 	}
 	// The campaign ends at the first round in which the bug shows.
-	output, _ := execute(work, campaign, "--loopback", "--rounds=20", "--round-seconds=5", "--members=1", "--only=stop-client",
+	output, _ := execute(work, campaign, "--loopback", "--rounds=10", "--round-seconds=5", "--members=1", "--only=stop-client",
 		"--drivers=.", "--evidence=.")
 	histories, _ := filepath.Glob(work + "/seed-*/history.jsonl")
 	if len(histories) == 0 {

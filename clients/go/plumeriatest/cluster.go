@@ -60,7 +60,7 @@ func New(members int) (*Cluster, error) {
 	cluster, err := start(members, "--control")
 	if err != nil && strings.Contains(err.Error(), "'--control'") {
 		// An older server. cat ends when this process closes its pipe or dies, and the cluster ends with cat.
-		if cluster, err = start(members, "--restart", "--exec", `echo "$LOCK_ENDPOINTS"; exec cat`); err == nil {
+		if cluster, err = start(members, "--exec", `echo "$LOCK_ENDPOINTS"; exec cat`); err == nil {
 			cluster.answers = nil
 		}
 	}
@@ -72,7 +72,8 @@ func start(members int, flags ...string) (*Cluster, error) {
 	if program == "" {
 		program = "lock-server"
 	}
-	process := exec.Command(program, append([]string{"dev", "--base-port=0", fmt.Sprint("--replicas=", members)}, flags...)...)
+	process := exec.Command(program, "dev", "--base-port=0", fmt.Sprint("--replicas=", members), "--restart")
+	process.Args = append(process.Args, flags...)
 	var messages bytes.Buffer
 	process.Stderr = &messages
 	input, err := process.StdinPipe()
