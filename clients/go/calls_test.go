@@ -217,7 +217,7 @@ func TestATryOfASetTakesAllOrNone(t *testing.T) {
 
 func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
-	one, other := c.connect(t, Config{Lease: 5 * time.Second, Caching: AlwaysCache}), c.connect(t, Config{})
+	one, other := c.connect(t, Config{Lease: 10 * time.Second, Caching: AlwaysCache}), c.connect(t, Config{})
 	const limit = 200 * time.Millisecond
 	hang := func(h *hold, next func() error) error {
 		equal(t, h.ValidFor() <= limit, true)
