@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import logging
 import os
 import queue
 import random
@@ -141,6 +142,8 @@ def main() -> None:
             orders.put(line.strip())
         os._exit(0)
 
+    # Each pause loses a session, which the library reports as a warning.
+    logging.getLogger("plumeria").setLevel(logging.ERROR)
     threading.Thread(target=read_orders, daemon=True).start()
     worker = Worker(os.environ["DATABASE_URL"], sys.argv[1] == "fence")
     order = None
