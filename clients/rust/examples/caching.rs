@@ -2,13 +2,14 @@
 //!
 //! ```sh
 //! cargo build --release -p lock-server -p plumeria --bins --example caching
-//! target/release/lock-server dev --base-port 0 --exec 'target/release/examples/caching [ROUNDS [ROUND_MS]]'
+//! PLUMERIA_SERVER=target/release/lock-server target/release/examples/caching [ROUNDS [ROUND_MS]]
 //! ```
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use plumeria::testing::Cluster;
 use plumeria::{Client, Mode, blocking};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -44,8 +45,8 @@ impl Workload {
     }
 
     /// Uses per second of new clients, after half a round in which they learn what to cache.
-    fn rate(self, cache: Option<bool>, round: Duration) -> Result<f64, Failure> {
-        let builder = cache.into_iter().fold(Client::builder(), plumeria::Builder::cache);
+    fn rate(self, cluster: &Cluster, cache: Option<bool>, round: Duration) -> Result<f64, Failure> {
+        let builder = cache.into_iter().fold(cluster.builder(), plumeria::Builder::cache);
         let clients = (0..CLIENTS).map(|_| builder.clone().build()).collect::<Result<Vec<_>, _>>()?;
         self.run(&clients, round / 2)?;
         let rate = self.run(&clients, round)?;
@@ -113,24 +114,30 @@ fn compare(
 fn main() -> Result<(), Failure> {
     let argument = |index, default| std::env::args().nth(index).map_or(Ok(default), |word| word.parse::<u32>());
     let (rounds, round) = (argument(1, 7)?.max(1) as usize, Duration::from_millis(argument(2, 2000)?.max(1).into()));
-    let endpoints = std::env::var("LOCK_ENDPOINTS").map_err(|error| format!("LOCK_ENDPOINTS: {error}"))?;
+    let cluster = &Cluster::start(3)?;
     println!("| case | default | other | ratio |\n|---|---|---|---|");
 
-    let below = lock_client::LockClient::builder(endpoints.split(',')).connect_blocking()?;
+    let below = lock_client::LockClient::builder(cluster.endpoints()).connect_blocking()?;
     let below = || Ok(tight_loop(round, || below.acquire("caching/tight/0", Mode::Exclusive).map(drop))?);
-    let client = blocking::Client::new()?;
+    let client = cluster.builder().build_blocking()?;
     let guard = || Ok(tight_loop(round, || client.lock("caching/tight/1").map(drop))?);
     compare("tight loop with a guard, against `lock-client`, ns", rounds, guard, below)?;
     // A block also checks at its end that the lock is still valid.
     let block = || Ok(tight_loop(round, || client.with_lock("caching/tight/2", |_| ()))?);
     compare("tight loop with a block, against a guard of `lock-client`, ns", rounds, block, below)?;
+    // Only the first session of a client is reached without a mutex.
+    let renewed = cluster.builder().build_blocking()?;
+    (0..2).try_for_each(|_| renewed.lock("caching/tight/3").map(drop))?;
+    cluster.lose_locks(&renewed)?;
+    let renewed = || Ok(tight_loop(round, || renewed.lock("caching/tight/3").map(drop))?);
+    compare("tight loop with a guard, against a client that has lost a session, ns", rounds, guard, renewed)?;
 
     for (what, workload, cache) in [
         ("95 % of the names stay, against explicit caching, per s", Workload::NamesStay, true),
         ("each name once, against no cache, per s", Workload::EachNameOnce, false),
         ("names move, against no cache, per s", Workload::NamesMove, false),
     ] {
-        compare(what, rounds, || workload.rate(None, round), || workload.rate(Some(cache), round))?;
+        compare(what, rounds, || workload.rate(cluster, None, round), || workload.rate(cluster, Some(cache), round))?;
     }
     Ok(())
 }
