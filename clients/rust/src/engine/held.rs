@@ -185,7 +185,7 @@ impl Held {
 
     /// Whether the release has not left the process yet. False if the lock stays cached.
     pub fn is_sending(&self) -> bool {
-        self.state.get().is_some_and(|state| !state.lock().releasing.is_done())
+        self.state.get().is_some_and(|state| state.lock().is_sending())
     }
 
     /// Resolves when the release has left the process, after at most 5 ms (C2).
@@ -269,6 +269,15 @@ impl State {
         };
         self.using = using;
         guard
+    }
+
+    /// Forgets a finished write, which would keep the descriptors of a closed client open.
+    fn is_sending(&mut self) -> bool {
+        let is_done = self.releasing.is_done();
+        if is_done {
+            self.releasing = Releasing::default();
+        }
+        !is_done
     }
 
     /// Ends the use, unless it has ended.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lock_client::{AcquireError, LOCK_SET_MAX, LockName, Mode, PermitError};
 
+use super::settings::DURATION_MAX;
 use super::{Error, ErrorKind};
 
 /// What a program asks for.
@@ -64,7 +65,11 @@ pub enum Wait {
 impl Wait {
     /// No timeout means no limit, and a timeout of 0 is a try.
     pub fn of(timeout: Option<Duration>) -> Self {
-        timeout.map_or(Wait::Unlimited, |limit| if limit.is_zero() { Wait::Try } else { Wait::AtMost(limit) })
+        match timeout {
+            None => Wait::Unlimited,
+            Some(Duration::ZERO) => Wait::Try,
+            Some(limit) => Wait::AtMost(limit.min(DURATION_MAX)),
+        }
     }
 
     /// Converts the error of one attempt. A timeout names the whole wait, which can span sessions.

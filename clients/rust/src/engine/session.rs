@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use lock_client::{Builder, CacheMode, CloseError, ConnectError, LockClient, SessionState, StateChange};
+use tokio::sync::watch;
 
 use super::EventKind;
 use super::status::Reporter;
@@ -27,8 +28,14 @@ struct History {
 impl Session {
     pub(super) async fn open(builder: Builder, usual: CacheMode, reporter: Reporter) -> Result<Self, ConnectError> {
         let history = Arc::new(History { is_suspended: false.into(), is_lost: false.into(), reporter });
-        let recorder = Arc::clone(&history);
-        let client = builder.on_state_change(move |change| recorder.on_change(change)).connect().await?;
+        let (recorder, (on_report, mut reported)) = (Arc::clone(&history), watch::channel(()));
+        let record = move |change: &StateChange| {
+            recorder.on_change(change);
+            on_report.send_replace(());
+        };
+        let client = builder.on_state_change(record).connect().await?;
+        // Otherwise the report that the session is open could come after that of its end.
+        drop(reported.changed().await);
         let (usual, uncached) = (client.with_cache_mode(usual), client.with_cache_mode(CacheMode::Never));
         Ok(Session { client, usual, uncached, history })
     }

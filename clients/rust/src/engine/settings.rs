@@ -15,7 +15,7 @@ const DEV_CLUSTER: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 /// Default name of a cluster.
 const CLUSTER: &str = "plumeria";
 /// Longest timeout, 30 years. Longer ones are cut to it, so that no deadline overflows.
-const DURATION_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+pub(super) const DURATION_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The arguments that the program gave. Times are in seconds.
 #[derive(Clone, Debug, Default)]

@@ -111,7 +111,7 @@ async fn a_set_is_ordered_by_name_and_keeps_the_stronger_mode() {
     assert!(set.is_valid() && !set.valid_for().is_zero() && set.get("b").is_some() && set.get("c").is_none());
     assert!(other.try_lock(Lock::shared("rates")).await.expect("an answer").is_some());
     set.release().await.expect("it was valid");
-    drop(other.lock(LockSet::new(["a", "b", "rates"]).timeout(DEADLINE)).await.expect("free"));
+    drop(other.lock(LockSet::new(["a", "b", "rates"]).timeout(Duration::MAX)).await.expect("free"));
 }
 
 async fn wrong_settings_and_requests_are_invalid() {
