@@ -91,9 +91,17 @@ class Driver:
         return self.log.read_text(errors="replace").splitlines()
 
     def sockets(self) -> list[str]:
-        folder = Path(f"/proc/{self.process.pid}/fd")
-        targets = [os.path.realpath(entry) for entry in folder.iterdir()]
-        return [target for target in targets if "socket:" in target]
+        """The inodes of its TCP sockets.
+
+        A build with the features of the whole workspace also has tokio's socket pair
+        for signals. tests/tests/layering.rs checks that the packages do not.
+        """
+        process = Path(f"/proc/{self.process.pid}")
+        targets = [os.path.realpath(entry) for entry in (process / "fd").iterdir()]
+        tables = (process / "net").glob("tcp*")
+        rows = [row for table in tables for row in table.read_text().splitlines()[1:]]
+        inodes = [row.split()[9] for row in rows]
+        return [it for it in inodes if any(f"socket:[{it}]" in to for to in targets)]
 
     def kill(self) -> None:
         self.process.kill()

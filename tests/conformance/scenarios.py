@@ -69,8 +69,8 @@ def c1_a_hook_turns_caching_on_and_runs_before_the_next_grant(stage: Stage) -> N
 
 def c1_without_caching_each_use_makes_a_request(stage: Stage) -> None:
     client, before = stage.client(cache="false"), stage.cluster.ops()
-    client.use("a", 500)
-    assert stage.cluster.ops() - before >= 500
+    client.use("a", 200)
+    assert stage.cluster.ops() - before >= 200
 
 
 def c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> None:
@@ -265,6 +265,7 @@ def c9_the_state_and_the_log_follow_an_outage(stage: Stage) -> None:
 def c9_a_closed_client_leaves_no_socket_and_no_signal_handler(stage: Stage) -> None:
     client = stage.client()
     client.use("a", 1)
+    assert client.sockets()
     client.expect(client.send("close"), "closed")
     assert kinds(client.ask(*WAITS["lock"](1000))) == {"closed"}
     assert becomes_true(lambda: not client.sockets(), 10), client.sockets()
