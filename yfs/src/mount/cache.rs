@@ -263,6 +263,22 @@ impl Blocks {
         }
     }
 
+    /// The cached data directly before an offset that the store has in its database, and that a new extent can take
+    /// along: the beginning of the offset's block, and at most `count` full blocks before it.
+    pub(super) fn before(&self, offset: u64, count: u32) -> Vec<u8> {
+        let (block, length) = (block_of(offset), offset as usize % BLOCK_BYTES);
+        let Some(head) = self.get(block).or((length == 0).then(Bytes::new)) else { return Vec::new() };
+        let is_movable = |known: &&Known| !known.is_in_extent && known.bytes.len() == BLOCK_BYTES;
+        let earlier = (block.saturating_sub(count)..block).rev().map_while(|at| self.known.get(&at).filter(is_movable));
+        let mut blocks: Vec<&[u8]> = earlier.map(|known| &known.bytes[..]).collect();
+        blocks.reverse();
+        let mut data = blocks.concat();
+        let end = data.len() + length;
+        data.extend_from_slice(&head);
+        data.resize(end, 0);
+        data
+    }
+
     /// Returns the full blocks of a range that the store has in memory. Consecutive blocks are joined.
     /// Each result has the number of its first block.
     pub(crate) fn to_move(&self, first: u32, count: u32) -> Vec<(u32, Bytes)> {

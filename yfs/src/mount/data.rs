@@ -72,6 +72,8 @@ impl Session {
         held.check()?;
         let size = held.cache().inode.size;
         held.cache().on_data_change(start_of(block_of(offset)));
+        let (offset, data) = &with_earlier_data(&held, offset, data);
+        let offset = *offset;
         self.note_overwrite(ino, offset, end, size);
         let pieces: Vec<Piece<'_>> = pieces(offset, data).collect();
         let mut rest = &pieces[..];
@@ -92,7 +94,7 @@ impl Session {
                 edit.write_extent(&held, first, data.slice(start..start + count * BLOCK_BYTES));
             } else {
                 some.iter().for_each(|piece| edit.write(&held, piece.block, piece.offset, piece.data));
-                self.note_small_write(ino, some[0].end() - 1, some[count - 1].end() - 1, size.max(end));
+                some.iter().for_each(|piece| self.note_small_write(ino, piece.block, piece.data.len(), size.max(end)));
             }
             // The size never covers data that is not in the log yet.
             let end = some.last().map_or(0, Piece::end);
@@ -149,7 +151,9 @@ impl Session {
         if held.check().is_err() {
             return;
         }
-        let runs = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
+        let mut runs = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
+        // The next large write or the tidying takes shorter ones along.
+        runs.retain(|(_, data)| data.len() as u64 >= start_of(EXTENT_MIN_BLOCKS) || !self.copies.has_database());
         self.write_extents(held, runs);
     }
 
@@ -199,6 +203,21 @@ impl Session {
         });
         edit.finish();
         Ok(())
+    }
+}
+
+/// Extends a large write by the data before it that is not in an extent. So a sequence of unaligned writes makes one
+/// extent for each write. Returns the new offset and data.
+fn with_earlier_data(held: &Held, offset: u64, data: &Bytes) -> (u64, Bytes) {
+    let blocks = block_of(offset + data.len() as u64) - block_of(offset);
+    if (data.len() as u64) < start_of(EXTENT_MIN_BLOCKS) {
+        return (offset, data.clone());
+    }
+    let earlier = held.cache().blocks.before(offset, EXTENT_MAX_BLOCKS.saturating_sub(blocks));
+    if earlier.is_empty() {
+        (offset, data.clone())
+    } else {
+        (offset - earlier.len() as u64, [&earlier, &data[..]].concat().into())
     }
 }
 

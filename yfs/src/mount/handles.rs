@@ -94,7 +94,7 @@ impl Handles {
                     files.insert(entry.ino, String::from_utf8_lossy(name).into_owned());
                 }
                 // Each change of data, names or attributes also updates the inode.
-                Change::Update(ino, _) => drop(files.entry(*ino).or_default()),
+                Change::Create(ino, _) | Change::Update(ino, _) => drop(files.entry(*ino).or_default()),
                 _ => {}
             }
         }

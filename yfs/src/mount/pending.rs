@@ -2,6 +2,9 @@
 //!
 //! A record can be sent when its extents are stored. If the bucket does not take them, the record can be
 //! *diverted*: it then carries the data itself, to the database of the members. This keeps the order of the records.
+//!
+//! Consecutive operations can share a record, so that the store writes each inode once. A crash still leaves the
+//! state after some operation.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -11,6 +14,9 @@ use crate::model::blocks::start_of;
 use crate::model::change::{Change, Command, CopyId, ExtentId, MountId, Record};
 use crate::model::inode::{Ino, Inode};
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, COMMAND_MAX_BYTES, COMMANDS_MAX};
+
+/// Number of changes from which a record takes no further operation. Each operation searches them.
+const MERGED_MAX: usize = 32;
 
 /// Number of an operation in the log of its mount. The first is 1.
 pub(crate) type RecordNumber = u64;
@@ -125,8 +131,17 @@ impl Pending {
         };
         let extents: Vec<Extent> = unnamed.zip(new.data).map(name).collect();
         self.to_store.extend(extents.iter().cloned());
-        self.record_bytes += record.size_bytes();
-        self.entries.push_back(Entry { number: self.last, record, extents, size_before: new.size_before });
+        let is_unsent = self.entries.len() > self.sent;
+        let can_share = |last: &&mut Entry| is_unsent && last.extents.is_empty() && extents.is_empty();
+        if let Some(last) = self.entries.back_mut().filter(can_share).filter(|last| can_merge(&last.record, &record)) {
+            self.record_bytes -= last.record.size_bytes();
+            merge(&mut last.record, record);
+            self.record_bytes += last.record.size_bytes();
+            last.number = self.last;
+        } else {
+            self.record_bytes += record.size_bytes();
+            self.entries.push_back(Entry { number: self.last, record, extents, size_before: new.size_before });
+        }
         self.last
     }
 
@@ -170,7 +185,16 @@ impl Pending {
     pub(super) fn last_independent(&self) -> RecordNumber {
         let uploading = self.uploading(self.last);
         let is_independent = |entry: &&Entry| {
-            entry.update().is_some() && !entry.record.locks.iter().any(|(ino, _)| uploading.contains(ino))
+            // The directory of a new file does not count, because it also changes when large files are copied.
+            let is_file = |change: &Change| match change {
+                Change::Create(ino, inode) | Change::Update(ino, inode) => {
+                    !inode.is_directory() && !uploading.contains(ino)
+                }
+                _ => false,
+            };
+            let locks = &entry.record.locks;
+            entry.record.changes.iter().any(is_file)
+                || entry.update().is_some() && !locks.iter().any(|(ino, _)| uploading.contains(ino))
         };
         self.entries.iter().rev().find(is_independent).map_or(0, |entry| entry.number)
     }
@@ -248,6 +272,40 @@ impl Pending {
     }
 }
 
+/// Whether one record can replace two consecutive ones.
+fn can_merge(earlier: &Record, later: &Record) -> bool {
+    // The store ignores a record with one lock if the inode is gone. So that lock must be in both records.
+    // A record without locks can remove an inode, which the next record must find.
+    let is_related = match later.locks[..] {
+        [] => false,
+        [lock] => earlier.locks.contains(&lock),
+        _ => earlier.locks.len() > 1,
+    };
+    let has_other_token = |(ino, token): &(Ino, u64)| earlier.locks.iter().any(|it| it.0 == *ino && it.1 != *token);
+    is_related
+        && earlier.changes.len() < MERGED_MAX
+        && !later.locks.iter().any(has_other_token)
+        && earlier.size_bytes() + later.size_bytes() <= COMMAND_MAX_BYTES
+}
+
+/// Appends the changes of a record to another. Only the last state of each inode remains.
+fn merge(earlier: &mut Record, mut later: Record) {
+    later.locks.retain(|lock| !earlier.locks.contains(lock));
+    earlier.locks.extend(later.locks);
+    for change in later.changes {
+        if let Change::Update(ino, new) = &change
+            && let Some(old) = earlier.changes.iter_mut().rev().find_map(|change| match change {
+                Change::Create(other, old) | Change::Update(other, old) if other == ino => Some(old),
+                _ => None,
+            })
+        {
+            old.clone_from(new);
+        } else {
+            earlier.changes.push(change);
+        }
+    }
+}
+
 impl Entry {
     /// Whether all its extents are stored.
     fn is_ready(&self) -> bool {
@@ -280,3 +338,6 @@ impl Entry {
         blocks.chunks(BLOCKS_PER_RECORD).map(part).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,11 +4,12 @@
 //! space, and writes them to new extents. This changes neither data nor attributes, so nothing is lost if it is
 //! interrupted. It does not hold the file while it waits for the store or the bucket.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use lock_client::Mode;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -25,8 +26,13 @@ use crate::model::service::{Ask, StoreAnswer};
 
 /// A file is tidied when it has not been changed for this time.
 const QUIET: Duration = Duration::from_secs(2);
-/// A file that keeps changing is tidied after this time.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A window of a file that keeps changing is tidied after this time.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+/// It is tidied earlier after small writes of this size in bytes: three quarters of a window. So a rewrite costs
+/// little more than these writes.
+const WRITTEN_MAX_BYTES: usize = 768 << 10;
+/// Windows that are tidied at the same time, because each waits for the store and the bucket.
+const AT_ONCE: usize = 8;
 /// Pause when no file is due.
 const LOOK: Duration = Duration::from_millis(500);
 
@@ -36,46 +42,64 @@ pub(super) struct Untidy(Mutex<BTreeMap<Ino, Noted>>);
 
 #[derive(Debug)]
 struct Noted {
-    windows: BTreeSet<u32>,
+    windows: BTreeMap<u32, Window>,
     /// The window that was tidied last. The next one follows it, so that each gets its turn.
     tidied: u32,
-    first_change: Instant,
     last_change: Instant,
 }
 
+#[derive(Debug)]
+struct Window {
+    first_change: Instant,
+    /// Size of its small writes in bytes.
+    written_bytes: usize,
+}
+
 impl Untidy {
+    /// Notes a change of the blocks from `first` to `last`.
     pub(super) fn note(&self, ino: Ino, first: u32, last: u32) {
-        let (mut files, now) = (self.0.lock(), Instant::now());
-        let new = || Noted { windows: BTreeSet::new(), tidied: 0, first_change: now, last_change: now };
-        let noted = files.entry(ino).or_insert_with(new);
-        noted.windows.extend(first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS);
-        noted.last_change = now;
+        (first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS).for_each(|window| self.add(ino, window, Some(0)));
     }
 
-    /// Takes a window of the first file after `after` that is due.
-    fn take(&self, after: Ino, is_urgent: bool) -> Option<(Ino, u32)> {
-        let mut files = self.0.lock();
-        let is_due = |noted: &Noted| {
-            is_urgent || noted.last_change.elapsed() >= QUIET || noted.first_change.elapsed() >= WAIT_MAX
-        };
-        let mut all = files.range((Bound::Excluded(after), Bound::Unbounded)).chain(files.range(..=after));
-        let ino = *all.find(|(_, noted)| is_due(noted))?.0;
-        let noted = files.get_mut(&ino)?;
-        let window = *noted.windows.range(noted.tidied + 1..).next().or(noted.windows.first())?;
-        noted.tidied = window;
-        noted.windows.remove(&window);
-        if noted.windows.is_empty() {
-            files.remove(&ino);
+    /// Adds a window with the size of a change in bytes. Without a change, the file stays quiet.
+    fn add(&self, ino: Ino, window: u32, written_bytes: Option<usize>) {
+        let (mut files, now) = (self.0.lock(), Instant::now());
+        let noted = files.entry(ino).or_insert(Noted { windows: BTreeMap::new(), tidied: 0, last_change: now });
+        let window = noted.windows.entry(window).or_insert(Window { first_change: now, written_bytes: 0 });
+        if let Some(bytes) = written_bytes {
+            window.written_bytes += bytes;
+            noted.last_change = now;
         }
-        Some((ino, window))
+    }
+
+    /// Takes at most [`AT_ONCE`] windows that are due. It begins with the first file after `after`.
+    fn take(&self, after: Ino, is_urgent: bool) -> Vec<(Ino, u32)> {
+        let (mut files, now) = (self.0.lock(), Instant::now());
+        let all = files.range((Bound::Excluded(after), Bound::Unbounded)).chain(files.range(..=after));
+        let due = all.flat_map(|(ino, noted)| {
+            let is_quiet = is_urgent || now - noted.last_change >= QUIET;
+            let windows = noted.windows.range(noted.tidied + 1..).chain(noted.windows.range(..=noted.tidied));
+            let is_due = move |it: &Window| it.written_bytes >= WRITTEN_MAX_BYTES || now - it.first_change >= WAIT_MAX;
+            windows.filter(move |(_, window)| is_quiet || is_due(window)).map(|(number, _)| (*ino, *number))
+        });
+        let due: Vec<(Ino, u32)> = due.take(AT_ONCE).collect();
+        for (ino, window) in &due {
+            let Some(noted) = files.get_mut(ino) else { continue };
+            noted.tidied = *window;
+            noted.windows.remove(window);
+            if noted.windows.is_empty() {
+                files.remove(ino);
+            }
+        }
+        due
     }
 }
 
 impl Session {
-    /// Notes that bytes of a file with this size go to the database.
-    pub(super) fn note_small_write(&self, ino: Ino, from: u64, to: u64, size: u64) {
+    /// Notes that bytes in a block of a file with this size go to the database.
+    pub(super) fn note_small_write(&self, ino: Ino, block: u32, bytes: usize, size: u64) {
         if size >= start_of(EXTENT_MIN_BLOCKS) && self.copies.has_database() {
-            self.untidy.note(ino, block_of(from), block_of(to));
+            self.untidy.add(ino, block / EXTENT_MAX_BLOCKS, Some(bytes));
         }
     }
 
@@ -93,23 +117,29 @@ impl Session {
     pub(super) async fn keep_tidy(&self) -> Infallible {
         let mut last = Ino::ROOT;
         loop {
-            let Some((ino, window)) = self.can_move().then(|| self.untidy.take(last, false)).flatten() else {
-                sleep(LOOK).await;
-                continue;
-            };
             let began = Instant::now();
-            self.tidy(ino, window).await;
-            last = ino;
-            sleep(began.elapsed().min(QUIET)).await;
+            match self.tidy_some(last, false).await {
+                Some(ino) => {
+                    last = ino;
+                    sleep(began.elapsed().min(QUIET)).await;
+                }
+                None => sleep(LOOK).await,
+            }
         }
     }
 
     /// Tidies all files without a pause, before the mount ends.
     pub(super) async fn tidy_all(&self) {
-        while let Some((ino, window)) = self.untidy.take(Ino::ROOT, true).filter(|_| self.can_move()) {
-            self.tidy(ino, window).await;
-        }
+        while self.tidy_some(Ino::ROOT, true).await.is_some() {}
         self.log.flush_all().await.unwrap_or_default();
+    }
+
+    /// Tidies the next windows that are due. Returns the last of their files.
+    async fn tidy_some(&self, after: Ino, is_urgent: bool) -> Option<Ino> {
+        let due = self.can_move().then(|| self.untidy.take(after, is_urgent))?;
+        join_all(due.iter().map(|(ino, window)| self.tidy(*ino, *window))).await;
+        self.clean_blocks();
+        due.last().map(|(ino, _)| *ino)
     }
 
     /// Whether a new extent would be stored soon.
@@ -120,11 +150,10 @@ impl Session {
     async fn tidy(&self, ino: Ino, window: u32) {
         match self.rewrite(ino, window).await {
             Err(Errno::STALE) => drop(self.untidy.0.lock().remove(&ino)),
-            Err(INTERRUPTED) => self.untidy.note(ino, window * EXTENT_MAX_BLOCKS, window * EXTENT_MAX_BLOCKS),
+            Err(INTERRUPTED) => self.untidy.add(ino, window, None),
             Err(error) => tracing::debug!(%ino, window, %error, "a part of a file stays where it is"),
             Ok(()) => {}
         }
-        self.clean_blocks();
     }
 
     async fn rewrite(&self, ino: Ino, window: u32) -> Result<(), Errno> {
@@ -145,7 +174,7 @@ impl Session {
             cache.and_then(|cache| pieces.iter().map(|(first, count)| cache.to_extent(*first, *count)).collect());
         match extents {
             Some(extents) => self.write_extents(&held, extents),
-            None => self.untidy.note(ino, *first, *first),
+            None => self.untidy.add(ino, window, None),
         }
         Ok(())
     }

@@ -1,0 +1,123 @@
+use super::*;
+use crate::model::inode::{Extra, Time};
+
+const DIR: Ino = Ino(2);
+
+fn inode(size: u64) -> Inode {
+    let (time, extra) = (Time::default(), Extra::None);
+    Inode {
+        mode: 0o100_644,
+        uid: 0,
+        gid: 0,
+        links: 1,
+        size,
+        device: 0,
+        accessed: time,
+        modified: time,
+        changed: time,
+        extra,
+    }
+}
+
+fn record(locks: &[Ino], changes: Vec<Change>) -> Record {
+    Record { locks: locks.iter().map(|ino| (*ino, 1)).collect(), changes }
+}
+
+fn resize(pending: &mut Pending, ino: Ino, size: u64) -> RecordNumber {
+    pending.append(record(&[ino], vec![Change::Update(ino, inode(size))]), NewExtents::default())
+}
+
+/// Adds an extent of 8 blocks from block 1 on. Without a new size, it only moves data.
+fn refer(pending: &mut Pending, ino: Ino, size_before: u64, size: Option<u64>) -> RecordNumber {
+    let extent = ExtentId { mount: MountId(1), number: 0 };
+    let refer = Change::Refer { ino, first: 1, count: 8, extent, copies: Vec::new() };
+    let changes = [refer].into_iter().chain(size.map(|size| Change::Update(ino, inode(size)))).collect();
+    let data = (1..=8).flat_map(|block| [block; BLOCK_BYTES]).collect();
+    pending.append(record(&[ino], changes), NewExtents { data: vec![data], size_before })
+}
+
+/// The records that can be sent, with the number of the first one.
+fn send(pending: &mut Pending) -> (u64, Vec<Record>) {
+    let (mut first, mut all) = (0, Vec::new());
+    for (commit, _) in pending.commits() {
+        assert!(commit.len() <= COMMAND_MAX_BYTES);
+        let Ok(Command::Commit { number, records, .. }) = postcard::from_bytes(&commit) else { panic!("a commit") };
+        first = if all.is_empty() { number } else { first };
+        assert_eq!(number, first + all.len() as u64);
+        all.extend(records);
+    }
+    (first, all)
+}
+
+#[test]
+fn a_diverted_write_keeps_its_place_and_its_size_always_matches_its_data() {
+    let (mut pending, file) = (Pending::new(MountId(1), 0), Ino(3));
+    let large = refer(&mut pending, file, start_of(5), Some(start_of(9)));
+    let small = resize(&mut pending, Ino(4), 1);
+    refer(&mut pending, file, start_of(9), Some(start_of(9)));
+    assert_eq!((send(&mut pending).1.len(), pending.last_independent()), (0, small));
+    assert_eq!(pending.divert(small), [Diverted { ino: file, first: 1, count: 8, is_new: true }]);
+    let (_, records) = send(&mut pending);
+    let (mut blocks, mut sizes) = (Vec::new(), Vec::new());
+    for change in records.iter().flat_map(|record| &record.changes) {
+        match change {
+            Change::Block { block, bytes, .. } if bytes[..] == [*block as u8; BLOCK_BYTES] => blocks.push(*block),
+            Change::Update(_, inode) => sizes.push((blocks.len(), inode.size)),
+            other => panic!("{other:?}"),
+        }
+    }
+    assert!(blocks.into_iter().eq(1..=8));
+    assert_eq!(sizes, [(3, start_of(5)), (6, start_of(7)), (8, start_of(9)), (8, start_of(9)), (8, 1)]);
+    assert_eq!([3, 1, 1].map(|count| pending.on_confirmed(count)), [large - 1, large, small]);
+
+    let [abandoned, used] = [1, 2].map(|number| ExtentId { mount: MountId(1), number });
+    assert!(pending.has_abandoned() && !pending.on_stored(abandoned, &[0]) && pending.on_stored(used, &[0]));
+    assert_eq!(send(&mut pending).0, 6);
+    pending.on_confirmed(1);
+    assert_eq!(pending.bytes(), 0);
+}
+
+#[test]
+fn a_diverted_move_sends_no_data() {
+    let mut pending = Pending::new(MountId(1), 0);
+    let moved = refer(&mut pending, Ino(3), start_of(9), None);
+    assert!(pending.uploading(moved).is_empty() && !pending.divert(moved)[0].is_new);
+    assert_eq!(send(&mut pending).1, [record(&[Ino(3)], Vec::new())]);
+}
+
+#[test]
+fn consecutive_operations_share_a_record_until_it_is_sent() {
+    let (mut pending, files) = (Pending::new(MountId(1), 0), [Ino(3), Ino(4)]);
+    for (entries, file) in (1..).zip(files) {
+        let changes = vec![Change::Create(file, inode(0)), Change::Update(DIR, inode(entries))];
+        pending.append(record(&[DIR, file], changes), NewExtents::default());
+        resize(&mut pending, file, 7);
+    }
+    let changes =
+        vec![Change::Create(files[0], inode(7)), Change::Update(DIR, inode(2)), Change::Create(files[1], inode(7))];
+    let merged = record(&[DIR, files[0], files[1]], changes);
+    assert_eq!(send(&mut pending), (1, vec![merged.clone()]));
+    // The store may have executed the first record, and would ignore a longer one with its number.
+    resize(&mut pending, files[1], 8);
+    assert_eq!(send(&mut pending).1[0], merged);
+    assert_eq!([1, 1].map(|count| pending.on_confirmed(count)), [4, 5]);
+    assert_eq!(pending.bytes(), 0);
+}
+
+#[test]
+fn records_stay_apart_if_the_store_would_treat_one_record_differently() {
+    let of = |locks: &[(u64, u64)]| Record {
+        locks: locks.iter().map(|(ino, token)| (Ino(*ino), *token)).collect(),
+        changes: Vec::new(),
+    };
+    for (earlier, later) in [
+        (of(&[(3, 1)]), of(&[(4, 1)])),
+        (of(&[(3, 1)]), of(&[(3, 1), (4, 1)])),
+        (of(&[(2, 1), (3, 1)]), of(&[(4, 1)])),
+        (of(&[(2, 1), (3, 1)]), of(&[(2, 2), (4, 1)])),
+        (of(&[(3, 1)]), of(&[])),
+        (of(&[]), of(&[(3, 1)])),
+    ] {
+        assert!(!can_merge(&earlier, &later), "{earlier:?} {later:?}");
+    }
+}
