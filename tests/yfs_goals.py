@@ -12,22 +12,23 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Self
 
 MIB = 1 << 20
 # Files in one directory.
 FOLDER_FILES = 1000
+ROOT = Path(__file__).resolve().parent.parent
 
 
 class Cluster:
     """A running `yfs dev` with two mounts, and with the default size of a member's log."""
 
-    def __init__(self, program: Path, folder: Path, replicas: int = 3) -> None:
+    def __init__(self, program: Path, folder: Path, replicas: int = 3, flags: Sequence[str] = ()) -> None:
         self.program, self.folder, self.one, self.other = program, folder, folder / "1", folder / "2"
         self.restarted: list[subprocess.Popen[str]] = []
-        command = [str(program), "dev", f"--dir={folder}", f"--replicas={replicas}", "--lease=15"]
+        command = [str(program), "dev", f"--dir={folder}", f"--replicas={replicas}", "--lease=15", *flags]
         variables = {"YFS_STORE_LOG_MIB": "512", "LOCK_SERVER_LOG_MIB": "64", **os.environ}
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=variables)
         text = ""
@@ -37,6 +38,7 @@ class Cluster:
                 break
         self.store: str = re.findall(r"YFS_STORE=(\S+)", text)[0]
         self.members = {int(member): int(pid) for member, pid in re.findall(r"# store (\d): kill -9 (\d+)", text)}
+        self.mounts = [int(pid) for pid in re.findall(r"# mount \d: kill -9 (\d+)", text)]
 
     def __enter__(self) -> Self:
         return self
@@ -54,6 +56,20 @@ class Cluster:
         """The most memory that a member has had."""
         texts = [Path(f"/proc/{pid}/status").read_text() for pid in self.members.values()]
         return max(int(re.findall(r"VmHWM:\s*(\d+)", text)[0]) for text in texts) >> 10
+
+    def cpu_seconds(self) -> tuple[float, float]:
+        """The CPU time of all members, and of all mounts."""
+
+        def of(pid: int) -> float:
+            fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+            return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+        return sum(map(of, self.members.values())), sum(map(of, self.mounts))
+
+    def wait_until_tidy(self, size: int) -> None:
+        """Waits until the only file, which has this size, is completely in extents."""
+        while (space := self.status()["space"])["extent_used_bytes"] < size or space["disk_used_bytes"] > size * 1.002:
+            time.sleep(1)
 
     def restart(self, member: int) -> float:
         """Kills a member. Returns the seconds until it has caught up again."""
@@ -185,8 +201,13 @@ def tree(program: Path, folder: Path, scale: float) -> None:
                 shell(f"mv tar compared && {steps['tar x']} && sync .", cluster.one)
             os.sync()
             on_disk = timed(lambda: shell(f"{command} && sync -f .", local))  # noqa: B023
+            before = cluster.cpu_seconds()[0]
             on_yfs = timed(lambda: shell(f"{command} && sync .", cluster.one))  # noqa: B023
-            print(f"{name}: {on_yfs:.1f} s, local disk {on_disk:.1f} s: {on_yfs / on_disk:.1f} times (goal: 3)")
+            cpu_us = (cluster.cpu_seconds()[0] - before) / int(80_000 * scale) * 1e6
+            print(
+                f"{name}: {on_yfs:.1f} s, local disk {on_disk:.1f} s: {on_yfs / on_disk:.1f} times; "
+                f"the members use {cpu_us:.0f} µs of CPU for each file"
+            )
     print("the other mount has seen the same trees")
 
 
@@ -198,14 +219,17 @@ def random_writes(program: Path, folder: Path, scale: float) -> None:
                 block = os.urandom(MIB)
                 file.write(block)
                 expected.write(block)
-            began = time.monotonic()
+            os.fsync(file.fileno())
+            began, cpu_before = time.monotonic(), sum(cluster.cpu_seconds())
             for _ in range(size // 4096):
                 offset, block = dice.randrange(size // 4096) * 4096, dice.randbytes(4096)
                 os.pwrite(file.fileno(), block, offset)
                 os.pwrite(expected.fileno(), block, offset)
             os.fsync(file.fileno())
-        written = changed = time.monotonic()
-        used = 0
+        written = time.monotonic()
+        cluster.wait_until_tidy(size)
+        changed = tidy = time.monotonic()
+        used, cpu = 0, sum(cluster.cpu_seconds()) - cpu_before
         while time.monotonic() - changed < 15:
             time.sleep(1)
             # du fails if the member deletes an extent at this moment.
@@ -215,9 +239,57 @@ def random_writes(program: Path, folder: Path, scale: float) -> None:
                     used, changed = now, time.monotonic()
         shell("cmp expected 2/file", folder)
     print(
-        f"{size // MIB} MiB of random writes in {written - began:.0f} s; after {changed - written:.0f} s, database and "
-        f"extents of a member take {used / size:.2f} times the data (goal: 2)"
+        f"{size // MIB} MiB of random writes in {written - began:.0f} s, tidy after {tidy - began:.0f} s and {cpu:.0f} s "
+        f"of CPU; {changed - written:.0f} s after the last write, database and extents of a member take "
+        f"{used / size:.2f} times the data (goal: 2)"
     )
+
+
+def bucket_writes(program: Path, folder: Path, scale: float) -> None:
+    """Random writes of 4 KiB and their tidying, on a bucket with 30 ms for each request. It needs `weed` in PATH."""
+    size, dice, keys = max(int(1024 * scale), 1) * MIB, random.Random(1), ROOT / "yfs/tests/fixtures/bucket-credentials"
+    command = ["cargo", "run", "-q", "-p", "test-bucket", "--example", "slow-bucket", "--", str(folder), "30"]
+    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as bucket:
+
+        def traffic() -> list[int]:
+            """The number of requests and bytes so far."""
+            assert bucket.stdin
+            assert bucket.stdout
+            print(file=bucket.stdin, flush=True)
+            return [int(word) for word in bucket.stdout.readline().split()]
+
+        assert bucket.stdout
+        flags = ["--bucket=s3://test", f"--endpoint={bucket.stdout.readline().strip()}", f"--bucket-credentials={keys}"]
+        with Cluster(program, folder / "yfs", flags=flags) as cluster:
+            with open(cluster.one / "file", "wb", buffering=0) as file:
+                file.writelines(os.urandom(MIB) for _ in range(size // MIB))
+                os.fsync(file.fileno())
+            cluster.wait_until_tidy(size)
+            # The other mount has nothing in its cache, even if the file is small.
+            with open(cluster.other / "file", "r+b", buffering=0) as file:
+                began, before, count = time.monotonic(), traffic(), 0
+                while time.monotonic() - began < max(60 * scale, 10):
+                    os.pwrite(file.fileno(), dice.randbytes(4096), dice.randrange(size // 4096) * 4096)
+                    count += 1
+                os.fsync(file.fileno())
+            cluster.wait_until_tidy(size)
+            seconds, after = time.monotonic() - began, traffic()
+    print(
+        f"{count:,} random writes to {size // MIB} MiB in a bucket: {count / seconds:.0f} a second with their tidying; "
+        f"{(after[0] - before[0]) / count:.3f} requests and {(after[1] - before[1]) / count / 1024:.0f} KiB for each"
+    )
+
+
+def unaligned_writes(program: Path, folder: Path, scale: float) -> None:
+    count, block = max(int(512 * scale), 1), os.urandom(MIB)
+    with Cluster(program, folder, replicas=1) as cluster:
+        for name, start in [("buffer", b""), ("buffer and offset", b"head")]:
+            before = set(os.listdir(folder / "store-1/extents"))
+            with open(cluster.one / name, "wb", buffering=0) as file:
+                file.writelines([start, *[block] * count])
+                os.fsync(file.fileno())
+            made = set(os.listdir(folder / "store-1/extents")) - before
+            print(f"{count} writes of 1 MiB with an unaligned {name}: {len(made)} extents")
 
 
 def listing(program: Path, folder: Path, scale: float) -> None:
@@ -266,6 +338,8 @@ GOALS: dict[str, Callable[[Path, Path, float], None]] = {
     "growth": growth,
     "tree": tree,
     "random-writes": random_writes,
+    "bucket-writes": bucket_writes,
+    "unaligned-writes": unaligned_writes,
     "listing": listing,
     "removal": removal,
 }
