@@ -115,6 +115,11 @@ impl Copies {
         self.details.lock().id.is_some()
     }
 
+    /// Whether the store is known to use patches.
+    pub(crate) fn has_patches(&self) -> bool {
+        self.details.lock().has_patches
+    }
+
     /// Free space for extents that a majority of the members has, in bytes. So a full member counts like
     /// a stopped one.
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -154,7 +159,9 @@ impl Copies {
         let answers = join_all(asked).await;
         let reports = || answers.iter().flat_map(|(_, answer)| answer);
         if let Some((_, Some(details))) = reports().find(|(status, _)| status.is_primary) {
-            self.details.lock().clone_from(details);
+            let mut known = self.details.lock();
+            // An operation relies on patches from its start to its end.
+            *known = Details { has_patches: details.has_patches || known.has_patches, ..details.clone() };
         }
         let serving = reports().filter(|(status, _)| status.is_serving);
         let newest = serving.max_by_key(|(status, _)| status.is_primary).and_then(|(_, details)| details.as_ref());

@@ -9,7 +9,7 @@ use tokio::task::AbortHandle;
 use wire::{DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::model::limits::OPERATION_TIMEOUT;
-use crate::model::service::{DATABASE_REVISION, Details, StoreServiceClient, StoreStatus};
+use crate::model::service::{DATABASE_REVISION, Details, PATCH_REVISION, StoreServiceClient, StoreStatus};
 
 /// Deadline that tarpc gets. It must never expire: each request has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
@@ -24,6 +24,7 @@ pub(crate) struct Member {
     pub(crate) cluster: u128,
     /// Whether its release knows databases, and the requests that came with them.
     pub(super) is_recent: bool,
+    knows_patches: bool,
     pub(super) client: StoreServiceClient,
     dispatch: AbortHandle,
 }
@@ -39,9 +40,17 @@ impl Member {
         let tls = tls.map(|tls| (tls, Expected::AnyMember));
         let (connection, cluster, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
         let is_recent = connection.revision() >= DATABASE_REVISION;
+        let knows_patches = connection.revision() >= PATCH_REVISION;
         let new = StoreServiceClient::new(tarpc::client::Config::default(), wire::transport(connection));
         let dispatch = tokio::spawn(new.dispatch).abort_handle();
-        Ok(Arc::new(Member { endpoint: endpoint.clone(), cluster, is_recent, client: new.client, dispatch }))
+        Ok(Arc::new(Member {
+            endpoint: endpoint.clone(),
+            cluster,
+            is_recent,
+            knows_patches,
+            client: new.client,
+            dispatch,
+        }))
     }
 
     /// Sends a request that older releases do not know, once.
@@ -76,7 +85,10 @@ pub(crate) type Report = (StoreStatus, Option<Details>);
 pub(crate) async fn status_of(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Report, String> {
     let member = Member::dial(endpoint, tls, STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
     let ask = async {
-        let details = if member.is_recent { member.client.details(context()).await? } else { None };
+        let mut details = if member.is_recent { member.client.details(context()).await? } else { None };
+        if let Some(details) = details.as_mut().filter(|_| member.knows_patches) {
+            details.has_patches = member.client.has_patches(context()).await?;
+        }
         Ok((member.client.status(context()).await?, details))
     };
     let answer = tokio::time::timeout(STATUS_TIMEOUT, ask).await;

@@ -49,7 +49,7 @@ pub(crate) enum Change {
     Attribute(Ino, Name, Option<Bytes>),
     /// Replaces the locks on ranges.
     Ranges(Ino, Ranges),
-    /// Overwrites a part of a data block.
+    /// Overwrites a part of a data block. The block may be in an extent only after [`Command::UsePatches`].
     Write {
         ino: Ino,
         block: u32,
@@ -77,7 +77,7 @@ pub(crate) enum Change {
         copies: Vec<CopyId>,
     },
     /// Replaces data by zeros. A block in an extent is removed even if it is cleared only partly, so a
-    /// [`Change::Block`] with the rest must follow.
+    /// [`Change::Block`] with the rest must follow. A patched block keeps its rest.
     Clear {
         ino: Ino,
         /// First byte.
@@ -183,6 +183,8 @@ pub(crate) enum Command {
     /// Keeps all extents until [`Command::Unpin`], for the backup with this reader.
     Pin(u128),
     Unpin(u128),
+    /// Lets mounts overwrite parts of blocks in extents. All members must know patches.
+    UsePatches,
 }
 
 impl Command {

@@ -4,5 +4,6 @@ pub(crate) mod blocks;
 pub(crate) mod change;
 pub(crate) mod inode;
 pub(crate) mod limits;
+pub(crate) mod patches;
 pub(crate) mod ranges;
 pub(crate) mod service;

@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::change::{BucketUse, CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used};
 use super::inode::{Entry, Ino, Inode, Name};
+use super::patches::Patched;
 use super::ranges::Ranges;
 
 /// [`wire::REVISION`] of the members that know the requests after `status`.
 pub(crate) const DATABASE_REVISION: u32 = 4;
+/// [`wire::REVISION`] of the members that know patches.
+pub(crate) const PATCH_REVISION: u32 = 5;
 
 /// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`],
 /// except for `unneeded`.
@@ -34,7 +37,7 @@ pub(crate) trait StoreService {
     async fn status() -> StoreStatus;
     /// More about the state of the member. `None` if it has ended.
     async fn details() -> Option<Details>;
-    /// Gives the store a database. The inner error says why this is not possible.
+    /// Gives the store a database and patches. The inner error says why this is not possible.
     async fn upgrade() -> Result<Result<(), String>, Refusal>;
     /// Begins to read a state that includes everything that was changed before the request.
     /// With `pins`, no extent is deleted until the reader ends.
@@ -52,6 +55,8 @@ pub(crate) trait StoreService {
     async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;
     /// Changes the members. The inner error says why this is not possible. It can be repeated.
     async fn change_members(change: MemberChange) -> Result<Result<(), String>, Refusal>;
+    /// Whether the store uses patches. It needs [`PATCH_REVISION`].
+    async fn has_patches() -> bool;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +118,9 @@ pub(crate) struct Details {
     pub(crate) op: u64,
     /// The member has had all extents that files referred to after this op.
     pub(crate) complete_op: u64,
+    /// The store uses patches. A request of its own returns this.
+    #[serde(skip)]
+    pub(crate) has_patches: bool,
 }
 
 /// Questions of a mount.
@@ -143,6 +151,8 @@ pub(crate) enum Ask {
     Seek { ino: Ino, from: u32, wants_data: bool },
     /// The blocks of a window that should move to new extents.
     Untidy { ino: Ino, window: u32 },
+    /// Like [`Ask::Blocks`], but the answer can have [`Block::Patched`].
+    PatchedBlocks { ino: Ino, first: u32, count: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,6 +182,17 @@ pub(crate) enum Block {
     Here(Bytes),
     /// The block with this number in an extent.
     In(ExtentId, u32),
+    Patched(Patched),
+}
+
+impl Block {
+    /// The extent from which the block has bytes, and its number there.
+    pub(crate) fn place(&self) -> Option<(ExtentId, u32)> {
+        match *self {
+            Block::Here(_) => None,
+            Block::In(extent, index) | Block::Patched(Patched { extent, index, .. }) => Some((extent, index)),
+        }
+    }
 }
 
 /// An inode with everything except for its entries and data.

@@ -15,6 +15,7 @@ use crate::model::blocks::{block_of, cleared, start_of};
 use crate::model::change::Token;
 use crate::model::inode::{Entry, Ino, Inode, Name};
 use crate::model::limits::BLOCK_BYTES;
+use crate::model::patches::{Patches, overwrite};
 use crate::model::ranges::Ranges;
 use crate::model::service::FoundInode;
 
@@ -71,6 +72,8 @@ pub(crate) struct Blocks {
     /// Ranges of blocks that are zeros unless they are in `known`. The key is the first block of a
     /// range, the value is the block after its last one. The ranges do not touch each other.
     zeros: BTreeMap<u32, u32>,
+    /// Small writes to blocks that are not known. They are applied when the block is loaded.
+    patches: BTreeMap<u32, Patches>,
     /// Number of times that all blocks were dropped. If it changes while a request to the store is
     /// open, the answer may be older than the dropped blocks.
     pub(crate) forgotten: u64,
@@ -84,7 +87,7 @@ pub(crate) struct Blocks {
 #[derive(Clone, Debug, Default)]
 struct Known {
     bytes: Bytes,
-    /// The store has it in an extent, so it can only be replaced as a whole.
+    /// The store may have it in an extent. Without patches, it can then only be replaced as a whole.
     is_in_extent: bool,
 }
 
@@ -242,23 +245,34 @@ impl Blocks {
                 self.known.insert(block, Known { bytes, is_in_extent });
             }
         }
-        self.add_zeros(first, first.saturating_add(count));
+        let end = first.saturating_add(count);
+        for (block, patches) in self.patches.extract_if(first..end, |_, _| true) {
+            let known = self.known.entry(block).or_default();
+            known.bytes = patches.over(&known.bytes);
+        }
+        self.add_zeros(first, end);
     }
 
-    /// Overwrites a part of a known block.
-    pub(crate) fn write(&mut self, block: u32, offset: usize, data: &[u8]) -> Written {
-        let before = self.known.remove(&block).unwrap_or_default();
-        let mut whole = if data.len() == BLOCK_BYTES { Vec::new() } else { Vec::from(before.bytes) };
-        whole.resize(whole.len().max(offset + data.len()), 0);
-        whole[offset..offset + data.len()].copy_from_slice(data);
+    /// Overwrites a part of a block. The block must be known, unless the store uses patches.
+    pub(crate) fn write(&mut self, block: u32, offset: usize, data: &[u8], has_patches: bool) -> Written {
+        let is_whole = data.len() == BLOCK_BYTES;
+        if !is_whole && self.get(block).is_none() {
+            self.patches.entry(block).or_default().add(offset, data);
+            return Written::Part;
+        }
+        self.patches.remove(&block);
+        let before = self.known.remove(&block).filter(|_| !is_whole).unwrap_or_default();
+        let mut whole = Vec::from(before.bytes);
+        overwrite(&mut whole, offset, data);
         let bytes = Bytes::from(whole);
-        self.known.insert(block, Known { bytes: bytes.clone(), is_in_extent: false });
-        if before.is_in_extent || data.len() == BLOCK_BYTES { Written::Whole(bytes) } else { Written::Part }
+        self.known.insert(block, Known { bytes: bytes.clone(), is_in_extent: before.is_in_extent && has_patches });
+        if is_whole || before.is_in_extent && !has_patches { Written::Whole(bytes) } else { Written::Part }
     }
 
     /// Replaces blocks by those of a new extent.
     pub(crate) fn set_extent(&mut self, first: u32, data: &Bytes) {
         for (block, start) in (first..).zip((0..data.len()).step_by(BLOCK_BYTES)) {
+            self.patches.remove(&block);
             self.known.insert(block, Known { bytes: data.slice(start..start + BLOCK_BYTES), is_in_extent: true });
         }
     }
@@ -305,6 +319,7 @@ impl Blocks {
         if to >= self.unknown_below {
             self.unknown_below = self.unknown_below.min(from);
         }
+        self.patches.retain(|block, _| !(from..to).contains(&start_of(*block)));
         let end = to.min(self.unknown_below);
         self.add_zeros(block_of(from.next_multiple_of(BLOCK_BYTES as u64)), block_of(end));
         let touched = self.known.range(block_of(from)..).map(|(block, _)| *block);

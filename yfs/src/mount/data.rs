@@ -63,9 +63,9 @@ impl Session {
         if data.is_empty() {
             return Ok(());
         }
-        // Blocks that are only partly overwritten must be known.
+        // Without patches, blocks that are only partly overwritten must be known.
         for (edge, is_inside) in [(offset, !is_start(offset)), (end, !is_start(end))] {
-            if is_inside {
+            if is_inside && !self.copies.has_patches() {
                 self.load_blocks(&held, block_of(edge), block_of(edge), false).await?;
             }
         }

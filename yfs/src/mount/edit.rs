@@ -110,10 +110,10 @@ impl<'a> Edit<'a> {
         self.changes.push(Change::Ranges(held.ino(), ranges));
     }
 
-    /// Overwrites a part of a block. The block must be known.
+    /// Overwrites a part of a block. The block must be known, unless the store uses patches.
     pub(crate) fn write(&mut self, held: &Held, block: u32, offset: usize, data: &[u8]) {
         let ino = held.ino();
-        let written = held.cache().blocks.write(block, offset, data);
+        let written = held.cache().blocks.write(block, offset, data, self.session.copies.has_patches());
         match written {
             Written::Whole(bytes) if bytes.len() == BLOCK_BYTES && self.session.saves_memory() => {
                 self.write_extent(held, block, bytes);

@@ -69,13 +69,18 @@ impl Session {
     /// Loads the blocks from `first` up to `end`, unless the cache drops its blocks meanwhile.
     pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, patience: Patience) -> Result<(), Errno> {
         let (count, forgotten) = (end - first, grant.cache.lock().blocks.forgotten);
-        let ask = Ask::Blocks { ino: grant.ino, first, count };
+        let ino = grant.ino;
+        let ask = if self.copies.has_patches() {
+            Ask::PatchedBlocks { ino, first, count }
+        } else {
+            Ask::Blocks { ino, first, count }
+        };
         let StoreAnswer::Blocks(mut blocks) = self.fetch_under(grant, ask).await? else { return Err(Errno::IO) };
         blocks.retain(|(block, _)| grant.cache.lock().blocks.get(*block).is_none());
         // One request reads all that is needed of an extent, even if some blocks in between are not.
         let mut spans: BTreeMap<ExtentId, (u32, u32)> = BTreeMap::new();
         for (_, block) in &blocks {
-            if let Block::In(extent, index) = *block {
+            if let Some((extent, index)) = block.place() {
                 let (from, to) = spans.entry(extent).or_insert((index, index));
                 (*from, *to) = (index.min(*from), index.max(*to));
             }
@@ -92,6 +97,7 @@ impl Session {
         let blocks = blocks.into_iter().map(|(number, block)| match block {
             Block::Here(bytes) => (number, bytes, false),
             Block::In(extent, index) => (number, in_extent(extent, index), true),
+            Block::Patched(it) => (number, it.patches.over(&in_extent(it.extent, it.index)), true),
         });
         let mut cache = grant.cache.lock();
         if cache.blocks.forgotten == forgotten {

@@ -158,8 +158,8 @@ impl Session {
 
     async fn rewrite(&self, ino: Ino, window: u32) -> Result<(), Errno> {
         self.check_space()?;
-        let grant = self.hold_data(ino, Mode::Exclusive).await?.grant();
         self.log.flush_patiently(self.last_record(ino)).await?;
+        let grant = self.hold_data(ino, Mode::Exclusive).await?.grant();
         let StoreAnswer::Untidy(pieces) = self.fetch_under(&grant, Ask::Untidy { ino, window }).await? else {
             return Err(Errno::IO);
         };

@@ -46,7 +46,9 @@ impl Contents {
             checker.add(&key, &value);
             if key == keys::HEAD {
                 contents.saved = Some(Saved::decode(&value).map_err(io::Error::other)?);
-            } else if let Some((key, Object::Run(run))) = object(&key, &value) {
+            } else if let Some((key, object)) = object(&key, &value)
+                && let Some(run) = object.run()
+            {
                 let (_, blocks) = contents.extents.entry(run.extent).or_insert((key.ino, 0));
                 *blocks = (*blocks).max(run.first + run.count);
             }

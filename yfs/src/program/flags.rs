@@ -44,7 +44,7 @@ pub(super) enum Command {
     /// Stop all mounts before. Changes that they have not written are lost. Afterwards, the file
     /// system can be mounted with other lock servers.
     RemoveMounts(AccessFlags),
-    /// Move names and small files of an older store from memory into a database
+    /// Give an older store the present format: a database, and patches for small writes
     ///
     /// All members must run this release. Mounts can keep running. Afterwards, older releases cannot
     /// run a member of this store. A new store needs no upgrade.

@@ -10,6 +10,7 @@ mod disk;
 pub(crate) mod extents;
 #[cfg(test)]
 mod flips;
+mod older_mounts;
 mod pages;
 mod readers;
 mod scrub;

@@ -20,18 +20,20 @@ use super::copier::Copier;
 use super::deletions::{self, Deletions};
 use super::disk::{Files, MemberDisk};
 use super::extents::{self, ExtentDir};
+use super::older_mounts::OlderMounts;
 use super::readers::Readers;
 use super::state::check::Checker;
 use super::state::machine::{Mount, Store};
 use super::state::rows::{Order, Rows};
 use super::state::{answers, keys};
 use super::{chores, scrub, sweeper};
+use crate::client::copies::Copies;
 use crate::client::credentials::Credentials;
 use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
 use crate::model::service::{
-    self, DATABASE_REVISION, Details, Fetch, Marker, MemberChange, MountStatus, ReaderId, Refusal, StoreAnswer,
-    StoreService, StoreStatus,
+    self, Ask, DATABASE_REVISION, Details, Fetch, Marker, MemberChange, MountStatus, PATCH_REVISION, ReaderId, Refusal,
+    StoreAnswer, StoreService, StoreStatus,
 };
 use crate::program::PROGRAM;
 
@@ -57,7 +59,9 @@ pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credenti
         let dir = data_dir.join(extents::FOLDER);
         let problem = |error: io::Error| StartError::Content { dir: dir.clone(), problem: error.to_string() };
         let (extents, handle) = (Arc::new(ExtentDir::open(&dir).map_err(problem)?), member.handle().clone());
-        let endpoints = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
+        let endpoints: Vec<_> = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
+        let older =
+            Arc::new(OlderMounts { copies: Copies::new(&endpoints, tls.clone()), credentials: credentials.clone() });
         let copier = Arc::new(Copier::new(handle.clone(), Arc::clone(&extents), endpoints, tls.clone()));
         let deletions = || Deletions::new(handle.clone(), tls.clone());
         member.spawn(Arc::clone(&copier).run(deletions()));
@@ -68,7 +72,7 @@ pub(crate) async fn start(settings: MemberSettings, credentials: Option<Credenti
         member.spawn(chores::lead(handle.clone(), Arc::clone(&readers)));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
         member.spawn(sweeper::run(handle.clone(), deletions(), credentials));
-        let service = Service { handle, extents, copier, files, catch_up, readers, was_used: Arc::default() };
+        let service = Service { handle, extents, copier, files, catch_up, readers, older, was_used: Arc::default() };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
     Member::start(&PROGRAM, settings, Store::new(Box::new(disk)), StoreFamilies, mounts).await
@@ -117,6 +121,7 @@ struct Service {
     files: Arc<Files>,
     catch_up: Arc<CatchUp>,
     readers: Arc<Readers>,
+    older: Arc<OlderMounts>,
     /// The store is known to have had a mount.
     was_used: Arc<AtomicBool>,
 }
@@ -142,9 +147,14 @@ impl StoreService for Service {
         }
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
         let (head, image) = self.look_after(&claim, |store| (store.head().clone(), store.image().clone())).await?;
+        let is_older = fetch.asks.iter().any(|ask| matches!(ask, Ask::Blocks { .. }));
         // The answers may need the disk, and this thread serves all connections.
         let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.asks)).await;
-        answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)
+        let mut answers = answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)?;
+        if is_older {
+            self.older.apply_patches(&mut answers).await?;
+        }
+        Ok(answers)
     }
 
     async fn put_extent(self, _: Context, extent: ExtentId, data: Bytes) -> Result<(CopyId, u64), String> {
@@ -206,7 +216,12 @@ impl StoreService for Service {
             majority: (voters.max(head.copies.len()) / 2 + 1) as u64,
             op: status.executed_op,
             complete_op: self.copier.complete_op(),
+            has_patches: head.has_patches,
         })
+    }
+
+    async fn has_patches(self, _: Context) -> bool {
+        self.handle.visit(|store: &mut Store| store.head().has_patches).await.unwrap_or(false)
     }
 
     async fn change_members(self, _: Context, change: MemberChange) -> Result<Result<(), String>, Refusal> {
@@ -239,7 +254,7 @@ impl StoreService for Service {
     }
 
     async fn upgrade(self, _: Context) -> Result<Result<(), String>, Refusal> {
-        if self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
+        if self.look_after(&Command::NOTHING, |store| store.head().has_patches).await? {
             return Ok(Ok(()));
         }
         self.try_upgrade().await
@@ -303,7 +318,7 @@ impl Service {
             if members.any(is_absent) && self.handle.view_age() < CONNECT_MAX {
                 return Err(Refusal::Unavailable);
             }
-            tracing::warn!("the store keeps names and small files in memory: {reason}");
+            tracing::warn!("the store keeps an older format until 'yfs upgrade': {reason}");
         }
         Ok(())
     }
@@ -318,14 +333,18 @@ impl Service {
             )));
         }
         let (began, own) = (Instant::now(), self.handle.member());
-        let is_old = |member: &_| *member != own && self.handle.revision_of(*member) < DATABASE_REVISION;
-        while let Some(member) = slots.iter().map(|slot| slot.member).find(is_old) {
-            if began.elapsed() >= WAIT_MAX {
-                return Ok(Err(format!("member {member} is not connected, or has an older release of yfs")));
+        let upgrade = Command::Upgrade { id: rand::random() };
+        for (revision, command) in [(DATABASE_REVISION, upgrade), (PATCH_REVISION, Command::UsePatches)] {
+            let is_old = |member: &_| *member != own && self.handle.revision_of(*member) < revision;
+            while let Some(member) = slots.iter().map(|slot| slot.member).find(is_old) {
+                if began.elapsed() >= WAIT_MAX {
+                    return Ok(Err(format!("member {member} is not connected, or has an older release of yfs")));
+                }
+                sleep(LOOK).await;
             }
-            sleep(LOOK).await;
+            submit(&self.handle, &command).await?;
         }
-        submit(&self.handle, &Command::Upgrade { id: rand::random() }).await.map(|_| Ok(()))
+        Ok(Ok(()))
     }
 }
 

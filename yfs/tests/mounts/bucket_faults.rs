@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -143,16 +144,34 @@ fn small_files_work_while_the_bucket_is_down() {
         let file = File::options().create(true).append(true).open(test.path(1, "log"));
         file.and_then(|mut file| file.write_all(line)).expect("appended");
     }
-    // These writes fill the log up to its limit for extents.
-    fs::write(test.path(1, "large"), vec![7; 31 * MIB as usize]).expect("written");
     for number in 0..10 {
         store(&test.path(1, "small"), &[number]).expect("stored");
         assert!(has(&test.path(2, "small"), &[number]));
+        if number == 4 {
+            // This fills the log up to its limit for extents.
+            fs::write(test.path(1, "large"), vec![7; 31 * MIB as usize]).expect("written");
+        }
     }
     assert!(has(&test.path(2, "log"), &data));
     fs::remove_file(test.path(1, "large")).expect("removed");
     test.assert_nothing_is_lost();
     wait_until("the data has moved to the bucket", || test.extent_bytes() == 80 << 10);
+}
+
+#[test]
+fn small_writes_to_a_large_file_need_no_bucket() {
+    let Some(test) = Disturbed::start("patches", "2") else { return };
+    let mut data = random_bytes(1, MIB);
+    store(&test.path(1, "file"), &data).expect("stored");
+    test.proxy.set_rule(|_| Some(Fault::Hang));
+    let file = File::options().write(true).open(test.path(2, "file")).expect("opened");
+    for offset in (0..100).map(|number| number * 10_000) {
+        data[offset..offset + 4096].fill(offset as u8);
+        file.write_all_at(&data[offset..offset + 4096], offset as u64).expect("written");
+    }
+    file.sync_all().expect("stored");
+    test.assert_nothing_is_lost();
+    assert!(has(&test.path(2, "file"), &data) && has(&test.path(1, "file"), &data));
 }
 
 #[test]

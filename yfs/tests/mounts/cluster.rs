@@ -47,7 +47,11 @@ pub(crate) fn program() -> PathBuf {
 
 /// Runs the program under test. It has the keys of the tests' bucket.
 pub(crate) fn yfs_command() -> Command {
-    let mut command = Command::new(program());
+    command_of(&program())
+}
+
+fn command_of(program: &Path) -> Command {
+    let mut command = Command::new(program);
     command.env("YFS_BUCKET_CREDENTIALS", bucket::CREDENTIALS).env("NO_PROXY", "127.0.0.1");
     command
 }
@@ -241,11 +245,16 @@ pub(crate) struct Mount {
 impl Mount {
     /// Mounts a cluster with one member at the directory `name`. The arguments are for `yfs mount`.
     pub(crate) fn start(cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
+        Mount::start_of(&program(), cluster, name, arguments)
+    }
+
+    /// Like [`Mount::start`], with another build of `yfs`.
+    pub(crate) fn start_of(program: &Path, cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
         let (store, locks) = cluster.addresses();
         let (dir, link) = (cluster.dir().join(name), Link::to(store));
         std::fs::create_dir_all(&dir).expect("created");
         let log = std::fs::File::create(cluster.dir().join(format!("{name}.log"))).expect("created");
-        let mut command = yfs_command();
+        let mut command = command_of(program);
         command.args(["mount", "--locks", locks, "--store", &link.address]).args(arguments).arg(&dir);
         let process = command.stdin(Stdio::null()).stderr(log).spawn().expect("yfs starts");
         let mount = Mount { dir, link, process };

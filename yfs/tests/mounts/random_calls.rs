@@ -9,6 +9,7 @@
 //!
 //! `YFS_TEST_SEED=N` runs one other seed. `YFS_TEST_SECONDS=N` continues the second test with further seeds for
 //! that time, and adds long outages. `YFS_TEST_PAUSE_MS=N` pauses after each call.
+//! `YFS_TEST_OLDER_MOUNT=FILE` runs the second mount with an older version of `yfs`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,7 +25,7 @@ use test_bucket::{Fault, Proxy, random_rule};
 use test_size::short_or_long;
 
 use crate::bucket_faults::Disturbed;
-use crate::cluster::{Cluster, Mount, wait_until};
+use crate::cluster::{Cluster, Mount, program, wait_until};
 use crate::coherence::checksum;
 use crate::conventions::send;
 use crate::open_files::{range, set_lock};
@@ -428,7 +429,9 @@ fn disturb(proxy: &Proxy, seed: u64) {
 
 fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
     let lease = if proxy.is_some() { "10" } else { "3" };
-    let start = |number: usize| Mount::start(cluster, &format!("random-{number}"), &["--lease", lease]);
+    let programs = [program(), std::env::var_os("YFS_TEST_OLDER_MOUNT").map_or_else(program, PathBuf::from)];
+    let start =
+        |number: usize| Mount::start_of(&programs[number], cluster, &format!("random-{number}"), &["--lease", lease]);
     let mut mounts = vec![start(0), start(1)];
     let roots = [0, 1].map(|number| mounts[number].dir.clone());
     let tested = World { roots, files: Default::default(), local: None, can_be_full: proxy.is_some() };

@@ -5,7 +5,7 @@ use super::keys::{self, Key, Part};
 use super::machine::Head;
 use super::space;
 use crate::model::inode::{Ino, Name};
-use crate::model::limits::{BLOCKS_MAX, ENTRIES_MAX};
+use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX, ENTRIES_MAX};
 use crate::model::ranges::{RangeLock, Ranges};
 use crate::model::service::{Ask, Block, FoundInode, StoreAnswer};
 
@@ -25,7 +25,7 @@ pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<S
             Ask::BlockCount(ino) => StoreAnswer::BlockCount(image.block_count(ino)),
             Ask::Seek { ino, from, wants_data } => space::seek(image, ino, from, wants_data),
             Ask::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy(image, ino, window)),
-            Ask::Blocks { ino, first, count } => {
+            Ask::Blocks { ino, first, count } | Ask::PatchedBlocks { ino, first, count } => {
                 StoreAnswer::Blocks(image.blocks(ino, first, first.saturating_add(count.min(BLOCKS_MAX))))
             }
         };
@@ -73,7 +73,11 @@ fn size_of_answer(answer: &StoreAnswer) -> usize {
         }
         StoreAnswer::Entries { entries, .. } => entries.iter().map(|(name, _)| 40 + name.len()).sum(),
         StoreAnswer::Blocks(blocks) => {
-            let size = |block: &Block| if let Block::Here(bytes) = block { bytes.len() } else { 0 };
+            let size = |block: &Block| match block {
+                Block::Here(bytes) => bytes.len(),
+                Block::In(..) => 0,
+                Block::Patched(patched) => patched.patches.size_bytes().max(BLOCK_BYTES),
+            };
             blocks.iter().map(|(_, block)| 40 + size(block)).sum()
         }
         StoreAnswer::Untidy(pieces) => 10 * (1 + pieces.len()),

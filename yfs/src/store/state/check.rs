@@ -97,6 +97,9 @@ impl Checker {
             (Part::Block(_), Some(Object::Run(run))) => {
                 self.extents.entry(run.extent).or_insert((ino, 0)).1 += run.count
             }
+            (Part::Block(_), Some(Object::Patched(patched))) => {
+                self.extents.entry(patched.extent).or_insert((ino, 0)).1 += 1
+            }
             (Part::Attribute(_), Some(Object::Attribute(_)))
             | (Part::Ranges, Some(Object::Ranges(_)))
             | (Part::Block(_), Some(Object::Block(_))) => {}

@@ -34,6 +34,8 @@ use crate::mutant::{self, Mutant};
 const MARKER_START: &[u8; 4] = b"YFS\x02";
 /// First byte of [`Saved`].
 const FORMAT: u8 = 2;
+/// The same if blocks can have patches. Older versions refuse it.
+const FORMAT_WITH_PATCHES: u8 = 3;
 
 /// A checkpoint begins when the recent changes take this much memory, in bytes.
 const CHANGES_BYTES: usize = 32 << 20;
@@ -87,11 +89,12 @@ pub(crate) struct Saved {
 
 impl Saved {
     pub(crate) fn new(op: u64, head: &Head, image: &Image) -> Self {
-        Saved { format: FORMAT, op, head: head.clone(), upgraded: head.upgraded.clone(), totals: image.totals }
+        let format = if head.has_patches { FORMAT_WITH_PATCHES } else { FORMAT };
+        Saved { format, op, head: head.clone(), upgraded: head.upgraded.clone(), totals: image.totals }
     }
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
-        if row.first() != Some(&FORMAT) {
+        if !matches!(row.first(), Some(&(FORMAT | FORMAT_WITH_PATCHES))) {
             return Err("a newer version of yfs has written it".into());
         }
         postcard::from_bytes(row).map_err(|error| format!("its head is malformed: {error}"))
@@ -104,6 +107,7 @@ impl Saved {
     pub(crate) fn head(&self) -> Head {
         let mut head = self.head.clone();
         head.upgraded.clone_from(&self.upgraded);
+        head.has_patches = self.format == FORMAT_WITH_PATCHES;
         head
     }
 

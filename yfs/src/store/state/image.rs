@@ -11,6 +11,7 @@ use crate::model::blocks::{block_of, cleared, start_of};
 use crate::model::change::{ExtentId, Token};
 use crate::model::inode::{Entry, Extra, Ino, Inode, Name};
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS};
+use crate::model::patches::{Patched, Patches, overwrite};
 use crate::model::ranges::{RangeLock, Ranges};
 use crate::model::service::{Block, Totals};
 
@@ -29,6 +30,18 @@ pub(crate) enum Object {
     Block(Bytes),
     /// This block and those after it are in an extent.
     Run(Run),
+    Patched(Patched),
+}
+
+impl Object {
+    /// The blocks of an extent that it needs.
+    pub(crate) fn run(&self) -> Option<Run> {
+        match *self {
+            Object::Run(run) => Some(run),
+            Object::Patched(Patched { extent, index, .. }) => Some(Run { extent, first: index, count: 1 }),
+            _ => None,
+        }
+    }
 }
 
 /// Consecutive blocks of a file that are consecutive in an extent.
@@ -119,6 +132,7 @@ impl Image {
         for (start, object) in self.run_over(ino, first).into_iter().chain(self.objects_in(ino, first, end)) {
             match object {
                 Object::Block(bytes) => found.push((start, Block::Here(bytes))),
+                Object::Patched(patched) => found.push((start, Block::Patched(patched))),
                 Object::Run(run) => {
                     let blocks = (0..run.count).map(|index| (start + index, Block::In(run.extent, run.first + index)));
                     found.extend(blocks.filter(|(block, _)| (first..end).contains(block)));
@@ -175,13 +189,13 @@ impl Image {
             let count = change(&blocks_of, self.block_count(key.ino).into());
             self.rows.set(keys::block_count(key.ino), (count > 0).then(|| encode(&count)));
         }
-        if let Some(Object::Run(run)) = object {
+        if let Some(run) = object.as_ref().and_then(Object::run) {
             self.change_use(run.extent, |was| ExtentUse {
                 used: was.used + run.count,
                 blocks: was.blocks.max(run.first + run.count),
             });
         }
-        if let Some(Object::Run(run)) = before {
+        if let Some(run) = before.as_ref().and_then(Object::run) {
             self.change_use(run.extent, |was| ExtentUse { used: was.used - run.count, ..was });
         }
     }
@@ -205,15 +219,34 @@ impl Image {
         is_all
     }
 
-    /// Overwrites a part of a block, which is not in an extent.
+    /// Overwrites a part of a block.
     pub(crate) fn write(&mut self, ino: Ino, block: u32, offset: usize, bytes: &Bytes) {
-        let mut whole = match self.get(ino, Part::Block(block)) {
-            Some(Object::Block(before)) => before.into(),
-            _ => Vec::new(),
+        let at = |block: u32| Key::new(ino, Part::Block(block));
+        let found =
+            self.get(ino, Part::Block(block)).map(|object| (block, object)).or_else(|| self.run_over(ino, block));
+        let mut patched = match found {
+            Some((_, Object::Patched(patched))) => patched,
+            Some((start, Object::Run(run))) => {
+                // A part of the run remains after each step, so the extent stays in use all the time.
+                let (before, index) = (block - start, run.first + (block - start));
+                if before + 1 < run.count {
+                    let rest = Run { first: index + 1, count: run.count - before - 1, ..run };
+                    self.set(at(block + 1), Some(Object::Run(rest)));
+                }
+                let patched = Patched { extent: run.extent, index, patches: Patches::default() };
+                if before > 0 {
+                    self.set(at(start), Some(Object::Run(Run { count: before, ..run })));
+                }
+                patched
+            }
+            found => {
+                let mut whole = if let Some((_, Object::Block(before))) = found { before.into() } else { Vec::new() };
+                overwrite(&mut whole, offset, bytes);
+                return self.set(at(block), Some(Object::Block(whole.into())));
+            }
         };
-        whole.resize(whole.len().max(offset + bytes.len()), 0);
-        whole[offset..offset + bytes.len()].copy_from_slice(bytes);
-        self.set_block(ino, block, whole.into());
+        patched.patches.add(offset, bytes);
+        self.set(at(block), Some(patched.patches.whole().map_or(Object::Patched(patched), Object::Block)));
     }
 
     /// Replaces a block.
@@ -247,9 +280,19 @@ impl Image {
     }
 
     /// Replaces the bytes from `from` up to `to` by zeros. A block in an extent is removed even if
-    /// it is covered only partly.
+    /// it is covered only partly, unless it is patched.
     pub(crate) fn clear(&mut self, ino: Ino, from: u64, to: u64) {
-        let (first, end) = (block_of(from), block_of(to.saturating_add(BLOCK_BYTES as u64 - 1)));
+        let (mut first, mut end) = (block_of(from), block_of(to.saturating_add(BLOCK_BYTES as u64 - 1)));
+        // An older mount does not know that a patched block is in an extent.
+        if first < end && self.clear_patched(ino, first, from, to) {
+            first += 1;
+        }
+        if first < end && self.clear_patched(ino, end - 1, from, to) {
+            end -= 1;
+        }
+        if first >= end {
+            return;
+        }
         let edges = [first, end.saturating_sub(1)].map(|edge| match self.get(ino, Part::Block(edge)) {
             Some(Object::Block(bytes)) => cleared(&bytes, start_of(edge), from, to).map(|left| (edge, left)),
             _ => None,
@@ -257,12 +300,22 @@ impl Image {
         self.remove_blocks(ino, first, end);
         edges.into_iter().flatten().for_each(|(edge, left)| self.set_block(ino, edge, left));
     }
+
+    /// Writes zeros into a patched block that is cleared only partly. Returns whether it is such a block.
+    fn clear_patched(&mut self, ino: Ino, block: u32, from: u64, to: u64) -> bool {
+        let [from, to] = [from, to].map(|at| at.saturating_sub(start_of(block)).min(BLOCK_BYTES as u64) as usize);
+        let is_part = to - from < BLOCK_BYTES && matches!(self.get(ino, Part::Block(block)), Some(Object::Patched(_)));
+        if is_part && from < to {
+            self.write(ino, block, from, &vec![0; to - from].into());
+        }
+        is_part
+    }
 }
 
 /// Number of data blocks in an object.
 fn blocks_of(object: &Object) -> u64 {
     match object {
-        Object::Block(_) => 1,
+        Object::Block(_) | Object::Patched(_) => 1,
         Object::Run(run) => run.count.into(),
         Object::Inode(_) | Object::Ranges(_) | Object::Attribute(_) | Object::Entry(_) => 0,
     }
@@ -276,6 +329,7 @@ fn space(key: &Key, object: &Object) -> u64 {
     let value = match object {
         Object::Attribute(bytes) | Object::Block(bytes) => bytes.len(),
         Object::Entry(_) | Object::Run(_) => 0,
+        Object::Patched(patched) => patched.patches.size_bytes(),
         Object::Ranges(ranges) => ranges.0.len() * size_of::<RangeLock>(),
         Object::Inode(known) => match &known.inode.extra {
             Extra::Link(target) => size_of::<Known>() + target.len(),

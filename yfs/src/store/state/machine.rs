@@ -88,6 +88,9 @@ pub(crate) struct Head {
     /// `None` while the store has no database. Snapshots of format 1 do not contain it.
     #[serde(skip)]
     pub(crate) upgraded: Option<Upgraded>,
+    /// Blocks can have patches. The format of the database's head stores this.
+    #[serde(skip)]
+    pub(crate) has_patches: bool,
 }
 
 /// The part of the head that only a store with a database has.
@@ -214,6 +217,10 @@ impl Store {
             }
             Command::Upgrade { id } => {
                 self.head.upgraded.get_or_insert_with(|| Upgraded { id, ..Upgraded::default() });
+                Ok(Done::Known)
+            }
+            Command::UsePatches => {
+                self.head.has_patches = self.head.upgraded.is_some();
                 Ok(Done::Known)
             }
             Command::Retire { member } => {

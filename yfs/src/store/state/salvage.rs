@@ -53,9 +53,10 @@ impl Salvage {
             match (&key.part, &object) {
                 (Part::Entry(name), Object::Entry(entry)) => self.entries.push((key.ino, name.clone(), *entry)),
                 (_, Object::Inode(known)) => self.head.lock_services = self.head.lock_services.max(known.lock.0),
-                (_, Object::Run(run)) => self.head.last_mount = self.head.last_mount.max(run.extent.mount.0),
+                (_, Object::Patched(_)) => self.head.has_patches = true,
                 _ => {}
             }
+            self.head.last_mount = self.head.last_mount.max(object.run().map_or(0, |run| run.extent.mount.0));
             self.found.insert(key.ino);
             self.unfinished = Some(key.ino);
             self.image.set(key, Some(object));

@@ -36,7 +36,7 @@ pub(super) fn seek(image: &Image, ino: Ino, from: u32, wants_data: bool) -> Stor
     StoreAnswer::NotBefore(hole)
 }
 
-/// The blocks of a window that are in the database, or in an extent of which files use less than two
+/// The blocks of a window that are in the database, are patched, or are in an extent of which files use less than two
 /// thirds. The incomplete block at the end of the file stays where it is.
 pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
     let first = window.saturating_mul(EXTENT_MAX_BLOCKS);
@@ -44,6 +44,7 @@ pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
     let blocks = if first < end { image.blocks(ino, first, end) } else { Vec::new() };
     let is_wasteful = |block: &Block| match block {
         Block::Here(bytes) => bytes.len() >= MOVED_MIN_BYTES,
+        Block::Patched(_) => true,
         Block::In(extent, _) => image.extent_use(*extent).is_some_and(|it| 3 * it.used < 2 * it.blocks),
     };
     let pieces = joined(blocks.iter().filter(|(_, block)| is_wasteful(block)).map(|(number, _)| *number));

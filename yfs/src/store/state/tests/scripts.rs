@@ -243,6 +243,44 @@ proptest! {
         prop_assert!(whole == expected);
     }
 
+    /// The same over an extent, which stays in use exactly as long as a block needs it.
+    #[test]
+    fn patches_behave_like_one_string(edits in prop::collection::vec((0..16_usize, 1..7_usize, any::<bool>()), 1..30)) {
+        const STEP: usize = BLOCK_BYTES / 4;
+        let (mut script, mount) = with_file();
+        let (image, extent) = (&mut script.store.image, ExtentId { mount, number: 1 });
+        let stored: Vec<u8> = (100..104).flat_map(|fill| [fill; BLOCK_BYTES]).collect();
+        let mut expected = stored.clone();
+        let refer = Change::Refer { ino: FILE, first: 0, count: 4, extent, copies: Vec::new() };
+        drop(records::make(image, record(&[(FILE, 5)], vec![refer]), 0));
+        for (fill, (start, length, clears)) in (1..).zip(edits) {
+            let (from, to) = (start * STEP, (start + length).min(16) * STEP);
+            let is_run = |at: usize| matches!(image.blocks(FILE, (at / BLOCK_BYTES) as u32, (at / BLOCK_BYTES) as u32 + 1)[..], [(_, Block::In(..))]);
+            if clears && !is_run(from) && !is_run(to - 1) {
+                image.clear(FILE, from as u64, to as u64);
+                expected[from..to].fill(0);
+            } else {
+                let to = to.min((from + 1).next_multiple_of(BLOCK_BYTES));
+                image.write(FILE, (from / BLOCK_BYTES) as u32, from % BLOCK_BYTES, &vec![fill; to - from].into());
+                expected[from..to].fill(fill);
+            }
+            let (blocks, mut whole) = (image.blocks(FILE, 0, 4), vec![0; 4 * BLOCK_BYTES]);
+            for (number, block) in &blocks {
+                let under = block.place().map_or(&[][..], |(_, index)| &stored[index as usize * BLOCK_BYTES..][..BLOCK_BYTES]);
+                let bytes = match block {
+                    Block::Here(bytes) => bytes.to_vec(),
+                    Block::In(..) => under.to_vec(),
+                    Block::Patched(patched) => patched.patches.over(under).into(),
+                };
+                whole[*number as usize * BLOCK_BYTES..][..bytes.len()].copy_from_slice(&bytes);
+            }
+            prop_assert!(whole == expected);
+            let used = blocks.iter().filter(|(_, block)| block.place().is_some()).count();
+            prop_assert_eq!(image.extent_use(extent).map(|it| (it.used, it.blocks)), (used > 0).then_some((used as u32, 4)));
+            prop_assert_eq!((image.dropped.len(), image.block_count(FILE) as usize), (usize::from(used == 0), blocks.len()));
+        }
+    }
+
     /// Runs of blocks in extents behave like a table with one entry for each block.
     #[test]
     fn runs_behave_like_single_blocks(edits in prop::collection::vec((0..20_u32, 1..9_u32, 0..3_u8), 1..30)) {
@@ -276,10 +314,7 @@ proptest! {
                 let found = (from..30).find(|block| expected[*block as usize].is_some() == wants_data);
                 prop_assert_eq!(space::seek(image, FILE, from, wants_data), StoreAnswer::Sought(found));
             }
-            let extents: BTreeSet<ExtentId> = expected.iter().flatten().filter_map(|block| match block {
-                Block::In(extent, _) => Some(*extent),
-                Block::Here(_) => None,
-            }).collect();
+            let extents: BTreeSet<ExtentId> = expected.iter().flatten().filter_map(|block| Some(block.place()?.0)).collect();
             prop_assert_eq!(image.extents().collect::<BTreeSet<_>>(), extents);
         }
     }

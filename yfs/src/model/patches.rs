@@ -1,0 +1,78 @@
+//! Small writes over a block whose other bytes are elsewhere.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::change::ExtentId;
+use super::limits::BLOCK_BYTES;
+
+/// A block of an extent, of which parts are overwritten.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Patched {
+    pub(crate) extent: ExtentId,
+    /// Number of the block in the extent.
+    pub(crate) index: u32,
+    pub(crate) patches: Patches,
+}
+
+/// Offsets in a block with their bytes, in ascending order. They neither overlap nor touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Patches(Vec<(usize, Bytes)>);
+
+impl Patches {
+    /// Overwrites the bytes from `offset` on.
+    pub(crate) fn add(&mut self, offset: usize, data: &[u8]) {
+        let first = self.0.partition_point(|(start, bytes)| start + bytes.len() < offset);
+        let end = self.0.partition_point(|(start, _)| *start <= offset + data.len());
+        let start = self.0[first..end].first().map_or(offset, |(start, _)| offset.min(*start));
+        let mut joined = Vec::new();
+        self.0[first..end].iter().for_each(|(at, bytes)| overwrite(&mut joined, at - start, bytes));
+        overwrite(&mut joined, offset - start, data);
+        self.0.splice(first..end, [(start, joined.into())]);
+    }
+
+    /// Returns a block with these patches. If `block` is short, its rest is zeros.
+    pub(crate) fn over(&self, block: &[u8]) -> Bytes {
+        let mut whole = block.to_vec();
+        self.0.iter().for_each(|(offset, bytes)| overwrite(&mut whole, *offset, bytes));
+        whole.into()
+    }
+
+    /// The block, if the patches cover all of it.
+    pub(crate) fn whole(&self) -> Option<Bytes> {
+        self.0.first().map(|(_, bytes)| bytes).filter(|bytes| bytes.len() == BLOCK_BYTES).cloned()
+    }
+
+    /// Upper bound of the encoded size in bytes.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.0.iter().map(|(_, bytes)| 6 + bytes.len()).sum()
+    }
+}
+
+/// Overwrites a part of a block, and extends the block with zeros if it is too short.
+pub(crate) fn overwrite(block: &mut Vec<u8>, offset: usize, data: &[u8]) {
+    block.resize(block.len().max(offset + data.len()), 0);
+    block[offset..offset + data.len()].copy_from_slice(data);
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn patches_give_the_same_block_as_the_writes(writes in prop::collection::vec((0..16_usize, 1..6_usize), 1..20)) {
+            const STEP: usize = BLOCK_BYTES / 16;
+            let (mut patches, mut expected) = (Patches::default(), vec![255; BLOCK_BYTES]);
+            for (fill, (start, length)) in (0..).zip(writes) {
+                let range = start * STEP..(start + length).min(16) * STEP;
+                expected[range.clone()].fill(fill);
+                patches.add(range.start, &expected[range]);
+                prop_assert!(patches.over(&[255; BLOCK_BYTES]) == expected);
+                prop_assert_eq!(patches.whole().is_some(), !expected.contains(&255));
+            }
+        }
+    }
+}
