@@ -37,7 +37,7 @@
 //!
 //! # Limits
 //!
-//! `docs/yfs.md` lists them for users.
+//! `docs/yfs-limits.md` lists them for users.
 #![forbid(unsafe_code)]
 
 mod client;
