@@ -140,3 +140,34 @@ fn a_backup_of_6184f6a8_is_verified_and_restored() {
         assert_eq!((status, &*restored.ask(&["check", "--data"])), (0, "no errors\n"));
     }
 }
+
+#[test]
+fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
+    if !can_mount("patches in a backup") {
+        return;
+    }
+    let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &ONE);
+    let (path, mut data) = (cluster.mount(1).join("patched"), random_bytes(1, 64 << 10));
+    let open = || fs::File::options().write(true).open(&path).expect("opened");
+    fs::write(&path, &data).expect("written");
+    // No mount tidies a file of this size.
+    data.truncate(48 << 10);
+    open().set_len(48 << 10).and_then(|()| open().sync_all()).expect("stored");
+    cluster.ask(&["upgrade"]);
+    cluster.crash_and_restart(|_| {});
+    let in_extents = |cluster: &Cluster| cluster.status()["space"]["extent_used_bytes"].as_u64().expect("a number");
+    let before = in_extents(&cluster);
+    for offset in [5, 20_000, 40_000] {
+        data[offset..offset + 5].copy_from_slice(b"patch");
+        open().write_all_at(b"patch", offset as u64).and_then(|()| open().sync_all()).expect("stored");
+    }
+    assert_eq!(in_extents(&cluster), before, "the blocks stay in their extent");
+    cluster.crash_and_restart(|_| {});
+    let backup = cluster.dir().join("backup");
+    assert_eq!(back_up(&cluster, &backup).0, 0);
+    for cluster in [&cluster, &restore(&backup).0] {
+        assert!(fs::read(cluster.mount(1).join("patched")).expect("read") == data);
+        assert_has_old_files(cluster);
+        assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    }
+}
