@@ -212,11 +212,15 @@ fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
         let is_wanted = |page: &[u8]| if wants_inner { page[0] == 2 } else { page != &[0; 4096][..page.len()] };
         let pages: Vec<_> = bytes.chunks(4096).enumerate().filter(|(_, page)| is_wanted(page)).collect();
         if !pages.is_empty() {
-            let (number, page) = pages[random.random_range(0..pages.len())];
-            let used = page.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap_or(0) + 1;
-            let bit = 8 * 4096 * number + random.random_range(0..8 * used);
-            flip(&path, bit);
-            return format!("bit {bit} of {}", path.display());
+            // Most inner pages are free, so each of them gets a flip.
+            let one = random.random_range(0..pages.len());
+            let bits = (if wants_inner { &pages[..] } else { &pages[one..=one] }).iter().map(|(number, page)| {
+                let used = page.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap_or(0) + 1;
+                8 * 4096 * number + random.random_range(0..8 * used)
+            });
+            let bits: Vec<usize> = bits.collect();
+            bits.iter().for_each(|bit| flip(&path, *bit));
+            return format!("bits {bits:?} of {}", path.display());
         }
     }
 }
@@ -254,7 +258,7 @@ fn random_flips_in_the_files_of_one_member_lose_nothing() {
     let (cluster, mut members) = (Cluster::without_bucket(&[]), [None, None, None]);
     let (writer, reader) = (cluster.mount(1), cluster.mount(2));
     write(&writer, 0..FILES);
-    for seed in 0..flips.unwrap_or_else(|_| test_size::short_or_long(2, 30)) {
+    for seed in 0..flips.unwrap_or_else(|_| test_size::short_or_long(3, 30)) {
         let random = &mut Pcg64::seed_from_u64(seed);
         let id = random.random_range(1..=3);
         fs::write(writer.join("last"), seed.to_string())

@@ -61,7 +61,8 @@ fn write_files(dir: &Path, count: usize) {
     for number in 0..count {
         fs::write(dir.join(number.to_string()), repeated(&number.to_string(), 12 << 10)).expect("written");
     }
-    File::open(dir).and_then(|dir| dir.sync_all()).expect("stored");
+    // This also stores all earlier changes. `fsync` of the directory would not cover the data of the last file.
+    File::open(dir.join((count - 1).to_string())).and_then(|file| file.sync_all()).expect("stored");
 }
 
 fn assert_has_files(dir: &Path, count: usize) {
