@@ -72,9 +72,11 @@ def test_a_lock_stays_held_when_its_objects_are_collected(other, name):
 
 
 def test_an_unused_client_gives_its_locks_back_when_it_is_collected(other, name):
+    threads = set(threading.enumerate())
     with plumeria.Client(lease=3600, cache=True).lock(name):
         pass
     gc.collect()
+    until(lambda: set(threading.enumerate()) <= threads)
     until(lambda: not other.inspect(name).holders)
 
 
