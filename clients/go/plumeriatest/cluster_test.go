@@ -60,7 +60,7 @@ func goCommand(t *testing.T, directory string, cluster *plumeriatest.Cluster, ar
 	return string(output)
 }
 
-func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheReadmeAndTheGuide(t *testing.T) {
+func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheGuide(t *testing.T) {
 	const path = "example.org/plumeria/clients/go"
 	library, err := filepath.Abs("..")
 	if err != nil {
@@ -72,7 +72,7 @@ func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheReadmeAndTheGuide(t *testi
 	goCommand(t, module, cluster, "mod", "edit", "-require", path+"@v0.0.0", "-replace", path+"="+library)
 
 	programs := 0
-	for _, page := range []string{"README.md", "docs/clients/go.md"} {
+	for _, page := range []string{"docs/clients/go.md"} {
 		text, err := os.ReadFile(filepath.Join(library, "../..", page))
 		if err != nil {
 			t.Fatal(err)

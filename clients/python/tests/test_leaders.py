@@ -78,6 +78,17 @@ def test_a_watch_reports_the_loss_of_its_session_and_goes_on(script, client, nam
     assert lines[-2].startswith("silent") and lines[-1] == "state new"
 
 
+def test_copies_of_the_program_in_the_tutorial_lose_no_update(tmp_path):
+    command = [sys.executable, "-c", example("docs/tutorial.md", "fence")]
+    subprocess.run(command, cwd=tmp_path, check=True)
+    copies = [
+        subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True)
+        for _ in range(3)
+    ]
+    lines = sorted(copy.communicate()[0] for copy in copies)
+    assert lines == [f"the counter is {n}\n" for n in (2, 3, 4)]
+
+
 def test_the_program_in_the_readme_takes_a_lock():
     command = [sys.executable, "-c", example("README.md", "plumeria.Client")]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
