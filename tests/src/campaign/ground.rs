@@ -13,7 +13,7 @@ pub(crate) const MEMBERS_MAX: u8 = 5;
 /// Machines that can be added to the cluster.
 pub(crate) const SPARES: u8 = 2;
 /// Client processes in a round.
-pub(crate) const CLIENTS: u8 = 4;
+pub(crate) const CLIENTS: u8 = 5;
 const FIRST_CLIENT: u8 = 101;
 /// Largest difference in seconds between the uptime of a simulated host and that of this machine.
 const OLDER_MAX_S: u64 = 10_000_000;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// Languages besides Rust. Their drivers have these file names.
-const OTHERS: [&str; 3] = ["python", "node", "go"];
+const OTHERS: [&str; 4] = ["python", "node", "go", "java"];
 
 /// The drivers that are there; see `driver.rs`.
 #[derive(Clone, Debug, Default)]

@@ -26,7 +26,7 @@ static DRIVERS: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
 
 pub(crate) fn trials() -> impl Iterator<Item = Trial> {
     let trial = |language| Trial::ignorable_test(format!("conformance_{language}"), move || check(language));
-    [RUST_DRIVER, "python", "node", "go"].into_iter().map(trial)
+    [RUST_DRIVER, "python", "node", "go", "java"].into_iter().map(trial)
 }
 
 fn check(language: &str) -> Result<Completion, Failed> {

@@ -15,8 +15,10 @@ use libtest_mimic::{Arguments, Completion, Failed};
 
 mod conformance;
 mod interface;
+mod java;
 mod node;
 mod python;
+mod tutorial;
 #[path = "../../../rust/examples/driver.rs"]
 mod rust_driver;
 
@@ -44,7 +46,7 @@ fn main() -> ExitCode {
             let mut arguments = Arguments::from_args();
             arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
             let trials = conformance::trials().chain(interface::trials()).chain(python::trials()).chain(node::trials());
-            libtest_mimic::run(&arguments, trials.collect()).exit_code()
+            libtest_mimic::run(&arguments, trials.chain([java::trial(), tutorial::trial()]).collect()).exit_code()
         }
     }
 }

@@ -1,0 +1,5 @@
+/** The benchmark of the library. */
+@NullMarked
+package org.example.plumeria.bench;
+
+import org.jspecify.annotations.NullMarked;

@@ -1,0 +1,281 @@
+package org.example.plumeria;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.List;
+import java.util.function.LongSupplier;
+import java.util.function.Supplier;
+import javax.net.ssl.SNIHostName;
+import javax.net.ssl.SSLContext;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.PemFiles;
+import org.example.plumeria.wire.Tls;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The settings of a client. A value out of range gives an {@link IllegalArgumentException}. A builder is not safe
+ * for concurrent use.
+ */
+public final class Builder {
+    private static final String DEV_CLUSTER = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
+    private static final Duration HOUR = Duration.ofHours(1);
+
+    private @Nullable List<Endpoint> endpoints;
+    private String name = System.getProperty("user.name", "") + "/java";
+    private Duration lease = Duration.ofSeconds(15);
+    private Duration lockDelay = Duration.ZERO;
+    private Duration connectTimeout = Duration.ofSeconds(10);
+    private @Nullable Caching caching;
+    private int cacheLocks = 100_000;
+    private Duration cacheIdle = HOUR;
+    private @Nullable Supplier<SSLContext> contexts;
+    private @Nullable String tlsCluster;
+    private @Nullable RevokeHook onRevoke;
+    private Runnable onSessionLost = () -> {};
+    /** Tests replace it. */
+    LongSupplier timeOfDayMs = System::currentTimeMillis;
+
+    Builder() {}
+
+    /**
+     * Sets the addresses of the members. The default is {@code LOCK_ENDPOINTS}, then those of {@code lock-server dev}.
+     *
+     * @param addresses {@code HOST:PORT} or {@code unix:PATH}; each text can have several, separated by commas
+     * @return this builder
+     */
+    public Builder endpoints(String... addresses) {
+        endpoints = parse(String.join(",", addresses));
+        return this;
+    }
+
+    /**
+     * Sets the name that operators see as the holder.
+     *
+     * @param name at most 255 bytes
+     * @return this builder
+     */
+    public Builder name(String name) {
+        this.name = Names.checkText("the name of a client", name, Names.NAME_MAX_BYTES);
+        return this;
+    }
+
+    /**
+     * Sets how long the cluster keeps the locks of a silent client. It must outlast the longest pause of the JVM.
+     *
+     * @param lease from 0.5 s to 1 h; 15 s by default
+     * @return this builder
+     */
+    public Builder lease(Duration lease) {
+        this.lease = within("the lease", lease, Duration.ofMillis(500), HOUR);
+        return this;
+    }
+
+    /**
+     * Sets how long exclusive locks stay closed after the lease has expired.
+     *
+     * @param delay up to 1 h; 0 by default
+     * @return this builder
+     */
+    public Builder lockDelay(Duration delay) {
+        lockDelay = within("the lock delay", delay, Duration.ZERO, HOUR);
+        return this;
+    }
+
+    /**
+     * Sets how long a call waits for a new session.
+     *
+     * @param timeout 10 s by default
+     * @return this builder
+     */
+    public Builder connectTimeout(Duration timeout) {
+        connectTimeout = bounded("the connect timeout", timeout);
+        return this;
+    }
+
+    /**
+     * Turns explicit caching on, or all caching off. By default, the client caches only hot locks (C1).
+     *
+     * @param cache whether locks stay with the client after their use
+     * @return this builder
+     */
+    public Builder cache(boolean cache) {
+        caching = cache ? Caching.EXPLICIT : Caching.NEVER;
+        return this;
+    }
+
+    /**
+     * Sets the limits of the cache.
+     *
+     * @param locks most cached locks; 100,000 by default
+     * @param idle longest time without a use under explicit caching; 1 h by default
+     * @return this builder
+     */
+    public Builder cacheLimits(int locks, Duration idle) {
+        if (locks < 0) {
+            throw new IllegalArgumentException("the size of the cache must not be negative: " + locks);
+        }
+        cacheLocks = locks;
+        cacheIdle = bounded("the idle time", idle);
+        return this;
+    }
+
+    /**
+     * Uses TLS with PEM files, as {@code lock-server certs} makes them. Each connection reads them again. The
+     * defaults are {@code LOCK_TLS_CERT}, {@code LOCK_TLS_KEY} and {@code LOCK_TLS_CA}.
+     *
+     * @param certificate the client's certificate
+     * @param key its private key, in PKCS #8
+     * @param authority the CA of the members' certificates
+     * @return this builder
+     */
+    public Builder tls(Path certificate, Path key, Path authority) {
+        contexts = new PemFiles(certificate, key, authority);
+        return this;
+    }
+
+    /**
+     * Uses TLS with a context of the program.
+     *
+     * @param context has the client's certificate, and trusts the CA of the members
+     * @return this builder
+     */
+    public Builder tls(SSLContext context) {
+        contexts = () -> context;
+        return this;
+    }
+
+    /**
+     * Sets the cluster's name in the members' certificates.
+     *
+     * @param cluster {@code LOCK_TLS_CLUSTER} by default, then {@code plumeria}
+     * @return this builder
+     */
+    public Builder tlsCluster(String cluster) {
+        tlsCluster = cluster;
+        return this;
+    }
+
+    /**
+     * Sets the revoke hook. It turns explicit caching on, unless {@link #cache} says otherwise.
+     *
+     * @param hook runs before a used lock goes back
+     * @return this builder
+     */
+    public Builder onRevoke(RevokeHook hook) {
+        onRevoke = hook;
+        return this;
+    }
+
+    /**
+     * Sets the notice of a lost session. The client opens a new session by itself.
+     *
+     * @param notice runs on a thread of the client, after all guards have become invalid
+     * @return this builder
+     */
+    public Builder onSessionLost(Runnable notice) {
+        onSessionLost = notice;
+        return this;
+    }
+
+    /** {@return a client that connects at its first use} */
+    public Plumeria build() {
+        Caching chosen = caching != null ? caching : onRevoke != null ? Caching.EXPLICIT : Caching.HOT;
+        List<Endpoint> members = endpoints != null ? endpoints : endpointsOfVariable();
+        return new Plumeria(new Settings(
+                members,
+                name,
+                lease,
+                lockDelay,
+                connectTimeout,
+                chosen,
+                cacheLocks,
+                cacheIdle,
+                tlsSettings(),
+                onRevoke,
+                onSessionLost,
+                timeOfDayMs));
+    }
+
+    /**
+     * Makes a client and waits for its session.
+     *
+     * @return a connected client
+     * @throws UnavailableException if no primary answers within the connect timeout
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public Plumeria connect() throws InterruptedException {
+        Plumeria client = build();
+        try {
+            client.awaitSession();
+            return client;
+        } catch (InterruptedException | RuntimeException e) {
+            client.clerk.step(client.clerk::stop);
+            throw e;
+        }
+    }
+
+    private @Nullable Tls tlsSettings() {
+        Supplier<SSLContext> source = contexts;
+        List<String> variables = List.of("LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA");
+        List<String> files = variables.stream().map(name -> variable(name, "")).toList();
+        if (source == null && files.stream().anyMatch(file -> !file.isEmpty())) {
+            if (files.contains("")) {
+                throw new IllegalArgumentException(
+                        "TLS needs a certificate, a key and a CA: " + variables.get(files.indexOf("")) + " is missing");
+            }
+            source = new PemFiles(Path.of(files.get(0)), Path.of(files.get(1)), Path.of(files.get(2)));
+        }
+        if (source == null) {
+            return null;
+        }
+        // This refuses a name that no certificate can have.
+        return new Tls(
+                source,
+                new SNIHostName(tlsCluster != null ? tlsCluster : variable("LOCK_TLS_CLUSTER", "plumeria"))
+                        .getAsciiName());
+    }
+
+    private static List<Endpoint> endpointsOfVariable() {
+        try {
+            return parse(variable("LOCK_ENDPOINTS", DEV_CLUSTER));
+        } catch (IllegalArgumentException e) {
+            throw new IllegalArgumentException("LOCK_ENDPOINTS: " + e.getMessage(), e);
+        }
+    }
+
+    private static List<Endpoint> parse(String list) {
+        String[] addresses = list.strip().replaceFirst(",$", "").split(",", -1);
+        return Arrays.stream(addresses)
+                .map(String::strip)
+                .map(Endpoint::parse)
+                .distinct()
+                .toList();
+    }
+
+    /** Removes what env files leave around a value: a byte order mark, white space and one pair of quotes. */
+    private static String variable(String name, String fallback) {
+        String value = System.getenv()
+                .getOrDefault(name, "")
+                .replaceFirst("^\\x{FEFF}", "")
+                .strip();
+        value = value.replaceFirst("^([\"'])(.*)\\1$", "$2").strip();
+        return value.isEmpty() ? fallback : value;
+    }
+
+    private static Duration within(String what, Duration value, Duration min, Duration max) {
+        if (value.compareTo(min) < 0 || value.compareTo(max) > 0) {
+            throw new IllegalArgumentException(what + " must be between " + min + " and " + max + ", not " + value);
+        }
+        return value;
+    }
+
+    /** Refuses a negative time, and cuts one above 30 years, so that no deadline overflows. */
+    static Duration bounded(String what, Duration time) {
+        if (time.isNegative()) {
+            throw new IllegalArgumentException(what + " must not be negative: " + time);
+        }
+        Duration longest = Duration.ofDays(30 * 365);
+        return time.compareTo(longest) > 0 ? longest : time;
+    }
+}

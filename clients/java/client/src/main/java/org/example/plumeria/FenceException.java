@@ -1,0 +1,10 @@
+package org.example.plumeria;
+
+/** A fence cannot protect this transaction, or has a greater token than a valid lock. A retry does not help. */
+public final class FenceException extends PlumeriaException {
+    private static final long serialVersionUID = 1;
+
+    FenceException(String name, String message) {
+        super(name, message);
+    }
+}

@@ -1,0 +1,63 @@
+package org.example.plumeria;
+
+import org.jspecify.annotations.Nullable;
+
+/** One period in which the session holds a lock. It serves only users of its own mode. */
+final class Grant {
+    /** After a revoke, a grant serves at most this many local waiters, within this time (L14). */
+    private static final int YIELD_STARTS_MAX = 16;
+
+    private static final long YIELD_TIME = 5 * Clerk.MS;
+
+    final long token;
+    final Mode mode;
+    /** Number of the request that asked for it. */
+    final long acquire;
+
+    /** The caching of its last user. Null if it has had none, and so needs no hook. */
+    @Nullable
+    Caching usedWith;
+    /** The caching under which it is in the cache, or null. */
+    @Nullable
+    Caching cachedAs;
+    /** The program has read its token (C3). */
+    boolean isTokenRead;
+    /** It goes back when its current users have stopped. Other shared users can still join them. */
+    boolean isLastUse;
+    /** It serves no further user. */
+    boolean isSpent;
+    /** Another session waits for the lock. */
+    boolean isWanted;
+    /** Number of failed calls of the hook in a row. */
+    int failures;
+
+    private long lastArrival;
+    private int startsLeft;
+    private long startsUntil;
+
+    Grant(long token, Mode mode, long acquire) {
+        this.token = token;
+        this.mode = mode;
+        this.acquire = acquire;
+    }
+
+    void onWanted(long arrivals, long now) {
+        if (!isWanted) {
+            isWanted = true;
+            lastArrival = arrivals;
+            startsLeft = YIELD_STARTS_MAX;
+            startsUntil = now + YIELD_TIME;
+        }
+    }
+
+    /** Whether this local waiter comes before other sessions. The first user always does, so each grant is useful. */
+    boolean hasTurn(long arrival, long now) {
+        return !isWanted || usedWith == null || (arrival <= lastArrival && startsLeft > 0 && now < startsUntil);
+    }
+
+    void onStarted(Caching caching) {
+        usedWith = caching;
+        isLastUse |= caching == Caching.NEVER;
+        startsLeft--;
+    }
+}

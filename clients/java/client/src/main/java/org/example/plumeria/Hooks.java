@@ -1,0 +1,98 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.util.concurrent.Executor;
+import org.jspecify.annotations.Nullable;
+
+/** Runs the revoke hook. A used grant goes back only after its hook has succeeded (L17). */
+final class Hooks {
+    /** Enough to overlap the waits of hooks without overloading a store. */
+    private static final int AT_ONCE = 32;
+    /** The pause after a failed hook doubles with each failure in a row. */
+    private static final long PAUSE_MIN = 50 * Clerk.MS;
+
+    private static final long PAUSE_MAX = 5 * Clerk.SECOND;
+
+    private final Clerk clerk;
+    private final @Nullable RevokeHook hook;
+    private final Executor threads = Threads.pool(AT_ONCE, work -> new HookThread(this, work));
+
+    @Nullable
+    Throwable lastFailure;
+
+    private static final class HookThread extends Thread {
+        final Hooks owner;
+
+        HookThread(Hooks owner, Runnable work) {
+            super(work, "plumeria-hook");
+            this.owner = owner;
+        }
+    }
+
+    Hooks(Clerk clerk, @Nullable RevokeHook hook) {
+        this.clerk = clerk;
+        this.hook = hook;
+    }
+
+    /** A hook that waits for its own client can wait for itself. */
+    void refuseInHook() {
+        if (hook != null && Thread.currentThread() instanceof HookThread thread && thread.owner == this) {
+            throw new IllegalStateException("a revoke hook must not acquire locks of its own client, or close it");
+        }
+    }
+
+    /** Returns false if the client has no hook. */
+    boolean start(LocalLock lock, Grant grant) {
+        RevokeHook chosen = hook;
+        if (chosen != null) {
+            lock.isInHook = true;
+            threads.execute(() -> run(chosen, lock, grant));
+        }
+        return chosen != null;
+    }
+
+    /** Whatever stops a hook, settling the lock starts it again if it is still due. */
+    private void run(RevokeHook chosen, LocalLock lock, Grant grant) {
+        Hold hold = new Hold(clerk, lock.name, grant.token, lock.alone);
+        if (!clerk.get(() -> begin(hold, lock, grant))) {
+            return;
+        }
+        try {
+            chosen.beforeRelease(hold);
+            clerk.step(() -> end(hold, lock, null));
+        } catch (Throwable failure) {
+            clerk.log(Level.WARNING, "the revoke hook of '" + lock.name + "' failed", failure);
+            clerk.step(() -> end(hold, lock, failure));
+        }
+    }
+
+    private boolean begin(Hold hold, LocalLock lock, Grant grant) {
+        if (!clerk.isLive || lock.grant != grant || lock.isForced()) {
+            resume(lock);
+            return false;
+        }
+        lock.users++;
+        clerk.add(hold);
+        return true;
+    }
+
+    private void end(Hold hold, LocalLock lock, @Nullable Throwable failure) {
+        boolean wasValid = hold.loss == null;
+        hold.invalidate(Loss.RELEASED);
+        hold.stopCounting();
+        if (wasValid && failure != null) {
+            lastFailure = failure;
+            clerk.later(Pace.doubled(PAUSE_MIN, lock.heldGrant().failures++, PAUSE_MAX), () -> resume(lock));
+            return;
+        }
+        if (wasValid) {
+            lock.release();
+        }
+        resume(lock);
+    }
+
+    private void resume(LocalLock lock) {
+        lock.isInHook = false;
+        clerk.touch(lock);
+    }
+}

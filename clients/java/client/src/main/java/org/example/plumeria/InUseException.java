@@ -1,0 +1,15 @@
+package org.example.plumeria;
+
+/** A member or a local user said that the lock is in use, and the timeout has passed (C6). */
+public final class InUseException extends PlumeriaException {
+    private static final long serialVersionUID = 1;
+
+    InUseException(String name) {
+        super(name, "it is in use, or others were first in its queue");
+    }
+
+    @Override
+    public boolean isTimeout() {
+        return true;
+    }
+}

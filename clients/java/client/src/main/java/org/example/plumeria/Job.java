@@ -1,0 +1,155 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.function.Function;
+import org.example.plumeria.wire.Answers;
+import org.example.plumeria.wire.Call;
+import org.jspecify.annotations.Nullable;
+
+/** A job in one period. At most one of all callers starts it, and runs never overlap. A job is immutable. */
+public final class Job {
+    private static final Duration PERIOD_MAX = Duration.ofDays(366);
+
+    /**
+     * The work of a job.
+     *
+     * @param <E> its exception
+     */
+    @FunctionalInterface
+    public interface Work<E extends Exception> {
+        /**
+         * Does the work.
+         *
+         * @param guard the job's lock
+         * @throws E if the work fails
+         */
+        void run(Guard guard) throws E;
+    }
+
+    private final Plumeria client;
+    private final String name;
+    private final Instant start;
+    private final Instant end;
+    private final boolean retries;
+    private final LockRequest lock;
+
+    Job(Plumeria client, String name, Instant start, Instant end, boolean retries, LockRequest lock) {
+        checkLength(Duration.between(start, end));
+        if (start.isBefore(Instant.EPOCH)) {
+            throw new IllegalArgumentException("a period must not begin before 1970");
+        }
+        this.client = client;
+        this.name = name;
+        this.start = start;
+        this.end = end;
+        this.retries = retries;
+        this.lock = lock;
+    }
+
+    static Job containing(Plumeria client, String name, Instant now, Duration period, Duration offset) {
+        checkLength(period);
+        if (offset.isNegative() || offset.compareTo(period) >= 0) {
+            throw new IllegalArgumentException(
+                    "the offset must be at least 0 and shorter than the period, not " + offset);
+        }
+        long startMs = now.toEpochMilli() - Math.floorMod(now.toEpochMilli() - offset.toMillis(), period.toMillis());
+        return client.job(name, Instant.ofEpochMilli(startMs), Instant.ofEpochMilli(startMs + period.toMillis()));
+    }
+
+    private static void checkLength(Duration period) {
+        if (period.compareTo(Duration.ofMillis(1)) < 0 || period.compareTo(PERIOD_MAX) > 0) {
+            throw new IllegalArgumentException("a period lasts from 1 ms to 366 days, not " + period);
+        }
+    }
+
+    /** {@return the start of the period} */
+    public Instant start() {
+        return start;
+    }
+
+    /** {@return the end of the period, which is not part of it} */
+    public Instant end() {
+        return end;
+    }
+
+    /**
+     * Marks the period only after the work has succeeded. After a failure or a crash, the next call runs the job again,
+     * so it can run more than once.
+     *
+     * @return a new job
+     */
+    public Job retryAfterFailure() {
+        return new Job(client, name, start, end, true, lock);
+    }
+
+    /**
+     * Limits a run, like {@link LockRequest#maxHold}.
+     *
+     * @param maxHold the longest run
+     * @return a new job
+     */
+    public Job maxHold(Duration maxHold) {
+        return new Job(client, name, start, end, retries, lock.maxHold(maxHold));
+    }
+
+    /**
+     * Runs the work on this thread, unless the period has had its run or a run is active.
+     *
+     * @param <E> the exception of the work
+     * @param work the work
+     * @return the closed turn, which says what this call has done
+     * @throws E if the work fails
+     * @throws LockLostException if the job's lock was lost during the run
+     * @throws UnavailableException if no primary answers
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
+        try (Turn turn = begin()) {
+            if (turn.status() == Turn.Status.RUNS) {
+                work.run(turn.guard());
+                turn.succeeded();
+            }
+            return turn;
+        }
+    }
+
+    /**
+     * Like {@link #runOnce}, for work that is not one call.
+     *
+     * @return the turn, which the caller must close
+     * @throws UnavailableException if no primary answers
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public Turn begin() throws InterruptedException {
+        Guard guard = lock.tryAcquire().orElse(null);
+        if (guard == null) {
+            return new Turn(Turn.Status.ACTIVE, activeRun(), null, null);
+        }
+        boolean runs = false;
+        try {
+            long startedMs = client.clerk.settings.timeOfDayMs().getAsLong();
+            Answers.Party other = guard.write(mark(startedMs, retries)).takenBy();
+            runs = other == null;
+            return other == null
+                    ? new Turn(Turn.Status.RUNS, null, guard, retries ? mark(startedMs, false) : null)
+                    : new Turn(Turn.Status.DONE, Party.of(other), null, null);
+        } finally {
+            if (!runs) {
+                guard.release(true);
+            }
+        }
+    }
+
+    private Function<Call.Write, Call<Answers.Written>> mark(long startedMs, boolean onlyChecks) {
+        return write -> Call.setMark(write, start.toEpochMilli(), end.toEpochMilli(), startedMs, onlyChecks);
+    }
+
+    private @Nullable Party activeRun() throws InterruptedException {
+        try {
+            return client.inspect(name).holders().stream().findFirst().orElse(null);
+        } catch (RefusedException | UnavailableException e) {
+            return null;
+        }
+    }
+}

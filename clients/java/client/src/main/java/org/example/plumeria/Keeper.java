@@ -1,0 +1,265 @@
+package org.example.plumeria;
+
+import java.io.IOException;
+import java.lang.System.Logger.Level;
+import java.math.BigInteger;
+import java.net.InetAddress;
+import java.net.ProtocolException;
+import java.net.SocketTimeoutException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.SecureRandom;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.UUID;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import org.example.plumeria.wire.Answers.Opened;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.Refusal;
+import org.jspecify.annotations.Nullable;
+
+/** The thread that finds the primary, opens or attaches the session, and reads the answers until the client stops. */
+final class Keeper {
+    /** Hints that are followed in a row. Otherwise two members that name each other would hide a third. */
+    private static final int HINTS_MAX = 3;
+    /** A backup holds back its answer while the members choose a primary, for less than this time. */
+    private static final long ELECTION_WAIT = Clerk.SECOND;
+
+    private static final SecureRandom SECRETS = new SecureRandom();
+
+    final Route route;
+    private final Clerk clerk;
+    private final Settings settings;
+    private final CountDownLatch stopped = new CountDownLatch(1);
+    /** The cluster of the first session (C4). */
+    private UUID cluster = Connection.NO_CLUSTER;
+    /** The cluster that each member has named in this round. */
+    private final Map<Endpoint, UUID> welcomes = new HashMap<>();
+    /** The nonce of a session that is being opened, and its lease from the first transmission (L3). */
+    private BigInteger nonce = BigInteger.ZERO;
+
+    private @Nullable Lease opening;
+    /** The member that the client has left last, and the one that it has named as the primary. */
+    private @Nullable Endpoint left;
+
+    private Optional<Endpoint> hint = Optional.empty();
+    /** Numbers of rounds since a primary has served: all, and those in which a member was silent. */
+    private int rounds;
+
+    private int silentRounds;
+    private boolean hasWarned;
+
+    Keeper(Clerk clerk) {
+        this.clerk = clerk;
+        settings = clerk.settings;
+        route = new Route(settings, clerk.timer);
+    }
+
+    void stop() {
+        stopped.countDown();
+        route.stop();
+    }
+
+    void run() {
+        while (stopped.getCount() > 0) {
+            long pause = rounds == 0 ? 0 : Pace.doubled(25 * Clerk.MS, rounds - 1, Clerk.SECOND);
+            sleep(pause / 2 + random(pause / 2));
+            rounds++;
+            try {
+                round();
+            } catch (RuntimeException | Error e) {
+                // After a lack of memory, for example, the state of the session is unknown.
+                clerk.step(() -> clerk.endSession("the client has failed"));
+                clerk.log(Level.ERROR, "the client has failed, and opens a new session", e);
+            }
+        }
+    }
+
+    /** Dials each member once, until one is the primary. Then it serves the session there. */
+    private void round() {
+        List<Endpoint> endpoints = new ArrayList<>(route.endpoints());
+        Collections.rotate(endpoints, -(endpoints.indexOf(left) + 1));
+        welcomes.clear();
+        boolean wasSilent = false;
+        for (int next = 0, hints = 0;
+                (next < endpoints.size() || (hint.isPresent() && hints < HINTS_MAX)) && stopped.getCount() > 0; ) {
+            boolean follows = hint.isPresent() && hints < HINTS_MAX;
+            hints = follows ? hints + 1 : 0;
+            Endpoint endpoint = follows ? hint.get() : endpoints.get(next++);
+            try {
+                serve(endpoint, visit(endpoint));
+                return;
+            } catch (IOException e) {
+                wasSilent |= e instanceof SocketTimeoutException;
+                onFailure(endpoint, e);
+            }
+        }
+        silentRounds += wasSilent ? 1 : 0;
+        clerk.step(this::onFailedRound);
+    }
+
+    private void onFailure(Endpoint endpoint, IOException failure) {
+        route.onFailure(endpoint, failure);
+        hint = failure instanceof Refusal refusal && refusal.kind == Refusal.Kind.NOT_PRIMARY
+                ? Route.parse(refusal.text)
+                : Optional.empty();
+        if (failure instanceof Refusal refusal && refusal.isFinal()) {
+            clerk.step(() -> refuseWithoutSession(refusal.text));
+        }
+    }
+
+    /** A session that exists keeps trying, because the operator can still repair the fault. */
+    private void refuseWithoutSession(String reason) {
+        if (clerk.session == null) {
+            clerk.failWaiters(name -> new RefusedException(name, reason));
+        }
+    }
+
+    private void onFailedRound() {
+        if (!hasWarned && !clerk.isClosing) {
+            hasWarned = true;
+            clerk.log(Level.WARNING, "no primary answers: " + route.failures(), null);
+        }
+        if (route.allFailedInTls()) {
+            refuseWithoutSession(route.failures());
+        }
+        if (cluster.equals(Connection.NO_CLUSTER) || clerk.isLive || welcomes.containsValue(cluster)) {
+            return;
+        }
+        List<UUID> named = settings.endpoints().stream()
+                .map(welcomes::get)
+                .filter(Objects::nonNull)
+                .toList();
+        for (UUID other : named) {
+            if (2 * Collections.frequency(named, other) > settings.endpoints().size()) {
+                clerk.log(
+                        Level.WARNING,
+                        "the client moves from cluster " + cluster + " to its replacement " + other,
+                        null);
+                cluster = other;
+                route.onMoved();
+                clerk.endSession("its cluster was replaced");
+                rounds = 0;
+                return;
+            }
+        }
+    }
+
+    /** Returns the link if this member is the primary and has the session. */
+    private Link visit(Endpoint endpoint) throws IOException {
+        long timeout = route.dialTimeout(silentRounds) + clerk.get(() -> clerk.pace.spread);
+        Connection connection = route.dial(endpoint, timeout);
+        return route.within(connection, timeout + ELECTION_WAIT, () -> greet(connection));
+    }
+
+    private Link greet(Connection connection) throws IOException {
+        if (connection.cluster().equals(Connection.NO_CLUSTER)) {
+            throw new IOException("it belongs to no cluster yet");
+        }
+        welcomes.put(connection.endpoint, connection.cluster());
+        if (!cluster.equals(Connection.NO_CLUSTER) && !cluster.equals(connection.cluster())) {
+            throw new IOException("it belongs to cluster " + connection.cluster() + ", and this client to " + cluster);
+        }
+        Optional<Session> known = clerk.get(() -> Optional.ofNullable(clerk.session));
+        Session session = known.isPresent() ? known.get() : open(connection);
+        boolean isAlive = connection.ask(Call.attach(session.id, session.nonce));
+        opening = null;
+        cluster = connection.cluster();
+        clerk.enter();
+        try {
+            if (!isAlive) {
+                clerk.endSession("the cluster does not know it any more");
+            }
+            if (!isAlive || clerk.isStopped || (known.isPresent() && clerk.session != session)) {
+                throw new Refusal(Refusal.Kind.SESSION_GONE, "");
+            }
+            Link link = new Link(clerk, session, connection);
+            clerk.session = session;
+            clerk.link = link;
+            clerk.onRenewed(session.lease);
+            link.begin();
+            clerk.log(Level.INFO, "session " + session.id + " is connected to " + connection.endpoint, null);
+            return link;
+        } finally {
+            clerk.leave();
+        }
+    }
+
+    /** Sends the same nonce to each member, so that a lost answer opens no second session. */
+    private Session open(Connection connection) throws IOException {
+        String host = hostName();
+        Lease lease = opening;
+        if (lease == null || Clerk.mono() - lease.startMono() > lease.length() / 2) {
+            nonce = new BigInteger(128, SECRETS);
+            lease = clerk.get(() -> new Lease(settings.lease().toNanos(), clerk.now, clerk.wall));
+            opening = lease;
+        }
+        long pid = ProcessHandle.current().pid();
+        Opened opened = connection.ask(Call.open(
+                nonce,
+                settings.lease().toMillis(),
+                settings.name(),
+                host,
+                pid,
+                settings.lockDelay().toMillis()));
+        if (opened.leaseMs() != settings.lease().toMillis()) {
+            throw new ProtocolException("it opened a session with a lease of " + opened.leaseMs() + " ms");
+        }
+        return new Session(opened.session(), nonce, lease);
+    }
+
+    private void serve(Endpoint endpoint, Link link) {
+        route.onSuccess();
+        hasWarned = false;
+        silentRounds = 0;
+        IOException why = link.read();
+        left = endpoint;
+        onFailure(endpoint, why);
+        long spread = clerk.get(() -> {
+            // The pause also grows if members accept the session and then fail at once.
+            rounds = link.hasServed ? 0 : rounds;
+            if (clerk.session != null) {
+                clerk.log(
+                        Level.INFO,
+                        "session " + clerk.session.id + " leaves " + endpoint + ": " + why.getMessage(),
+                        null);
+            }
+            return clerk.pace.spread;
+        });
+        sleep(random(spread));
+    }
+
+    /** The JDK asks a name server for the host's own name, which can take seconds. Linux has it in a file. */
+    private static String hostName() {
+        try {
+            Path file = Path.of("/proc/sys/kernel/hostname");
+            return Files.isReadable(file)
+                    ? Files.readString(file).strip()
+                    : InetAddress.getLocalHost().getHostName();
+        } catch (IOException e) {
+            return "";
+        }
+    }
+
+    private static long random(long limit) {
+        return limit > 0 ? ThreadLocalRandom.current().nextLong(limit) : 0;
+    }
+
+    private void sleep(long time) {
+        try {
+            stopped.await(time, TimeUnit.NANOSECONDS);
+        } catch (InterruptedException e) {
+            // The lease depends on this thread, so only closing the client ends it.
+            clerk.log(Level.DEBUG, "the client's thread ignores an interrupt", e);
+        }
+    }
+}

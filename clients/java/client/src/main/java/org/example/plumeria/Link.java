@@ -1,0 +1,370 @@
+package org.example.plumeria;
+
+import java.io.ByteArrayOutputStream;
+import java.io.IOException;
+import java.net.ProtocolException;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
+import org.example.plumeria.wire.Answers.Renewed;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Decoder;
+import org.example.plumeria.wire.Outcome;
+import org.example.plumeria.wire.Refusal;
+import org.jspecify.annotations.Nullable;
+
+/** A session's connection to the primary. One thread reads, another writes, and neither runs code of the program. */
+final class Link {
+    /** More than one submission in flight hides the round trip. A small number lets batches grow. */
+    private static final int SUBMISSIONS_MAX = 4;
+    /** The client leaves a silent member long before this many keep-alives are unanswered. */
+    private static final int KEEP_ALIVES_MAX = 8;
+
+    private static final long BUSY_PAUSE = 20 * Clerk.MS;
+    /** The longest delay that a lost notice causes. */
+    private static final long ASK_AGAIN_INTERVAL = 3 * Clerk.SECOND;
+
+    private static final long MEMBERS_INTERVAL = 60 * Clerk.SECOND;
+    /** If a renewal brings a new revoke, a notice must follow within this time (L16). */
+    private static final long NOTICE_GRACE = 200 * Clerk.MS;
+    /** After this time without an answer, the client asks another member who the primary is. */
+    private static final long SUSPICION_TIME = 500 * Clerk.MS;
+
+    private record Pending<T>(Call<T> call, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
+        void answer(Decoder response) throws ProtocolException {
+            try {
+                onAnswer.accept(call.answer(response));
+            } catch (Refusal refusal) {
+                onRefusal.accept(refusal);
+            }
+        }
+    }
+
+    private final Clerk clerk;
+    private final Session session;
+    private final Connection connection;
+    private @Nullable Thread writer;
+    private volatile boolean hasWork;
+    private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
+    private final Map<Long, Pending<?>> pending = new HashMap<>();
+    /** When each call that needs a prompt answer was sent, by its id and the oldest first. */
+    private final Map<Long, Long> awaited = new LinkedHashMap<>();
+
+    private final Map<Long, Long> keepAlives = new LinkedHashMap<>();
+    private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
+    long batchesTaken;
+    long batchesWritten;
+    /** Whether the member has renewed the lease or executed a submission. */
+    boolean hasServed;
+    /** Number of the view in which the member was the primary, or 0. */
+    private long view;
+
+    private boolean isProbing;
+    private int probes;
+    // Monotonic times.
+    private long lastKeepAlive = Long.MIN_VALUE;
+    private long busyUntil;
+    private long nextAskAgain;
+    private long nextMembers;
+    private long nextProbe;
+    private long noticeDue = Long.MAX_VALUE;
+
+    Link(Clerk clerk, Session session, Connection connection) {
+        this.clerk = clerk;
+        this.session = session;
+        this.connection = connection;
+        // Many clients arrive together after a failover, and this question can wait.
+        nextMembers = clerk.now + clerk.pace.spread;
+    }
+
+    void begin() {
+        writer = Threads.start("writer", this::write);
+        fetchNotices();
+        onTick();
+    }
+
+    private boolean isCurrent() {
+        return clerk.link == this;
+    }
+
+    /** Handles responses until the connection ends. Returns why it has ended. */
+    IOException read() {
+        try {
+            while (true) {
+                Decoder response = connection.read();
+                long id = response.number();
+                clerk.enter();
+                try {
+                    Pending<?> call = forget(id);
+                    if (call != null && isCurrent()) {
+                        call.answer(response);
+                    }
+                } finally {
+                    clerk.leave();
+                }
+            }
+        } catch (IOException e) {
+            return clerk.get(() -> end(e));
+        }
+    }
+
+    private void write() {
+        try {
+            for (byte[] frames = nextBatch(); frames != null; frames = nextBatch()) {
+                if (frames.length > 0) {
+                    connection.write(frames);
+                }
+                // A wait for the mutex can use up the permit of park, so the flag decides.
+                while (frames.length == 0 && !hasWork) {
+                    LockSupport.park(this);
+                }
+            }
+        } catch (IOException | RuntimeException | Error e) {
+            connection.close(new IOException("a write failed: " + e, e));
+        }
+    }
+
+    /** Returns the frames that are due, or null when the link has ended. */
+    private byte @Nullable [] nextBatch() {
+        clerk.enter();
+        try {
+            clerk.settle();
+            batchesWritten = batchesTaken;
+            clerk.progress.signalAll();
+            if (!isCurrent()) {
+                return null;
+            }
+            if (clerk.now >= busyUntil) {
+                submit();
+                clerk.queries.send(this);
+            }
+            hasWork = false;
+            byte[] frames = unwritten.toByteArray();
+            unwritten.reset();
+            batchesTaken += frames.length > 0 ? 1 : 0;
+            return frames;
+        } finally {
+            clerk.leave();
+        }
+    }
+
+    void wake() {
+        if (!hasWork) {
+            hasWork = true;
+            LockSupport.unpark(writer);
+        }
+    }
+
+    /** Returns the unanswered requests to the session, and returns the first reason of the end. */
+    IOException end(IOException why) {
+        if (isCurrent()) {
+            clerk.link = null;
+            submissions.forEach(session.outbox.again::addAll);
+            clerk.queries.onLinkEnded();
+            wake();
+        }
+        return connection.close(why);
+    }
+
+    <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
+        long id = connection.nextId();
+        pending.put(id, new Pending<>(call, onAnswer, onRefusal));
+        if (isPrompt) {
+            awaited.put(id, clerk.now);
+        }
+        unwritten.writeBytes(call.frame(id));
+        wake();
+        return id;
+    }
+
+    void cancel(long id) {
+        if (forget(id) != null) {
+            unwritten.writeBytes(Call.cancelFrame(id));
+        }
+    }
+
+    private @Nullable Pending<?> forget(long id) {
+        awaited.remove(id);
+        keepAlives.remove(id);
+        return pending.remove(id);
+    }
+
+    void onRefusal(Refusal refusal) {
+        if (refusal.kind == Refusal.Kind.BUSY) {
+            busyUntil = clerk.now + BUSY_PAUSE;
+            clerk.later(BUSY_PAUSE, this::wake);
+        } else if (refusal.kind == Refusal.Kind.SESSION_GONE) {
+            onSessionGone();
+        } else {
+            end(refusal);
+        }
+    }
+
+    private void onSessionGone() {
+        clerk.endSession("the cluster does not know it any more");
+    }
+
+    private void submit() {
+        while (submissions.size() < SUBMISSIONS_MAX) {
+            List<Outbox.Entry> batch = session.outbox.take();
+            if (batch.isEmpty()) {
+                return;
+            }
+            submissions.add(batch);
+            send(
+                    Call.submit(
+                            session.id,
+                            session.outbox.floor(),
+                            batch.stream().map(entry -> entry.request).toList()),
+                    true,
+                    outcomes -> onOutcomes(batch, outcomes),
+                    refusal -> {
+                        submissions.remove(batch);
+                        session.outbox.again.addAll(batch);
+                        onRefusal(refusal);
+                    });
+        }
+    }
+
+    private void onOutcomes(List<Outbox.Entry> batch, List<Outcome> outcomes) {
+        if (outcomes.size() != batch.size()) {
+            end(new ProtocolException("malformed answer: it has another number of outcomes"));
+        } else if (outcomes.stream().anyMatch(outcome -> outcome.kind() == Outcome.Kind.SESSION_GONE)) {
+            onSessionGone();
+        } else {
+            submissions.remove(batch);
+            hasServed = true;
+            for (int i = 0; i < batch.size(); i++) {
+                batch.get(i).onOutcome(outcomes.get(i));
+            }
+            if (!session.outbox.due.isEmpty() || !session.outbox.again.isEmpty()) {
+                wake();
+            }
+        }
+    }
+
+    private void fetchNotices() {
+        send(
+                Call.fetchNotices(),
+                false,
+                notices -> {
+                    noticeDue = notices.isEmpty() ? noticeDue : Long.MAX_VALUE;
+                    clerk.onNotices(notices);
+                    fetchNotices();
+                },
+                this::end);
+    }
+
+    private long oldestAge(Map<Long, Long> sent) {
+        return sent.isEmpty() ? 0 : clerk.now - sent.values().iterator().next();
+    }
+
+    /** The primary answers a keep-alive with its next tick. */
+    private long primaryTick() {
+        return Math.min(Math.max(session.lease.length() / 20, 50 * Clerk.MS), Clerk.SECOND);
+    }
+
+    private long waited() {
+        return Math.max(oldestAge(awaited), oldestAge(keepAlives) - primaryTick());
+    }
+
+    /** Whether an answer is overdue. */
+    boolean isSuspect() {
+        return waited() > clerk.pace.timeout(SUSPICION_TIME);
+    }
+
+    /** Sends what is due, and leaves a member that is silent. */
+    void onTick() {
+        Pace pace = clerk.pace;
+        long now = clerk.now;
+        long length = session.lease.length();
+        // The timeouts double, because otherwise the clients of a slow member would reconnect forever.
+        long least = Math.max(length / 5, 2 * primaryTick() + 100 * Clerk.MS);
+        if (oldestAge(awaited) > pace.timeout(Pace.doubled(Clerk.ANSWER_WAIT, pace.silences, 4 * Clerk.ANSWER_WAIT))
+                || oldestAge(keepAlives) > pace.timeout(Pace.doubled(least, pace.silences, length))) {
+            pace.silences++;
+            end(Route.silence());
+            return;
+        }
+        boolean isUrgent = !keepAlives.isEmpty() || !clerk.isLive;
+        if (keepAlives.size() < KEEP_ALIVES_MAX && now >= lastKeepAlive + length / (isUrgent ? 10 : 5)) {
+            keepAlive();
+        }
+        if (now >= nextAskAgain) {
+            nextAskAgain = now + ASK_AGAIN_INTERVAL;
+            clerk.askAgain();
+        }
+        if (now >= nextMembers) {
+            nextMembers = now + MEMBERS_INTERVAL;
+            send(
+                    Call.status(),
+                    false,
+                    status -> {
+                        view = status.view();
+                        clerk.keeper.route.onMembers(status.members());
+                    },
+                    this::onRefusal);
+        }
+        if (now >= noticeDue) {
+            noticeDue = Long.MAX_VALUE;
+            send(Call.attach(session.id, session.nonce), true, this::onAttached, this::onRefusal);
+        }
+        if (waited() > SUSPICION_TIME + pace.spread && now >= nextProbe && !isProbing) {
+            probe();
+        }
+    }
+
+    private void onAttached(boolean isAlive) {
+        if (!isAlive) {
+            onSessionGone();
+        }
+    }
+
+    private void keepAlive() {
+        Lease renewed = new Lease(session.lease.length(), clerk.now, clerk.wall);
+        lastKeepAlive = clerk.now;
+        Call<Renewed> call = Call.renew(session.id, ++session.stamp, session.outbox.floor());
+        keepAlives.put(send(call, false, answer -> onRenewed(renewed, answer), this::onRefusal), clerk.now);
+    }
+
+    private void onRenewed(Lease renewed, Renewed answer) {
+        Refusal refusal = answer.refusal();
+        if (refusal != null) {
+            onRefusal(refusal);
+            return;
+        }
+        // The primary does not block a forced lock for the renewed lease. So its guards must be invalid first (L28).
+        if (clerk.onNotices(answer.notices())) {
+            noticeDue = Math.min(noticeDue, clerk.now + NOTICE_GRACE);
+        }
+        clerk.onRenewed(renewed);
+        hasServed = true;
+        clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
+        if (answer.isCrowded()) {
+            clerk.cache.onCrowded();
+        }
+    }
+
+    /** A process that hangs keeps its connections open, but a client must not leave a primary that is only slow. */
+    private void probe() {
+        nextProbe = clerk.now + waited() / 4;
+        long known = view;
+        int attempt = probes++;
+        Threads.start("probe", () -> {
+            String successor = clerk.keeper.route.successor(connection, known, attempt);
+            clerk.step(() -> {
+                isProbing = false;
+                if (successor != null) {
+                    end(new Refusal(Refusal.Kind.NOT_PRIMARY, successor));
+                }
+            });
+        });
+        isProbing = true;
+    }
+}

@@ -1,0 +1,406 @@
+package org.example.plumeria;
+
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Objects;
+import java.util.Set;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Command;
+import org.example.plumeria.wire.Notice;
+import org.example.plumeria.wire.Outcome;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The client's state of one name.
+ *
+ * <p>Users, answers and notices only record facts, and {@link #settle} decides what follows. A lock has at most one
+ * unanswered request (L13), and notices take effect only while it has none. So the order in which answers and
+ * notices arrive does not matter. Only a forced release ends the guards at once (L23).
+ */
+final class LocalLock implements Outbox.Requester {
+    /** An acquire that waits in the primary's queue. */
+    record Place(long number, Mode mode, boolean isSet) {}
+
+    private enum Step {
+        NONE,
+        RELEASE,
+        CANCEL,
+        REPEAT,
+        ACQUIRE,
+        ACQUIRE_SET
+    }
+
+    final String name;
+    final List<LocalLock> alone = List.of(this);
+    /** In the order of their arrival. */
+    final Set<LockWaiter> waiters = new LinkedHashSet<>();
+    /** The waiters that have not learned yet that the lock is in use. */
+    final Set<LockWaiter> uninformed = new LinkedHashSet<>();
+    /** Number of holds that rely on the grant, including invalid ones with a promise (L28). */
+    int users;
+    /** Monotonic time at which the last user stopped. */
+    long usedAt;
+    /** Whether the revoke hook runs, or pauses after a failure. */
+    boolean isInHook;
+
+    boolean isPending;
+    boolean isTouched;
+
+    @Nullable
+    Grant grant;
+
+    private final Clerk clerk;
+    private @Nullable Place place;
+    /** The client must repeat the queued acquire to learn its state (L11). */
+    private boolean isPlaceStale;
+
+    private boolean isDue;
+    /** Token of a grant that must be released, or 0. */
+    private long toRelease;
+    /** Greatest tokens that the primary has confirmed as released, and that an operator has ended. */
+    private long released;
+
+    private long forced;
+    /** Token of a forced release that the client has not confirmed, or 0. */
+    private long unconfirmed;
+
+    private @Nullable Notice granted;
+    private @Nullable Notice revoked;
+
+    LocalLock(Clerk clerk, String name) {
+        this.clerk = clerk;
+        this.name = name;
+    }
+
+    @Nullable
+    LockWaiter front() {
+        return waiters.isEmpty() ? null : waiters.iterator().next();
+    }
+
+    Grant heldGrant() {
+        return Objects.requireNonNull(grant);
+    }
+
+    /** Whether the session neither holds nor requests the lock. */
+    boolean isBlank() {
+        return grant == null && place == null && toRelease == 0 && !isPending;
+    }
+
+    boolean isReleaseDue() {
+        return isDue && toRelease != 0;
+    }
+
+    boolean isUsedAgainst(Mode mode) {
+        return users > 0 && !isInHook && grant != null && (grant.mode == Mode.EXCLUSIVE || mode == Mode.EXCLUSIVE);
+    }
+
+    /** Whether the grant and its users allow a further user. */
+    boolean admits(Mode mode, Caching caching) {
+        Grant held = grant;
+        if (held == null || held.mode != mode || held.token <= forced || held.isSpent || isInHook || isPending) {
+            return false;
+        }
+        if (mode == Mode.SHARED) {
+            return users > 0 || !held.isLastUse;
+        }
+        return users == 0 && !held.isLastUse && (!held.isTokenRead || caching == Caching.EXPLICIT);
+    }
+
+    void onStarted(Caching caching) {
+        users++;
+        heldGrant().onStarted(caching);
+    }
+
+    void onStopped() {
+        users--;
+        usedAt = clerk.now;
+        clerk.touch(this);
+    }
+
+    void onTokenRead() {
+        if (grant != null && grant.mode == Mode.EXCLUSIVE) {
+            grant.isTokenRead = true;
+            grant.isLastUse |= grant.usedWith != Caching.EXPLICIT;
+        }
+    }
+
+    /** A grant with a value or a mark is not cached (L27). */
+    void endAfterUse() {
+        heldGrant().isLastUse = true;
+    }
+
+    /** The grant goes back when its users have stopped. */
+    void giveUp() {
+        if (grant != null) {
+            grant.isSpent = true;
+            clerk.touch(this);
+        }
+    }
+
+    void askAgain() {
+        isPlaceStale = place != null;
+        clerk.touch(this);
+    }
+
+    /** Forgets all that belongs to the session. Tokens of the next one can be smaller, if it has another cluster. */
+    void onSessionEnded() {
+        drop();
+        waiters.forEach(waiter -> waiter.number = 0);
+        place = null;
+        granted = revoked = null;
+        toRelease = released = forced = unconfirmed = 0;
+        isPending = isDue = false;
+        clerk.touch(this);
+    }
+
+    void onForced(long token) {
+        unconfirmed = token;
+        if (token > forced) {
+            forced = token;
+            if (isForced()) {
+                clerk.force(hold -> hold.locks.contains(this));
+            }
+        }
+        clerk.touch(this);
+    }
+
+    void onNotice(Notice notice) {
+        if (notice.kind() == Notice.Kind.FORCED) {
+            onForced(notice.token());
+        } else if (notice.kind() == Notice.Kind.GRANTED) {
+            granted = granted == null || notice.token() > granted.token() ? notice : granted;
+        } else {
+            if (revoked == null
+                    || notice.token() > revoked.token()
+                    || (notice.token() == revoked.token() && !notice.flag())) {
+                revoked = notice;
+            }
+            // The primary may have granted the acquire, and the notice of that is lost or late.
+            isPlaceStale |= place != null && notice.token() > released;
+        }
+        clerk.touch(this);
+    }
+
+    /** Does all that the facts allow. Only {@link Clerk#settle} calls it. */
+    void settle() {
+        if (!isPending) {
+            takeNotices();
+            if (grant != null && grant.token <= forced) {
+                if (users == 0) {
+                    release();
+                }
+            } else if (grant != null && clerk.isLive) {
+                serve(grant);
+            }
+            LockWaiter first = front();
+            if (first != null && first.number != 0 && !isAssembling(first)) {
+                first.dissolve();
+            }
+        }
+        if (!uninformed.isEmpty() && (users > 0 || isInHook || place != null || isBehindBusySet())) {
+            uninformed.forEach(Waiter::onInUse);
+            uninformed.clear();
+        }
+        isDue = clerk.setDue(this, isDue, nextStep() != Step.NONE);
+        if (isBlank() && waiters.isEmpty() && !isInHook) {
+            clerk.locks.remove(name, this);
+        }
+    }
+
+    private boolean isBehindBusySet() {
+        LockWaiter first = front();
+        return first != null && first.isSet() && first.isKnownInUse;
+    }
+
+    private void takeNotices() {
+        if (place != null && granted != null && granted.acquire() == place.number()) {
+            onGranted(place, granted.token(), granted.flag());
+        }
+        granted = null;
+        if (unconfirmed != 0 && toRelease == 0) {
+            if (grant == null || grant.token > unconfirmed) {
+                // The ended grant can belong to the queued acquire, which has then lost its place.
+                toRelease = unconfirmed;
+                isPlaceStale = place != null;
+            }
+            unconfirmed = 0;
+        }
+        Notice revoke = revoked;
+        if (revoke == null) {
+            return;
+        }
+        if (revoke.token() > released) {
+            if (grant == null && (place != null || toRelease != 0)) {
+                return; // The revoke can concern a grant that is on its way.
+            } else if (grant == null) {
+                toRelease = revoke.token(); // L12
+            } else if (grant.token == revoke.token() && (grant.mode == Mode.EXCLUSIVE || !revoke.flag())) {
+                onWanted(grant);
+            }
+        }
+        revoked = null;
+    }
+
+    private void onGranted(Place asked, long token, boolean othersWait) {
+        place = null;
+        grant = new Grant(token, asked.mode(), asked.number());
+        if (othersWait) {
+            onWanted(grant);
+        }
+    }
+
+    private void onWanted(Grant held) {
+        held.onWanted(clerk.arrivals, clerk.now);
+        clerk.cache.onWanted(name);
+    }
+
+    /** Starts waiters in their order, and gives an idle grant back unless it stays in the cache. */
+    private void serve(Grant held) {
+        LockWaiter first = front();
+        while (first != null && held.hasTurn(first.arrival, clerk.now) && first.tryStart()) {
+            first = front();
+        }
+        if (users > 0 || isInHook || (first != null && isAssembling(first))) {
+            return;
+        }
+        Caching caching = held.usedWith;
+        // A session never waits for a lock that it holds (L15, L19).
+        if (caching != null && first == null && !held.isSpent && !held.isLastUse && !held.isWanted) {
+            if (held.cachedAs == caching || held.cachedAs == Caching.EXPLICIT) {
+                return;
+            } else if (clerk.cache.admits(this, caching)) {
+                held.cachedAs = caching;
+                return;
+            }
+        }
+        held.isSpent = true;
+        if (caching == null || !clerk.hooks.start(this, held)) {
+            release();
+        }
+    }
+
+    /** Stops using the grant, and lets the next request release it. */
+    void release() {
+        toRelease = heldGrant().token;
+        drop();
+    }
+
+    private void drop() {
+        grant = null;
+        clerk.cache.remove(this);
+    }
+
+    boolean isForced() {
+        return grant != null && grant.token <= forced;
+    }
+
+    /** Whether the request of this set has a place or a usable grant at this lock. */
+    private boolean isAssembling(LockWaiter waiter) {
+        long number = waiter.number;
+        return number != 0
+                && ((place != null && place.number() == number)
+                        || (grant != null && grant.acquire == number && !isForced()));
+    }
+
+    private Step nextStep() {
+        if (isPending || toRelease != 0 || grant != null) {
+            return !isPending && toRelease != 0 ? Step.RELEASE : Step.NONE;
+        }
+        LockWaiter first = front();
+        if (place != null) {
+            boolean isUseful = first != null
+                    && ((first.isSet() || place.isSet())
+                            ? first.number == place.number()
+                            : first.mode(this) == place.mode());
+            return !isUseful ? Step.CANCEL : isPlaceStale ? Step.REPEAT : Step.NONE;
+        }
+        return first == null
+                ? Step.NONE
+                : !first.isSet() ? Step.ACQUIRE : first.isGathered() ? Step.ACQUIRE_SET : Step.NONE;
+    }
+
+    /** The request is made when it is sent. So a release and the next acquire can become one request. */
+    @Override
+    public Outbox.@Nullable Entry nextRequest(Outbox outbox) {
+        isDue = false;
+        Step step = nextStep();
+        isPending |= step != Step.NONE;
+        return switch (step) {
+            case NONE -> null;
+            case RELEASE -> askRelease(outbox);
+            case CANCEL -> askCancel(outbox, Objects.requireNonNull(place));
+            case REPEAT -> askAgain(Objects.requireNonNull(place));
+            case ACQUIRE -> askAcquire(outbox, Objects.requireNonNull(front()).mode(this));
+            case ACQUIRE_SET -> Objects.requireNonNull(front()).askForSet(outbox);
+        };
+    }
+
+    private Outbox.Entry askAcquire(Outbox outbox, Mode mode) {
+        return outbox.number(
+                Command.acquire(name, mode == Mode.EXCLUSIVE),
+                then((number, outcome) -> onAcquire(new Place(number, mode, false), outcome)));
+    }
+
+    private Outbox.Entry askAgain(Place asked) {
+        isPlaceStale = false;
+        return new Outbox.Entry(
+                new Call.Request(asked.number(), Command.acquire(name, asked.mode() == Mode.EXCLUSIVE)),
+                then((number, outcome) -> {
+                    // After a change of the access rules, the place remains until a cancel removes it.
+                    if (outcome.kind() != Outcome.Kind.DENIED) {
+                        onAcquire(asked, outcome);
+                    }
+                }));
+    }
+
+    /** A cancel also ends the grant if the primary has made it meanwhile (L12). */
+    private Outbox.Entry askCancel(Outbox outbox, Place asked) {
+        place = null;
+        return outbox.number(
+                Command.cancel(name, asked.number()),
+                then((number, outcome) -> place = outcome.isRefusal() ? asked : null));
+    }
+
+    private Outbox.Entry askRelease(Outbox outbox) {
+        long token = toRelease;
+        LockWaiter first = front();
+        Mode next = first != null && !first.isSet() && grant == null && place == null ? first.mode(this) : null;
+        return outbox.number(
+                next == null
+                        ? Command.release(name, token)
+                        : Command.releaseAndRequeue(name, token, next == Mode.EXCLUSIVE),
+                then((number, outcome) -> {
+                    if (!outcome.isRefusal()) {
+                        released = Math.max(released, token);
+                        toRelease = toRelease == token ? 0 : toRelease;
+                    }
+                    Outcome requeued = outcome.requeued();
+                    if (next != null && requeued != null) {
+                        onAcquire(new Place(number, next, false), requeued);
+                    }
+                }));
+    }
+
+    /** Adds what each outcome needs. A refusal fails all waiters. */
+    private Outbox.Handler then(Outbox.Handler handler) {
+        return (number, outcome) -> {
+            isPending = false;
+            handler.onOutcome(number, outcome);
+            if (outcome.isRefusal()) {
+                List.copyOf(waiters).forEach(waiter -> waiter.fail(new RefusedException(name, outcome.text())));
+            }
+            clerk.touch(this);
+        };
+    }
+
+    /** After any other outcome than these, the session has no place, and the waiters ask again. */
+    void onAcquire(Place asked, Outcome outcome) {
+        place = outcome.kind() == Outcome.Kind.QUEUED ? asked : null;
+        if (outcome.kind() == Outcome.Kind.GRANTED) {
+            onGranted(asked, outcome.token(), outcome.othersWait());
+        } else if (outcome.kind() == Outcome.Kind.ALREADY_HELD) {
+            toRelease = outcome.token(); // The client does not know this grant, so it does not use it.
+        }
+        isPlaceStale &= place != null;
+    }
+}

@@ -1,0 +1,82 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.SortedMap;
+import java.util.TreeMap;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A request for one lock, or for a set of up to 64. A set is granted in one step, and the client holds no part of it
+ * while it waits.
+ *
+ * <p>It is not reentrant. Threads of one client exclude each other like separate programs.
+ */
+public final class LockRequest extends Request<Guard> {
+    private static final int SET_MAX = 64;
+
+    private final SortedMap<String, Mode> locks;
+    private final Caching caching;
+    private final @Nullable Duration maxHold;
+
+    LockRequest(Clerk clerk, String name, Mode mode) {
+        this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null);
+        locks.put(Names.check(name), mode);
+    }
+
+    private LockRequest(Clerk clerk, SortedMap<String, Mode> locks, Caching caching, @Nullable Duration maxHold) {
+        super(clerk);
+        this.locks = locks;
+        this.caching = caching;
+        this.maxHold = maxHold;
+    }
+
+    /**
+     * Adds a lock to the set. A name that occurs twice keeps its stronger mode.
+     *
+     * @param name name of the lock
+     * @param mode its mode
+     * @return a new request
+     */
+    public LockRequest and(String name, Mode mode) {
+        SortedMap<String, Mode> more = new TreeMap<>(locks);
+        more.merge(Names.check(name), mode, (first, second) -> first == second ? first : Mode.EXCLUSIVE);
+        if (more.size() > SET_MAX) {
+            throw new IllegalArgumentException("a set has at most " + SET_MAX + " locks");
+        }
+        return new LockRequest(clerk, more, caching, maxHold);
+    }
+
+    /**
+     * Overrides {@link Builder#cache} for these locks.
+     *
+     * @param cache whether they stay with the client after the use
+     * @return a new request
+     */
+    public LockRequest cache(boolean cache) {
+        return new LockRequest(clerk, locks, cache ? Caching.EXPLICIT : Caching.NEVER, maxHold);
+    }
+
+    /**
+     * Limits the use. After this time the guard is invalid, and a tenth of the lease later the locks go back.
+     *
+     * @param maxHold the longest use
+     * @return a new request
+     */
+    public LockRequest maxHold(Duration maxHold) {
+        return new LockRequest(clerk, locks, caching, Builder.bounded("the maximum hold", maxHold));
+    }
+
+    @Override
+    Waiter<Guard> waiter() {
+        return new LockWaiter(clerk, locks, caching, maxHold);
+    }
+
+    @Override
+    Guard await(@Nullable Duration timeout) throws InterruptedException {
+        boolean isPlain = locks.size() == 1 && maxHold == null;
+        Guard cached = isPlain
+                ? clerk.useCached(locks.firstKey(), locks.values().iterator().next(), caching)
+                : null;
+        return cached != null ? cached : super.await(timeout);
+    }
+}

@@ -1,0 +1,118 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.SortedMap;
+import org.example.plumeria.wire.Command;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A waiter for one lock or a set.
+ *
+ * <p>A set joins the local queues of all its locks in one step, so two sets have the same order in every queue.
+ * When it is first in all of them and the session holds none of the locks, one request asks for all (L19).
+ */
+final class LockWaiter extends Waiter<Guard> {
+    final Caching caching;
+    private final SortedMap<String, Mode> modes;
+    private final List<LocalLock> locks = new ArrayList<>(1);
+    /** Number of the request for the whole set, or 0. */
+    long number;
+
+    LockWaiter(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold) {
+        super(clerk, modes.firstKey(), maxHold);
+        this.modes = modes;
+        this.caching = caching;
+    }
+
+    boolean isSet() {
+        return modes.size() > 1;
+    }
+
+    Mode mode(LocalLock lock) {
+        return isSet()
+                ? Objects.requireNonNull(modes.get(lock.name))
+                : modes.values().iterator().next();
+    }
+
+    @Override
+    void join() {
+        modes.keySet().forEach(wanted -> locks.add(clerk.lock(wanted)));
+        for (LocalLock lock : locks) {
+            lock.waiters.add(this);
+            lock.uninformed.add(this);
+            clerk.touch(lock);
+        }
+        if (isTry && locks.stream().anyMatch(lock -> lock.isUsedAgainst(mode(lock)))) {
+            fail(new InUseException(name));
+        }
+    }
+
+    /** The waiters behind a set learn it, too. */
+    @Override
+    void onInUse() {
+        if (isSet() && !isKnownInUse) {
+            locks.forEach(clerk::touch);
+        }
+        super.onInUse();
+    }
+
+    @Override
+    void leave() {
+        for (LocalLock lock : locks) {
+            lock.waiters.remove(this);
+            lock.uninformed.remove(this);
+            clerk.touch(lock);
+        }
+    }
+
+    /** Starts the use if all grants allow it. Returns whether it has. */
+    boolean tryStart() {
+        for (LocalLock lock : locks) {
+            if (!lock.admits(mode(lock), caching) || (isSet() && lock.heldGrant().acquire != number)) {
+                return false;
+            }
+        }
+        locks.forEach(lock -> lock.onStarted(caching));
+        leave();
+        grant(new Guard(clerk, locks.get(0).heldGrant().token, locks));
+        return true;
+    }
+
+    /** Whether the request for the set can be sent. */
+    boolean isGathered() {
+        return locks.stream().allMatch(lock -> this == lock.front() && lock.isBlank());
+    }
+
+    Outbox.Entry askForSet(Outbox outbox) {
+        locks.forEach(lock -> lock.isPending = true);
+        List<Command.Wanted> wanted = locks.stream()
+                .map(lock -> new Command.Wanted(lock.name, mode(lock) == Mode.EXCLUSIVE))
+                .toList();
+        Outbox.Entry entry = outbox.number(Command.acquireAll(wanted), (asked, outcome) -> {
+            for (LocalLock lock : locks) {
+                lock.isPending = false;
+                lock.onAcquire(new LocalLock.Place(asked, mode(lock), true), outcome);
+                clerk.touch(lock);
+            }
+            if (outcome.isRefusal()) {
+                fail(new RefusedException(name, outcome.text()));
+            }
+        });
+        number = entry.request.number();
+        return entry;
+    }
+
+    @Override
+    void askAgain() {
+        locks.forEach(LocalLock::askAgain);
+    }
+
+    /** One lock has lost its place or grant. The others give back theirs, and the set asks again. */
+    void dissolve() {
+        number = 0;
+        locks.forEach(clerk::touch);
+    }
+}

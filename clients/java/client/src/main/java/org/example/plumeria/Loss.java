@@ -1,0 +1,23 @@
+package org.example.plumeria;
+
+/** Why a lock or permit is invalid. */
+public enum Loss {
+    /** The program has released it. */
+    RELEASED("the program has released it"),
+    /** Its maximum hold has passed. */
+    MAX_HOLD("its maximum hold has passed"),
+    /** The program has closed the client. */
+    CLOSED("the client is closed"),
+    /** The cluster has ended the session. */
+    SESSION_LOST("the cluster has ended the session"),
+    /** No primary has renewed the lease in time, or the time of day has stepped forward. */
+    LEASE_ENDED("the lease ended before a primary renewed it"),
+    /** An operator has taken it by force. */
+    FORCED("an operator has taken it by force");
+
+    final String text;
+
+    Loss(String text) {
+        this.text = text;
+    }
+}

@@ -1,0 +1,33 @@
+package org.example.plumeria;
+
+import java.util.Optional;
+import org.example.plumeria.wire.Answers;
+
+/**
+ * A session that holds a lock, waits for it, or has run a job.
+ *
+ * @param session id of the session
+ * @param client name of its client
+ * @param host name of its host
+ * @param pid its process id
+ * @param mode the mode that it has or wants
+ * @param token its fencing token, or 0 for a waiter
+ * @param value the text that it has published
+ */
+public record Party(long session, String client, String host, long pid, Mode mode, long token, Optional<String> value) {
+    static Party of(Answers.Party party) {
+        Mode mode = party.isExclusive() ? Mode.EXCLUSIVE : Mode.SHARED;
+        return new Party(
+                party.session(),
+                party.client(),
+                party.host(),
+                party.pid(),
+                mode,
+                party.token(),
+                Optional.ofNullable(party.value()));
+    }
+
+    Party with(Mode mode, Optional<String> value) {
+        return new Party(session, client, host, pid, mode, token, value);
+    }
+}

@@ -1,0 +1,40 @@
+package org.example.plumeria;
+
+import java.util.List;
+
+/** A permit of a semaphore. Any thread may close it. */
+public final class Permit extends Hold implements AutoCloseable {
+    final PermitWaiter request;
+    private final int slot;
+
+    Permit(PermitWaiter request, long token, int slot) {
+        super(request.clerk, request.name, token, List.of());
+        this.request = request;
+        this.slot = slot;
+    }
+
+    /** {@return the lowest number from 0 that no other permit of the semaphore had at the grant} */
+    public int slot() {
+        return slot;
+    }
+
+    /**
+     * Releases the permit, like {@link Guard#close}.
+     *
+     * @throws LockLostException if the permit was lost before
+     */
+    @Override
+    public void close() {
+        releaseOrThrow();
+    }
+
+    @Override
+    void onStopped() {
+        request.leave();
+    }
+
+    @Override
+    boolean isReleaseDue() {
+        return request.isDue;
+    }
+}

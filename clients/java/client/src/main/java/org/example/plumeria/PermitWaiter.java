@@ -1,0 +1,185 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Command;
+import org.example.plumeria.wire.Notice;
+import org.example.plumeria.wire.Outcome;
+import org.jspecify.annotations.Nullable;
+
+/** One permit, from the wait until the primary has confirmed its release. It has at most one unanswered request. */
+final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
+    private final Semaphore semaphore;
+    /** Tries that wait for this permit's release. A try must not fail because of the client's own release. */
+    private final List<PermitWaiter> triesBehind = new ArrayList<>();
+
+    private int releasesAhead;
+    /** Number of the acquire, or 0 if the primary knows nothing of this permit. */
+    private long number;
+
+    private long token;
+    private int slot;
+    private boolean isStale;
+    /** The acquire must be released. Unless the wait is over, a new one follows. */
+    private boolean mustRelease;
+
+    private boolean isPending;
+    private @Nullable CompletableFuture<Boolean> enabling;
+    boolean isDue;
+
+    PermitWaiter(Semaphore semaphore, @Nullable Duration maxHold) {
+        super(semaphore.clerk, semaphore.name, maxHold);
+        this.semaphore = semaphore;
+    }
+
+    @Override
+    void join() {
+        if (isTry) {
+            for (PermitWaiter other : clerk.leavingPermits) {
+                if (other.name.equals(name)) {
+                    other.triesBehind.add(this);
+                    releasesAhead++;
+                }
+            }
+        }
+        clerk.permits.add(this);
+        settle();
+    }
+
+    /** Releases the permit, whether it was granted or not (L34). */
+    @Override
+    void leave() {
+        mustRelease = true;
+        clerk.leavingPermits.add(this);
+        if (enabling != null) {
+            enabling.cancel(false);
+        }
+        settle();
+    }
+
+    @Override
+    void askAgain() {
+        isStale = true;
+        settle();
+    }
+
+    void onSessionEnded() {
+        number = token = 0;
+        isPending = isDue = mustRelease = false;
+        settle();
+    }
+
+    void onNotice(Notice notice) {
+        if (notice.kind() == Notice.Kind.PERMIT_GRANTED) {
+            token = notice.token();
+            slot = (int) notice.slot();
+        } else if (result.isDone()) {
+            clerk.force(hold -> hold instanceof Permit permit && permit.request == this);
+        } else {
+            mustRelease = true;
+        }
+        settle();
+    }
+
+    void settle() {
+        if (isPending) {
+            return;
+        }
+        if (token != 0 && !mustRelease && clerk.isLive && !result.isDone()) {
+            grant(new Permit(this, token, slot));
+        }
+        Session session = clerk.session;
+        if (result.isDone() && number == 0) {
+            clerk.permits.remove(this);
+            clerk.leavingPermits.remove(this);
+            for (PermitWaiter waiter : triesBehind) {
+                waiter.releasesAhead--;
+                waiter.settle();
+            }
+            triesBehind.clear();
+        } else if (session != null && !session.hasPermits) {
+            enable(session);
+        }
+        isDue = clerk.setDue(this, isDue, session != null && session.hasPermits && needsRequest());
+    }
+
+    /** The first permit of a session waits until the primary has checked that all members know semaphores. */
+    @SuppressWarnings("FutureReturnValueIgnored") // The action handles both results.
+    private void enable(Session session) {
+        if (enabling != null) {
+            return;
+        }
+        enabling = clerk.queries.start(name, Call.enablePermits(name), false);
+        enabling.whenComplete((done, failure) -> {
+            enabling = null;
+            if (failure instanceof RuntimeException refusal) {
+                fail(refusal);
+            } else {
+                session.hasPermits = true;
+                settle();
+            }
+        });
+    }
+
+    private boolean needsRequest() {
+        return !isPending
+                && (number == 0 ? !result.isDone() && releasesAhead == 0 : mustRelease || (token == 0 && isStale));
+    }
+
+    @Override
+    public Outbox.@Nullable Entry nextRequest(Outbox outbox) {
+        isDue = false;
+        if (!needsRequest()) {
+            return null;
+        }
+        isPending = true;
+        isStale = false;
+        if (number != 0 && mustRelease) {
+            return outbox.number(Command.releasePermit(name, number), this::onReleased);
+        }
+        Command acquire = Command.acquirePermit(name, semaphore.limit, semaphore.weight, !isTry);
+        if (number != 0) {
+            return new Outbox.Entry(new Call.Request(number, acquire), this::onAcquired);
+        }
+        Outbox.Entry entry = outbox.number(acquire, this::onAcquired);
+        number = entry.request.number();
+        clerk.openSession().permits.put(number, this);
+        return entry;
+    }
+
+    private void onAcquired(long asked, Outcome outcome) {
+        isPending = false;
+        switch (outcome.kind()) {
+            case PERMIT_GRANTED -> {
+                token = outcome.token();
+                slot = (int) outcome.slot();
+            }
+            case QUEUED -> onInUse();
+            case NO_PERMIT -> {
+                forget();
+                fail(new InUseException(name));
+            }
+            case LIMIT_REACHED, DENIED -> fail(new RefusedException(name, outcome.text()));
+            // An operator took the permit before the client learned of its grant.
+            default -> mustRelease = true;
+        }
+        settle();
+    }
+
+    private void onReleased(long asked, Outcome outcome) {
+        isPending = false;
+        if (outcome.kind() != Outcome.Kind.LIMIT_REACHED) {
+            forget();
+        }
+        settle();
+    }
+
+    private void forget() {
+        clerk.openSession().permits.remove(number);
+        number = token = 0;
+        mustRelease = false;
+    }
+}

@@ -1,0 +1,271 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.ReadWriteLock;
+import org.example.plumeria.wire.Answers.Page;
+import org.example.plumeria.wire.Call;
+
+/**
+ * A client of a cluster. Make one for the whole program, and close it at the end.
+ *
+ * <pre>{@code
+ * try (var client = Plumeria.connect();
+ *     var guard = client.acquire("orders/42", Duration.ofSeconds(5))) {
+ *   save(order, guard.token());
+ * }
+ * }</pre>
+ *
+ * <p>A name has 1 to 255 bytes of UTF-8, without control characters. If the cluster ends the client's session, its
+ * guards stay invalid, and the client opens a new one. It logs to the {@link System.Logger} {@code
+ * org.example.plumeria}.
+ */
+public final class Plumeria implements AutoCloseable {
+    final Clerk clerk;
+    private final ThreadLock.Owners owners = new ThreadLock.Owners();
+
+    Plumeria(Settings settings) {
+        clerk = new Clerk(settings);
+    }
+
+    /** {@return a builder with the default settings} */
+    public static Builder builder() {
+        return new Builder();
+    }
+
+    /**
+     * Connects with the default settings and the {@code LOCK_} variables.
+     *
+     * @return a connected client
+     * @throws UnavailableException if no primary answers within 10 s
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public static Plumeria connect() throws InterruptedException {
+        return builder().connect();
+    }
+
+    /**
+     * Waits for an exclusive lock without a limit. See {@link Request#acquire()}.
+     *
+     * @param name name of the lock
+     * @return the guard
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public Guard acquire(String name) throws InterruptedException {
+        Guard cached = clerk.useCached(name, Mode.EXCLUSIVE, clerk.settings.caching());
+        return cached != null ? cached : request(name).acquire();
+    }
+
+    /**
+     * Waits for an exclusive lock. See {@link Request#acquire(Duration)}.
+     *
+     * @param name name of the lock
+     * @param timeout the longest wait
+     * @return the guard
+     * @throws InUseException if the lock stays in use
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public Guard acquire(String name, Duration timeout) throws InterruptedException {
+        Guard cached = timeout.isNegative() ? null : clerk.useCached(name, Mode.EXCLUSIVE, clerk.settings.caching());
+        return cached != null ? cached : request(name).acquire(timeout);
+    }
+
+    /**
+     * Tries an exclusive lock. See {@link Request#tryAcquire()}.
+     *
+     * @param name name of the lock
+     * @return the guard, or nothing if the lock is in use
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public Optional<Guard> tryAcquire(String name) throws InterruptedException {
+        return request(name).tryAcquire();
+    }
+
+    /**
+     * Describes an exclusive lock, for options, sets and futures.
+     *
+     * @param name name of the lock
+     * @return a request
+     */
+    public LockRequest request(String name) {
+        return request(name, Mode.EXCLUSIVE);
+    }
+
+    /**
+     * Describes a lock.
+     *
+     * @param name name of the lock
+     * @param mode its mode
+     * @return a request
+     */
+    public LockRequest request(String name, Mode mode) {
+        return new LockRequest(clerk, name, mode);
+    }
+
+    /**
+     * Describes a permit of a semaphore. A lock with the same name is unrelated.
+     *
+     * @param name name of the semaphore
+     * @param limit most permits at once
+     * @return a request
+     */
+    public Semaphore semaphore(String name, int limit) {
+        return new Semaphore(clerk, name, limit, 1, null);
+    }
+
+    /**
+     * Returns an exclusive lock as a reentrant {@link java.util.concurrent.locks.Lock}.
+     *
+     * @param name name of the lock
+     * @return a view; all views of one name in this client share their owner
+     */
+    public ThreadLock lock(String name) {
+        return new ThreadLock(owners, name, Mode.EXCLUSIVE, request(name));
+    }
+
+    /**
+     * Returns a lock as a {@link ReadWriteLock}. Both parts are a {@link ThreadLock}. A writer can take the read lock,
+     * and the lock then stays exclusive until it has unlocked both.
+     *
+     * @param name name of the lock
+     * @return a view
+     */
+    public ReadWriteLock readWriteLock(String name) {
+        return new ThreadLock.Pair(new ThreadLock(owners, name, Mode.SHARED, request(name, Mode.SHARED)), lock(name));
+    }
+
+    /**
+     * Describes a job that runs once in each period. Periods count from 1970 in UTC, by this host's clock.
+     *
+     * @param name name of the job, and of the lock that it holds
+     * @param period from 1 ms to 366 days
+     * @param offset shifts the boundaries; shorter than the period
+     * @return the job for the period that contains this moment
+     */
+    public Job job(String name, Duration period, Duration offset) {
+        return Job.containing(
+                this, name, Instant.ofEpochMilli(clerk.settings.timeOfDayMs().getAsLong()), period, offset);
+    }
+
+    /**
+     * Describes a job that runs once in this period, such as a calendar month.
+     *
+     * @param name name of the job, and of the lock that it holds
+     * @param start at most 5 minutes after the time of the primary
+     * @param end from 1 ms to 366 days later
+     * @return the job
+     */
+    public Job job(String name, Instant start, Instant end) {
+        return new Job(this, name, start, end, false, request(name).cache(false));
+    }
+
+    /**
+     * Reads the holders and waiters of a lock, with the published values.
+     *
+     * @param name name of the lock
+     * @return its state a moment ago
+     * @throws UnavailableException if no primary answers
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public LockState inspect(String name) throws InterruptedException {
+        // A name sorts before all longer names that begin with it.
+        Call<Page> call = Call.readLocks(Names.check(name), null, 1, false);
+        Page page = awaitAnswer(name, query(name, call, false), clerk.get(clerk::answerTimeout));
+        return page.rows().stream()
+                .filter(row -> row.name().equals(name))
+                .map(LockState::of)
+                .findAny()
+                .orElse(LockState.free(name));
+    }
+
+    /**
+     * Follows one lock.
+     *
+     * @param name name of the lock
+     * @return a watch, which the caller must close
+     */
+    public Watch watch(String name) {
+        return new Watch(this, Names.check(name), true);
+    }
+
+    /**
+     * Follows all locks whose names begin with a prefix.
+     *
+     * @param prefix it can be empty
+     * @return a watch, which the caller must close
+     */
+    public Watch watchPrefix(String prefix) {
+        return new Watch(this, Names.checkPrefix(prefix), false);
+    }
+
+    /** {@return the state of the client} It makes no request. */
+    public State state() {
+        return clerk.get(clerk::state);
+    }
+
+    /**
+     * Waits until the client has a session with a valid lease.
+     *
+     * @throws UnavailableException if no primary answers within the connect timeout
+     * @throws InterruptedException if the thread is interrupted
+     */
+    @SuppressWarnings("CollectionUndefinedEquality") // The set compares identities.
+    public void awaitSession() throws InterruptedException {
+        CompletableFuture<Boolean> ready = new CompletableFuture<>();
+        clerk.step(() -> {
+            clerk.start("");
+            if (clerk.isLive) {
+                ready.complete(true);
+            }
+            clerk.connecting.add(ready);
+        });
+        try {
+            awaitAnswer("", ready, clerk.settings.connectTimeout().toNanos());
+        } finally {
+            clerk.step(() -> clerk.connecting.remove(ready));
+        }
+    }
+
+    /**
+     * For tests: ends the session as if it had expired. All guards become invalid, no revoke hook runs, and the locks
+     * are free at once, whatever {@link Hold#validFor} has reported.
+     */
+    public void loseLocks() {
+        clerk.step(() -> Closing.loseSession(clerk));
+    }
+
+    /**
+     * Ends all waits, makes all guards invalid, and gives the locks back (C5).
+     *
+     * <p>It first waits until all guards and permits are closed, at most for a lease or 15 s. So close your own
+     * before. Locks whose guards stay open end with the lease, as after a crash. Then it runs the revoke hook.
+     * It ignores interrupts.
+     *
+     * @throws PlumeriaException if a hook has not succeeded, or no primary has confirmed the end. The client is closed
+     *     all the same, and its locks end with the lease.
+     */
+    @Override
+    public void close() {
+        clerk.step(() -> Closing.close(clerk));
+    }
+
+    <T> CompletableFuture<T> query(String name, Call<T> call, boolean isFetch) {
+        return clerk.get(() -> {
+            clerk.start(name);
+            return clerk.queries.start(name, call, isFetch);
+        });
+    }
+
+    private <T> T awaitAnswer(String name, CompletableFuture<T> answer, long timeout) throws InterruptedException {
+        try {
+            if (!Waits.isDoneWithin(answer, timeout)) {
+                throw clerk.unavailable(name, false);
+            }
+            return Waits.await(answer);
+        } finally {
+            answer.cancel(false);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+package org.example.plumeria;
+
+import java.util.Iterator;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Refusal;
+
+/** Calls other than submissions and keep-alives. Each is repeated until a primary answers or the caller cancels it. */
+final class Queries {
+    /** A member accepts 256 unanswered calls. Fetches of watches wait there, so they have a limit of their own. */
+    private static final int SENT_MAX = 64;
+
+    static final int FETCHES_MAX = 128;
+
+    private final Clerk clerk;
+    private final Set<Query<?>> unsent = new LinkedHashSet<>();
+    private final Set<Query<?>> sent = new LinkedHashSet<>();
+    private int fetches;
+
+    Queries(Clerk clerk) {
+        this.clerk = clerk;
+    }
+
+    /** The future completes under the clerk's mutex. Cancelling it frees the call's place in the member (C7). */
+    @SuppressWarnings("FutureReturnValueIgnored") // The action only cleans up.
+    <T> CompletableFuture<T> start(String name, Call<T> call, boolean isFetch) {
+        Query<T> query = new Query<>(name, call, isFetch);
+        unsent.add(query);
+        query.answer.whenComplete((answer, failure) -> clerk.step(query::end));
+        clerk.wakeWriter();
+        return query.answer;
+    }
+
+    /** Number of calls that are not answered yet. */
+    int size() {
+        return unsent.size() + sent.size();
+    }
+
+    void send(Link link) {
+        for (Iterator<Query<?>> queries = unsent.iterator(); queries.hasNext() && sent.size() - fetches < SENT_MAX; ) {
+            Query<?> query = queries.next();
+            if (!query.isFetch || fetches < FETCHES_MAX) {
+                queries.remove();
+                query.send(link);
+            }
+        }
+    }
+
+    void onLinkEnded() {
+        unsent.addAll(sent);
+        sent.clear();
+        fetches = 0;
+    }
+
+    void failAll() {
+        onLinkEnded();
+        List.copyOf(unsent).forEach(query -> query.answer.completeExceptionally(new ClosedException(query.name)));
+    }
+
+    private final class Query<T> {
+        final String name;
+        final Call<T> call;
+        final boolean isFetch;
+        final CompletableFuture<T> answer = new CompletableFuture<>();
+        long id;
+
+        Query(String name, Call<T> call, boolean isFetch) {
+            this.name = name;
+            this.call = call;
+            this.isFetch = isFetch;
+        }
+
+        void send(Link link) {
+            sent.add(this);
+            fetches += isFetch ? 1 : 0;
+            id = link.send(call, !isFetch, answer::complete, refusal -> onRefusal(link, refusal));
+        }
+
+        private void onRefusal(Link link, Refusal refusal) {
+            if (refusal.isFinal()) {
+                answer.completeExceptionally(new RefusedException(name, refusal.text));
+            } else {
+                end();
+                unsent.add(this);
+                link.onRefusal(refusal);
+            }
+        }
+
+        void end() {
+            unsent.remove(this);
+            if (sent.remove(this) && clerk.link != null) {
+                fetches -= isFetch ? 1 : 0;
+                clerk.link.cancel(id);
+                clerk.wakeWriter();
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+package org.example.plumeria;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.SocketAddress;
+import java.net.SocketTimeoutException;
+import java.net.UnixDomainSocketAddress;
+import java.nio.channels.UnsupportedAddressTypeException;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Future;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
+import javax.net.ssl.SSLException;
+import org.example.plumeria.wire.Answers.Status;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.jspecify.annotations.Nullable;
+
+/** What the client knows about the members, and how it dials them. It does not use the clerk's mutex. */
+final class Route {
+    /** Most addresses that the client stores in addition to the configured ones. */
+    private static final int MEMBERS_MAX = 16;
+
+    /** Work on a connection. */
+    interface Exchange<T> {
+        T run() throws IOException;
+    }
+
+    private final Settings settings;
+    private final ScheduledExecutorService timer;
+    /** Last failure of each member since the last success. */
+    private final Map<Endpoint, IOException> failures = new ConcurrentHashMap<>();
+    /** Connections on which a thread waits. */
+    private final Set<Connection> busy = ConcurrentHashMap.newKeySet();
+
+    private volatile List<Endpoint> reported = List.of();
+    /** Duration of the last successful dial, in ns. */
+    private volatile long lastDial;
+
+    private volatile boolean isStopped;
+
+    Route(Settings settings, ScheduledExecutorService timer) {
+        this.settings = settings;
+        this.timer = timer;
+    }
+
+    static IOException silence() {
+        return new SocketTimeoutException("it does not answer");
+    }
+
+    static Optional<Endpoint> parse(String address) {
+        try {
+            return Optional.of(Endpoint.parse(address));
+        } catch (IllegalArgumentException e) {
+            return Optional.empty();
+        }
+    }
+
+    void onMembers(List<Map.Entry<Long, String>> members) {
+        if (!members.isEmpty()) {
+            reported = members.stream()
+                    .limit(MEMBERS_MAX)
+                    .flatMap(member -> parse(member.getValue()).stream())
+                    .toList();
+        }
+    }
+
+    /** The reported addresses let the client find the cluster after all configured members were replaced. */
+    List<Endpoint> endpoints() {
+        return Stream.concat(settings.endpoints().stream(), reported.stream())
+                .distinct()
+                .toList();
+    }
+
+    void onFailure(Endpoint endpoint, IOException failure) {
+        if (failures.size() > settings.endpoints().size() + 2 * MEMBERS_MAX) {
+            failures.clear();
+        }
+        failures.put(endpoint, failure);
+    }
+
+    void onSuccess() {
+        failures.clear();
+    }
+
+    void onMoved() {
+        reported = List.of();
+    }
+
+    String failures() {
+        return failures.entrySet().stream()
+                .map(last -> last.getKey() + ": " + last.getValue().getMessage())
+                .sorted()
+                .collect(Collectors.joining("; "));
+    }
+
+    /** Whether the handshake with each configured member has failed because of TLS itself, and not of the network. */
+    boolean allFailedInTls() {
+        return settings.endpoints().stream()
+                .map(failures::get)
+                .allMatch(last -> last instanceof SSLException && !(last.getCause() instanceof IOException));
+    }
+
+    /** A fraction of the lease, so that dead hosts do not use it up. It doubles after each round of silence. */
+    long dialTimeout(int rounds) {
+        long lease = settings.lease().toNanos();
+        long first = Math.max(Math.min(lease / Math.max(5, endpoints().size() + 2), Clerk.SECOND), 2 * lastDial);
+        return Pace.doubled(first, rounds, Math.min(Math.max(lease / 3, Clerk.SECOND), 8 * Clerk.SECOND));
+    }
+
+    /** Tries all addresses of a name. */
+    Connection dial(Endpoint endpoint, long timeout) throws IOException {
+        List<? extends SocketAddress> addresses = endpoint.isUnix()
+                ? List.of(UnixDomainSocketAddress.of(endpoint.host()))
+                : Arrays.stream(InetAddress.getAllByName(endpoint.host()))
+                        .map(host -> new InetSocketAddress(host, endpoint.port()))
+                        .toList();
+        IOException failure = silence();
+        for (SocketAddress address : addresses) {
+            long began = Clerk.mono();
+            try {
+                Connection connection = new Connection(endpoint, address);
+                within(connection, timeout, () -> {
+                    connection.open(settings.tls());
+                    return connection;
+                });
+                lastDial = Clerk.mono() - began;
+                return connection;
+            } catch (IOException e) {
+                failure = e;
+            } catch (UnsupportedAddressTypeException e) {
+                failure = new IOException("this JVM cannot dial " + address, e);
+            }
+        }
+        throw failure;
+    }
+
+    /** Closes the connection if the exchange fails or takes too long. */
+    <T> T within(Connection connection, long timeout, Exchange<T> exchange) throws IOException {
+        busy.add(connection);
+        Future<?> deadline = timer.schedule(() -> connection.close(silence()), timeout, TimeUnit.NANOSECONDS);
+        try {
+            if (isStopped) {
+                throw new IOException("the client is closed");
+            }
+            return exchange.run();
+        } catch (IOException e) {
+            throw connection.close(e);
+        } finally {
+            deadline.cancel(false);
+            busy.remove(connection);
+        }
+    }
+
+    /** Asks another member. Returns the address of the primary if it serves a later view without the current one. */
+    @Nullable
+    String successor(Connection current, long view, int attempt) {
+        List<Endpoint> others = new ArrayList<>(endpoints());
+        others.remove(current.endpoint);
+        if (others.isEmpty()) {
+            return null;
+        }
+        long timeout = dialTimeout(attempt / others.size());
+        try {
+            Connection other = dial(others.get(attempt % others.size()), timeout);
+            Status status = within(other, timeout, () -> other.ask(Call.status()));
+            other.close(silence());
+            UUID cluster = other.cluster();
+            boolean hasMoved = cluster.equals(current.cluster())
+                    && status.isServing()
+                    && status.view() > view
+                    && status.primary() != current.member();
+            return status.members().stream()
+                    .filter(member -> hasMoved && member.getKey() == status.primary())
+                    .map(Map.Entry::getValue)
+                    .findAny()
+                    .orElse(null);
+        } catch (IOException e) {
+            return null;
+        }
+    }
+
+    void stop() {
+        isStopped = true;
+        busy.forEach(connection -> connection.close(silence()));
+    }
+}

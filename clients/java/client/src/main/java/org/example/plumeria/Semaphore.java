@@ -1,0 +1,48 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import org.jspecify.annotations.Nullable;
+
+/** A request for a permit. It is granted when it is first in the queue and fits under its limit. */
+public final class Semaphore extends Request<Permit> {
+    final String name;
+    final int limit;
+    final int weight;
+    private final @Nullable Duration maxHold;
+
+    Semaphore(Clerk clerk, String name, int limit, int weight, @Nullable Duration maxHold) {
+        super(clerk);
+        if (weight < 1 || weight > limit) {
+            throw new IllegalArgumentException("the weight " + weight + " must be between 1 and the limit " + limit);
+        }
+        this.name = Names.check(name);
+        this.limit = limit;
+        this.weight = weight;
+        this.maxHold = maxHold;
+    }
+
+    /**
+     * Sets how many units of the limit a permit takes.
+     *
+     * @param weight from 1 to the limit
+     * @return a new request
+     */
+    public Semaphore weight(int weight) {
+        return new Semaphore(clerk, name, limit, weight, maxHold);
+    }
+
+    /**
+     * Limits the use, like {@link LockRequest#maxHold}.
+     *
+     * @param maxHold the longest use
+     * @return a new request
+     */
+    public Semaphore maxHold(Duration maxHold) {
+        return new Semaphore(clerk, name, limit, weight, Builder.bounded("the maximum hold", maxHold));
+    }
+
+    @Override
+    Waiter<Permit> waiter() {
+        return new PermitWaiter(this, maxHold);
+    }
+}

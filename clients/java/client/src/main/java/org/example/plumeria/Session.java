@@ -1,0 +1,30 @@
+package org.example.plumeria;
+
+import java.math.BigInteger;
+import java.util.HashMap;
+import java.util.Map;
+
+/** One registration with the cluster. It survives changes of the connection. */
+final class Session {
+    final long id;
+    final BigInteger nonce;
+    final Outbox outbox = new Outbox();
+    /** Permits by the number of their acquire. */
+    final Map<Long, PermitWaiter> permits = new HashMap<>();
+
+    Lease lease;
+    /** Numbers of the last keep-alive, and of the last value or mark. */
+    long stamp;
+
+    long writes;
+    /** Whether a test ends the session. No renewal resumes it then. */
+    boolean isAbandoned;
+    /** Whether the primary has allowed permits. */
+    boolean hasPermits;
+
+    Session(long id, BigInteger nonce, Lease lease) {
+        this.id = id;
+        this.nonce = nonce;
+        this.lease = lease;
+    }
+}

@@ -1,0 +1,23 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.function.LongSupplier;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.Tls;
+import org.jspecify.annotations.Nullable;
+
+/** The checked settings of a client. {@link Builder} describes them. */
+record Settings(
+        List<Endpoint> endpoints,
+        String name,
+        Duration lease,
+        Duration lockDelay,
+        Duration connectTimeout,
+        Caching caching,
+        int cacheLocks,
+        Duration cacheIdle,
+        @Nullable Tls tls,
+        @Nullable RevokeHook onRevoke,
+        Runnable onSessionLost,
+        LongSupplier timeOfDayMs) {}

@@ -1,0 +1,56 @@
+package org.example.plumeria;
+
+import java.util.concurrent.Executor;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+
+/** The client's threads. They are platform threads, and do not keep the JVM alive. */
+final class Threads {
+    private Threads() {}
+
+    /** A thread on which the lease depends. */
+    static final class Vital extends Thread {
+        Vital(String job, Runnable work) {
+            super(work, "plumeria-" + job);
+            setDaemon(true);
+        }
+    }
+
+    static Thread start(String job, Runnable work) {
+        Thread thread = new Vital(job, work);
+        thread.start();
+        return thread;
+    }
+
+    static ThreadFactory named(String job) {
+        return work -> new Thread(work, "plumeria-" + job);
+    }
+
+    /** Its threads end after an idle second, so it needs no shutdown. */
+    static Executor pool(int size, ThreadFactory factory) {
+        ThreadPoolExecutor pool =
+                new ThreadPoolExecutor(size, size, 1, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), daemons(factory));
+        pool.allowCoreThreadTimeOut(true);
+        return pool;
+    }
+
+    /** After its shutdown, it ignores new tasks. */
+    static ScheduledThreadPoolExecutor timer() {
+        ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
+                1, work -> new Vital("timer", work), new ThreadPoolExecutor.DiscardPolicy());
+        timer.setRemoveOnCancelPolicy(true);
+        timer.setExecuteExistingDelayedTasksAfterShutdownPolicy(false);
+        return timer;
+    }
+
+    private static ThreadFactory daemons(ThreadFactory factory) {
+        return work -> {
+            Thread thread = factory.newThread(work);
+            thread.setDaemon(true);
+            return thread;
+        };
+    }
+}

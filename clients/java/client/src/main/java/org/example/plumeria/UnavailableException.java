@@ -1,0 +1,22 @@
+package org.example.plumeria;
+
+/** A request got no answer, so the client does not know whether the lock is in use (C6). */
+public final class UnavailableException extends PlumeriaException {
+    private static final long serialVersionUID = 1;
+
+    /** Whether the timeout of the caller has passed. */
+    private final boolean isTimeout;
+
+    UnavailableException(String name, String answers, boolean isTimeout) {
+        super(
+                name,
+                "no primary has answered" + (isTimeout ? " within the timeout" : "")
+                        + (answers.isEmpty() ? "" : ": " + answers));
+        this.isTimeout = isTimeout;
+    }
+
+    @Override
+    public boolean isTimeout() {
+        return isTimeout;
+    }
+}

@@ -1,0 +1,111 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import org.jspecify.annotations.Nullable;
+
+/** A local user that waits for locks or a permit. A wait goes on in the next session. */
+abstract class Waiter<T extends Hold> {
+    /** Wait of a try after the primary has queued it. A lock that is only cached arrives in this time. */
+    private static final long TRY_WAIT = 100 * Clerk.MS;
+
+    final Clerk clerk;
+    final String name;
+    /** It completes under the clerk's mutex, so no code of the program may depend on it directly. */
+    final CompletableFuture<T> result = new CompletableFuture<>();
+
+    boolean isTry;
+    /** Position among all waiters of the client. */
+    long arrival;
+
+    long began;
+
+    private final @Nullable Duration maxHold;
+    /** Whether a member or a local user has said during this wait that the lock is in use. */
+    boolean isKnownInUse;
+
+    private @Nullable Future<?> timer;
+
+    Waiter(Clerk clerk, String name, @Nullable Duration maxHold) {
+        this.clerk = clerk;
+        this.name = name;
+        this.maxHold = maxHold;
+    }
+
+    /** Enters the local queues. */
+    abstract void join();
+
+    /** Leaves them without a grant. */
+    abstract void leave();
+
+    /** Repeats the acquire if the primary has queued it. */
+    abstract void askAgain();
+
+    void begin(@Nullable Duration timeout) {
+        clerk.admitUser(name);
+        clerk.waiters.add(this);
+        arrival = ++clerk.arrivals;
+        began = clerk.now;
+        isTry = timeout != null && timeout.isZero();
+        if (timeout != null) {
+            expireAfter(isTry ? clerk.answerTimeout() : timeout.toNanos());
+        }
+        join();
+    }
+
+    /** The primary has queued the request, or the lock is busy in this client. */
+    void onInUse() {
+        if (!isKnownInUse && isTry && !result.isDone()) {
+            // The other client's release takes as long as this client's request.
+            expireAfter(TRY_WAIT + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
+        }
+        isKnownInUse = true;
+    }
+
+    private void expireAfter(long time) {
+        cancelTimer();
+        timer = clerk.after(
+                time,
+                () -> fail(
+                        isKnownInUse && clerk.isServed() ? new InUseException(name) : clerk.unavailable(name, !isTry)));
+    }
+
+    void grant(T hold) {
+        end();
+        clerk.add(hold);
+        if (maxHold != null) {
+            hold.limit(maxHold);
+        }
+        result.complete(hold);
+    }
+
+    /** Does nothing if the wait has ended. */
+    void fail(RuntimeException failure) {
+        if (!result.isDone()) {
+            end();
+            result.completeExceptionally(failure);
+            leave();
+        }
+    }
+
+    /** The caller has given up, so it will not close a hold (C7). */
+    void abandon() {
+        clerk.step(() -> fail(new CancellationException()));
+        if (!result.isCompletedExceptionally()) {
+            result.join().release(false);
+        }
+    }
+
+    private void end() {
+        cancelTimer();
+        clerk.waiters.remove(this);
+    }
+
+    private void cancelTimer() {
+        if (timer != null) {
+            timer.cancel(false);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.Collections;
+import java.util.Map;
+import java.util.NavigableMap;
+import java.util.Optional;
+import java.util.Queue;
+import java.util.TreeMap;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import org.example.plumeria.wire.Answers.Changes;
+import org.example.plumeria.wire.Answers.Page;
+import org.example.plumeria.wire.Answers.Position;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Change;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The state of some locks, and then each change in order. It outlasts failovers and the loss of the session. One
+ * thread at a time may read it, and any thread may close it.
+ */
+public final class Watch implements AutoCloseable {
+    /** What has happened. */
+    public enum Kind {
+        /** {@link #locks} has the whole state. This comes first, and again if the watch has missed changes. */
+        STATE,
+        /** A session has got a lock. */
+        GRANTED,
+        /** An exclusive holder has become a shared one. */
+        DOWNGRADED,
+        /** A holder has published a value. */
+        PUBLISHED,
+        /** A holder has released a lock. */
+        RELEASED,
+        /** A holder has lost a lock. */
+        LOST,
+        /** A session has joined a queue. */
+        WAITING,
+        /** A session has left a queue. */
+        LEFT,
+        /** No primary has answered for a lease, so the state can be outdated. */
+        SILENT,
+        /** The watch is current again. */
+        RESUMED
+    }
+
+    /**
+     * One event.
+     *
+     * @param kind what has happened
+     * @param lock the watched lock after the event; for a prefix, the lock that has changed
+     */
+    public record Event(Kind kind, Optional<LockState> lock) {}
+
+    private static final int PAGE_MAX = 1000;
+    /** Time for which the primary holds a fetch back. It is short if other watches need the place. */
+    private static final long FETCH_WAIT_MS = 10_000;
+
+    private static final long CROWDED_WAIT_MS = 100;
+    private static final long SILENCE_CHECK_INTERVAL = 100 * Clerk.MS;
+
+    private final Plumeria client;
+    private final Clerk clerk;
+    private final String prefix;
+    private final boolean isExact;
+    private Map<String, LockState> locks = new TreeMap<>();
+    /** The state while its pages are read. */
+    private Map<String, LockState> reading = new TreeMap<>();
+    /** The op of each page by its last name, and that of the last page, which covers all further names. */
+    private final NavigableMap<String, Long> pageOps = new TreeMap<>(Names.ORDER);
+
+    private long lastOp;
+    private @Nullable Position position;
+    private boolean isRead;
+    private final Queue<Change> changes = new ArrayDeque<>();
+    /** The unanswered call. It survives a timeout and an interrupt, so no change is lost. */
+    private volatile @Nullable CompletableFuture<?> pending;
+
+    private volatile boolean isClosed;
+    private final long began = Clerk.mono();
+    private boolean isSilent;
+    private boolean hasResumed;
+
+    Watch(Plumeria client, String prefix, boolean isExact) {
+        this.client = client;
+        this.clerk = client.clerk;
+        this.prefix = prefix;
+        this.isExact = isExact;
+    }
+
+    /** {@return the locks that are held or waited for, after the last event} The next event changes this map. */
+    public Map<String, LockState> locks() {
+        return Collections.unmodifiableMap(locks);
+    }
+
+    /**
+     * Waits for the next event.
+     *
+     * @return the event
+     * @throws ClosedException if the watch or its client is closed
+     * @throws RefusedException if the access rules do not allow the watch
+     * @throws InterruptedException if the thread is interrupted; the watch stays usable
+     */
+    public Event next() throws InterruptedException {
+        return poll(Duration.ofSeconds(Long.MAX_VALUE)).orElseThrow();
+    }
+
+    /**
+     * Like {@link #next}, on a thread of its own.
+     *
+     * @return a future; cancelling it closes the watch
+     */
+    @SuppressWarnings("FutureReturnValueIgnored") // The action only closes the watch.
+    public CompletableFuture<Event> nextAsync() {
+        CompletableFuture<Event> event = new CompletableFuture<>();
+        event.whenComplete((done, failure) -> {
+            if (failure != null) {
+                close();
+            }
+        });
+        Threads.start("watch", () -> {
+            try {
+                event.complete(next());
+            } catch (InterruptedException | RuntimeException e) {
+                event.completeExceptionally(e);
+            }
+        });
+        return event;
+    }
+
+    /**
+     * Like {@link #next}, with a timeout.
+     *
+     * @param timeout the longest wait
+     * @return the event, or nothing after the timeout
+     * @throws InterruptedException if the thread is interrupted; the watch stays usable
+     */
+    public Optional<Event> poll(Duration timeout) throws InterruptedException {
+        long deadline = Clerk.mono() + Builder.bounded("the timeout", timeout).toNanos();
+        while (true) {
+            Event event = step(Math.min(deadline - Clerk.mono(), SILENCE_CHECK_INTERVAL));
+            if (event != null || (Clerk.mono() >= deadline && changes.isEmpty())) {
+                return Optional.ofNullable(event);
+            }
+        }
+    }
+
+    private @Nullable Event step(long wait) throws InterruptedException {
+        if (isClosed) {
+            close();
+            throw new ClosedException(prefix);
+        }
+        Change change = changes.poll();
+        if (change != null) {
+            return apply(change);
+        }
+        if (hasResumed) {
+            hasResumed = isSilent = false;
+            return event(Kind.RESUMED);
+        }
+        CompletableFuture<?> call = pending;
+        if (call == null) {
+            call = ask();
+            pending = call;
+        }
+        if (isDone(call, wait)) {
+            pending = null;
+            return onAnswer(Waits.await(call));
+        }
+        boolean isCutOff = clerk.get(() -> !clerk.isLive
+                && (isRead || clerk.now - began > clerk.settings.lease().toNanos()));
+        if (isCutOff && !isSilent) {
+            isSilent = true;
+            // A fetch that waits for a change would hide the end of the outage.
+            call.cancel(false);
+            pending = null;
+            return event(Kind.SILENT);
+        }
+        return null;
+    }
+
+    private boolean isDone(CompletableFuture<?> call, long wait) throws InterruptedException {
+        try {
+            return Waits.isDoneWithin(call, wait);
+        } catch (CancellationException e) {
+            return false; // Another thread has closed the watch.
+        }
+    }
+
+    private CompletableFuture<?> ask() {
+        if (isRead && position != null) {
+            boolean isUrgent = isSilent || clerk.get(() -> clerk.queries.size() >= Queries.FETCHES_MAX);
+            return client.query(
+                    prefix, Call.fetchChanges(prefix, position, isUrgent ? CROWDED_WAIT_MS : FETCH_WAIT_MS), true);
+        }
+        return client.query(
+                prefix,
+                Call.readLocks(prefix, pageOps.isEmpty() ? null : pageOps.lastKey(), isExact ? 1 : PAGE_MAX, true),
+                false);
+    }
+
+    private @Nullable Event onAnswer(Object answer) {
+        if (answer instanceof Changes next) {
+            position = next.position();
+            changes.addAll(next.changes());
+            if (position == null) {
+                isRead = false; // L26
+                pageOps.clear();
+            }
+            hasResumed = isSilent && isRead && clerk.get(() -> clerk.isLive);
+            return null;
+        }
+        Page page = (Page) answer;
+        position = pageOps.isEmpty() ? page.position() : position;
+        page.rows().stream()
+                .filter(row -> covers(row.name()))
+                .forEach(row -> reading.put(row.name(), LockState.of(row)));
+        if (page.hasMore() && !isExact && !page.rows().isEmpty()) {
+            pageOps.put(page.rows().get(page.rows().size() - 1).name(), page.op());
+            return null;
+        }
+        lastOp = page.op();
+        locks = reading;
+        reading = new TreeMap<>();
+        isRead = true;
+        return event(Kind.STATE);
+    }
+
+    /** Skips a change that the page of its lock has shown already. */
+    private @Nullable Event apply(Change change) {
+        Map.Entry<String, Long> page = pageOps.ceilingEntry(change.name());
+        if (!covers(change.name()) || change.op() <= (page == null ? lastOp : page.getValue())) {
+            return null;
+        }
+        LockState lock = state(change.name()).after(change);
+        locks.compute(lock.name(), (name, before) -> lock.isFree() ? null : lock);
+        return new Event(Kind.valueOf(change.kind().name()), Optional.of(lock));
+    }
+
+    private Event event(Kind kind) {
+        return new Event(kind, isExact ? Optional.of(state(prefix)) : Optional.empty());
+    }
+
+    private LockState state(String name) {
+        return locks.getOrDefault(name, LockState.free(name));
+    }
+
+    private boolean covers(String name) {
+        return !isExact || name.equals(prefix);
+    }
+
+    /** Ends the watch, and frees its place in the cluster (C7). */
+    @Override
+    public void close() {
+        isClosed = true;
+        Future<?> call = pending;
+        if (call != null) {
+            call.cancel(false);
+        }
+    }
+}

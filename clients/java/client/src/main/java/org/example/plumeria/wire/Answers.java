@@ -1,0 +1,143 @@
+package org.example.plumeria.wire;
+
+import java.net.ProtocolException;
+import java.util.List;
+import java.util.Map;
+import org.jspecify.annotations.Nullable;
+
+/** The answers of a member. A field that a variant lacks is 0, false, empty or null. */
+public final class Answers {
+    private Answers() {}
+
+    /** A new session. */
+    public record Opened(long session, long leaseMs) {}
+
+    /** The answer to one keep-alive. */
+    public record Renewed(@Nullable Refusal refusal, List<Notice> notices, long spreadMs, boolean isCrowded) {
+        static Renewed read(Decoder in) throws ProtocolException {
+            Decoder.require(in.number() == 1, "it renews another number of sessions");
+            in.number();
+            Refusal refusal = in.optional(Refusal::read);
+            List<Notice> notices = List.of();
+            if (refusal == null) {
+                in.number();
+                notices = in.list(Notice::read);
+                in.flag();
+            }
+            return new Renewed(refusal, notices, in.number(), in.flag());
+        }
+    }
+
+    /** What a member knows of its view. {@code members} has their addresses by id. */
+    public record Status(boolean isServing, long view, long primary, List<Map.Entry<Long, String>> members) {
+        static Status read(Decoder in) throws ProtocolException {
+            in.number();
+            in.skipWideNumber();
+            in.number();
+            boolean isServing = in.flag();
+            in.optional(Decoder::text);
+            Status status = new Status(isServing, 0, 0, List.of());
+            if (in.flag()) {
+                long view = in.number();
+                long primary = in.number();
+                in.list(Decoder::number);
+                status = new Status(isServing, view, primary, in.list(Status::member));
+            }
+            for (int op = 0; op < 3; op++) {
+                in.number();
+            }
+            in.text();
+            in.text();
+            in.number();
+            return status;
+        }
+
+        private static Map.Entry<Long, String> member(Decoder in) throws ProtocolException {
+            Map.Entry<Long, String> member = Map.entry(in.number(), in.text());
+            in.number();
+            return member;
+        }
+    }
+
+    /** The result of a new value or mark. It has succeeded if the lock is held and the other fields are null. */
+    public record Written(
+            boolean isHeld,
+            @Nullable String limit,
+            @Nullable Party takenBy) {
+        static Written readPublished(Decoder in) throws ProtocolException {
+            int variant = in.variant(3);
+            return new Written(variant != 1, variant == 2 ? in.text() : null, null);
+        }
+
+        static Written readMarked(Decoder in) throws ProtocolException {
+            int variant = in.variant(4);
+            if (variant != 1) {
+                return new Written(variant != 2, variant == 3 ? in.text() : null, null);
+            }
+            in.text();
+            for (int time = 0; time < 3; time++) {
+                in.number();
+            }
+            return new Written(
+                    true, null, new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), null));
+        }
+    }
+
+    /** A holder, a waiter, or the run that has set a mark. */
+    public record Party(
+            long session,
+            String client,
+            String host,
+            long pid,
+            boolean isExclusive,
+            long token,
+            @Nullable String value) {
+        static Party read(Decoder in, boolean hasToken, boolean hasValue) throws ProtocolException {
+            Party party = new Party(
+                    in.number(), in.text(), in.text(), in.number(), in.flag(), hasToken ? in.number() : 0, null);
+            in.number();
+            return party.with(party.isExclusive, hasValue ? in.optional(Decoder::text) : null);
+        }
+
+        static Party of(long session, long token, @Nullable String value) {
+            return new Party(session, "", "", 0, false, token, value);
+        }
+
+        public Party with(boolean isExclusive, @Nullable String value) {
+            return new Party(session, client, host, pid, isExclusive, token, value);
+        }
+    }
+
+    /** One lock in a page. */
+    public record Row(String name, List<Party> holders, List<Party> waiters) {
+        static Row read(Decoder in) throws ProtocolException {
+            return new Row(
+                    in.text(), in.list(d -> Party.read(d, true, true)), in.list(d -> Party.read(d, false, false)));
+        }
+    }
+
+    /** Where a watch continues. */
+    public record Position(long watch, long next) {
+        static Position read(Decoder in) throws ProtocolException {
+            return new Position(in.number(), in.number());
+        }
+    }
+
+    /** Locks in the order of their names, after this op. */
+    public record Page(
+            long op,
+            List<Row> rows,
+            boolean hasMore,
+            @Nullable Position position) {
+        static Page read(Decoder in) throws ProtocolException {
+            return new Page(in.number(), in.list(Row::read), in.flag(), in.optional(Position::read));
+        }
+    }
+
+    /** The next changes of a watch. Without a position, changes are lost. */
+    public record Changes(List<Change> changes, @Nullable Position position) {
+        static Changes read(Decoder in) throws ProtocolException {
+            return in.flag() ? new Changes(List.of(), null) : new Changes(in.list(Change::read), Position.read(in));
+        }
+    }
+}

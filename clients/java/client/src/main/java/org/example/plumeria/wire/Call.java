@@ -1,0 +1,170 @@
+package org.example.plumeria.wire;
+
+import java.math.BigInteger;
+import java.net.ProtocolException;
+import java.util.List;
+import java.util.function.Consumer;
+import org.example.plumeria.wire.Answers.Changes;
+import org.example.plumeria.wire.Answers.Opened;
+import org.example.plumeria.wire.Answers.Page;
+import org.example.plumeria.wire.Answers.Position;
+import org.example.plumeria.wire.Answers.Renewed;
+import org.example.plumeria.wire.Answers.Status;
+import org.example.plumeria.wire.Answers.Written;
+import org.jspecify.annotations.Nullable;
+
+/** A call with its arguments, and the reader of its answer. Each call is safe to repeat. */
+public final class Call<T> {
+    /** A command with its number in the session. */
+    public record Request(long number, Command command) {}
+
+    /** The grant for which a value or mark is written, and the number of this write. */
+    public record Write(long session, String name, long token, long number) {
+        private Encoder to(Encoder out) {
+            return out.number(session).text(name).number(token).number(number);
+        }
+    }
+
+    private static final int STATUS = 5;
+    private static final int DEADLINE_S = 3600;
+    /** The id of the trace and that of the span. */
+    private static final int TRACE_BYTES = 17;
+
+    private final int number;
+    private final Consumer<Encoder> arguments;
+    private final Decoder.Reader<T> reader;
+
+    private Call(int number, Consumer<Encoder> arguments, Decoder.Reader<T> reader) {
+        this.number = number;
+        this.arguments = arguments;
+        this.reader = reader;
+    }
+
+    public byte[] frame(long id) {
+        Encoder out = new Encoder()
+                .number(0)
+                .number(DEADLINE_S)
+                .number(0)
+                .zeros(TRACE_BYTES)
+                .flag(true);
+        arguments.accept(out.number(id).number(number));
+        return out.frame();
+    }
+
+    /** Returns the frame that makes a member drop a call. */
+    public static byte[] cancelFrame(long id) {
+        return new Encoder().number(1).zeros(TRACE_BYTES).flag(true).number(id).frame();
+    }
+
+    /** Reads a response after its id. */
+    public T answer(Decoder in) throws Refusal, ProtocolException {
+        if (in.flag()) {
+            in.number();
+            throw new Refusal(Refusal.Kind.UNKNOWN, in.text());
+        }
+        Decoder.require(in.number() == number, "it belongs to another call");
+        if (number != STATUS && in.flag()) {
+            Refusal refusal = Refusal.read(in);
+            in.end();
+            throw refusal;
+        }
+        T answer = reader.read(in);
+        in.end();
+        return answer;
+    }
+
+    public static Call<Opened> open(
+            BigInteger nonce, long leaseMs, String client, String host, long pid, long lockDelayMs) {
+        return new Call<>(
+                9,
+                out -> out.number(nonce)
+                        .number(leaseMs)
+                        .text(client)
+                        .text(host)
+                        .number(pid)
+                        .number(lockDelayMs)
+                        .flag(false),
+                in -> new Opened(in.number(), in.number()));
+    }
+
+    /** The answer is false if the session has ended. */
+    public static Call<Boolean> attach(long session, BigInteger nonce) {
+        return new Call<>(
+                24,
+                out -> out.number(1).number(session).number(nonce),
+                in -> in.list(Decoder::flag).equals(List.of(true)));
+    }
+
+    public static Call<Renewed> renew(long session, long stamp, long floor) {
+        return new Call<>(25, out -> out.number(1).number(session).number(stamp).number(floor), Renewed::read);
+    }
+
+    /** A connection carries one session, so the answer has only its notices. */
+    public static Call<List<Notice>> fetchNotices() {
+        Decoder.Reader<List<Notice>> ofSession = in -> {
+            in.number();
+            return in.list(Notice::read);
+        };
+        return new Call<>(
+                26,
+                out -> {},
+                in -> in.list(ofSession).stream().flatMap(List::stream).toList());
+    }
+
+    public static Call<List<Outcome>> submit(long session, long floor, List<Request> requests) {
+        return new Call<>(
+                1,
+                out -> {
+                    out.number(session).number(floor).number(requests.size());
+                    requests.forEach(request -> request.command().writer.accept(out.number(request.number())));
+                },
+                in -> in.list(Outcome::read));
+    }
+
+    public static Call<Boolean> close(long session) {
+        return new Call<>(3, out -> out.number(session), in -> true);
+    }
+
+    public static Call<Status> status() {
+        return new Call<>(STATUS, out -> {}, Status::read);
+    }
+
+    public static Call<Boolean> enablePermits(String name) {
+        return new Call<>(17, out -> out.text(name), in -> true);
+    }
+
+    public static Call<Written> publish(Write write, String value) {
+        return new Call<>(14, out -> write.to(out).text(value), Written::readPublished);
+    }
+
+    public static Call<Written> setMark(Write write, long fromMs, long untilMs, long startedMs, boolean onlyChecks) {
+        return new Call<>(
+                19,
+                out -> write.to(out)
+                        .number(fromMs)
+                        .number(untilMs)
+                        .number(startedMs)
+                        .flag(onlyChecks),
+                Written::readMarked);
+    }
+
+    public static Call<Page> readLocks(String prefix, @Nullable String after, int limit, boolean watches) {
+        return new Call<>(
+                15,
+                out -> {
+                    out.text(prefix).flag(after != null);
+                    if (after != null) {
+                        out.text(after);
+                    }
+                    out.number(limit).flag(watches);
+                },
+                Page::read);
+    }
+
+    public static Call<Changes> fetchChanges(String prefix, Position from, long waitMs) {
+        return new Call<>(
+                16,
+                out -> out.text(prefix).number(from.watch()).number(from.next()).number(waitMs),
+                Changes::read);
+    }
+}

@@ -1,0 +1,50 @@
+package org.example.plumeria.wire;
+
+import java.util.List;
+import java.util.function.Consumer;
+
+/** A change of locks or permits. A mode is written as whether it is exclusive. */
+public final class Command {
+    /** One lock of a set. */
+    public record Wanted(String name, boolean isExclusive) {}
+
+    final Consumer<Encoder> writer;
+
+    Command(Consumer<Encoder> writer) {
+        this.writer = writer;
+    }
+
+    public static Command acquire(String name, boolean isExclusive) {
+        return new Command(out -> out.number(0).text(name).flag(isExclusive));
+    }
+
+    public static Command cancel(String name, long acquire) {
+        return new Command(out -> out.number(1).text(name).number(acquire));
+    }
+
+    public static Command release(String name, long token) {
+        return new Command(out -> out.number(2).text(name).number(token).flag(false));
+    }
+
+    public static Command releaseAndRequeue(String name, long token, boolean isExclusive) {
+        return new Command(
+                out -> out.number(2).text(name).number(token).flag(true).flag(isExclusive));
+    }
+
+    /** The locks must be ordered by the bytes of their names. */
+    public static Command acquireAll(List<Wanted> locks) {
+        return new Command(out -> {
+            out.number(5).number(locks.size());
+            locks.forEach(lock -> out.text(lock.name()).flag(lock.isExclusive()));
+        });
+    }
+
+    public static Command acquirePermit(String name, long limit, long weight, boolean waits) {
+        return new Command(
+                out -> out.number(6).text(name).number(limit).number(weight).flag(waits));
+    }
+
+    public static Command releasePermit(String name, long acquire) {
+        return new Command(out -> out.number(7).text(name).number(acquire));
+    }
+}

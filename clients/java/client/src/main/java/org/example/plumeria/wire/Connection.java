@@ -1,0 +1,176 @@
+package org.example.plumeria.wire;
+
+import static java.nio.charset.StandardCharsets.US_ASCII;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedInputStream;
+import java.io.DataInputStream;
+import java.io.EOFException;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.OutputStream;
+import java.net.InetSocketAddress;
+import java.net.ProtocolException;
+import java.net.SocketAddress;
+import java.net.StandardProtocolFamily;
+import java.net.StandardSocketOptions;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
+import java.nio.channels.SocketChannel;
+import java.util.Arrays;
+import java.util.UUID;
+import javax.net.ssl.SSLException;
+import javax.net.ssl.SSLSocket;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A connection to one member. One thread may read while another writes. Nothing here has a timeout: a timer
+ * calls {@link #close}. An interrupt closes the socket, so only the client's own threads may read and write.
+ */
+public final class Connection {
+    /** The id in the welcome of a member that belongs to no cluster yet. */
+    public static final UUID NO_CLUSTER = new UUID(0, 0);
+
+    private static final byte[] START = "PLUMERIA\1\0".getBytes(US_ASCII);
+    private static final int HELLO_BYTES = 51;
+    private static final int WELCOME_BYTES = 37;
+    private static final int REVISION = 4;
+    private static final int BODY_MAX_BYTES = 4 << 20;
+
+    public final Endpoint endpoint;
+    private final SocketAddress address;
+    private final SocketChannel channel;
+    private DataInputStream in = new DataInputStream(InputStream.nullInputStream());
+    private OutputStream out = OutputStream.nullOutputStream();
+    private UUID cluster = NO_CLUSTER;
+    private long member;
+    private long lastId;
+    private volatile @Nullable IOException closedBecause;
+
+    /** Makes a socket, and does not connect it. */
+    public Connection(Endpoint endpoint, SocketAddress address) throws IOException {
+        this.endpoint = endpoint;
+        this.address = address;
+        channel = endpoint.isUnix() ? SocketChannel.open(StandardProtocolFamily.UNIX) : SocketChannel.open();
+    }
+
+    /** Connects, and exchanges the hello and the welcome. */
+    public void open(@Nullable Tls tls) throws IOException {
+        channel.connect(address);
+        InputStream input = new ChannelInput();
+        out = new ChannelOutput();
+        if (address instanceof InetSocketAddress) {
+            channel.setOption(StandardSocketOptions.TCP_NODELAY, true);
+        }
+        if (tls != null) {
+            if (endpoint.isUnix()) {
+                throw new SSLException("this client has no TLS over Unix sockets");
+            }
+            SSLSocket secured = tls.secure(channel.socket(), endpoint.port());
+            input = secured.getInputStream();
+            out = secured.getOutputStream();
+        }
+        in = new DataInputStream(new BufferedInputStream(input));
+        write(ByteBuffer.allocate(HELLO_BYTES).put(START).put((byte) 2).array());
+        readWelcome();
+    }
+
+    private void readWelcome() throws IOException {
+        byte[] start = in.readNBytes(WELCOME_BYTES);
+        if (start.length >= 2 && start[0] == 0x15 && start[1] == 3) {
+            throw new SSLException("the cluster accepts only TLS: set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA");
+        }
+        if (start.length < WELCOME_BYTES || !Arrays.equals(start, 0, START.length, START, 0, START.length)) {
+            throw new ProtocolException("it does not answer as a member of Plumeria with protocol version 1");
+        }
+        ByteBuffer welcome = ByteBuffer.wrap(start).order(ByteOrder.LITTLE_ENDIAN);
+        byte[] rest = in.readNBytes(Short.toUnsignedInt(welcome.getShort(35)));
+        if (welcome.get(10) != 0) {
+            throw new ProtocolException(new String(rest, UTF_8));
+        }
+        if (rest.length < Integer.BYTES
+                || ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt() < REVISION) {
+            throw new ProtocolException("it runs a version before 0.1.2: upgrade the members");
+        }
+        cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
+        member = welcome.getLong(27);
+    }
+
+    public UUID cluster() {
+        return cluster;
+    }
+
+    public long member() {
+        return member;
+    }
+
+    /** Returns the id for the next call. The caller must keep two threads from calling it at once. */
+    public long nextId() {
+        return ++lastId;
+    }
+
+    /** Makes a call while no other one is unanswered. */
+    public <T> T ask(Call<T> call) throws IOException {
+        long id = nextId();
+        write(call.frame(id));
+        Decoder response = read();
+        Decoder.require(response.number() == id, "it belongs to no call");
+        return call.answer(response);
+    }
+
+    public void write(byte[] frames) throws IOException {
+        out.write(frames);
+    }
+
+    /** Waits for the next response. */
+    public Decoder read() throws IOException {
+        int length = in.readInt();
+        Decoder.require(length >= 0 && length <= BODY_MAX_BYTES, "a frame is too large");
+        byte[] body = new byte[length];
+        in.readFully(body);
+        return new Decoder(body);
+    }
+
+    /** Ends all reads and writes, and never blocks. Returns the reason of the first call. */
+    public IOException close(IOException because) {
+        IOException first = closedBecause;
+        if (first == null) {
+            first = because instanceof EOFException ? new EOFException("it has closed the connection") : because;
+            closedBecause = first;
+        }
+        try {
+            channel.close();
+        } catch (IOException e) {
+            first.addSuppressed(e);
+        }
+        return first;
+    }
+
+    /** The streams of {@code Channels} share a lock in Java 17, so a waiting read would block each write. */
+    private final class ChannelInput extends InputStream {
+        @Override
+        public int read(byte[] bytes, int offset, int length) throws IOException {
+            return channel.read(ByteBuffer.wrap(bytes, offset, length));
+        }
+
+        @Override
+        public int read() throws IOException {
+            byte[] one = new byte[1];
+            return read(one, 0, 1) < 0 ? -1 : one[0] & 0xff;
+        }
+    }
+
+    private final class ChannelOutput extends OutputStream {
+        @Override
+        public void write(byte[] bytes, int offset, int length) throws IOException {
+            for (ByteBuffer rest = ByteBuffer.wrap(bytes, offset, length); rest.hasRemaining(); ) {
+                channel.write(rest);
+            }
+        }
+
+        @Override
+        public void write(int one) throws IOException {
+            write(new byte[] {(byte) one}, 0, 1);
+        }
+    }
+}

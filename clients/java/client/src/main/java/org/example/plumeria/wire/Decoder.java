@@ -1,0 +1,104 @@
+package org.example.plumeria.wire;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.net.ProtocolException;
+import java.nio.ByteBuffer;
+import java.nio.charset.CharacterCodingException;
+import java.util.ArrayList;
+import java.util.List;
+import org.jspecify.annotations.Nullable;
+
+/** Reads the body of one frame. Its memory is proportional to the body, whatever that claims. */
+public final class Decoder {
+    /** Reads one value. */
+    @FunctionalInterface
+    interface Reader<T> {
+        T read(Decoder from) throws ProtocolException;
+    }
+
+    /** Bytes of the longest 128-bit number. */
+    private static final int WIDE_BYTES_MAX = 19;
+
+    private final ByteBuffer body;
+
+    public Decoder(byte[] body) {
+        this.body = ByteBuffer.wrap(body);
+    }
+
+    /** Reads an unsigned number of 64 bits. A response begins with one, the id of its call. */
+    public long number() throws ProtocolException {
+        long value = 0;
+        for (int shift = 0; shift < Long.SIZE; shift += 7) {
+            int next = nextByte();
+            require(shift < 63 || next <= 1, "a number is too large");
+            value |= (next & 0x7fL) << shift;
+            if (next < 0x80) {
+                break;
+            }
+        }
+        return value;
+    }
+
+    void skipWideNumber() throws ProtocolException {
+        for (int bytes = 1; nextByte() >= 0x80; bytes++) {
+            require(bytes < WIDE_BYTES_MAX, "a number is too large");
+        }
+    }
+
+    /** Reads the variant of an enum. */
+    int variant(int variants) throws ProtocolException {
+        long value = number();
+        require(value >= 0 && value < variants, "a variant is unknown");
+        return (int) value;
+    }
+
+    boolean flag() throws ProtocolException {
+        return variant(2) == 1;
+    }
+
+    String text() throws ProtocolException {
+        int length = count();
+        ByteBuffer bytes = body.slice(body.position(), length);
+        body.position(body.position() + length);
+        try {
+            return UTF_8.newDecoder().decode(bytes).toString();
+        } catch (CharacterCodingException e) {
+            throw new ProtocolException("malformed answer: a text is not UTF-8");
+        }
+    }
+
+    <T> @Nullable T optional(Reader<T> reader) throws ProtocolException {
+        return flag() ? reader.read(this) : null;
+    }
+
+    <T> List<T> list(Reader<T> reader) throws ProtocolException {
+        List<T> items = new ArrayList<>();
+        for (int left = count(); left > 0; left--) {
+            items.add(reader.read(this));
+        }
+        return items;
+    }
+
+    void end() throws ProtocolException {
+        require(!body.hasRemaining(), "bytes are left over");
+    }
+
+    /** Reads a number of items, each of which takes at least one byte. */
+    private int count() throws ProtocolException {
+        long count = number();
+        require(count >= 0 && count <= body.remaining(), "a length exceeds the frame");
+        return (int) count;
+    }
+
+    private int nextByte() throws ProtocolException {
+        require(body.hasRemaining(), "it ends early");
+        return body.get() & 0xff;
+    }
+
+    static void require(boolean holds, String problem) throws ProtocolException {
+        if (!holds) {
+            throw new ProtocolException("malformed answer: " + problem);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+package org.example.plumeria.wire;
+
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyFactory;
+import java.security.KeyStore;
+import java.security.cert.CertificateFactory;
+import java.security.cert.X509Certificate;
+import java.security.spec.PKCS8EncodedKeySpec;
+import java.util.ArrayList;
+import java.util.Base64;
+import java.util.List;
+import java.util.function.Supplier;
+import javax.net.ssl.KeyManagerFactory;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
+
+/** The TLS files of a client. Each connection reads them again, and damaged files never replace working ones. */
+public final class PemFiles implements Supplier<SSLContext> {
+    private final List<Path> paths;
+    private volatile SSLContext last;
+
+    /** Throws an {@link IllegalArgumentException} that names an unusable file. */
+    public PemFiles(Path certificate, Path key, Path authority) {
+        paths = List.of(certificate, key, authority);
+        last = read(paths);
+    }
+
+    @Override
+    public SSLContext get() {
+        try {
+            last = read(paths);
+        } catch (IllegalArgumentException e) {
+            System.getLogger("org.example.plumeria")
+                    .log(System.Logger.Level.WARNING, "the client keeps its earlier TLS files", e);
+        }
+        return last;
+    }
+
+    private static SSLContext read(List<Path> paths) {
+        Path file = paths.get(0);
+        try {
+            KeyStore own = emptyStore();
+            X509Certificate[] chain = certificates(file);
+            chain[0].checkValidity();
+            file = paths.get(1);
+            List<byte[]> keys = sections(Files.readString(file, ISO_8859_1), "PRIVATE KEY");
+            if (keys.isEmpty()) {
+                throw new IOException(
+                        "it has no unencrypted key in PKCS #8; convert it with 'openssl pkcs8 -topk8 -nocrypt'");
+            }
+            KeyFactory factory = KeyFactory.getInstance(chain[0].getPublicKey().getAlgorithm());
+            own.setKeyEntry(
+                    "client", factory.generatePrivate(new PKCS8EncodedKeySpec(keys.get(0))), new char[0], chain);
+            KeyManagerFactory identity = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
+            identity.init(own, new char[0]);
+
+            file = paths.get(2);
+            KeyStore authorities = emptyStore();
+            for (X509Certificate authority : certificates(file)) {
+                authorities.setCertificateEntry("ca" + authorities.size(), authority);
+            }
+            TrustManagerFactory trust = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+            trust.init(authorities);
+            SSLContext context = SSLContext.getInstance("TLSv1.3");
+            context.init(identity.getKeyManagers(), trust.getTrustManagers(), null);
+            return context;
+        } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
+            throw new IllegalArgumentException("the TLS file " + file + " is not usable: " + e, e);
+        }
+    }
+
+    /** This type of store does not derive a key from the password, which would take long. */
+    private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
+        KeyStore store = KeyStore.getInstance("JKS");
+        store.load(null, null);
+        return store;
+    }
+
+    private static X509Certificate[] certificates(Path file) throws IOException, GeneralSecurityException {
+        List<X509Certificate> found = new ArrayList<>();
+        for (byte[] bytes : sections(Files.readString(file, ISO_8859_1), "CERTIFICATE")) {
+            found.add((X509Certificate)
+                    CertificateFactory.getInstance("X.509").generateCertificate(new ByteArrayInputStream(bytes)));
+        }
+        if (found.isEmpty()) {
+            throw new IOException("it has no certificate in PEM");
+        }
+        return found.toArray(X509Certificate[]::new);
+    }
+
+    /** Decodes all sections with this label. Any white space and any text between sections is allowed. */
+    static List<byte[]> sections(String text, String label) throws IOException {
+        String begin = "-----BEGIN " + label + "-----";
+        List<byte[]> found = new ArrayList<>();
+        for (int at = text.indexOf(begin); at >= 0; at = text.indexOf(begin, at + 1)) {
+            int end = text.indexOf("-----END " + label + "-----", at + begin.length());
+            if (end < 0) {
+                throw new IOException("a section has no END line");
+            }
+            found.add(Base64.getDecoder()
+                    .decode(text.substring(at + begin.length(), end).replaceAll("\\s", "")));
+        }
+        return found;
+    }
+}

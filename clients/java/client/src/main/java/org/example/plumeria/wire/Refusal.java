@@ -1,0 +1,56 @@
+package org.example.plumeria.wire;
+
+import java.io.IOException;
+import java.net.ProtocolException;
+import java.util.Objects;
+
+/** A member's answer that it has not executed a call, or does not know whether it has. */
+public final class Refusal extends IOException {
+    private static final long serialVersionUID = 1;
+
+    /** In the order of the protocol. */
+    public enum Kind {
+        NOT_PRIMARY,
+        VIEW_CHANGING,
+        BUSY,
+        UNKNOWN,
+        SESSION_GONE,
+        INVALID,
+        DENIED
+    }
+
+    public final Kind kind;
+
+    /** The address of the primary or the reason. It can be empty. */
+    public final String text;
+
+    public Refusal(Kind kind, String text) {
+        super(
+                switch (kind) {
+                    case NOT_PRIMARY -> "it is not the primary";
+                    case VIEW_CHANGING -> "a view change is under way";
+                    case BUSY -> "busy: " + text;
+                    case UNKNOWN -> "the result is unknown";
+                    case SESSION_GONE -> "the session has ended";
+                    case INVALID, DENIED -> text;
+                });
+        this.kind = kind;
+        this.text = text;
+    }
+
+    /** Whether every primary would repeat this refusal. */
+    public boolean isFinal() {
+        return kind == Kind.INVALID || kind == Kind.DENIED;
+    }
+
+    static Refusal read(Decoder in) throws ProtocolException {
+        Kind kind = Kind.values()[in.variant(Kind.values().length)];
+        return new Refusal(
+                kind,
+                switch (kind) {
+                    case NOT_PRIMARY -> Objects.requireNonNullElse(in.optional(Decoder::text), "");
+                    case BUSY, INVALID, DENIED -> in.text();
+                    default -> "";
+                });
+    }
+}

@@ -1,0 +1,5 @@
+/** Internal: the bytes of docs/internals/client-protocol.md. The module does not export this package. */
+@NullMarked
+package org.example.plumeria.wire;
+
+import org.jspecify.annotations.NullMarked;

@@ -1,0 +1,247 @@
+package org.example.plumeria.driver;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
+import java.time.Duration;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.example.plumeria.Builder;
+import org.example.plumeria.ClosedException;
+import org.example.plumeria.Guard;
+import org.example.plumeria.Hold;
+import org.example.plumeria.InUseException;
+import org.example.plumeria.Job;
+import org.example.plumeria.LockLostException;
+import org.example.plumeria.LockRequest;
+import org.example.plumeria.Mode;
+import org.example.plumeria.Permit;
+import org.example.plumeria.Plumeria;
+import org.example.plumeria.PlumeriaException;
+import org.example.plumeria.Request;
+import org.example.plumeria.UnavailableException;
+import org.example.plumeria.Watch;
+
+/** Executes the commands of tests/conformance/README.md, for the conformance suite and the fault campaign. */
+public final class Driver {
+    private final Plumeria client;
+    private final AtomicInteger losses;
+    private final Map<String, Hold> holds = new ConcurrentHashMap<>();
+    private boolean isEnding;
+
+    private Driver(Plumeria client, AtomicInteger losses) {
+        this.client = client;
+        this.losses = losses;
+    }
+
+    public static void main(String[] arguments) throws IOException {
+        AtomicInteger losses = new AtomicInteger();
+        Driver driver;
+        try {
+            driver = new Driver(
+                    settings(List.of(arguments))
+                            .onSessionLost(losses::incrementAndGet)
+                            .build(),
+                    losses);
+        } catch (IllegalArgumentException e) {
+            System.out.println("0 invalid " + e.getMessage());
+            System.exit(2);
+            return;
+        }
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+        for (String line; (line = input.readLine()) != null; ) {
+            List<String> words = List.of(line.split(" ", -1));
+            new Thread(() -> driver.serve(words.get(0), words.get(1), words.subList(2, words.size()))).start();
+        }
+        driver.end();
+    }
+
+    private static Builder settings(List<String> arguments) {
+        Builder builder = Plumeria.builder().name(arguments.get(1)).lease(millis(arguments.get(2)));
+        if (!arguments.get(0).equals("-")) {
+            builder.endpoints(arguments.get(0));
+        }
+        for (String setting : arguments.subList(3, arguments.size())) {
+            String value = setting.substring(setting.indexOf('=') + 1);
+            switch (setting.substring(0, setting.indexOf('='))) {
+                case "cache" -> builder.cache(Boolean.parseBoolean(value));
+                case "lock_delay_ms" -> builder.lockDelay(millis(value));
+                case "hook" ->
+                    builder.onRevoke(lock -> Files.writeString(
+                            Path.of(value), lock.name() + "\n", StandardOpenOption.CREATE, StandardOpenOption.APPEND));
+                default -> throw new IllegalArgumentException("unknown setting " + setting);
+            }
+        }
+        return builder;
+    }
+
+    private void end() {
+        synchronized (this) {
+            isEnding = true;
+        }
+        holds.keySet().forEach(this::release);
+        try {
+            client.close();
+        } catch (PlumeriaException e) {
+            System.err.println(e.getMessage());
+        }
+        System.exit(0);
+    }
+
+    private synchronized void say(String id, String answer) {
+        if (!isEnding) {
+            System.out.println(id + " " + answer.replace('\n', ' '));
+        } else {
+            release(id);
+        }
+    }
+
+    private void serve(String command, String id, List<String> words) {
+        try {
+            say(id, execute(command, id, words));
+        } catch (InUseException e) {
+            say(id, "timeout");
+        } catch (UnavailableException e) {
+            say(id, (e.isTimeout() ? "lost timeout+unavailable " : "lost unavailable ") + e.getMessage());
+        } catch (LockLostException e) {
+            say(id, "lost lost " + e.getMessage());
+        } catch (ClosedException e) {
+            say(id, "lost closed " + e.getMessage());
+        } catch (InterruptedException | IOException | RuntimeException e) {
+            say(id, "error " + e);
+        }
+    }
+
+    private String execute(String command, String id, List<String> words) throws InterruptedException, IOException {
+        return switch (command) {
+            case "acquire" -> {
+                Mode mode = words.get(1).equals("shared") ? Mode.SHARED : Mode.EXCLUSIVE;
+                yield "granted "
+                        + acquire(id, client.request(words.get(0), mode), words.get(2))
+                                .token();
+            }
+            case "all" -> {
+                LockRequest set = client.request(words.get(1));
+                for (String name : words.subList(2, words.size())) {
+                    set = set.and(name, Mode.EXCLUSIVE);
+                }
+                yield "granted" + (" " + acquire(id, set, words.get(0)).token()).repeat(words.size() - 1);
+            }
+            case "hold" ->
+                "granted "
+                        + acquire(id, client.request(words.get(0)).maxHold(millis(words.get(1))), "-1")
+                                .token();
+            case "permit" -> {
+                Request<Permit> request = client.semaphore(words.get(0), Integer.parseInt(words.get(1)))
+                        .weight(Integer.parseInt(words.get(2)));
+                Permit permit = acquire(id, request, words.get(3));
+                yield "granted " + permit.token() + " " + permit.slot();
+            }
+            case "valid" ->
+                "valid " + Objects.requireNonNull(holds.get(id)).validFor().toMillis();
+            case "release" -> release(id);
+            case "once" -> once(client.job(words.get(0), millis(words.get(1)), Duration.ZERO));
+            case "use" ->
+                use(words.get(0), Integer.parseInt(words.get(1)), words.get(2).equals("token"));
+            case "last" -> last(words.get(0), Integer.parseInt(words.get(1)));
+            case "block" -> block(id, words.get(0), millis(words.get(1)));
+            case "watch" -> watch(words.get(0), words.get(1).equals("exact"));
+            case "state" -> "state " + client.state().name().toLowerCase(Locale.ROOT) + " " + losses.get();
+            case "close" -> {
+                client.close();
+                yield "closed";
+            }
+            default -> throw new IllegalArgumentException("unknown command " + command);
+        };
+    }
+
+    private <T extends Hold> T acquire(String id, Request<T> request, String timeoutMs) throws InterruptedException {
+        T hold = timeoutMs.equals("-1") ? request.acquire() : request.acquire(millis(timeoutMs));
+        holds.put(id, hold);
+        return hold;
+    }
+
+    private String release(String id) {
+        Hold hold = holds.remove(id);
+        try {
+            if (hold instanceof Guard guard) {
+                guard.close();
+            } else if (hold instanceof Permit permit) {
+                permit.close();
+            }
+        } catch (LockLostException e) {
+            System.err.println(e.getMessage());
+        }
+        return "released";
+    }
+
+    private static String once(Job job) throws InterruptedException {
+        AtomicInteger starts = new AtomicInteger();
+        try {
+            job.runOnce(guard -> starts.incrementAndGet());
+        } catch (LockLostException e) {
+            if (starts.get() == 0) {
+                throw e;
+            }
+        }
+        return starts.get() == 0 ? "skipped" : "started " + job.start().toEpochMilli();
+    }
+
+    private String use(String name, int count, boolean readsToken) throws InterruptedException {
+        StringBuilder answer = new StringBuilder("used");
+        for (int i = 0; i < count; i++) {
+            try (Guard guard = client.acquire(name)) {
+                if (readsToken) {
+                    answer.append(' ').append(guard.token());
+                }
+            }
+        }
+        return answer.toString();
+    }
+
+    /** Java cannot signal its own process. So a shell waits, and does it as soon as its input ends. */
+    private String last(String name, int count) throws InterruptedException, IOException {
+        Process killer = new ProcessBuilder(
+                        "sh",
+                        "-c",
+                        "read -r _; kill -9 " + ProcessHandle.current().pid())
+                .start();
+        use(name, count, false);
+        killer.getOutputStream().close();
+        return "error the process lives, and the shell ended with " + killer.waitFor();
+    }
+
+    private String block(String id, String name, Duration stop) throws InterruptedException {
+        try (Guard guard = client.acquire(name)) {
+            say(id, "entered");
+            guard.lost().toCompletableFuture().join();
+            Thread.sleep(stop.toMillis());
+            say(id, "left");
+        }
+        return "error the close did not report the loss";
+    }
+
+    private String watch(String name, boolean isExact) throws InterruptedException {
+        try (Watch watch = isExact ? client.watch(name) : client.watchPrefix(name)) {
+            watch.next();
+            StringBuilder answer = new StringBuilder("watching");
+            watch.locks().values().stream()
+                    .filter(lock -> !lock.holders().isEmpty())
+                    .forEach(lock -> answer.append(' ').append(lock.name()));
+            return answer.toString();
+        }
+    }
+
+    private static Duration millis(String text) {
+        return Duration.ofMillis(Long.parseLong(text));
+    }
+}

@@ -1,0 +1,62 @@
+package org.example.plumeria.spring;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.function.Consumer;
+import org.example.plumeria.Builder;
+import org.jspecify.annotations.Nullable;
+import org.springframework.boot.context.properties.ConfigurationProperties;
+import org.springframework.boot.context.properties.bind.DefaultValue;
+
+/**
+ * The properties below {@code plumeria}. One that is not set has the default of {@link Builder}.
+ *
+ * @param endpoints addresses of the members
+ * @param name name that operators see as the holder; by default that of the application
+ * @param lease how long the cluster keeps the locks of a silent client
+ * @param lockDelay how long exclusive locks stay closed after the lease has expired
+ * @param connectTimeout how long a call waits for a new session
+ * @param cache true for explicit caching, false for none
+ * @param tlsCert the client's certificate, in PEM
+ * @param tlsKey its private key
+ * @param tlsCa the CA of the members' certificates
+ * @param tlsCluster the cluster's name in the members' certificates
+ * @param failFast whether the application refuses to start if no primary answers
+ */
+@ConfigurationProperties("plumeria")
+public record PlumeriaProperties(
+        @Nullable List<String> endpoints,
+        @Nullable String name,
+        @Nullable Duration lease,
+        @Nullable Duration lockDelay,
+        @Nullable Duration connectTimeout,
+        @Nullable Boolean cache,
+        @Nullable Path tlsCert,
+        @Nullable Path tlsKey,
+        @Nullable Path tlsCa,
+        @Nullable String tlsCluster,
+        @DefaultValue("true") boolean failFast) {
+
+    void applyTo(Builder builder) {
+        ifSet(endpoints, list -> builder.endpoints(list.toArray(String[]::new)));
+        ifSet(name, builder::name);
+        ifSet(lease, builder::lease);
+        ifSet(lockDelay, builder::lockDelay);
+        ifSet(connectTimeout, builder::connectTimeout);
+        ifSet(cache, builder::cache);
+        ifSet(tlsCluster, builder::tlsCluster);
+        if (tlsCert != null && tlsKey != null && tlsCa != null) {
+            builder.tls(tlsCert, tlsKey, tlsCa);
+        } else if (tlsCert != null || tlsKey != null || tlsCa != null) {
+            throw new IllegalArgumentException(
+                    "TLS needs all of plumeria.tls-cert, plumeria.tls-key and plumeria.tls-ca");
+        }
+    }
+
+    private static <T> void ifSet(@Nullable T value, Consumer<T> setter) {
+        if (value != null) {
+            setter.accept(value);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+/** Plumeria for Spring Boot, Spring Integration and ShedLock. */
+@NullMarked
+package org.example.plumeria.spring;
+
+import org.jspecify.annotations.NullMarked;

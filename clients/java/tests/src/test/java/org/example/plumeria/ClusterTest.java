@@ -1,0 +1,133 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.lockctl;
+import static org.example.plumeria.Support.run;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Random;
+import java.util.concurrent.CompletableFuture;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.api.io.TempDir;
+
+class ClusterTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster(3);
+
+    /** The row of the primary in the status: its id first, and its process id last. */
+    private static List<String> primary() throws Exception {
+        waitUntil(() -> lockctl(cluster.endpoints(), "locks") != null
+                && lockctl(cluster.endpoints(), "status").contains("3 of 3"));
+        String row = lockctl(cluster.endpoints(), "status")
+                .lines()
+                .filter(line -> line.contains(" primary "))
+                .findFirst()
+                .orElseThrow();
+        return List.of(row.strip().split(" +", -1));
+    }
+
+    @Test
+    void locksWaitersAndWatchesOutlastAKilledAndAHangingPrimary(Plumeria holder, Plumeria client) throws Exception {
+        Guard held = holder.acquire("a");
+        CompletableFuture<Guard> waiter = client.request("a").acquireAsync();
+        waitUntil(() -> holder.inspect("a").waiters().size() == 1);
+        try (Watch watch = client.watch("a")) {
+            watch.next();
+            int killed = Integer.parseInt(primary().get(0));
+            cluster.stopMember(killed);
+            holder.acquire("b", DEADLINE).close();
+            cluster.startMember(killed);
+
+            List<String> hanging = primary();
+            run("sh", "-c", "kill -STOP " + hanging.get(hanging.size() - 1));
+            try {
+                held.publish("still here");
+                waitUntil(() -> watch.next().lock().orElseThrow().value().isPresent());
+                assertFalse(waiter.isDone());
+                held.close();
+                get(waiter).close();
+            } finally {
+                run("sh", "-c", "kill -CONT " + hanging.get(hanging.size() - 1));
+            }
+        }
+    }
+
+    @Test
+    void aWatchReportsAnOutageAndItsEnd() throws Exception {
+        try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(4)).connect();
+                Watch watch = client.watch("quiet")) {
+            watch.next();
+            List.of(1, 2, 3).forEach(cluster::stopMember);
+            assertEquals(Watch.Kind.SILENT, watch.next().kind());
+            List.of(1, 2, 3).forEach(cluster::startMember);
+            waitUntil(() -> watch.next().kind() == Watch.Kind.RESUMED);
+            client.awaitSession();
+        }
+    }
+
+    @Test
+    void theFilesOfTheServerWorkForTlsAndWrongOnesAreNamed(@TempDir Path dir) throws Exception {
+        Path tls = dir.resolve("tls");
+        Path foreign = dir.resolve("foreign");
+        for (Path folder : List.of(tls, foreign)) {
+            run("lock-server", "certs", folder.toString(), "--member=1", "--client=me");
+        }
+        Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nprefix = 'mine/'\nmay = ['acquire']\n");
+        String address = "127.0." + new Random().nextInt(1, 255) + "." + new Random().nextInt(2, 255) + ":9102";
+        Process member = new ProcessBuilder(
+                        "lock-server",
+                        "--id=1",
+                        "--cluster=1=" + address,
+                        "--data-dir=data",
+                        "--allow-volatile",
+                        "--log-mib=4",
+                        "--tls-cert=tls/member-1.crt",
+                        "--tls-key=tls/member-1.key",
+                        "--tls-ca=tls/ca.crt",
+                        "--access-rules=rules")
+                .directory(dir.toFile())
+                .redirectError(dir.resolve("log").toFile())
+                .start();
+        try {
+            Builder builder = Plumeria.builder().endpoints(address).connectTimeout(DEADLINE);
+            assertTrue(assertThrows(RefusedException.class, builder::connect)
+                    .getMessage()
+                    .contains("only TLS"));
+
+            // As an editor on Windows saves it, and indented.
+            Files.writeString(
+                    tls.resolve("me.key"),
+                    "\ufeff" + Files.readString(tls.resolve("me.key")).replace("\n", "\r\n  "));
+            try (Plumeria client = builder.tls(tls.resolve("me.crt"), tls.resolve("me.key"), tls.resolve("ca.crt"))
+                    .connect()) {
+                client.acquire("mine/a").close();
+                assertThrows(RefusedException.class, () -> client.acquire("theirs"));
+                assertThrows(
+                        RefusedException.class,
+                        () -> client.semaphore("theirs", 1).acquire());
+                assertThrows(RefusedException.class, () -> client.inspect("mine/a"));
+            }
+            assertThrows(RefusedException.class, builder.tlsCluster("other")::connect);
+            builder.tlsCluster("plumeria")
+                    .tls(foreign.resolve("me.crt"), foreign.resolve("me.key"), foreign.resolve("ca.crt"));
+            assertThrows(RefusedException.class, builder::connect);
+            Path wrong = tls.resolve("me.crt");
+            assertTrue(assertThrows(IllegalArgumentException.class, () -> builder.tls(wrong, wrong, wrong))
+                    .getMessage()
+                    .contains("PKCS #8"));
+        } finally {
+            member.destroyForcibly().waitFor();
+        }
+    }
+}

@@ -1,0 +1,146 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
+import java.nio.file.Path;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.Arrays;
+import java.util.concurrent.Future;
+import java.util.stream.Stream;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+
+/** It uses SQLite, and the empty databases whose URLs are in {@code PLUMERIA_JDBC_URLS}. */
+class FenceTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    @TempDir
+    static Path dir;
+
+    static Stream<String> databases() {
+        String others = System.getenv().getOrDefault("PLUMERIA_JDBC_URLS", "");
+        return Stream.concat(
+                Stream.of("jdbc:sqlite:" + dir.resolve("db")),
+                Arrays.stream(others.split(" ", -1)).filter(url -> !url.isEmpty()));
+    }
+
+    private static Connection open(String url) throws SQLException {
+        Connection db = DriverManager.getConnection(url);
+        db.setAutoCommit(false);
+        return db;
+    }
+
+    private static void execute(Connection db, String sql) throws SQLException {
+        try (Statement statement = db.createStatement()) {
+            statement.execute(sql);
+        }
+    }
+
+    private static int read(Connection db) throws SQLException {
+        try (Statement statement = db.createStatement();
+                ResultSet row = statement.executeQuery("SELECT n FROM counter")) {
+            row.next();
+            return row.getInt(1);
+        }
+    }
+
+    private static void increment(Connection db, Hold hold) throws SQLException {
+        Fence.enter(db, hold);
+        execute(db, "UPDATE counter SET n = " + (read(db) + 1));
+        db.commit();
+    }
+
+    @ParameterizedTest
+    @MethodSource("databases")
+    void aFenceKeepsEachUpdateAndNamesWhatItCannotProtect(String url, Plumeria old, Plumeria next) throws Exception {
+        try (Connection first = open(url);
+                Connection second = open(url)) {
+            Fence.createTable(first);
+            execute(first, "CREATE TABLE counter (n INTEGER)");
+            execute(first, "INSERT INTO counter VALUES (0)");
+            first.commit();
+
+            // A holder loses its lock inside its transaction. The next one waits for that transaction.
+            Guard paused = old.acquire("counter");
+            Fence.enter(first, paused);
+            int seen = read(first);
+            cluster.loseLocks(old);
+            try (Guard guard = next.request("counter").and("other", Mode.SHARED).acquire()) {
+                Future<Boolean> later = inThread(() -> {
+                    increment(second, guard);
+                    return true;
+                });
+                Thread.sleep(300);
+                execute(first, "UPDATE counter SET n = " + (seen + 1));
+                first.commit();
+                get(later);
+            }
+            assertThrows(LockLostException.class, () -> increment(first, paused));
+            assertEquals(2, read(first));
+            first.rollback();
+
+            // A holder loses its lock after the helper has checked it, and before its first statement.
+            Guard late = old.acquire("late");
+            InvocationHandler pausing = (proxy, method, arguments) -> {
+                if (method.getName().equals("prepareStatement") && late.isValid()) {
+                    cluster.loseLocks(old);
+                    try (Guard guard = next.acquire("late")) {
+                        Fence.enter(second, guard);
+                        second.commit();
+                    }
+                }
+                return method.invoke(first, arguments);
+            };
+            Connection slow = (Connection)
+                    Proxy.newProxyInstance(getClass().getClassLoader(), new Class<?>[] {Connection.class}, pausing);
+            assertTrue(assertThrows(LockLostException.class, () -> Fence.enter(slow, late))
+                    .getMessage()
+                    .contains("the fence has token"));
+
+            // The snapshot of that read lacks the next update.
+            first.rollback();
+            if (!url.startsWith("jdbc:sqlite")) {
+                read(first);
+                try (Guard guard = next.acquire("counter")) {
+                    increment(second, guard);
+                }
+                try (Guard guard = old.acquire("counter")) {
+                    increment(first, guard);
+                    assertEquals(4, read(first));
+                } catch (FenceException e) {
+                    assertTrue(e.getMessage().contains("snapshot"), e::toString);
+                }
+                first.rollback();
+            }
+
+            try (Guard reader = old.request("counter", Mode.SHARED).acquire();
+                    Guard laterReader = next.request("counter", Mode.SHARED).acquire()) {
+                Fence.enter(first, laterReader);
+                Fence.enter(first, reader);
+                execute(first, "UPDATE plumeria_fences SET seen = 1000000, written = 1000000");
+                assertTrue(assertThrows(FenceException.class, () -> Fence.enter(first, reader))
+                        .getMessage()
+                        .contains("lock-server restore"));
+                first.rollback();
+                first.setAutoCommit(true);
+                assertTrue(assertThrows(FenceException.class, () -> Fence.enter(first, reader))
+                        .getMessage()
+                        .contains("setAutoCommit"));
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+import org.springframework.beans.factory.BeanCreationException;
+import org.springframework.beans.factory.DisposableBean;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.health.contributor.HealthIndicator;
+import org.springframework.boot.health.contributor.Status;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+import org.springframework.integration.support.locks.LockRegistry;
+
+class SpringTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    private static final AtomicBoolean lockedAtShutdown = new AtomicBoolean();
+
+    @EnableAutoConfiguration
+    static class Application {
+        @Bean
+        DisposableBean user(Plumeria client) {
+            return () -> {
+                client.acquire("shutdown", DEADLINE).close();
+                lockedAtShutdown.set(true);
+            };
+        }
+    }
+
+    private static ConfigurableApplicationContext start(String... properties) {
+        return new SpringApplicationBuilder(Application.class)
+                .properties("plumeria.endpoints=" + cluster.endpoints(), "spring.application.name=shop")
+                .properties(properties)
+                .run();
+    }
+
+    @Test
+    void healthFollowsAnOutageAndTheClientClosesAfterItsUsers() throws Exception {
+        Plumeria client;
+        try (ConfigurableApplicationContext application = start("plumeria.lease=1m")) {
+            client = application.getBean(Plumeria.class);
+            try (Guard guard = client.acquire("a")) {
+                assertTrue(guard.validFor().toSeconds() > 15);
+                assertEquals("shop", client.inspect("a").holders().get(0).client());
+            }
+            HealthIndicator health = application.getBean("plumeriaHealthIndicator", HealthIndicator.class);
+            cluster.stopMember(1);
+            waitUntil(() -> health.health().getStatus().equals(Status.DOWN));
+            assertThrows(BeanCreationException.class, () -> start("plumeria.connect-timeout=200ms"));
+            cluster.startMember(1);
+            waitUntil(() -> health.health().getStatus().equals(Status.UP));
+        }
+        assertTrue(lockedAtShutdown.get());
+        assertEquals(State.CLOSED, client.state());
+    }
+
+    @Test
+    void aLeaderOfSpringIntegrationLearnsOfItsLossAndLeadsAgain(Plumeria other) throws Exception {
+        try (ConfigurableApplicationContext application = start()) {
+            LockRegistryLeaderInitiator initiator =
+                    new LockRegistryLeaderInitiator(application.getBean(LockRegistry.class));
+            initiator.start();
+            waitUntil(() -> initiator.getContext().isLeader());
+            CompletableFuture<Guard> rival = other.request("leader").acquireAsync();
+            waitUntil(() -> other.inspect("leader").waiters().size() == 1);
+            cluster.loseLocks(application.getBean(Plumeria.class));
+            waitUntil(() -> !initiator.getContext().isLeader());
+            get(rival).close();
+            waitUntil(() -> initiator.getContext().isLeader());
+            initiator.stop();
+            other.acquire("leader", DEADLINE).close();
+        }
+    }
+
+    @Test
+    void aTaskOfShedLockStaysLockedAtLeastAndAtMostForItsTimes() throws Exception {
+        try (ConfigurableApplicationContext application = start("plumeria.lease=5s")) {
+            LockProvider provider = application.getBean(LockProvider.class);
+            Instant now = Instant.now();
+            provider.lock(new LockConfiguration(now, "task", DEADLINE, DEADLINE))
+                    .orElseThrow()
+                    .unlock();
+            assertEquals(
+                    Optional.empty(),
+                    provider.lock(new LockConfiguration(now.plusSeconds(59), "task", DEADLINE, DEADLINE)));
+            provider.lock(new LockConfiguration(now.plusSeconds(60), "task", DEADLINE, DEADLINE))
+                    .orElseThrow()
+                    .unlock();
+
+            LockConfiguration hanging = new LockConfiguration(now, "hanging", Duration.ofSeconds(1), Duration.ZERO);
+            SimpleLock first = provider.lock(hanging).orElseThrow();
+            assertEquals(Optional.empty(), provider.lock(hanging));
+            application.getBean(Plumeria.class).acquire("hanging", DEADLINE).close();
+            assertEquals(
+                    Loss.MAX_HOLD,
+                    assertThrows(LockLostException.class, first::unlock).loss());
+        }
+    }
+}
