@@ -10,14 +10,22 @@ permissions:
 
 jobs:
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        script: [run, full]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - name: Install Rust
         run: |
           rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target x86_64-unknown-linux-musl
           rustup default 1.95.0
+      # .ci/install takes SeaweedFS, Valkey and MySQL from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # The package tests build a Debian root directory, and Ubuntu lacks Debian's keys.
       - name: Install Debian's keys
         run: sudo apt-get update -qq && sudo apt-get install -y -qq debian-archive-keyring
@@ -25,4 +33,4 @@ jobs:
       - name: Run all checks
         run: |
           sudo git config --system --add safe.directory '*'
-          sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" CI=true .ci/run
+          sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/${{ matrix.script }}

@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+
 import servers
 
 JAVA = Path(__file__).parents[2] / "clients/java"
