@@ -239,9 +239,9 @@ def random_writes(program: Path, folder: Path, scale: float) -> None:
                     used, changed = now, time.monotonic()
         shell("cmp expected 2/file", folder)
     print(
-        f"{size // MIB} MiB of random writes in {written - began:.0f} s, tidy after {tidy - began:.0f} s and {cpu:.0f} s "
-        f"of CPU; {changed - written:.0f} s after the last write, database and extents of a member take "
-        f"{used / size:.2f} times the data (goal: 2)"
+        f"{size // MIB} MiB of random writes in {written - began:.0f} s, tidy after {tidy - began:.0f} s and "
+        f"{cpu:.0f} s of CPU; {changed - written:.0f} s after the last write, database and extents of a member "
+        f"take {used / size:.2f} times the data (goal: 2)"
     )
 
 
