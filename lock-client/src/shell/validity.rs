@@ -29,12 +29,17 @@ pub(crate) fn time_left(lease: &Lease, term: Option<u64>, is_granted: impl FnOnc
 }
 
 /// Keeps a guard or permit invalid after it was first found to be invalid.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Validity {
     has_ended: AtomicBool,
 }
 
 impl Validity {
+    #[inline]
+    pub(crate) fn new() -> Self {
+        Validity { has_ended: const { AtomicBool::new(false) } }
+    }
+
     /// The result of `time_left`, or zero if an earlier result was zero.
     #[inline]
     pub(crate) fn check(&self, time_left: impl FnOnce() -> Duration) -> Duration {

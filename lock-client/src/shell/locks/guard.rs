@@ -34,7 +34,7 @@ pub struct LockGuard {
 
 impl LockGuard {
     pub(crate) fn new(local: Arc<LocalLock>, key: GuardKey, cache_mode: CacheMode) -> Self {
-        LockGuard { local, key, cache_mode, validity: Validity::default(), counts: true }
+        LockGuard { local, key, cache_mode, validity: Validity::new(), counts: true }
     }
 
     /// Fencing token of the grant. A later grant of this lock has a greater token. Local users of

@@ -142,8 +142,11 @@ impl LocalLock {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
         let guard = LockGuard::new(Arc::clone(self), GuardKey { token, mode, term }, cache_mode);
-        // The drop of a guard that is refused here ends the grant.
-        (cache_mode == CacheMode::Explicit || !self.is_token_read(token)).then_some(guard)
+        match cache_mode {
+            // The drop of the guard ends the grant.
+            CacheMode::Hot | CacheMode::Never if self.is_token_read(token) => None,
+            _ => Some(guard),
+        }
     }
 
     fn start_in_core(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
@@ -182,7 +185,7 @@ impl LocalLock {
             return false;
         }
         match cache_mode {
-            CacheMode::Explicit if self.is_hot() => self.is_hot.store(false, Ordering::Relaxed),
+            CacheMode::Explicit if self.is_hot.load(Ordering::Relaxed) => self.is_hot.store(false, Ordering::Relaxed),
             CacheMode::Explicit => {}
             CacheMode::Hot if !self.is_token_read(guard.token) => {}
             CacheMode::Hot | CacheMode::Never => {

@@ -104,7 +104,7 @@ pub(crate) async fn acquire_permit(
         drop(report);
         match answer {
             (PermitState::Granted { token, slot }, term) => {
-                return Ok(Some(HeldPermit { request, token, slot, term, validity: Validity::default() }));
+                return Ok(Some(HeldPermit { request, token, slot, term, validity: Validity::new() }));
             }
             (PermitState::Full, _) => return Ok(None),
             (PermitState::Limited(limit), _) => return Err(AcquireError::Limit(limit)),
