@@ -33,4 +33,4 @@ jobs:
       - name: Run all checks
         run: |
           sudo git config --system --add safe.directory '*'
-          sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/${{ matrix.script }}
+          sudo env "PATH=$PATH:${MAMBA_EXE%/*}" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/${{ matrix.script }}
