@@ -26,6 +26,7 @@
     <junit.version>6.1.3</junit.version>
     <spring-boot.version>4.2.0</spring-boot.version>
     <shedlock.version>7.2.1</shedlock.version>
+    <nullaway>ERROR</nullaway>
   </properties>
 
   <dependencies>
@@ -95,7 +96,7 @@
                 <arg>-Werror</arg>
                 <arg>-XDcompilePolicy=simple</arg>
                 <arg>--should-stop=ifError=FLOW</arg>
-                <arg>-Xplugin:ErrorProne -Xep:NullAway:ERROR -XepOpt:NullAway:OnlyNullMarked -XepExcludedPaths:.*/target/.*</arg>
+                <arg>-Xplugin:ErrorProne -Xep:NullAway:${nullaway} -XepOpt:NullAway:OnlyNullMarked -XepExcludedPaths:.*/generated-sources/.*</arg>
               </compilerArgs>
               <annotationProcessorPaths combine.children="append">
                 <path>

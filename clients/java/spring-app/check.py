@@ -23,13 +23,21 @@ LEASE_S = 8
 class Instance:
     def __init__(self, jar: Path, log: Path, endpoints: str) -> None:
         self.log = log
-        command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-jar", str(jar)]
+        command = [
+            "java",
+            "-XX:TieredStopAtLevel=1",
+            "-XX:+UseSerialGC",
+            "-jar",
+            str(jar),
+        ]
         command += [f"--plumeria.endpoints={endpoints}", f"--plumeria.lease={LEASE_S}s"]
         with log.open("w") as output:
             self.process = subprocess.Popen(command, stdout=output, stderr=output)
 
     def events(self, *kinds: str) -> list[str]:
-        lines = [line.removeprefix("event ") for line in self.log.read_text().splitlines()]
+        lines = [
+            line.removeprefix("event ") for line in self.log.read_text().splitlines()
+        ]
         return [line for line in lines if line.startswith(kinds)]
 
     def leads(self) -> bool:
@@ -89,7 +97,9 @@ def main() -> None:
         shutil.copytree(HERE, folder / "shop")
         subprocess.run([*maven, "package"], cwd=folder / "shop", check=True)
         pipe = subprocess.PIPE
-        cluster = stack.enter_context(subprocess.Popen(dev, stdin=pipe, stdout=pipe, text=True))
+        cluster = stack.enter_context(
+            subprocess.Popen(dev, stdin=pipe, stdout=pipe, text=True)
+        )
         assert cluster.stdout
         endpoints = cluster.stdout.readline().strip()
         jar = folder / "shop/target/shop-1.jar"

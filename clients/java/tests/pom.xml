@@ -11,6 +11,8 @@
   <properties>
     <maven.install.skip>true</maven.install.skip>
     <maven.javadoc.skip>true</maven.javadoc.skip>
+    <!-- Tests have no null annotations. -->
+    <nullaway>OFF</nullaway>
   </properties>
   <dependencyManagement>
     <dependencies>

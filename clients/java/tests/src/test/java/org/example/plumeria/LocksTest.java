@@ -136,8 +136,10 @@ class LocksTest {
         for (int task = 0; task < 5000; task++) {
             tasks.add(threads.submit(() -> {
                 try (Guard guard = client.acquire("virtual")) {
-                    Thread.yield();
-                    return counter[0]++;
+                    int seen = counter[0];
+                    Thread.sleep(0, 1);
+                    counter[0] = seen + 1;
+                    return seen;
                 }
             }));
         }
