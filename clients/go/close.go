@@ -21,8 +21,20 @@ func (s *session) close() error {
 	s.enter()
 	s.refuseUsers(errClosed)
 	waited := shorter(s.lease.length, workWaitMax)
-	s.stopUsers(waited)
+	limit := s.now.mono + waited
+	if s.flushers == 0 {
+		s.adoptUsersOfHooks()
+	}
+	s.stopUsers(limit)
 	err := s.flushAll()
+	if err == nil {
+		// Hooks can have started work that outlives them.
+		s.refusesHooks = true
+		s.refuseUsers(errClosed)
+		s.adoptUsersOfHooks()
+		s.stopUsers(limit)
+		err = s.flushAll()
+	}
 	if h := s.firstUser(isBlock); err == nil && h != nil && s.ended == nil {
 		s.releaseUnused()
 		err = &Error{Name: h.name, Kind: ErrInUse,
@@ -38,6 +50,13 @@ func (s *session) close() error {
 	defer s.mu.Unlock()
 	s.end(errClosed)
 	return err
+}
+
+// adoptUsersOfHooks makes ordinary users of the holds that have outlived their hooks.
+func (s *session) adoptUsersOfHooks() {
+	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
+		entry.Value.(*hold).isHook = false
+	}
 }
 
 func isBlock(h *hold) bool { return h.isBlock }
@@ -74,15 +93,15 @@ func (s *session) waitUntil(limit time.Duration, isDone func() bool) bool {
 }
 
 // stopUsers makes all guards invalid, and waits for their users. Afterwards only blocks that have not
-// stopped keep their locks.
-func (s *session) stopUsers(timeout time.Duration) {
+// stopped by the monotonic limit keep their locks.
+func (s *session) stopUsers(limit time.Duration) {
 	valid := s.users(func(h *hold) bool { return h.err == nil })
 	for _, h := range valid {
 		h.lose(ErrClosed, ErrClosed.Error())
 	}
 	s.settle()
 	// A block can use bare guards, so they count until the blocks have ended.
-	s.waitUntil(s.now.mono+timeout, func() bool { return s.firstUser(isBlock) == nil })
+	s.waitUntil(limit, func() bool { return s.firstUser(isBlock) == nil })
 	for _, h := range valid {
 		if !h.isBlock {
 			h.dismiss()

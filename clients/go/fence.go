@@ -94,10 +94,11 @@ func (h *hold) claims() []fenceRow {
 }
 
 func (h *hold) passFences(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
+	// The token comes first: a token that is read after the release may be shared (C3).
+	claims := h.claims()
 	if err := h.Err(); err != nil {
 		return err
 	}
-	claims := h.claims()
 	if dialect == MySQL {
 		// The first SELECT takes the snapshot, so all rows must be locked before it.
 		for _, claim := range claims {

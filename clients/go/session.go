@@ -32,6 +32,8 @@ type session struct {
 	isLive bool
 	// Error for new users while the session closes and after its end, or nil.
 	refusesUsers error
+	// Whether that error also applies to callers with the context of a hook.
+	refusesHooks bool
 	// Why the session has ended, or nil.
 	ended error
 
@@ -223,7 +225,7 @@ func (s *session) keepTime() {
 	}
 }
 
-// refuseUsers fails all waiters, and all later calls. Until the session ends, hooks are exempt.
+// refuseUsers fails all waiters, and all later calls. Hooks are exempt until refusesHooks is set.
 func (s *session) refuseUsers(err error) {
 	if s.refusesUsers == nil {
 		s.refusesUsers = err
@@ -244,7 +246,7 @@ func (s *session) refuseUsers(err error) {
 }
 
 func (s *session) refuses(o options) bool {
-	return s.refusesUsers != nil && (s.ended != nil || !o.isOfHook)
+	return s.refusesUsers != nil && (s.refusesHooks || !o.isOfHook)
 }
 
 // end ends the session on this side.
@@ -253,7 +255,7 @@ func (s *session) end(cause error) {
 		return
 	}
 	isLoss := cause == errSessionGone && s.refusesUsers == nil
-	s.ended, s.isLive = cause, false
+	s.ended, s.isLive, s.refusesHooks = cause, false, true
 	s.client.current.CompareAndSwap(s, nil)
 	s.refuseUsers(cause)
 	s.lose(nil, cause.Error(), everyHold)

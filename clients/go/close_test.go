@@ -1,0 +1,69 @@
+package plumeria
+
+import (
+	"context"
+	"testing"
+	"time"
+)
+
+// detached is context.WithoutCancel, which Go 1.19 lacks.
+type detached struct{ context.Context }
+
+func (detached) Deadline() (time.Time, bool) { return time.Time{}, false }
+func (detached) Done() <-chan struct{}       { return nil }
+func (detached) Err() error                  { return nil }
+
+func TestC5CloseWaitsForWorkThatOutlivesTheHookThatStartedIt(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var client *Client
+	entered, stops := make(chan context.Context, 1), make(chan struct{})
+	client = c.connect(t, Config{Lease: time.Hour, FlushTimeout: deadline, OnRevoke: func(ctx context.Context, _ *Revocation) error {
+		hasPermit := make(chan struct{})
+		go client.Semaphore(name, 1).Do(detached{ctx}, func(ctx context.Context, _ *Permit) error {
+			entered <- ctx
+			close(hasPermit)
+			<-stops
+			return nil
+		})
+		<-hasPermit
+		return nil
+	}})
+	other := c.connect(t, Config{})
+	use(t, client, name)
+	closing := start(func() (any, error) { return nil, client.Close() })
+	untilDone(t, <-entered)
+	expect(t, errorOf(other.Semaphore(name, 1).TryAcquire(limited(t))), ErrInUse, "")
+	close(stops)
+	must(closing.get())(t)
+	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
+}
+
+func TestCloseEndsAGuardThatAnEarlierHookHasKept(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	var client *Client
+	kept := make(chan *Guard, 1)
+	client = c.connect(t, Config{OnRevoke: func(ctx context.Context, r *Revocation) error {
+		if r.Name != name {
+			return nil
+		}
+		guard, err := client.Acquire(ctx, name+"/kept")
+		if err == nil {
+			kept <- guard
+		}
+		return err
+	}})
+	use(t, client, name, NeverCache)
+	guard := <-kept
+	until(t, "the end of the hook", client, func(s *session) bool { return s.flushers == 0 })
+	check(t, client.Close())
+	expect(t, guard.Err(), ErrClosed, "")
+}
+
+// Otherwise a release between the two steps leaves the token to the next use (C3).
+func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{})
+	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	check(t, guard.Release())
+	expect(t, guard.passFences(limited(t), nil, PostgreSQL), ErrReleased, "")
+	equal(t, guard.isSeen.Load(), true)
+}
