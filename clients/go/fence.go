@@ -149,7 +149,8 @@ written = MAX(f.written, excluded.written) RETURNING name, seen, written`
 
 	lockInMySQL = `INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0)
 ON DUPLICATE KEY UPDATE slot = slot`
-	readInMySQL  = `SELECT name, seen, written, uses FROM plumeria_fences WHERE name = ? AND slot = ?`
+	readInMySQL = `SELECT name, seen, written, uses, (SELECT COUNT(*) FROM information_schema.tables WHERE engine = 'InnoDB'
+AND table_schema = DATABASE() AND table_name = 'plumeria_fences') FROM plumeria_fences WHERE name = ? AND slot = ?`
 	raiseInMySQL = `UPDATE plumeria_fences SET seen = GREATEST(seen, ?), written = GREATEST(written, ?), uses = uses + 1
 WHERE name = ? AND slot = ? AND uses = ?`
 )
@@ -178,11 +179,16 @@ func raiseMySQLRow(ctx context.Context, tx *sql.Tx, claim fenceRow) (stored fenc
 	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
 		Reason: "it has read before the fence, and does not see the writes of the last holder; call Fence first"}
 	var uses int64
-	err = tx.QueryRowContext(ctx, readInMySQL, claim.name, claim.slot).Scan(&stored.name, &stored.seen, &stored.written, &uses)
+	var isInnoDB bool
+	row := tx.QueryRowContext(ctx, readInMySQL, claim.name, claim.slot)
+	err = row.Scan(&stored.name, &stored.seen, &stored.written, &uses, &isInnoDB)
 	if errors.Is(err, sql.ErrNoRows) {
 		return stored, oldSnapshot
 	} else if err != nil {
 		return stored, err
+	} else if !isInnoDB {
+		return stored, &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
+			Reason: "plumeria_fences must use InnoDB, because other engines do not keep its row locked"}
 	}
 	result, err := tx.ExecContext(ctx, raiseInMySQL, claim.seen, claim.written, claim.name, claim.slot, uses)
 	if err != nil {

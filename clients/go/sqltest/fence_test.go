@@ -332,6 +332,11 @@ func wrongSetup(s stage) {
 	if err := guard.Fence(s.ctx, s.begin(), s.dialect); err == nil || !strings.Contains(err.Error(), "plumeria_fences") {
 		s.Fatal(err)
 	}
+	if s.dialect == plumeria.MySQL {
+		s.exec(strings.Replace(s.dialect.FenceTable(), "InnoDB", "MEMORY", 1))
+		s.expect(guard.Fence(s.ctx, s.begin(), s.dialect), plumeria.ErrUnsafeTransaction)
+		s.exec("DROP TABLE plumeria_fences")
+	}
 	// The column pads or folds the names.
 	s.exec(strings.NewReplacer("VARBINARY", "VARCHAR", "TEXT", map[plumeria.Dialect]string{
 		plumeria.PostgreSQL: "CHAR(20)", plumeria.SQLite: "TEXT COLLATE NOCASE"}[s.dialect]).Replace(s.dialect.FenceTable()),
