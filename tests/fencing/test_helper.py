@@ -24,7 +24,7 @@ from plumeria.sql import (
     create_table,
     fence,
 )
-from servers import PATIENCE
+from servers import PATIENCE, until
 from stores import SQL
 
 
@@ -67,6 +67,19 @@ def passes(db, *locks):
 def check_order_of_tokens(db):
     tokens = [33, 33, 2**53 - 1, 2**53 - 2, 33]
     assert [passes(db, Paused(token)) for token in tokens] == [1, 1, 1, 0, 0]
+
+
+@on("postgresql")
+def test_two_programs_can_create_the_table_at_the_same_time(store):
+    first, second = store.connect(), store.connect()
+    create_table(first)
+    with ThreadPoolExecutor() as pool:
+        creating = pool.submit(create_table, second)
+        blocked = "SELECT 1 FROM pg_locks WHERE NOT granted"
+        until(lambda: store.run(blocked), "the wait of the second program")
+        first.commit()
+        creating.result(PATIENCE)
+    assert passes(second, Paused(33))
 
 
 @on()

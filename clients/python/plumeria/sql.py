@@ -94,12 +94,17 @@ def create_table(connection: object, /, *, dialect: Dialect | None = None) -> No
     The arguments are those of `fence`.
     """
     database = _open(connection, dialect)
-    database.run(_MYSQL_TABLE if database.dialect == "mysql" else _TABLE, {})
+    tables = {"postgresql": _POSTGRESQL_TABLE, "mysql": _MYSQL_TABLE, "sqlite": _TABLE}
+    database.run(tables[database.dialect], {})
 
 
 _TABLE = """CREATE TABLE IF NOT EXISTS plumeria_fences (
     name TEXT NOT NULL, slot INTEGER NOT NULL,
     seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot))"""
+# IF NOT EXISTS does not see a table that another program creates at the same time.
+_POSTGRESQL_TABLE = f"""DO $$ BEGIN {_TABLE};
+    EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL;
+    END $$"""
 # MySQL compares text without regard to case, accents or trailing spaces.
 _MYSQL_TABLE = """CREATE TABLE IF NOT EXISTS plumeria_fences (
     name VARBINARY(255) NOT NULL, slot INTEGER NOT NULL,
