@@ -111,6 +111,22 @@ def test_a_paused_holder_in_node_loses_no_update(
     assert can_block or "has a greater token" in first.output
 
 
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+def test_a_program_in_node_survives_the_timeout_of_its_transaction(
+    store, start, node_modules, tmp_path
+):
+    (tmp_path / "node_modules").symlink_to(node_modules)
+    store.run(block("Other languages", "sql"))
+    slow_call = "await new Promise((resolve) => db.once('end', resolve));"
+    recipe = NODE.changed("10_000", "1000")
+    recipe = recipe.changed("const { rows }", f"{slow_call} const {{ rows }}")
+    handler = "}).catch(() => console.log('handled'));\nawait db.end"
+    holder = start(recipe.changed("});\nawait db.end", handler))
+    assert not holder.finish()
+    assert "handled" in holder.output.splitlines(), holder.output
+    assert store.balance() == 100
+
+
 RUST_MANIFEST = """
 [package]
 name = "recipe"
