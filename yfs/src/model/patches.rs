@@ -43,9 +43,13 @@ impl Patches {
         self.0.first().map(|(_, bytes)| bytes).filter(|bytes| bytes.len() == BLOCK_BYTES).cloned()
     }
 
-    /// Upper bound of the encoded size in bytes.
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Upper bound of the encoded size in bytes. An offset or a length in a block takes at most two.
     pub(crate) fn size_bytes(&self) -> usize {
-        self.0.iter().map(|(_, bytes)| 6 + bytes.len()).sum()
+        self.0.iter().map(|(_, bytes)| 4 + bytes.len()).sum()
     }
 }
 

@@ -62,6 +62,10 @@ struct Missed {
     follows_places: bool,
 }
 
+/// Patches after which a mount replaces the whole block. The store decodes all patches of a block for each
+/// further one, and executes no other command meanwhile.
+const PATCHES_MAX: usize = 64;
+
 /// The cached data of a file.
 #[derive(Debug, Default)]
 pub(crate) struct Blocks {
@@ -89,6 +93,8 @@ struct Known {
     bytes: Bytes,
     /// The store may have it in an extent. Without patches, it can then only be replaced as a whole.
     is_in_extent: bool,
+    /// Small writes to it under this grant.
+    writes: usize,
 }
 
 /// How a write has changed a block.
@@ -242,18 +248,23 @@ impl Blocks {
     pub(crate) fn add(&mut self, first: u32, count: u32, blocks: Vec<(u32, Bytes, bool)>) {
         for (block, bytes, is_in_extent) in blocks {
             if self.get(block).is_none() {
-                self.known.insert(block, Known { bytes, is_in_extent });
+                self.known.insert(block, Known { bytes, is_in_extent, writes: 0 });
             }
         }
         let end = first.saturating_add(count);
         for (block, patches) in self.patches.extract_if(first..end, |_, _| true) {
             let known = self.known.entry(block).or_default();
-            known.bytes = patches.over(&known.bytes);
+            (known.bytes, known.writes) = (patches.over(&known.bytes), patches.count());
         }
         self.add_zeros(first, end);
     }
 
-    /// Overwrites a part of a block. The block must be known, unless the store uses patches.
+    /// Whether a block must be loaded before a part of it is overwritten.
+    pub(crate) fn must_load(&self, block: u32, has_patches: bool) -> bool {
+        !has_patches || self.patches.get(&block).is_some_and(|patches| patches.count() >= PATCHES_MAX)
+    }
+
+    /// Overwrites a part of a block. See [`Blocks::must_load`].
     pub(crate) fn write(&mut self, block: u32, offset: usize, data: &[u8], has_patches: bool) -> Written {
         let is_whole = data.len() == BLOCK_BYTES;
         if !is_whole && self.get(block).is_none() {
@@ -265,15 +276,17 @@ impl Blocks {
         let mut whole = Vec::from(before.bytes);
         overwrite(&mut whole, offset, data);
         let bytes = Bytes::from(whole);
-        self.known.insert(block, Known { bytes: bytes.clone(), is_in_extent: before.is_in_extent && has_patches });
-        if is_whole || before.is_in_extent && !has_patches { Written::Whole(bytes) } else { Written::Part }
+        let is_patch = before.is_in_extent && has_patches && before.writes < PATCHES_MAX;
+        self.known.insert(block, Known { bytes: bytes.clone(), is_in_extent: is_patch, writes: before.writes + 1 });
+        if is_whole || before.is_in_extent && !is_patch { Written::Whole(bytes) } else { Written::Part }
     }
 
     /// Replaces blocks by those of a new extent.
     pub(crate) fn set_extent(&mut self, first: u32, data: &Bytes) {
         for (block, start) in (first..).zip((0..data.len()).step_by(BLOCK_BYTES)) {
             self.patches.remove(&block);
-            self.known.insert(block, Known { bytes: data.slice(start..start + BLOCK_BYTES), is_in_extent: true });
+            let bytes = data.slice(start..start + BLOCK_BYTES);
+            self.known.insert(block, Known { bytes, is_in_extent: true, writes: 0 });
         }
     }
 
@@ -331,7 +344,7 @@ impl Blocks {
             if let Some(bytes) = left.clone().filter(|_| before.is_in_extent) {
                 to_replace.push((block, bytes));
             }
-            self.known.insert(block, Known { bytes: left.unwrap_or_default(), is_in_extent: false });
+            self.known.insert(block, Known { bytes: left.unwrap_or_default(), ..Known::default() });
         }
         to_replace
     }
@@ -358,6 +371,24 @@ impl Blocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_block_with_many_patches_is_replaced_once() {
+        for is_cached in [false, true] {
+            let mut blocks = Blocks { unknown_below: u64::MAX, ..Blocks::default() };
+            let (mut expected, mut replaced) = (vec![7; BLOCK_BYTES], Vec::new());
+            for number in 0..3 * PATCHES_MAX {
+                if is_cached || blocks.must_load(0, true) {
+                    blocks.add(0, 1, vec![(0, vec![7; BLOCK_BYTES].into(), true)]);
+                }
+                expected[2 * number] = 1;
+                if let Written::Whole(bytes) = blocks.write(0, 2 * number, &[1], true) {
+                    replaced.push((number, bytes == expected));
+                }
+            }
+            assert_eq!(replaced, [(PATCHES_MAX, true)]);
+        }
+    }
 
     #[test]
     fn a_late_page_of_a_directory_does_not_bring_a_removed_name_back() {

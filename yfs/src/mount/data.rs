@@ -63,9 +63,8 @@ impl Session {
         if data.is_empty() {
             return Ok(());
         }
-        // Without patches, blocks that are only partly overwritten must be known.
         for (edge, is_inside) in [(offset, !is_start(offset)), (end, !is_start(end))] {
-            if is_inside && !self.copies.has_patches() {
+            if is_inside && held.cache().blocks.must_load(block_of(edge), self.copies.has_patches()) {
                 self.load_blocks(&held, block_of(edge), block_of(edge), false).await?;
             }
         }

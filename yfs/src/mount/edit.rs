@@ -110,7 +110,7 @@ impl<'a> Edit<'a> {
         self.changes.push(Change::Ranges(held.ino(), ranges));
     }
 
-    /// Overwrites a part of a block. The block must be known, unless the store uses patches.
+    /// Overwrites a part of a block. The block must be known if `Blocks::must_load` says so.
     pub(crate) fn write(&mut self, held: &Held, block: u32, offset: usize, data: &[u8]) {
         let ino = held.ino();
         let written = held.cache().blocks.write(block, offset, data, self.session.copies.has_patches());

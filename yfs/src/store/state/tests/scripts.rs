@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use rsm::StateMachine;
 
-use super::super::{records, space};
+use super::super::image::Object;
+use super::super::keys::{self, Key, Part};
+use super::super::{answers, records, space};
 use super::*;
 use crate::model::blocks::start_of;
 use crate::model::change::BucketAddress;
-use crate::model::limits::BLOCK_BYTES;
-use crate::model::service::StoreAnswer;
+use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX};
+use crate::model::patches::{Patched, Patches};
+use crate::model::service::{Ask, StoreAnswer};
 use crate::mutant::{self, Mutant};
 
 pub(super) const FILE: Ino = Ino(2);
@@ -208,6 +211,19 @@ fn a_snapshot_in_parts_shows_the_state_at_its_begin() {
     restored.restore(&bytes).expect("a snapshot");
     assert_eq!(restored.snapshot(), before);
     assert!(restored.restore(b"something else").is_err() && restored.restore(&bytes[..bytes.len() - 1]).is_err());
+}
+
+#[test]
+fn a_window_with_the_most_patches_can_be_read() {
+    let ((mut script, mount), mut patches) = (with_file(), Patches::default());
+    (0..BLOCK_BYTES).step_by(2).for_each(|offset| patches.add(offset, &[1]));
+    assert!(keys::encode(&patches).len() <= patches.size_bytes());
+    for index in 0..BLOCKS_MAX {
+        let patched = Patched { extent: ExtentId { mount, number: 1 }, index, patches: patches.clone() };
+        script.store.image.set(Key::new(FILE, Part::Block(index)), Some(Object::Patched(patched)));
+    }
+    let ask = Ask::PatchedBlocks { ino: FILE, first: 0, count: BLOCKS_MAX };
+    assert!(answers::answer(script.store.head(), script.store.image(), vec![ask]).is_some());
 }
 
 proptest! {
