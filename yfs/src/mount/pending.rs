@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::model::blocks::start_of;
 use crate::model::change::{Change, Command, CopyId, ExtentId, MountId, Record};
 use crate::model::inode::{Ino, Inode};
-use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, COMMAND_MAX_BYTES, COMMANDS_MAX};
+use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES};
 
 /// Number of changes from which a record takes no further operation. Each operation searches them.
 const MERGED_MAX: usize = 32;
@@ -181,8 +181,12 @@ impl Pending {
         entries.filter(|entry| !entry.is_ready()).filter_map(|entry| Some(entry.update()?.0)).collect()
     }
 
-    /// The last change that needs none of the uploads, or 0.
+    /// The last change that needs none of the uploads, or 0. If the log is full, it is the last change of all,
+    /// because operations on other files then wait for room.
     pub(super) fn last_independent(&self) -> RecordNumber {
+        if self.record_bytes >= PENDING_MAX_BYTES {
+            return self.last;
+        }
         let uploading = self.uploading(self.last);
         let is_independent = |entry: &&Entry| {
             // The directory of a new file does not count, because it also changes when large files are copied.

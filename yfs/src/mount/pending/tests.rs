@@ -78,6 +78,21 @@ fn a_diverted_write_keeps_its_place_and_its_size_always_matches_its_data() {
 }
 
 #[test]
+fn one_file_that_fills_the_log_behind_its_upload_does_not_block_the_others() {
+    let (mut pending, ino) = (Pending::new(MountId(1), 0), Ino(3));
+    refer(&mut pending, ino, 0, Some(start_of(9)));
+    let block = Change::Block { ino, block: 0, bytes: vec![1; BLOCK_BYTES].into() };
+    let write = record(&[ino], vec![block, Change::Update(ino, inode(start_of(9)))]);
+    pending.append(write.clone(), NewExtents::default());
+    assert_eq!(pending.last_independent(), 0);
+    while pending.record_bytes < PENDING_MAX_BYTES {
+        pending.append(write.clone(), NewExtents::default());
+    }
+    pending.divert(pending.last_independent());
+    assert!(!pending.is_blocked());
+}
+
+#[test]
 fn a_diverted_move_sends_no_data() {
     let mut pending = Pending::new(MountId(1), 0);
     let moved = refer(&mut pending, Ino(3), start_of(9), None);
