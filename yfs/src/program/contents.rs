@@ -54,6 +54,10 @@ impl Contents {
             }
             Ok(())
         })?;
+        if contents.saved.is_none() {
+            contents.has_gaps = true;
+            contents.damage.get_or_insert_with(|| "it has no head".into());
+        }
         if !contents.has_gaps {
             contents.problems = checker.finish();
         }
@@ -95,4 +99,18 @@ impl Contents {
 
 fn object(key: &Bytes, value: &[u8]) -> Option<(Key, Object)> {
     Some((Key::from_bytes(key)?, postcard::from_bytes(value).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_without_rows_is_damaged() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(database::FILE);
+        drop(database::Database::create(&path).expect("created"));
+        let contents = Contents::read(&path).expect("read");
+        assert!(contents.has_gaps && contents.damage.is_some(), "{contents:?}");
+    }
 }
