@@ -16,7 +16,7 @@ use super::database::{self, Database, FILE};
 use super::extents::{self, ExtentDir};
 use super::pages::{Found, walk_rows};
 use super::state::check::Checker;
-use super::state::image::{Image, Known, Object};
+use super::state::image::{Image, Known, Object, Run};
 use super::state::keys::{self, Key, Part};
 use super::state::rows::{Base, Order, Row};
 use super::state::salvage::Salvage;
@@ -191,7 +191,7 @@ fn an_extent_with_a_flipped_bit_loses_one_block() {
     }
 }
 
-/// Directories 1 to 4, each in the one before it, and files with two blocks in them.
+/// Directories 1 to 4, each in the one before it, and files in them with one plain and one patched block.
 fn tree() -> Image {
     let mut image = Image::default();
     for number in (1..=4).chain(10..130_u64) {
@@ -203,7 +203,9 @@ fn tree() -> Image {
         } else {
             (inode.mode, inode.links, inode.extra) = (FileType::RegularFile.as_raw_mode(), 1, Extra::None);
             inode.size = 3 * BLOCK_BYTES as u64;
-            [0, 2].into_iter().for_each(|block| image.set_block(ino, block, vec![number as u8; 300].into()));
+            let extent = ExtentId { mount: MountId(1), number };
+            image.set_run(ino, 2, Run { extent, first: 0, count: 1 });
+            [0, 2].into_iter().for_each(|block| image.write(ino, block, 0, &vec![number as u8; 300].into()));
         }
         let entry = Object::Entry(Entry { ino, kind: inode.kind().as_raw_mode(), place: number });
         image.set(Key::new(dir, Part::Entry(format!("{number:0200}").into())), (number > 1).then_some(entry));
@@ -228,11 +230,13 @@ fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
             Ok(())
         };
         assert!(database::scan(&path, add).expect("read").is_some());
-        let ((_, image, lines), mut checker) = (salvage.finish(), Checker::default());
+        let ((head, image, lines), mut checker) = (salvage.finish(), Checker::default());
+        assert!(head.has_patches);
         image.rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|(key, value)| checker.add(&key, &value));
         assert_eq!(checker.finish(), [""; 0], "{lines:?}");
         let (kept, lost): (Vec<_>, Vec<_>) = (10..130).map(Ino).partition(|ino| image.inode(*ino).is_some());
         assert!(kept.iter().all(|ino| image.blocks(*ino, 0, 3) == original.blocks(*ino, 0, 3)));
+        assert!(image.extents().map(|extent| Ino(extent.number)).eq(kept));
         let is_named = |ino: &Ino| lines.iter().any(|line| line.contains(&format!("0{ino}: it is left out")));
         assert!(lost.len() < 10 && lost.iter().all(is_named), "{lost:?}: {lines:?}");
         all_lines += &lines.concat();
