@@ -1,6 +1,6 @@
 //! The parts of redb's file format 3 that lead from the header to each row.
 //!
-//! `docs/design.md` in the crate redb specifies it. A file in any other format fails the verification.
+//! The file design.md of the crate redb specifies it. A file in any other format fails the verification.
 
 use xxhash_rust::xxh3::xxh3_128;
 
