@@ -36,8 +36,8 @@ export interface ConnectOptions {
   cache?: boolean;
   /**
    * Writes out what a lock protects, before another client gets the lock. If it fails, the client keeps the lock, emits
-   * a warning and calls it again. It runs for one lock at a time. If it requests a lock or permit of this client, or
-   * closes it, that call fails with `InvalidArgumentError`.
+   * a warning and calls it again. It runs for one lock at a time. If it requests a lock of this client, or closes it,
+   * that call fails with `InvalidArgumentError`.
    */
   onRevoke?: (revocation: Revocation) => unknown;
   /** Called once for each lost session. All locks and permits of that session are invalid. */
@@ -132,8 +132,8 @@ export interface Client extends AsyncDisposable {
 
   /**
    * Makes all held locks invalid, and waits for running callbacks, for at most the lease or 15 s. Then it runs the revoke
-   * hook and gives the locks back. The lock of a callback that still runs stays taken, as after a crash. So a callback
-   * must release its lock before it awaits this call.
+   * hook and gives the locks back. The lock of a callback that still runs stays taken, as after a crash. It does not wait
+   * for a callback that awaits this call, unless a `Promise.race` is in between.
    *
    * It also waits for holders that have read `validFor`, until their release or the end of that time. Other calls fail
    * with `ClosedError`.

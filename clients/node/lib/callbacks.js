@@ -1,16 +1,36 @@
 // Runs the program's callbacks while it holds locks or permits.
 'use strict';
 
+const { setImmediate: nextTurn } = require('node:timers/promises');
 const { lostError } = require('./errors.js');
 const { Held } = require('./held.js');
 const { keepAlive } = require('./waiting.js');
 
 /** @import { LockLostError } from './errors.js' */
 
+/**
+ * Runs one callback at a time. The function `run` has a unique name, which identifies the callback in a stack trace.
+ * @typedef {object} Runner
+ * @property {Held[]} locks The locks of the running callback.
+ * @property {<T>(signal: AbortSignal | undefined, callback: () => T | PromiseLike<T>) => Promise<T>} run
+ */
+
+/** Most runners that a client keeps for later callbacks. */
+const IDLE_MAX = 64;
+/** @type {Held[]} */
+const NO_LOCKS = [];
+/** A process can have several copies of this package. */
+const NAME_PREFIX = `run_${Math.random().toString(36).slice(2)}_`;
+let lastRunner = 0;
+
 /** The running callbacks of one client. They keep the process alive, because one may wait only for `lock.signal`. */
 class Callbacks {
   #running = 0;
   #isClosed = false;
+  /** @type {Set<Runner>} */
+  #runners = new Set();
+  /** @type {Runner[]} */
+  #idle = [];
 
   /**
    * Runs the callback, then releases all locks and waits until the releases have left the process. A loss replaces the
@@ -21,28 +41,78 @@ class Callbacks {
    * @param {() => T | PromiseLike<T>} callback
    * @returns {Promise<T>}
    */
-  async run(locks, signal, callback) {
-    let value, failure;
-    if (this.#running++ === 0 && !this.#isClosed) keepAlive(1);
-    try {
-      signal?.throwIfAborted();
-      for (const lock of locks) Held.beginBlock(lock);
-      value = await callback();
-    } catch (error) {
-      failure = { cause: error };
-    }
-    const loss = releaseAll(locks);
-    if (--this.#running === 0 && !this.#isClosed) keepAlive(-1);
-    if (locks.some(Held.sent)) await Promise.all(locks.map(Held.sent));
-    if (failure) throw !loss || failure.cause === loss ? failure.cause : lostError(loss, failure);
-    if (loss) throw loss;
-    return /** @type {T} */ (value);
+  run(locks, signal, callback) {
+    const runner = this.#idle.pop() ?? this.#addRunner();
+    runner.locks = locks;
+    return runner.run(signal, callback);
   }
 
-  /** Lets the process end, even if a callback never does. */
-  close() {
+  /**
+   * Lets the process end, even if a callback never does. The callbacks that await the result of this call cannot end
+   * before the close, so their locks become bare guards.
+   */
+  async close() {
     if (this.#running > 0 && !this.#isClosed) keepAlive(-1);
     this.#isClosed = true;
+    if (this.#running === 0) return;
+    // The callers begin to await only after this call has returned.
+    await nextTurn();
+    const waiting = namesOfCallers();
+    for (const { run, locks } of this.#runners) {
+      if (waiting.has(run.name)) locks.forEach(Held.endBlock);
+    }
+  }
+
+  #addRunner() {
+    /** @type {Runner} */
+    const runner = {
+      locks: NO_LOCKS,
+      run: async (signal, callback) => {
+        const { locks } = runner;
+        let value, failure;
+        if (this.#running++ === 0 && !this.#isClosed) keepAlive(1);
+        try {
+          signal?.throwIfAborted();
+          for (const lock of locks) Held.beginBlock(lock);
+          value = await callback();
+        } catch (error) {
+          failure = { cause: error };
+        }
+        const loss = releaseAll(locks);
+        this.#retire(runner);
+        if (locks.some(Held.sent)) await Promise.all(locks.map(Held.sent));
+        if (failure) throw !loss || failure.cause === loss ? failure.cause : lostError(loss, failure);
+        if (loss) throw loss;
+        return /** @type {Awaited<ReturnType<typeof callback>>} */ (value);
+      },
+    };
+    Object.defineProperty(runner.run, 'name', { value: NAME_PREFIX + ++lastRunner });
+    this.#runners.add(runner);
+    return runner;
+  }
+
+  /** @param {Runner} runner */
+  #retire(runner) {
+    if (--this.#running === 0 && !this.#isClosed) keepAlive(-1);
+    runner.locks = NO_LOCKS;
+    if (this.#idle.length < IDLE_MAX) this.#idle.push(runner);
+    else this.#runners.delete(runner);
+  }
+}
+
+/** The names of the functions that await the running one, from V8's async stack trace. It ends at a `Promise.race`. */
+function namesOfCallers() {
+  const { prepareStackTrace, stackTraceLimit } = Error;
+  /** @type {NonNullable<typeof prepareStackTrace>} */
+  const names = (_error, sites) => sites.map((site) => site.getFunctionName());
+  // An assignment would throw if the program has frozen `Error`.
+  Reflect.set(Error, 'prepareStackTrace', names);
+  Reflect.set(Error, 'stackTraceLimit', Infinity);
+  try {
+    return new Set(new Error().stack);
+  } finally {
+    Reflect.set(Error, 'prepareStackTrace', prepareStackTrace);
+    Reflect.set(Error, 'stackTraceLimit', stackTraceLimit);
   }
 }
 

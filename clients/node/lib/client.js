@@ -162,7 +162,7 @@ class Client {
   semaphore(name, limit) {
     check('the name', name, text);
     check('the limit', limit, count);
-    return new Semaphore(this.#client, this.#callbacks, this.#hook, name, limit);
+    return new Semaphore(this.#client, this.#callbacks, name, limit);
   }
 
   /**
@@ -214,9 +214,8 @@ class Client {
 
   async close() {
     this.#hook?.refuseInside();
-    this.#callbacks.close();
     try {
-      await wait(() => this.#client.close());
+      await Promise.all([this.#callbacks.close(), wait(() => this.#client.close())]);
     } catch (error) {
       // Only a failed hook leaves the session open.
       if (Object.getPrototypeOf(error) !== PlumeriaError.prototype) forget(this.#client);

@@ -82,6 +82,14 @@ class Held {
   }
 
   /**
+   * Lets a close of the client go on without the release.
+   * @param {Held} held
+   */
+  static endBlock(held) {
+    held.#client.endBlock(held.#key);
+  }
+
+  /**
    * Returns what the end of a block must wait for after the release, if anything.
    * @param {Held} held
    */

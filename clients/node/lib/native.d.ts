@@ -88,6 +88,7 @@ export class Client {
   tokenWasRead(key: number): void;
   loss(key: number): Loss | null;
   beginBlock(key: number): Loss | null;
+  endBlock(key: number): void;
   validFor(key: number): number;
   release(key: number, isBlock: boolean): { loss?: Loss; sent?: Operation<void> } | null;
   publish(key: number, value: string): Operation<void>;

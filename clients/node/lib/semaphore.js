@@ -13,19 +13,16 @@ const PERMIT = { weight: count, ifAvailable: flag, signal, timeout: time, maxHol
 class Semaphore {
   #client;
   #callbacks;
-  #hook;
 
   /**
    * @param {import('./native.js').Client} client
    * @param {import('./callbacks.js').Callbacks} callbacks
-   * @param {import('./hook.js').Hook | undefined} hook
    * @param {string} name
    * @param {number} limit
    */
-  constructor(client, callbacks, hook, name, limit) {
+  constructor(client, callbacks, name, limit) {
     this.#client = client;
     this.#callbacks = callbacks;
-    this.#hook = hook;
     this.name = name;
     this.limit = limit;
   }
@@ -43,7 +40,6 @@ class Semaphore {
   /** @param {PermitOptions} options */
   async acquire(options = {}) {
     checkOptions(options, PERMIT);
-    this.#hook?.refuseInside();
     const { weight = 1, maxHold } = options;
     const { name, limit } = this;
     const grant = await waitForGrant((ms) => this.#client.acquirePermit(name, limit, weight, ms, maxHold), options);

@@ -156,6 +156,12 @@ impl Client {
             .map(Into::into)
     }
 
+    /// Takes back `begin_block`.
+    #[napi]
+    pub fn end_block(&self, key: Key) {
+        self.held.with(key, |held| held.end_block());
+    }
+
     #[napi]
     pub fn valid_for(&self, key: Key) -> f64 {
         self.held.with(key, |held| to_ms(held.valid_for())).unwrap_or_default()

@@ -87,6 +87,47 @@ test('a callback that has released its lock can close the client at once', async
   await other.request(name, () => {});
 });
 
+test('a close waits for all callbacks but those that await it', async ({ open, other, name }) => {
+  /** @type {((locks: Client) => Promise<unknown>)[]} */
+  const closes = [
+    (locks) => locks.close(),
+    async (locks) => sleep(1).then(() => locks.close()),
+    (locks) => Promise.all([sleep(1), locks.close()]),
+    (locks) => locks.semaphore(name, 1).request(async () => void (await locks.close())),
+  ];
+  for (const close of closes) {
+    /** @type {string[]} */
+    const steps = [];
+    // After a close that has waited in vain, the lock would stay taken for an hour.
+    const locks = await open({ lease: 3_600_000, onRevoke: () => steps.push('hook') });
+    const working = locks.request(`${name}/working`, async (lock) => {
+      steps.push('entered');
+      await once(lock.signal, 'abort');
+      await sleep(100);
+      steps.push('left');
+    });
+    await until(() => steps.length);
+    const requests = [working, locks.request(name, () => close(locks))];
+    await Promise.all(requests.map((request) => assert.rejects(request, { name: 'LockLostError', reason: 'closed' })));
+    assert.deepEqual(steps, ['entered', 'left', 'hook', 'hook'], `${close}`);
+    assert(await isFree(other, name));
+  }
+});
+
+test('a close waits for a callback that has started it and works on', async ({ open, name }) => {
+  /** @type {string[]} */
+  const steps = [];
+  const locks = await open({ onRevoke: () => steps.push('hook') });
+  const request = locks.request(name, async () => {
+    void locks.close().then(() => steps.push('closed'));
+    await sleep(200);
+    steps.push('left');
+  });
+  await assert.rejects(request, LockLostError);
+  await until(() => steps.includes('closed'));
+  assert.deepEqual(steps, ['left', 'hook', 'closed']);
+});
+
 test('an outage gives an error of both classes, a warning and the state disconnected', async ({ open, defer, name }) => {
   const { endpoints, stop, stopMember, startMember } = await startCluster();
   defer(stop);
@@ -168,9 +209,9 @@ test('a hook cannot take locks of its client, but other code can while the hook 
       results = await Promise.allSettled([
         locks.request(name, never),
         locks.requestAll([name], never),
-        locks.semaphore(name, 1).acquire(),
         locks.runOnce(name, ONCE, never),
         locks.close(),
+        locks.semaphore(name, 1).request(() => {}),
         locks.inspect(name),
         other.request(`${name}/of the other client`, () => {}),
       ]);
@@ -183,7 +224,7 @@ test('a hook cannot take locks of its client, but other code can while the hook 
   await locks.request(`${name}/outside`, () => gate.dispatchEvent(new Event('open')));
   await request;
   const names = results.map((result) => (result.status === 'rejected' ? result.reason.name : 'ok'));
-  assert.deepEqual(names, [...Array(5).fill('InvalidArgumentError'), 'ok', 'ok']);
+  assert.deepEqual(names, [...Array(4).fill('InvalidArgumentError'), 'ok', 'ok', 'ok']);
 });
 
 test('a try of a set gives null or all locks', async ({ locks, other, name }) => {

@@ -71,7 +71,7 @@ for (const jest of JESTS) {
         jest.useFakeTimers();
         const locks = await connect({ lease: 3_600_000 });
         for (let use = 0; use < 1100; use++) await locks.request(NAME, { cache: true }, () => {});
-        await locks.close();
+        await expect(locks.request(NAME, () => locks.close())).rejects.toHaveProperty('reason', 'closed');
         jest.useRealTimers();
       });`;
     const { pass } = await project([jest], { 'a.test.js': text, 'b.test.js': text });
