@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import _thread
+import contextlib
 import os
 import threading
 from collections.abc import Callable
@@ -14,20 +16,67 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-THREAD_PREFIX = "plumeria-"
+_THREAD_PREFIX = "plumeria-"
+
+
+def has_other_threads() -> bool:
+    """Whether the program has another thread than the caller."""
+    own = threading.get_ident()
+    others = [thread for thread in threading.enumerate() if thread.ident != own]
+    return any(not thread.name.startswith(_THREAD_PREFIX) for thread in others)
+
+
+class UnlistedThread:
+    """A daemon thread that `threading.enumerate` and `active_count` do not show.
+
+    Its target must not log or run code of the program, because that would list it.
+    """
+
+    def __init__(self, target: Callable[[], None]) -> None:
+        self._target = target
+        self._ended = threading.Event()
+
+    def start(self) -> None:
+        """Like `Thread.start`."""
+        try:
+            _thread.start_new_thread(self._run, ())
+        except RuntimeError:
+            self._ended.set()
+            raise
+
+    def is_alive(self) -> bool:
+        """Like `Thread.is_alive`."""
+        return not self._ended.is_set()
+
+    def join(self, timeout: float | None = None) -> None:
+        """Like `Thread.join`."""
+        self._ended.wait(timeout)
+
+    def _run(self) -> None:
+        try:
+            self._target()
+        finally:
+            self._ended.set()
+
+
+AnyThread = threading.Thread | UnlistedThread
 
 
 class Consumer:
     """A daemon thread in each process that uses the client. It ends with its queue."""
 
     def __init__(self, name: str) -> None:
-        self._name = THREAD_PREFIX + name
-        self._threads: dict[int, threading.Thread] = {}
+        self._name = _THREAD_PREFIX + name
+        self._threads: dict[int, AnyThread] = {}
 
     @property
-    def thread(self) -> threading.Thread | None:
+    def thread(self) -> AnyThread | None:
         """The thread of this process, if it was started."""
         return self._threads.get(os.getpid())
+
+    def is_caller(self) -> bool:
+        """Whether the current code handles an item."""
+        return threading.current_thread() is self.thread
 
     def start(
         self, take: Callable[[], Operation[T | None]], handle: Callable[[T], None]
@@ -38,12 +87,50 @@ class Consumer:
         def run() -> None:
             try:
                 while (item := wait(take(), sleep)) is not None:
-                    handle(item)
+                    self._handle(handle, item)
             except RuntimeError:
                 # A greenlet survives a fork, but its wait belongs to the parent.
                 if os.getpid() == pid:
                     raise
 
-        thread = threading.Thread(target=run, name=self._name, daemon=True)
+        thread = self._make_thread(run)
         if self._threads.setdefault(pid, thread) is thread:
             thread.start()
+
+    def _make_thread(self, target: Callable[[], None]) -> AnyThread:
+        return threading.Thread(target=target, name=self._name, daemon=True)
+
+    def _handle(self, handle: Callable[[T], None], item: T) -> None:
+        handle(item)
+
+
+class UnlistedConsumer(Consumer):
+    """Has a listed thread only while it handles an item.
+
+    So a program can wait until all threads that `threading` knows have ended.
+    """
+
+    _handler: threading.Thread | None = None
+
+    def is_caller(self) -> bool:
+        """Whether the current code handles an item."""
+        return threading.current_thread() is self._handler
+
+    def _make_thread(self, target: Callable[[], None]) -> AnyThread:
+        return UnlistedThread(target)
+
+    def _handle(self, handle: Callable[[T], None], item: T) -> None:
+        # `Thread.join` would list the calling thread.
+        handled = threading.Event()
+
+        def run() -> None:
+            try:
+                handle(item)
+            finally:
+                handled.set()
+
+        self._handler = threading.Thread(target=run, name=self._name, daemon=True)
+        # No thread starts while the interpreter ends.
+        with contextlib.suppress(RuntimeError):
+            self._handler.start()
+            handled.wait()

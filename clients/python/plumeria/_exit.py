@@ -15,7 +15,7 @@ import threading
 import weakref
 from typing import TYPE_CHECKING
 
-from plumeria._background import THREAD_PREFIX
+from plumeria._background import has_other_threads
 from plumeria._hooks import HookThread
 from plumeria._waiting import wait_at_most
 from plumeria.errors import PlumeriaError
@@ -55,10 +55,7 @@ def _end_child() -> None:
 
 def _end_unless_in_use(session: Session) -> bool:
     """Returns False if another thread may still use a lock of the session."""
-    own = threading.get_ident()
-    others = [thread for thread in threading.enumerate() if thread.ident != own]
-    has_others = any(not thread.name.startswith(THREAD_PREFIX) for thread in others)
-    if has_others and session.is_used_by_others(own):
+    if has_other_threads() and session.is_used_by_others(threading.get_ident()):
         return False
     session.free_all_locks()
     has_thread = isinstance(session.hook, HookThread)

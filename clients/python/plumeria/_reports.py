@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from plumeria._background import Consumer
+from plumeria._background import UnlistedConsumer
 from plumeria._functions import has_run
 from plumeria.errors import LockLost
 
@@ -26,7 +26,7 @@ class Reporter:
     def __init__(self, on_lost: Callable[[LockLost], object] | None) -> None:
         self._check(on_lost)
         self._on_lost = on_lost
-        self.consumer = Consumer("log")
+        self.consumer = UnlistedConsumer("log")
 
     def _check(self, on_lost: Callable[[LockLost], object] | None) -> None:
         if on_lost is not None and inspect.iscoroutinefunction(on_lost):

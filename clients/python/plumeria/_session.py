@@ -6,12 +6,12 @@ import asyncio
 import dataclasses
 import os
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterable
 from typing import ClassVar, Literal
 
 from plumeria import _exit, _native
+from plumeria._background import AnyThread, Consumer
 from plumeria._hooks import Hook, HookThread
 from plumeria._reports import Reporter
 from plumeria.errors import InvalidArgument, LockLost
@@ -72,12 +72,12 @@ class Session(_native.Client):
         while self._other_threads() and time.monotonic() < deadline:
             await asyncio.sleep(_JOIN_POLL_S)
 
-    def _other_threads(self) -> list[threading.Thread]:
-        threads = [self.reporter.consumer.thread]
+    def _other_threads(self) -> list[AnyThread]:
+        consumers: list[Consumer] = [self.reporter.consumer]
         if isinstance(self.hook, HookThread):
-            threads.append(self.hook.consumer.thread)
-        own = threading.current_thread()
-        return [it for it in threads if it and it is not own and it.is_alive()]
+            consumers.append(self.hook.consumer)
+        threads = [it.thread for it in consumers if not it.is_caller()]
+        return [it for it in threads if it and it.is_alive()]
 
 
 class BaseClient:
