@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import datetime
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
@@ -117,7 +118,7 @@ class AsyncClient(BaseClient):
         """Like `Client.close`."""
         self._session.check_not_in_hook()
         self._session.prepare()
-        self._session.free_own_locks(current_task())
+        self._session.free_own_locks(current_task(), not self._has_other_tasks())
         try:
             await wait_async(self._session.close())
         except Unavailable:
@@ -126,6 +127,14 @@ class AsyncClient(BaseClient):
         finally:
             retire_doorbells()
         await self._session.join_threads_async()
+
+    def _has_other_tasks(self) -> bool:
+        hook = self._session.hook
+        own = {
+            asyncio.current_task(),
+            hook.task if isinstance(hook, HookTask) else None,
+        }
+        return not asyncio.all_tasks() <= own
 
     async def __aenter__(self) -> AsyncClient:
         return self

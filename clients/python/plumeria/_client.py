@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
+from plumeria._background import has_other_threads
 from plumeria._functions import check_runs_at_once, has_run
 from plumeria._hooks import HookThread
 from plumeria._locks import Lock, LockSet, RLock
@@ -180,7 +181,7 @@ class Client(BaseClient):
             PlumeriaError: The hook did not succeed. You can call `close` again.
         """
         self._session.check_not_in_hook()
-        self._session.free_own_locks(threading.get_ident())
+        self._session.free_own_locks(threading.get_ident(), not has_other_threads())
         try:
             wait(self._session.close())
         except Unavailable:

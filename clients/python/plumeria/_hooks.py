@@ -89,14 +89,14 @@ class HookThread(Hook):
 class HookTask(Hook):
     """Runs the hook of an `AsyncClient` in the event loop that uses the client."""
 
-    _task: asyncio.Task[None] | None = None
+    task: asyncio.Task[None] | None = None
 
     def start(self, client: Client) -> None:
         """Starts the task if the running event loop has none."""
         loop = asyncio.get_running_loop()
-        if self._task is None or self._task.done() or self._task.get_loop() is not loop:
+        if self.task is None or self.task.done() or self.task.get_loop() is not loop:
             run = self._run(client.revocations())
-            self._task = loop.create_task(run, name="plumeria-hook")
+            self.task = loop.create_task(run, name="plumeria-hook")
 
     async def _run(self, queue: Revocations) -> None:
         while (revocation := await wait_async(queue.next())) is not None:

@@ -108,9 +108,13 @@ impl Client {
     }
 
     /// Frees the locks that the code of `caller` uses. Their later release raises `LockLost`.
-    fn free_own_locks(&self, py: Python<'_>, caller: Caller) {
+    ///
+    /// `is_alone` says that there is no other thread or task. Then no other code can resume a generator whose block
+    /// the caller has entered.
+    fn free_own_locks(&self, py: Python<'_>, caller: Caller, is_alone: bool) {
         let stack = Stack::current(py);
-        for hold in self.all_holds(py).iter().filter(|hold| hold.is_used_by(py, caller, &stack)) {
+        let is_own = |hold: &&Hold| (is_alone && hold.caller == caller) || hold.is_used_by(py, caller, &stack);
+        for hold in self.all_holds(py).iter().filter(is_own) {
             drop(hold.lock().release());
         }
     }

@@ -151,6 +151,51 @@ def test_a_close_inside_a_block_does_not_wait_for_that_block(other, name):
         assert is_free(other, name)
 
 
+def test_a_close_does_not_wait_for_a_generator_that_no_other_code_can_resume(script):
+    program = script("""
+        import asyncio, contextlib
+
+        @contextlib.contextmanager
+        def locked(client):
+            with client.lock(NAME, timeout=30):
+                yield
+
+        @contextlib.asynccontextmanager
+        async def locked_async(client):
+            async with client.lock(NAME, timeout=30):
+                yield
+
+        async def main():
+            client = plumeria.AsyncClient(lease=3600, on_revoke=lambda _: print("task"))
+            with contextlib.suppress(plumeria.LockLost):
+                async with locked_async(client):
+                    await client.close()
+
+        client = plumeria.Client(lease=3600, on_revoke=lambda _: print("thread"))
+        with contextlib.suppress(plumeria.LockLost), locked(client):
+            client.close()
+        asyncio.run(main())
+    """)
+    assert program.finish() == ["thread", "task"]
+
+
+def test_a_program_can_join_all_threads_while_its_client_is_open(script):
+    program = script("""
+        import logging
+
+        logged = threading.Event()
+        logging.getLogger("plumeria").setLevel(logging.INFO)
+        logging.getLogger("plumeria").addFilter(lambda record: logged.set())
+        client = plumeria.Client()
+        client.connect()
+        assert logged.wait(30)
+        for thread in set(threading.enumerate()) - {threading.main_thread()}:
+            thread.join(30)
+        print(threading.active_count())
+    """)
+    assert program.finish() == ["1"]
+
+
 def test_an_outage_is_an_error_of_both_kinds_and_is_logged(name, caplog):
     async def acquire(endpoints):
         async with plumeria.AsyncClient(endpoints) as client:
