@@ -38,6 +38,8 @@ def plumeria_cluster(
 @pytest.fixture
 def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
     """A `Client` of `plumeria_cluster`."""
-    # The test may leave members stopped.
     with contextlib.suppress(Unavailable), Client(plumeria_cluster.endpoints) as client:
         yield client
+        if not plumeria_cluster._is_complete():
+            # Without a primary, the close would wait for a lease.
+            client._session.detach_session()

@@ -52,6 +52,8 @@ def lose_locks(client: Client | AsyncClient) -> None:
 class Cluster:
     """Real members on free ports of this host. Their data is removed at the end.
 
+    A forked child can connect to the members, but cannot stop or start them.
+
     Attributes:
         endpoints: The addresses, for `Client`. The first is that of member 1.
     """
@@ -72,6 +74,8 @@ class Cluster:
         arguments = ["dev", "--base-port=0", f"--replicas={members}"]
         arguments += ["--control", "--restart"]
         self._turn = threading.Lock()
+        self._owner_pid = os.getpid()
+        self._stopped_members: set[int] = set()
         with tempfile.TemporaryFile("w+", errors="replace") as errors:
             self._process = subprocess.Popen(
                 [find_program(program), *arguments],
@@ -92,16 +96,24 @@ class Cluster:
     def stop_member(self, number: int) -> None:
         """Kills a member. Numbers begin at 1. Its data stays."""
         self._command(f"stop {number:d}")
+        self._stopped_members.add(number)
 
     def start_member(self, number: int) -> None:
         """Starts a stopped member again, and waits until it answers."""
         self._command(f"start {number:d}")
+        self._stopped_members.discard(number)
 
     def lose_locks(self, client: Client | AsyncClient) -> None:
         """Like the function `lose_locks`."""
         lose_locks(client)
 
+    def _is_complete(self) -> bool:
+        """Whether all members run."""
+        return self._process.returncode is None and not self._stopped_members
+
     def _command(self, line: str) -> None:
+        if os.getpid() != self._owner_pid:
+            raise PlumeriaError(f"'{line}' failed: the parent process owns the cluster")
         assert self._process.stdin is not None and self._process.stdout is not None
         answer = ""
         with self._turn, contextlib.suppress(BrokenPipeError):
@@ -113,8 +125,8 @@ class Cluster:
             raise PlumeriaError(f"'{line}' failed: {cause}")
 
     def stop(self) -> None:
-        """Stops the members and removes their data."""
-        if self._process.returncode is None:
+        """Stops the members and removes their data. Does nothing in a forked child."""
+        if os.getpid() == self._owner_pid and self._process.returncode is None:
             self._process.terminate()
             self._process.communicate()
 

@@ -3,6 +3,8 @@
 import os
 import shutil
 import socket
+import subprocess
+import sys
 import sysconfig
 
 import pytest
@@ -63,3 +65,36 @@ def test_a_test_cluster_ends_with_a_killed_program(script):
     endpoint = program.line()
     program.kill()
     until(lambda: not is_listening(endpoint))
+
+
+def test_a_forked_child_leaves_the_cluster_to_its_parent(script):
+    program = script("""
+        import signal, plumeria.testing
+        with plumeria.testing.Cluster() as cluster:
+            if os.fork() == 0:
+                signal.alarm(30)
+                try:
+                    cluster.stop_member(1)
+                except plumeria.PlumeriaError as error:
+                    print(error)
+                sys.exit()
+            print(os.wait()[1])
+            with plumeria.Client(cluster.endpoints) as client:
+                client.connect()
+    """)
+    refusal = "'stop 1' failed: the parent process owns the cluster"
+    assert program.finish() == [refusal, "0"]
+
+
+@pytest.mark.parametrize("outage", ["stop_member(1)", "stop()"])
+def test_the_fixture_does_not_wait_for_a_stopped_member(tmp_path, outage):
+    # With this lease, a close that waits for a primary exceeds the timeout.
+    (tmp_path / "test_it.py").write_text(f"""
+import functools, plumeria, plumeria.pytest_plugin
+plumeria.pytest_plugin.Client = functools.partial(plumeria.Client, lease=3600)
+def test_it(plumeria_cluster, plumeria_client):
+    plumeria_client.lock("a").acquire()
+    plumeria_cluster.{outage}
+""")
+    command = [sys.executable, "-m", "pytest", "-q"]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=PATIENCE)
