@@ -13,7 +13,7 @@ from plumeria._hooks import HookTask
 from plumeria._once import AsyncRun, OnceResult, periods_of
 from plumeria._reports import LoopReporter
 from plumeria._semaphores import AsyncSemaphore
-from plumeria._session import BaseClient, name_pairs
+from plumeria._session import BaseClient, check_terms, name_pairs
 from plumeria._waiting import retire_doorbells, wait_async
 from plumeria._watch import AsyncWatch, LockState, lock_state
 from plumeria.errors import Unavailable
@@ -41,7 +41,11 @@ class AsyncClient(BaseClient):
         max_hold: float | None = None,
     ) -> AsyncLock:
         """Like `Client.lock`, for `async with`."""
-        return AsyncLock(self._session, name, shared, (timeout, cache, max_hold))
+        try:
+            return AsyncLock(self._session, name, shared, (timeout, cache, max_hold))
+        except TypeError:
+            check_terms(timeout, cache, max_hold)
+            raise
 
     def lock_all(
         self,
@@ -54,7 +58,11 @@ class AsyncClient(BaseClient):
     ) -> AsyncLockSet:
         """Like `Client.lock_all`, for `async with`."""
         pairs = name_pairs(names, shared)
-        return AsyncLockSet(self._session, pairs, (timeout, cache, max_hold))
+        try:
+            return AsyncLockSet(self._session, pairs, (timeout, cache, max_hold))
+        except TypeError:
+            check_terms(timeout, cache, max_hold)
+            raise
 
     def semaphore(
         self,
@@ -137,6 +145,7 @@ class AsyncClient(BaseClient):
         return not asyncio.all_tasks() <= own
 
     async def __aenter__(self) -> AsyncClient:
+        self._warn_if_closed()
         return self
 
     async def __aexit__(self, *exception: object) -> None:

@@ -14,7 +14,7 @@ from plumeria._locks import Lock, LockSet, RLock
 from plumeria._once import OnceResult, Run, periods_of
 from plumeria._reports import Reporter
 from plumeria._semaphores import Semaphore
-from plumeria._session import BaseClient, name_pairs
+from plumeria._session import BaseClient, check_terms, name_pairs
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
 from plumeria.errors import Unavailable
@@ -53,7 +53,11 @@ class Client(BaseClient):
             max_hold: Seconds after which the lock becomes invalid and goes back, even
                 if the program hangs. Default: no limit.
         """
-        return Lock(self._session, name, shared, (timeout, cache, max_hold))
+        try:
+            return Lock(self._session, name, shared, (timeout, cache, max_hold))
+        except TypeError:
+            check_terms(timeout, cache, max_hold)
+            raise
 
     def rlock(
         self,
@@ -65,7 +69,11 @@ class Client(BaseClient):
         max_hold: float | None = None,
     ) -> RLock:
         """Like `lock`, but the thread that holds the lock can acquire it again."""
-        return RLock(self._session, name, shared, (timeout, cache, max_hold))
+        try:
+            return RLock(self._session, name, shared, (timeout, cache, max_hold))
+        except TypeError:
+            check_terms(timeout, cache, max_hold)
+            raise
 
     def lock_all(
         self,
@@ -82,7 +90,11 @@ class Client(BaseClient):
         deadlock. `names` are exclusive, and `shared` are further, shared locks.
         """
         pairs = name_pairs(names, shared)
-        return LockSet(self._session, pairs, (timeout, cache, max_hold))
+        try:
+            return LockSet(self._session, pairs, (timeout, cache, max_hold))
+        except TypeError:
+            check_terms(timeout, cache, max_hold)
+            raise
 
     def semaphore(
         self,
@@ -175,6 +187,7 @@ class Client(BaseClient):
 
         It first waits until the blocks of other threads have ended, for at most a lease
         or 15 s. A lock that is still in a block then stays taken, as after a crash.
+        A closed client stays closed.
 
         Raises:
             Unavailable: No primary confirmed it. The locks end with the lease.
@@ -190,6 +203,7 @@ class Client(BaseClient):
         self._session.join_threads()
 
     def __enter__(self) -> Client:
+        self._warn_if_closed()
         return self
 
     def __exit__(self, *exception: object) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import logging
 import os
 import sys
 import time
 from collections.abc import Callable, Iterable
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, SupportsFloat
 
 from plumeria import _exit, _native
 from plumeria._background import AnyThread, Consumer
@@ -154,7 +155,20 @@ class BaseClient:
             cache,
             on_session_lost,
         )
-        self.__setstate__(settings)
+        try:
+            self.__setstate__(settings)
+        except TypeError:
+            _check_times(lease=lease, lock_delay=lock_delay)
+            _check_times(connect_timeout=connect_timeout)
+            _check_cache(cache)
+            raise
+
+    def _warn_if_closed(self) -> None:
+        """Entering a closed client is allowed, because the block may take no lock."""
+        if self.state == "closed":
+            logging.getLogger("plumeria").warning(
+                "a with statement entered a closed client; make a new client to lock"
+            )
 
     @property
     def state(self) -> Literal["idle", "connected", "disconnected", "closed"]:
@@ -183,6 +197,23 @@ def _script_name() -> str:
         spec = getattr(sys.modules.get("__main__"), "__spec__", None)
         script = (spec and spec.parent) or "python"
     return script.encode(errors="replace").decode()
+
+
+def check_terms(timeout: object, cache: object, max_hold: object) -> None:
+    """Names the argument after a `TypeError` of the native module, which does not."""
+    _check_times(timeout=timeout, max_hold=max_hold)
+    _check_cache(cache)
+
+
+def _check_times(**times: object) -> None:
+    for key, value in times.items():
+        if value is not None and not isinstance(value, SupportsFloat):
+            raise TypeError(f"{key} must be a number or None, not {value!r}") from None
+
+
+def _check_cache(cache: object) -> None:
+    if not isinstance(cache, bool | None):
+        raise TypeError(f"cache must be True, False or None, not {cache!r}") from None
 
 
 def name_pairs(names: Iterable[str], shared: Iterable[str]) -> list[tuple[str, bool]]:

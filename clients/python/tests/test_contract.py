@@ -348,3 +348,20 @@ def test_a_job_runs_once_between_any_start_and_end(client, name):
             client.run_once(name, repr, **wrong)
     with pytest.raises(plumeria.InvalidArgument, match="time zone"):
         client.run_once(name, repr, start=now.replace(tzinfo=None), end=day["end"])
+
+
+def test_entering_a_closed_client_logs_a_warning(client, caplog):
+    client.close()
+    with client:
+        assert "entered a closed client" in caplog.text
+
+
+@pytest.mark.parametrize("kind", [plumeria.Client, plumeria.AsyncClient])
+def test_an_argument_of_the_wrong_type_is_named(kind):
+    for key in ["cache", "lease", "lock_delay", "connect_timeout"]:
+        with pytest.raises(TypeError, match=f"^{key} must be .*, not 'no'"):
+            kind(**{key: "no"})
+    for key in ["cache", "timeout", "max_hold"]:
+        for make, names in [(kind().lock, "a"), (kind().lock_all, ["a"])]:
+            with pytest.raises(TypeError, match=f"^{key} must be .*, not 'no'"):
+                make(names, **{key: "no"})
