@@ -39,6 +39,7 @@ test('the candidate stands again after a loss, and the follower sees it', async 
 test('the handler of SIGTERM lets a callback stop, and frees its lock', async ({ program, locks, name }) => {
   const worker = program(`
     const locks = await connect({ lease: 3_600_000, lockDelay: 3_600_000 });
+    const server = { close: (done) => done() };
     ${example(GUIDE, 'SIGTERM')}
     await locks.request(NAME, async (lock) => {
       console.log('entered');
@@ -50,4 +51,24 @@ test('the handler of SIGTERM lets a callback stop, and frees its lock', async ({
   worker.process.kill('SIGTERM');
   assert.deepEqual(await worker.finish(143), ['left']);
   await locks.request(name, () => {});
+});
+
+test('the handler of SIGTERM lets the server finish a request', async ({ program }) => {
+  const worker = program(`
+    import { once } from 'node:events';
+    import { createServer } from 'node:http';
+    const locks = await connect();
+    const work = async () => {
+      process.kill(process.pid, 'SIGTERM');
+      await once(process, 'SIGTERM');
+      return 'shipped';
+    };
+    const server = createServer(async (_, response) => {
+      response.setHeader('connection', 'close').end(await locks.request(NAME, work).catch(String));
+    });
+    ${example(GUIDE, 'SIGTERM')}
+    server.listen(0, '127.0.0.1', () => console.log(server.address().port));`);
+  const response = await fetch(`http://127.0.0.1:${await worker.line()}/`);
+  assert.equal(await response.text(), 'shipped');
+  await worker.finish(143);
 });

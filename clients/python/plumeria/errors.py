@@ -13,7 +13,11 @@ class PlumeriaError(Exception):
 
 
 class LockTimeout(PlumeriaError, TimeoutError):
-    """A `with` block did not get its lock within the timeout."""
+    """A `with` block did not get its lock within the timeout.
+
+    This includes `UnavailableTimeout`. To skip only a lock that is in use, catch
+    `Unavailable` first.
+    """
 
 
 class LockLost(PlumeriaError):

@@ -298,6 +298,20 @@ def test_uvicorn_with_fastapi(shop):
     shop.shut_down_during(lambda: in_thread(shop.post))
 
 
+def test_the_fastapi_application_starts_twice_in_one_process(shop):
+    after = f"""
+        async def serve():
+            async with lifespan(app):
+                await post({shop.order})
+
+        for _ in range(2):
+            asyncio.run(serve())
+    """
+    shop.write("from fastapi import FastAPI", "FastAPI(", after)
+    shop.start("shop")
+    assert (shop.process.wait(PATIENCE), shop.shipped) == (0, 2)
+
+
 def test_uvicorn_cancels_a_request_at_the_end_of_its_graceful_shutdown(shop):
     shop.write("from fastapi import FastAPI", "FastAPI(")
     shop.serve("uvicorn shop:app --fd={} --timeout-graceful-shutdown=1")

@@ -51,7 +51,30 @@ def test_the_candidate_stops_and_stands_again_after_a_loss(script, client):
 
 def test_the_sample_test_passes_with_the_installed_fixtures(tmp_path):
     imports = "import plumeria, pytest\nfrom plumeria.testing import Cluster\n"
-    (tmp_path / "test_it.py").write_text(imports + example(GUIDE, "pytest.mark"))
+    samples = example(GUIDE, "pytest.mark") + example(GUIDE, "monkeypatch")
+    own = "import shop\ndef test_the_shop(): shop.client.connect()\n"
+    (tmp_path / "test_it.py").write_text(imports + samples + own)
+    (tmp_path / "shop.py").write_text(f"import plumeria\n{CLIENT}client.close()")
     command = [sys.executable, "-m", "pytest", "-q", "--strict-markers"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert "1 passed" in done.stdout, done.stdout + done.stderr
+    assert "2 passed" in done.stdout, done.stdout + done.stderr
+
+
+def test_the_job_skips_a_busy_lock_but_no_outage_also_with_a_timeout(script):
+    job = example(GUIDE, "ship_unless_busy").replace("timeout=0", "timeout=2")
+    program = script(f"""{job}
+import logging, plumeria.testing
+logging.disable()
+ship = print
+with plumeria.testing.Cluster() as cluster:
+    client = plumeria.Client(cluster.endpoints)
+    ship_unless_busy(1)
+    client.lock("orders/2").acquire()
+    ship_unless_busy(2)
+try:
+    ship_unless_busy(3)
+except plumeria.Unavailable:
+    print("outage")
+os._exit(0)
+""")
+    assert program.finish() == ["1", "outage"]
