@@ -73,6 +73,9 @@ def test_a_forked_child_leaves_the_cluster_to_its_parent(script):
         with plumeria.testing.Cluster() as cluster:
             if os.fork() == 0:
                 signal.alarm(30)
+                sys.exit()
+            print(os.wait()[1])
+            if os.fork() == 0:
                 try:
                     cluster.stop_member(1)
                 except plumeria.PlumeriaError as error:
@@ -83,7 +86,7 @@ def test_a_forked_child_leaves_the_cluster_to_its_parent(script):
                 client.connect()
     """)
     refusal = "'stop 1' failed: the parent process owns the cluster"
-    assert program.finish() == [refusal, "0"]
+    assert program.finish() == ["0", refusal, "0"]
 
 
 @pytest.mark.parametrize("outage", ["stop_member(1)", "stop()"])
