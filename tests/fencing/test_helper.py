@@ -373,16 +373,42 @@ class Account(Base):
 
 
 @on("postgresql")
-def test_a_session_forgets_what_it_read_before_the_fence(store, db):
-    session = store.closes(orm.Session(engine(store)))
-    account = session.get(Account, 7)
+@pytest.mark.parametrize("passed", [lambda session: session, orm.Session.connection])
+def test_a_session_forgets_what_it_read_before_the_fence(store, db, passed):
+    session, other = (store.closes(orm.Session(engine(store))) for _ in range(2))
+    account, unrelated = session.get(Account, 7), other.get(Account, 7)
     store.run("UPDATE accounts SET balance = 90")
-    fence(session, Paused(34))
+    fence(passed(session), Paused(34))
+    assert unrelated.balance == 100
     assert account.balance == 90
     session.commit()
     account.balance -= 10
     with pytest.raises(UnsafeTransaction, match="before the fence"):
-        fence(session, Paused(34))
+        fence(passed(session), Paused(34))
+
+
+@on("postgresql")
+def test_a_session_with_several_binds_must_pass_a_connection(store, db):
+    default = sqlalchemy.create_engine("sqlite://")
+    sessions = orm.sessionmaker(default, binds={Account: engine(store)})
+    for session in map(store.closes, (sessions(), orm.scoped_session(sessions))):
+        with pytest.raises(UnsafeTransaction, match="several binds"):
+            fence(session, Paused(34))
+        fence(session.connection(bind_arguments={"mapper": Account}), Paused(34))
+        session.commit()
+    assert store.run("SELECT seen FROM plumeria_fences") == [(34,)]
+
+
+@on("postgresql")
+def test_a_pipeline_must_begin_after_the_fence(store, db):
+    for connection in (db, store.connect(autocommit=True)):
+        with connection.pipeline(), pytest.raises(UnsafeTransaction, match="pipeline"):
+            fence(connection, Paused(33))
+    fence(db, Paused(33))
+    with db.pipeline():
+        db.execute("UPDATE accounts SET balance = 90")
+    db.commit()
+    assert store.balance() == 90
 
 
 @on("postgresql")

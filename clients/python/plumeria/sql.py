@@ -16,6 +16,7 @@ import contextlib
 import importlib
 import inspect
 import re
+import sys
 from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple
 
@@ -59,11 +60,14 @@ def fence(
     Call it first in each transaction, also in one that only reads. It does not protect
     values that the program has read without a fence. A commit or rollback ends the
     protection, also a rollback to an earlier savepoint. Roll back if this call raises.
+    Under a shared lock, the transaction must not change the data of that lock.
 
     Args:
         connection: A connection of psycopg 2 or 3, PyMySQL, mysqlclient, sqlite3 or
             Django, or a `Connection` or `Session` of SQLAlchemy. The objects of a
-            `Session` expire, so that it reads them again.
+            `Session` expire, so that it reads them again, also if you pass its
+            connection. One call fences one database. If a `Session` has several, or
+            chooses them in its own `get_bind`, pass each of its connections.
         held: A lock, a permit, a run, or the argument of a revoke hook.
         others: Further locks. Pass all in one call, which orders them to avoid
             deadlocks in the database.
@@ -73,12 +77,17 @@ def fence(
     Raises:
         LockLost: A lock is invalid. It is a `StaleToken` if the database refused it.
         TokenRegressed: The database refused a lock that is still valid.
-        UnsafeTransaction: The connection is in autocommit mode, the transaction reads
-            from an old snapshot, or the table has a wrong definition.
+        UnsafeTransaction: The connection is in autocommit or pipeline mode, the
+            transaction reads from an old snapshot, the table has a wrong definition,
+            or the `Session` has changed objects or several binds.
         TypeError: The connection is asynchronous or of an unknown kind.
     """
     database = _open(connection, dialect)
     claims = sorted(map(_claim, (held, *others)), key=lambda c: (c.name, c.slot))
+    # A pipeline delays results, and looks like a transaction even in autocommit mode.
+    libpq = getattr(database.driver_connection(), "pgconn", None)
+    if getattr(libpq, "pipeline_status", 0):
+        raise UnsafeTransaction(_PIPELINE)
     database.before_fence()
     if database.dialect == "mysql":
         _fence_mysql(database, claims)
@@ -119,6 +128,11 @@ _NO_SUCH_SAVEPOINT = 1305
 _AUTOCOMMIT = (
     "the connection commits each statement at once, so a fence would protect nothing; "
     "begin a transaction first, for example with db.transaction() or Django's atomic()"
+)
+_PIPELINE = "the connection is in pipeline mode; call fence() before db.pipeline()"
+_SEVERAL_BINDS = (
+    "the session has several binds, and one call reaches only one database; for each, "
+    'pass session.connection(bind_arguments={"mapper": YourClass})'
 )
 _OLD_SNAPSHOT = (
     "this transaction has read before the fence, and its snapshot lacks a later "
@@ -312,10 +326,14 @@ class _Django(_Database):
 
 
 class _Alchemy(_Database):
-    """A `Connection` of SQLAlchemy. It must see the statements, to commit them."""
+    """A `Connection` of SQLAlchemy. It must see the statements, to commit them.
 
-    def __init__(self, connection: Any) -> None:
+    Its sessions keep the objects that they have loaded, also before the fence.
+    """
+
+    def __init__(self, connection: Any, sessions: list[Any]) -> None:
         super().__init__(connection, _dialect(connection.dialect.name))
+        self.sessions = sessions
 
     def run(self, statement: str, values: Mapping[str, object]) -> _Result:
         text = importlib.import_module("sqlalchemy").text(statement)
@@ -326,23 +344,39 @@ class _Alchemy(_Database):
     def driver_connection(self) -> Any:
         return self.connection.connection.driver_connection
 
-
-class _AlchemySession(_Alchemy):
-    """A `Session`. It keeps the objects that it has loaded, also before the fence."""
-
-    def __init__(self, session: Any) -> None:
-        super().__init__(session.connection())
-        self.session = session
-
     def before_fence(self) -> None:
-        if self.session.dirty or self.session.deleted:
+        if any(session.dirty or session.deleted for session in self.sessions):
             raise UnsafeTransaction(
                 "the session has changed objects that it read before the fence; call "
                 "fence() before the first read"
             )
 
     def after_fence(self) -> None:
-        self.session.expire_all()
+        for session in self.sessions:
+            session.expire_all()
+
+
+def _only_connection(session: Any) -> Any:
+    """The connection of a `Session` or `scoped_session` that has one database."""
+    session = session() if callable(session) else session
+    # The attribute is private before SQLAlchemy 2.1.
+    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    if len({bind.engine for bind in (session.bind, *binds.values()) if bind}) > 1:
+        raise UnsafeTransaction(_SEVERAL_BINDS)
+    return session.connection()
+
+
+def _sessions_of(connection: Any) -> list[Any]:
+    """The sessions that use a `Connection`. SQLAlchemy has no public way to ask."""
+    registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", None)
+    # valuerefs() makes a copy, so other threads can create sessions meanwhile.
+    sessions = [reference() for reference in registry.valuerefs()] if registry else []
+
+    def uses_it(session: Any) -> bool:
+        begun = getattr(session.get_transaction(), "_connections", None) or ()
+        return session.bind is connection or connection in begun
+
+    return [session for session in sessions if session is not None and uses_it(session)]
 
 
 _PARAMETER = re.compile(r":(\w+)")
@@ -380,9 +414,9 @@ def _open(connection: Any, dialect: Dialect | None) -> _Database:
         return _Django(connection)
     if "sqlalchemy" in packages:
         if hasattr(connection, "expire_all"):
-            return _AlchemySession(connection)
+            return _Alchemy(_only_connection(connection), [connection])
         if hasattr(connection, "exec_driver_sql"):
-            return _Alchemy(connection)
+            return _Alchemy(connection, _sessions_of(connection))
     name = dialect or next((known for known in packages if known in _DIALECTS), None)
     if name is None:
         raise TypeError(f"{kind.__name__} is from an unknown driver; pass dialect=")
