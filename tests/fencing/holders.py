@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -65,6 +66,21 @@ class NodeRecipe(Recipe):
 
     def command(self, path):
         return ["node", path]
+
+
+class ShellRecipe(Recipe):
+    """A pause stops lockctl. The script waits for a file with lockctl's process id."""
+
+    suffix = "sh"
+    stop = "kill -STOP $LOCKCTL; until [ -e continue-$LOCKCTL ]; do sleep 0.1; done"
+    mark = "echo holding"
+
+    def complete(self, text, lease):
+        run = f"lockctl run --lease={lease or 15}s accounts/7 --"
+        return f"export LOCKCTL=$$; exec {run} sh -c {shlex.quote(text)}"
+
+    def command(self, path):
+        return ["sh", path]
 
 
 def insert(text, before, statement):

@@ -1,6 +1,6 @@
 """The recipes of the guide, with the lines at which their holders pause."""
 
-from holders import NodeRecipe, Recipe, block
+from holders import NodeRecipe, Recipe, ShellRecipe, block
 
 SQL = {"start": "fence(db, ", "read": "SELECT balance", "write": "UPDATE accounts"}
 
@@ -26,6 +26,25 @@ RECIPES = {
         {"start": "get_object", "stamp": 'found["ETag"]', "write": "-= 10"},
     ),
 }
+SHELL = ShellRecipe(
+    block("Shell", "sh"), {"start": "SELECT balance", "write": "UPDATE accounts"}
+)
+
+
+class RetryRecipe(Recipe):
+    stop = f"retries_left == 4 and {Recipe.stop}"
+
+
+# The pause "committed" is after the commit and before the release.
+RETRY = RetryRecipe(
+    block("PostgreSQL").partition("with client.lock")[0]
+    + block("Retry")
+    + "print('done')",
+    {"start": "fence(db, ", "write": "UPDATE accounts", "committed": "# committed"},
+).changed(
+    "        break",
+    "            db.commit()\n            pass  # committed\n        break",
+)
 NODE = NodeRecipe(
     block("Node", "js"),
     SQL | {"start": "'BEGIN'", "commit": "'COMMIT'"},

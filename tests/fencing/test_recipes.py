@@ -3,13 +3,15 @@
 import os
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
 from holders import ROOT, SHORT_LEASE, Recipe, block, insert
 from plumeria.sql import create_table
-from recipes import NODE, RECIPES
+from recipes import NODE, RECIPES, RETRY, SHELL
+from servers import until
 
 FILES = Path(os.environ["FENCING_FILES"])
 # Pauses at which the holder has the row of the fence locked.
@@ -58,6 +60,47 @@ def test_the_timeout_ends_the_transaction_of_a_paused_holder(
     first.wait_until_paused()
     second = start(RECIPES[kind])
     assert second.finish(), second.output
+    check(store, first, second, True)
+    assert "InterfaceError" not in first.output
+
+
+@pytest.mark.parametrize("store", ["mysql", "mariadb"], indirect=True)
+def test_the_wait_for_the_lock_can_exceed_the_timeout_of_mysql(store, start, client):
+    with client.lock("accounts/7"):
+        holder = start(RECIPES["mysql"].changed("= 30", "= 3"))
+        until(lambda: client.inspect("accounts/7").waiters, "the waiter")
+        time.sleep(4)
+    assert holder.finish(), holder.output
+
+
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("pause", RETRY.pauses)
+def test_a_retry_withdraws_once(store, start, pause):
+    store.run("DROP TABLE IF EXISTS payments")
+    store.run("CREATE TABLE payments (id UUID PRIMARY KEY)")
+    first = start(RETRY.changed("'10s'", "'3s'"), pause, SHORT_LEASE)
+    first.wait_until_paused()
+    second = start(RECIPES["postgresql"])
+    assert second.finish(), second.output
+    assert first.finish(), (first.process.returncode, first.output)
+    assert first.output.count("holding") > 1, "the pause caused no retry"
+    assert store.balance() == 80
+
+
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("pause, overlap", cases(SHELL))
+def test_a_paused_script_loses_no_update(store, start, pause, overlap):
+    if not shutil.which("psql"):
+        pytest.skip("the recipe for a shell: no psql")
+    store.run(block("Other languages", "sql"))
+    first = start(SHELL, pause, SHORT_LEASE)
+    first.wait_until_paused()
+    second = start(SHELL, "write" if overlap else None)
+    second.run_as_far_as_possible(False)
+    # Only the script continues. Its lockctl is still stopped, and cannot end it.
+    (first.log.parent / f"continue-{first.process.pid}").touch()
+    until(lambda: "no rows returned for \\gset" in first.output, "the refusal")
+    (second.log.parent / f"continue-{second.process.pid}").touch()
     check(store, first, second, True)
 
 

@@ -7,6 +7,13 @@ from plumeria.sql import create_table
 from recipes import RECIPES
 from stores import SQL
 
+MYSQL = 'db = pymysql.connect(read_default_file=os.environ["MYSQL_OPTIONS_FILE"])'
+CONNECT = {
+    "postgresql": "db = psycopg.connect(url, autocommit=True)",
+    "mysql": f"{MYSQL}; create_table(db)",
+    "mariadb": f"{MYSQL}; create_table(db)",
+}
+
 
 def both_are_confirmed_and_one_is_lost(store, race, recipe, pause, overlap):
     first, second = race(recipe, pause, overlap)
@@ -15,9 +22,10 @@ def both_are_confirmed_and_one_is_lost(store, race, recipe, pause, overlap):
 
 
 def sql_recipe(kind, body):
-    """A recipe with the connection of the guide. `run` commits nothing."""
+    """A recipe with the imports of the guide. `run` commits nothing."""
     opening = RECIPES[kind].text.partition("with client.lock")[0]
     text = f"""{opening}
+{CONNECT.get(kind, "")}
 cursor = db.cursor()
 def run(statement):
     cursor.execute(statement)
@@ -65,8 +73,6 @@ def test_a_select_from_the_fence_table_loses_an_update(store, race, kind):
     run(f"UPDATE accounts SET balance = {balance - 10}")  # write
     run(f"UPDATE plumeria_fences SET seen = {token}")"""
     recipe = sql_recipe(kind, body)
-    if kind == "postgresql":
-        recipe = recipe.changed("'10s'", "0")
     both_are_confirmed_and_one_is_lost(store, race, recipe, "write", False)
 
 

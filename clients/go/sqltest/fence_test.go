@@ -358,6 +358,9 @@ func fenceSample(ctx context.Context, client *plumeria.Client, db *sql.DB) error
 			return err
 		}
 		defer tx.Rollback()
+		if _, err := tx.ExecContext(ctx, "SET LOCAL idle_in_transaction_session_timeout = '10s'"); err != nil {
+			return err
+		}
 		if err := guard.Fence(ctx, tx, plumeria.PostgreSQL); err != nil {
 			return err
 		}
