@@ -48,17 +48,14 @@ final class Clerk {
     static final long ANSWER_WAIT = 5 * SECOND;
     /** Longest wait of a release for its write (C2). */
     private static final long WRITE_WAIT = 5 * MS;
-    /** Most actions of the program's futures that run at once. */
-    private static final int CALLBACKS_AT_ONCE = 64;
 
     private static final long ORIGIN = System.nanoTime();
     private static final System.Logger LOGGER = System.getLogger("org.example.plumeria");
 
     final Settings settings;
     final ScheduledExecutorService timer = Threads.timer();
-    final Executor callbacks = Threads.pool(CALLBACKS_AT_ONCE, Threads.named("callback"));
-    /** For notices of a loss. Actions of other futures cannot delay them. */
-    final Executor notices = Threads.pool(CALLBACKS_AT_ONCE, Threads.named("notice"));
+    /** Completes the program's futures. An action can wait for another future, so any bound could deadlock. */
+    final Executor callbacks = Threads.unbounded(Threads.named("callback"));
 
     private final Executor logs = Threads.pool(1, Threads.named("log"));
     private final ReentrantLock mutex = new ReentrantLock();
@@ -486,7 +483,7 @@ final class Clerk {
         progress.signalAll();
         log(isClosing ? Level.INFO : Level.WARNING, "session " + ended.id + " has ended: " + why, null);
         if (!isClosing) {
-            notices.execute(settings.onSessionLost());
+            callbacks.execute(settings.onSessionLost());
         }
     }
 

@@ -99,7 +99,7 @@ public sealed class Hold permits Guard, Permit {
      * @return a stage whose actions run on a thread of the client
      */
     public CompletionStage<Loss> lost() {
-        return ended().thenApplyAsync(lost -> lost, clerk.notices);
+        return ended().thenApplyAsync(lost -> lost, clerk.callbacks);
     }
 
     /** It completes under the clerk's mutex, so no code of the program may depend on it directly. */

@@ -3,6 +3,7 @@ package org.example.plumeria;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
@@ -35,6 +36,12 @@ final class Threads {
                 new ThreadPoolExecutor(size, size, 1, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), daemons(factory));
         pool.allowCoreThreadTimeOut(true);
         return pool;
+    }
+
+    /** Like {@link #pool}, but starts a thread whenever none is idle. */
+    static Executor unbounded(ThreadFactory factory) {
+        return new ThreadPoolExecutor(
+                0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), daemons(factory));
     }
 
     /** After its shutdown, it ignores new tasks. */
