@@ -10,6 +10,8 @@ import org.jspecify.annotations.Nullable;
 abstract class Waiter<T extends Hold> {
     /** Wait of a try after the primary has queued it. A lock that is only cached arrives in this time. */
     private static final long TRY_WAIT = 100 * Clerk.MS;
+    /** Interval at which a wait that is past its timeout checks for an outage. */
+    private static final long OUTAGE_CHECK = 20 * Clerk.MS;
 
     final Clerk clerk;
     final String name;
@@ -26,6 +28,10 @@ abstract class Waiter<T extends Hold> {
     /** Whether a member or a local user has said during this wait that the lock is in use. */
     boolean isKnownInUse;
 
+    /** Whether the timeout has passed, and the wait goes on only for the primary's answer. */
+    private boolean isOverdue;
+
+    private boolean beganWithoutSession;
     private @Nullable Future<?> timer;
 
     Waiter(Clerk clerk, String name, @Nullable Duration maxHold) {
@@ -48,6 +54,7 @@ abstract class Waiter<T extends Hold> {
         clerk.waiters.add(this);
         arrival = ++clerk.arrivals;
         began = clerk.now;
+        beganWithoutSession = clerk.session == null;
         isTry = timeout != null && timeout.isZero();
         if (timeout != null) {
             expireAfter(isTry ? clerk.answerTimeout() : timeout.toNanos());
@@ -60,16 +67,37 @@ abstract class Waiter<T extends Hold> {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
             expireAfter(TRY_WAIT + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
+        } else if (isOverdue && !result.isDone()) {
+            expireAfter(0);
         }
         isKnownInUse = true;
     }
 
     private void expireAfter(long time) {
         cancelTimer();
-        timer = clerk.after(
-                time,
-                () -> fail(
-                        isKnownInUse && clerk.isServed() ? new InUseException(name) : clerk.unavailable(name, !isTry)));
+        timer = clerk.after(time, this::expire);
+    }
+
+    /** A timeout that is shorter than a round trip is no outage, so the wait goes on until the answer (C6). */
+    private void expire() {
+        if (result.isDone()) {
+            return;
+        }
+        if (isKnownInUse && clerk.isServed()) {
+            fail(new InUseException(name));
+        } else if (!isTry && expectsAnswer()) {
+            isOverdue = true;
+            expireAfter(OUTAGE_CHECK);
+        } else {
+            fail(clerk.unavailable(name, !isTry));
+        }
+    }
+
+    private boolean expectsAnswer() {
+        long waited = clerk.now - began;
+        return clerk.isServed()
+                ? waited < clerk.answerTimeout()
+                : beganWithoutSession && waited < clerk.pace.timeout(Clerk.SECOND);
     }
 
     void grant(T hold) {
