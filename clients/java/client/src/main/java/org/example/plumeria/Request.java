@@ -3,6 +3,9 @@ package org.example.plumeria;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.CompletionStage;
+import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -33,7 +36,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Waits at most this long.
+     * Waits at most this long. If the timeout is shorter than a round trip, it waits for the primary's answer (C6).
      *
      * @param timeout the longest wait; zero is a try
      * @return the hold
@@ -61,7 +64,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     /**
      * Like {@link #acquire()}, without blocking.
      *
-     * @return a future; cancelling it leaves the queue, but cancelling a stage that depends on it does not
+     * @return a future; cancelling it leaves the queue. If a dependent stage is cancelled or times out, its action
+     *     never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync() {
         return start(null);
@@ -71,10 +75,86 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * Like {@link #acquire(Duration)}, without blocking.
      *
      * @param timeout the longest wait; zero is a try
-     * @return a future; cancelling it leaves the queue, but cancelling a stage that depends on it does not
+     * @return a future; cancelling it leaves the queue. If a dependent stage is cancelled or times out, its action
+     *     never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync(Duration timeout) {
         return start(Builder.bounded("the timeout", timeout));
+    }
+
+    /**
+     * Like {@link #useAsync(Duration, Function)}, but waits without a limit.
+     *
+     * @param <R> the result of the work
+     * @param work starts the work, and returns a stage that completes when the work has stopped
+     * @return the result of the work
+     */
+    public <R extends @Nullable Object> CompletableFuture<R> useAsync(
+            Function<? super T, ? extends CompletionStage<R>> work) {
+        return use(acquireAsync(), work);
+    }
+
+    /**
+     * Acquires without blocking, starts the work on a thread of the client, and closes the hold when the work's stage
+     * completes or the function throws.
+     *
+     * <p>Cancelling the returned future, or a timeout on it, ends the wait. Work that has started is not stopped, and
+     * keeps the hold until its stage completes.
+     *
+     * @param <R> the result of the work
+     * @param timeout the longest wait; zero is a try
+     * @param work starts the work, and returns a stage that completes when the work has stopped
+     * @return the result of the work, after the release. It fails with the error of the wait or the work, or else with
+     *     a {@link LockLostException} if the hold was lost.
+     */
+    public <R extends @Nullable Object> CompletableFuture<R> useAsync(
+            Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {
+        return use(acquireAsync(timeout), work);
+    }
+
+    /** The program never gets the stages that release the hold, so it cannot cancel them. */
+    @SuppressWarnings("FutureReturnValueIgnored") // The actions pass all results on.
+    private <R extends @Nullable Object> CompletableFuture<R> use(
+            CompletableFuture<T> acquired, Function<? super T, ? extends CompletionStage<R>> work) {
+        CompletableFuture<R> result = new CompletableFuture<>();
+        result.whenComplete((value, failure) -> acquired.cancel(false));
+        acquired.whenCompleteAsync(
+                (hold, refusal) -> {
+                    if (refusal != null) {
+                        result.completeExceptionally(refusal);
+                    } else if (result.isDone()) {
+                        hold.release(false);
+                    } else {
+                        CompletableFuture.completedFuture(hold)
+                                .<R>thenCompose(work)
+                                .whenCompleteAsync(
+                                        (value, failure) -> {
+                                            Throwable first = releaseAfter(hold, failure);
+                                            if (first == null) {
+                                                result.complete(value);
+                                            } else {
+                                                result.completeExceptionally(first);
+                                            }
+                                        },
+                                        clerk.callbacks);
+                    }
+                },
+                clerk.callbacks);
+        return result;
+    }
+
+    /** Returns the first failure. As in a try statement, a failure of the work suppresses a loss. */
+    private static @Nullable Throwable releaseAfter(Hold hold, @Nullable Throwable failure) {
+        try {
+            hold.releaseOrThrow();
+        } catch (LockLostException loss) {
+            if (failure == null) {
+                return loss;
+            }
+            Throwable cause = failure instanceof CompletionException ? failure.getCause() : null;
+            (cause != null ? cause : failure).addSuppressed(loss);
+        }
+        return failure;
     }
 
     T await(@Nullable Duration timeout) throws InterruptedException {

@@ -20,7 +20,8 @@ class SamplesTest {
     @Test
     void theSamplesOfTheGuideRun(@TempDir Path dir) throws Exception {
         StringBuilder program = new StringBuilder("""
-        import java.sql.*; import java.time.*; import org.example.plumeria.*;
+        import java.sql.*; import java.time.*; import java.util.concurrent.CompletableFuture;
+        import org.example.plumeria.*;
         public class Samples {
           static Plumeria shared;
           static void ship() {}

@@ -1,0 +1,174 @@
+package org.example.plumeria;
+
+import static java.util.concurrent.CompletableFuture.completedFuture;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+/** Short timeouts and asynchronous waits. */
+class WaitsTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    private static final Duration SHORTEST = Duration.ofNanos(1);
+
+    private static Throwable failureOf(Future<?> future) {
+        return assertThrows(ExecutionException.class, () -> get(future)).getCause();
+    }
+
+    /** Repeats a wait that reports an outage after a long time, because a loaded host can delay an answer. */
+    private static <T> T unlessOverdue(Callable<T> wait) throws Exception {
+        while (true) {
+            long began = System.nanoTime();
+            try {
+                return wait.call();
+            } catch (UnavailableException e) {
+                assertTrue(System.nanoTime() - began > MILLISECONDS.toNanos(250), e::toString);
+            }
+        }
+    }
+
+    @Test
+    void aTimeoutShorterThanARoundTripIsNoOutage(Plumeria holder) throws Exception {
+        try (Plumeria client = cluster.builder().build()) {
+            for (int round = 0; round < 5; round++) {
+                String name = "short/" + round;
+                unlessOverdue(() -> client.acquire(name, SHORTEST)).close();
+                unlessOverdue(() -> client.semaphore(name, 1).acquire(SHORTEST)).close();
+                try (Guard held = holder.acquire(name);
+                        Permit permit = holder.semaphore(name, 1).acquire()) {
+                    assertFalse(unlessOverdue(() -> client.lock(name).tryLock(1, NANOSECONDS)));
+                    assertThrows(
+                            InUseException.class,
+                            () -> unlessOverdue(() -> client.semaphore(name, 1).acquire(SHORTEST)));
+                }
+            }
+        }
+    }
+
+    @Test
+    void aShortTimeoutReportsARealOutage(Plumeria client) throws Exception {
+        client.awaitSession();
+        cluster.stopMember(1);
+        try {
+            assertTrue(assertThrows(UnavailableException.class, () -> client.acquire("down", SHORTEST))
+                    .isTimeout());
+        } finally {
+            cluster.startMember(1);
+        }
+    }
+
+    @Test
+    void aUseThatTimesOutOrIsCancelledLeavesTheQueue(Plumeria holder, Plumeria client) throws Exception {
+        AtomicInteger runs = new AtomicInteger();
+        for (boolean cancels : List.of(true, false)) {
+            try (Guard held = holder.acquire("withdrawn", DEADLINE)) {
+                CompletableFuture<Integer> use =
+                        client.request("withdrawn").useAsync(guard -> completedFuture(runs.incrementAndGet()));
+                waitUntil(() -> holder.inspect("withdrawn").waiters().size() == 1);
+                if (cancels) {
+                    assertTrue(use.cancel(true));
+                } else {
+                    assertInstanceOf(TimeoutException.class, failureOf(use.orTimeout(1, MILLISECONDS)));
+                }
+                waitUntil(() -> holder.inspect("withdrawn").waiters().isEmpty());
+            }
+        }
+        get(client.request("withdrawn").useAsync(DEADLINE, guard -> completedFuture(runs.incrementAndGet())));
+        assertEquals(1, runs.get());
+    }
+
+    @Test
+    void aCancelledUseKeepsTheLockUntilItsWorkEnds(Plumeria client, Plumeria other) throws Exception {
+        CompletableFuture<Guard> started = new CompletableFuture<>();
+        CompletableFuture<String> work = new CompletableFuture<>();
+        CompletableFuture<String> use = client.request("working").useAsync(guard -> {
+            started.complete(guard);
+            return work;
+        });
+        Guard guard = get(started);
+        assertTrue(use.cancel(true));
+        assertEquals(Optional.empty(), other.tryAcquire("working"));
+        assertTrue(guard.isValid() && work.complete("done"));
+        other.acquire("working", DEADLINE).close();
+    }
+
+    @Test
+    void aUseThatIsCancelledAtItsGrantKeepsNoLock(Plumeria client, Plumeria other) throws Exception {
+        for (int round = 0; round < 200; round++) {
+            CompletableFuture<Integer> use = client.request("raced").cache(true).useAsync(guard -> completedFuture(1));
+            Thread.sleep(round % 2);
+            use.cancel(true);
+        }
+        other.acquire("raced", DEADLINE).close();
+    }
+
+    @Test
+    void aUseReportsTheFailureOfItsWorkBeforeALoss(Plumeria client, Plumeria other) throws Exception {
+        LockRequest request = client.request("failing");
+        RuntimeException failure = new IllegalStateException("the work fails");
+        assertSame(failure, failureOf(request.useAsync(guard -> {
+            throw failure;
+        })));
+        assertInstanceOf(NullPointerException.class, failureOf(request.useAsync(guard -> null)));
+        try (Guard held = other.acquire("failing", DEADLINE)) {
+            assertInstanceOf(
+                    InUseException.class, failureOf(request.useAsync(Duration.ZERO, guard -> completedFuture(1))));
+        }
+        LockRequest brief = request.maxHold(Duration.ofMillis(1));
+        assertInstanceOf(LockLostException.class, failureOf(brief.useAsync(Hold::lost)));
+        assertSame(
+                failure,
+                failureOf(brief.useAsync(guard -> guard.lost().thenRun(() -> {
+                    throw failure;
+                }))));
+        assertInstanceOf(LockLostException.class, failure.getSuppressed()[0]);
+    }
+
+    @Test
+    void blockedActionsDelayNoOtherFuture(Plumeria client) throws Exception {
+        AtomicInteger blocked = new AtomicInteger();
+        CompletableFuture<Boolean> end = new CompletableFuture<>();
+        List<CompletableFuture<Boolean>> actions = new ArrayList<>();
+        try (Guard gate = client.acquire("gate")) {
+            for (int action = 0; action < 100; action++) {
+                actions.add(client.request("gate", Mode.SHARED).acquireAsync().thenApply(guard -> {
+                    try (guard) {
+                        blocked.incrementAndGet();
+                        return end.join();
+                    }
+                }));
+            }
+        }
+        try {
+            waitUntil(() -> blocked.get() == actions.size());
+            assertInstanceOf(
+                    InUseException.class, failureOf(client.request("gate").acquireAsync(Duration.ofMillis(10))));
+        } finally {
+            end.complete(true);
+        }
+        get(CompletableFuture.allOf(actions.toArray(CompletableFuture<?>[]::new)));
+    }
+}
