@@ -109,6 +109,9 @@ class SpringTest {
             LockConfiguration hanging = new LockConfiguration(now, "hanging", Duration.ofSeconds(1), Duration.ZERO);
             SimpleLock first = provider.lock(hanging).orElseThrow();
             assertEquals(Optional.empty(), provider.lock(hanging));
+            assertTrue(assertThrows(UnsupportedOperationException.class, () -> first.extend(DEADLINE, Duration.ZERO))
+                    .getMessage()
+                    .contains("Set lockAtMostFor"));
             application.getBean(Plumeria.class).acquire("hanging", DEADLINE).close();
             assertEquals(
                     Loss.MAX_HOLD,

@@ -18,6 +18,20 @@ import org.example.plumeria.Turn;
  * outage is an exception, not a skipped run.
  */
 public final class PlumeriaLockProvider implements LockProvider {
+    private record TaskLock(String name, Runnable release) implements SimpleLock {
+        @Override
+        public void unlock() {
+            release.run();
+        }
+
+        @Override
+        public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
+            throw new UnsupportedOperationException("'" + name
+                    + "': a Plumeria lock cannot be extended. Set lockAtMostFor above the longest run, and remove "
+                    + "LockExtender and KeepAliveLockProvider. The lock of a dead process still ends with its lease.");
+        }
+    }
+
     private final Plumeria client;
     private final String prefix;
 
@@ -42,13 +56,13 @@ public final class PlumeriaLockProvider implements LockProvider {
                         .cache(false)
                         .maxHold(task.getLockAtMostFor())
                         .tryAcquire()
-                        .map(guard -> guard::close);
+                        .map(guard -> new TaskLock(name, guard::close));
             }
             Instant until = task.getLockAtLeastUntil();
             Turn turn = client.job(name, until.minus(atLeast), until)
                     .maxHold(task.getLockAtMostFor())
                     .begin();
-            return turn.status() == Turn.Status.RUNS ? Optional.of(turn::close) : Optional.empty();
+            return turn.status() == Turn.Status.RUNS ? Optional.of(new TaskLock(name, turn::close)) : Optional.empty();
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
             throw new LockException(e);
