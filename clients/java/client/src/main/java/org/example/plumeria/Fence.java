@@ -71,7 +71,7 @@ public final class Fence {
      * Protects the rest of the current transaction from all other holders of these locks. Call it first in each
      * transaction, also in one that only reads. Roll back if it throws.
      *
-     * @param connection a connection without auto-commit
+     * @param connection a connection without auto-commit, in a writable transaction
      * @param hold a guard, a permit, or the argument of a revoke hook
      * @param others further holds; one call orders them, which avoids deadlocks in the database
      * @throws LockLostException if a lock is invalid, or a later holder has passed the fence

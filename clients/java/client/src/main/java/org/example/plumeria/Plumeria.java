@@ -239,7 +239,7 @@ public final class Plumeria implements AutoCloseable {
     /**
      * Ends all waits, makes all guards invalid, and gives the locks back (C5).
      *
-     * <p>It first waits until all guards and permits are closed, at most for a lease or 15 s. So close your own
+     * <p>It first makes all guards and permits invalid. Then it waits until they are closed, at most for a lease or 15 s. So close your own
      * before. Locks whose guards stay open end with the lease, as after a crash. Then it runs the revoke hook.
      * It ignores interrupts.
      *

@@ -10,9 +10,12 @@ import java.util.concurrent.locks.ReadWriteLock;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A lock that a thread owns, and can take again. It has no conditions.
+ * A lock that a thread owns, and can take again. It has no conditions. If a thread ends without {@code unlock},
+ * the client keeps the lock.
  *
- * <p>An outage is an {@link UnavailableException}, never the result {@code false}. If the owner takes the lock again after a loss, {@code lock} throws a {@link LockLostException}. {@code tryLock} returns {@code false} and forgets the dead hold, so the next call acquires the lock anew.
+ * <p>An outage is an {@link UnavailableException}, never the result {@code false}. If the owner takes the lock again
+ * after a loss, {@code lock} throws a {@link LockLostException}. {@code tryLock} returns {@code false} and
+ * forgets the dead hold, so the next call acquires the lock anew.
  */
 public final class ThreadLock implements Lock {
     private record Key(Thread thread, String name) {}
