@@ -1,11 +1,15 @@
 //! Extents on the disk of a member: data of large files, each in a file that is written once.
 //!
 //! ```text
-//! blocks of 16 KiB | CRC-32C of each block, 4 bytes each
+//! blocks of 16 KiB | CRC-32C of each block, 4 bytes each | label
+//! label: mount, 8 bytes | number, 8 bytes | CRC-32C of both, 4 bytes
 //! ```
 //!
 //! An extent is durable before the member confirms it. A block with a wrong checksum counts as
-//! missing, and is read from another member.
+//! missing, and is read from another member. So is a file with the intact label of another extent.
+//!
+//! Versions before 0.1.3 write no label. They ignore it, because it is shorter than a block. A file
+//! without an intact label is accepted, so that one flipped bit costs at most one block.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -24,6 +28,7 @@ use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
 pub(crate) const FOLDER: &str = "extents";
 
 const CHECKSUM_BYTES: usize = 4;
+const LABEL_BYTES: usize = 16 + CHECKSUM_BYTES;
 /// File with the id of the directory.
 const ID: &str = "id";
 /// Extents that are being written have this ending.
@@ -103,7 +108,7 @@ impl ExtentDir {
             self.check_room()?;
             let checksums: Vec<u8> =
                 data.chunks(BLOCK_BYTES).flat_map(|block| crc32c::crc32c(block).to_le_bytes()).collect();
-            write_durably(&self.dir, &name(extent), &[data, &checksums])?;
+            write_durably(&self.dir, &name(extent), &[data, &checksums, &label(extent)])?;
             self.present.lock().insert(extent);
         }
         Ok(())
@@ -142,7 +147,16 @@ impl ExtentDir {
 /// Reads and verifies blocks of an extent in a directory, at most up to its end.
 pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::Result<Bytes> {
     let (file, first) = (File::open(dir.join(name(extent)))?, first as usize);
-    let blocks = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)? / (BLOCK_BYTES + CHECKSUM_BYTES);
+    let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+    let blocks = size / (BLOCK_BYTES + CHECKSUM_BYTES);
+    if size % (BLOCK_BYTES + CHECKSUM_BYTES) == LABEL_BYTES {
+        let mut found = [0; LABEL_BYTES];
+        file.read_exact_at(&mut found, (size - LABEL_BYTES) as u64)?;
+        let (id, checksum) = found.split_at(LABEL_BYTES - CHECKSUM_BYTES);
+        if crc32c::crc32c(id).to_le_bytes() == checksum && label(extent) != found {
+            return Err(io::Error::other("its file has the data of another extent"));
+        }
+    }
     let count = (count as usize).min(blocks.saturating_sub(first));
     let (mut data, mut checksums) = (vec![0; count * BLOCK_BYTES], vec![0; count * CHECKSUM_BYTES]);
     file.read_exact_at(&mut data, (first * BLOCK_BYTES) as u64)?;
@@ -152,6 +166,12 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
         return Ok(data.into());
     }
     Err(io::Error::other("it is damaged"))
+}
+
+/// The end of the file of an extent, which shows whose data the file has.
+fn label(extent: ExtentId) -> Vec<u8> {
+    let id = [extent.mount.0, extent.number].map(u64::to_le_bytes).concat();
+    [&id[..], &crc32c::crc32c(&id).to_le_bytes()].concat()
 }
 
 /// Name of the file of an extent.
@@ -199,5 +219,29 @@ mod tests {
         assert!(again.get(EXTENT, 1, 1).is_some());
         assert_eq!(again.get(EXTENT, 0, 1), None);
         assert!(!again.has(EXTENT), "it is copied again");
+    }
+
+    #[test]
+    fn a_file_with_the_data_of_another_extent_is_missing_until_it_is_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let extents = ExtentDir::open(dir.path()).expect("created");
+        extents.put(EXTENT, &[1; BLOCK_BYTES]).expect("stored");
+        for other in [ExtentId { number: 8, ..EXTENT }, ExtentId { mount: MountId(4), ..EXTENT }] {
+            extents.put(other, &[2; BLOCK_BYTES]).expect("stored");
+            fs::copy(dir.path().join(name(EXTENT)), dir.path().join(name(other))).expect("copied");
+            assert!(!extents.verify(other) && !extents.has(other));
+            extents.put(other, &[2; BLOCK_BYTES]).expect("replaced");
+            assert_eq!(extents.get(other, 0, 1).as_deref(), Some(&[2; BLOCK_BYTES][..]));
+        }
+    }
+
+    #[test]
+    fn the_label_only_follows_the_format_of_older_versions_and_may_be_absent() {
+        let (dir, data) = (tempfile::tempdir().expect("a directory"), [1; BLOCK_BYTES]);
+        ExtentDir::open(dir.path()).and_then(|extents| extents.put(EXTENT, &data)).expect("stored");
+        let (path, older) = (dir.path().join(name(EXTENT)), [&data[..], &crc32c::crc32c(&data).to_le_bytes()].concat());
+        assert!(fs::read(&path).expect("read") == [older.clone(), label(EXTENT)].concat());
+        fs::write(&path, older).expect("written");
+        assert!(read(dir.path(), EXTENT, 0, 1).expect("read") == data[..]);
     }
 }

@@ -172,7 +172,7 @@ fn the_database_of_a_backup_loses_no_row_to_a_flipped_bit() {
 }
 
 #[test]
-fn an_extent_with_a_flipped_bit_loses_one_block() {
+fn an_extent_with_a_flipped_bit_loses_at_most_one_block() {
     let dir = tempfile::tempdir().expect("a directory");
     let extent = ExtentId { mount: MountId(1), number: 1 };
     let data: Vec<u8> = (0..3 * BLOCK_BYTES).map(|byte| (byte / 100) as u8).collect();
@@ -187,7 +187,8 @@ fn an_extent_with_a_flipped_bit_loses_one_block() {
         let blocks = (0..).zip(data.chunks(BLOCK_BYTES));
         let read =
             blocks.filter_map(|(number, block)| Some(extents::read(dir.path(), extent, number, 1).ok()? == block));
-        assert_eq!(read.collect::<Vec<_>>(), [true; 2], "seed {seed}");
+        let is_in_label = bit / 8 >= data.len() + 3 * size_of::<u32>();
+        assert_eq!(read.collect::<Vec<_>>(), vec![true; 2 + usize::from(is_in_label)], "seed {seed}");
     }
 }
 

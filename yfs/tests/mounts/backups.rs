@@ -77,6 +77,14 @@ fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup()
 }
 
 #[test]
+fn the_file_of_another_extent_in_a_backup_is_found_and_repaired() {
+    let Some((cluster, backup)) = store_with_backup("another extent in a backup", 2) else { return };
+    fs::copy(extent_of(&backup, 0), extent_of(&backup, 1)).expect("copied");
+    assert_names_only(&verify(&backup), "/1");
+    assert_eq!((back_up(&cluster, &backup).0, verify(&backup).0), (0, 0));
+}
+
+#[test]
 fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_kept() {
     let Some((cluster, backup)) = store_with_backup("a backup of a damaged store", 3) else { return };
     fs::create_dir(cluster.mount(1).join("new")).expect("created");
