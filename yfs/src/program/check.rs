@@ -26,21 +26,25 @@ use crate::store::state::check::{Checker, PROBLEMS_MAX};
 const ASKED_MAX: usize = 10_000;
 
 pub(super) async fn run(flags: CheckFlags) -> ExitCode {
-    match Box::pin(check(flags)).await {
-        Ok(problems) if problems.is_empty() => {
-            PROGRAM.print("no errors\n");
-            ExitCode::SUCCESS
-        }
-        Ok(problems) => {
-            PROGRAM.print(&(problems.join("\n") + "\n"));
-            ExitCode::from(rsm_service::EXIT_FAULT)
-        }
-        Err(line) => PROGRAM.complain(&line),
+    let mut skipped = BTreeSet::new();
+    let mut lines = match Box::pin(check(flags, &mut skipped)).await {
+        Ok(problems) => problems,
+        Err(line) => return PROGRAM.complain(&line),
+    };
+    let status = if lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(rsm_service::EXIT_FAULT) };
+    skipped.iter().for_each(|line| PROGRAM.warn(line));
+    match (lines.is_empty(), skipped.is_empty()) {
+        (true, true) => lines.push("no errors".into()),
+        (true, false) => lines.push("no errors found, but not all members were checked".into()),
+        (false, false) => lines.push("not all members were checked".into()),
+        (false, true) => {}
     }
+    PROGRAM.print(&(lines.join("\n") + "\n"));
+    status
 }
 
-/// Returns one line for each problem.
-async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
+/// Returns one line for each problem. `skipped` gets one line for each part of a member that was not checked.
+async fn check(flags: CheckFlags, skipped: &mut BTreeSet<String>) -> Result<Vec<String>, String> {
     let store = flags.access.client()?;
     let reader = match store.read_state(false).await {
         Err(StoreError::OldRelease) if !flags.data => return store.check().await.map_err(|error| error.to_string()),
@@ -55,17 +59,22 @@ async fn check(flags: CheckFlags) -> Result<Vec<String>, String> {
         copies.use_bucket(flags.credentials.read()?.as_ref())?;
         let (objects, files): (Vec<_>, Vec<_>) =
             checker.extents().into_iter().partition(|(extent, _)| copies.bucket_of(*extent).is_some());
-        lost = check_data(&store, &copies, &files).await?;
+        lost = check_data(&store, &copies, &files, skipped).await?;
         if let Some(bucket) = copies.bucket() {
             lost.extend(check_objects(&store, &bucket, &objects).await?);
         }
-        lost.extend(check_databases(&copies, tls.as_ref()).await);
+        lost.extend(check_databases(&copies, tls.as_ref(), skipped).await);
     }
     Ok([checker.finish(), lost].concat())
 }
 
 /// Returns one line for each extent without a good copy.
-async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, Ino)]) -> Result<Vec<String>, String> {
+async fn check_data(
+    store: &StoreClient,
+    copies: &Copies,
+    extents: &[(ExtentId, Ino)],
+    skipped: &mut BTreeSet<String>,
+) -> Result<Vec<String>, String> {
     let mut progress = Progress::new("extents checked", Some(extents.len() as u64));
     let (mut problems, mut silent, mut bad_copies) = (Vec::new(), BTreeSet::new(), 0);
     for some in extents.chunks(VERIFIED_MAX) {
@@ -91,7 +100,7 @@ async fn check_data(store: &StoreClient, copies: &Copies, extents: &[(ExtentId, 
         progress.add(some.len() as u64);
     }
     drop(progress);
-    silent.iter().for_each(|problem| PROGRAM.warn(&format!("a member was not checked: {problem}")));
+    skipped.extend(silent.iter().map(|problem| format!("a member was not checked: {problem}")));
     if bad_copies > 0 {
         PROGRAM.warn(&format!("{bad_copies} copies of extents were missing or damaged; the members replace them"));
     }
@@ -126,16 +135,20 @@ async fn check_objects(
 }
 
 /// Lets the backups read their databases. Returns one line for each that fails.
-async fn check_databases(copies: &Copies, tls: Option<&Tls>) -> Vec<String> {
+async fn check_databases(copies: &Copies, tls: Option<&Tls>, skipped: &mut BTreeSet<String>) -> Vec<String> {
     let (Some(id), mut problems) = (copies.details().id, Vec::new()) else { return Vec::new() };
     for (endpoint, report) in copies.reports().await {
-        if report.is_ok_and(|(status, _)| !status.is_primary)
-            && let Ok(member) = Member::dial(&endpoint, tls, OPERATION_TIMEOUT).await
-        {
-            match Reader::of_checkpoints(member, Marker { id, op: 0 }).await {
-                Ok(reader) => problems.extend(read_rows(reader, |_, _| {}).await.err()),
-                Err(line) => PROGRAM.warn(&format!("the database of {endpoint} was not checked: {line}")),
-            }
+        if report.as_ref().is_ok_and(|(status, _)| status.is_primary) {
+            continue;
+        }
+        let open = async {
+            report?;
+            let member = Member::dial(&endpoint, tls, OPERATION_TIMEOUT).await.map_err(|error| error.to_string())?;
+            Reader::of_checkpoints(member, Marker { id, op: 0 }).await
+        };
+        match open.await {
+            Ok(reader) => problems.extend(read_rows(reader, |_, _| {}).await.err()),
+            Err(line) => drop(skipped.insert(format!("the database of {endpoint} was not checked: {line}"))),
         }
     }
     problems

@@ -121,7 +121,7 @@ fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache()
     // A checkpoint may replace the damaged page before the check.
     wait_until("the check reports it", || {
         flip_inner_keys(&cluster.dir().join(format!("store-{id}/state.redb")), &[1, 0, 0, 0]);
-        !cluster.ask(&["check", "--data"]).starts_with("no errors\n") || log(&cluster, id).contains("is damaged")
+        !cluster.ask(&["check", "--data"]).starts_with("no errors") || log(&cluster, id).contains("is damaged")
     });
     wait_until("the member stops", || log(&cluster, id).contains("is damaged"));
     assert_has(&cluster.mount(1), 0..60);
@@ -167,6 +167,27 @@ fn a_member_with_the_last_copy_is_replaced_only_with_a_flag() {
     wait_until("the flag replaces it", || {
         cluster.ask(&["members", "replace", "3", &address, "--accept-data-loss"]).contains("start it there")
     });
+}
+
+#[test]
+fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced() {
+    if !can_mount("the file of another extent") {
+        return;
+    }
+    let cluster = Cluster::without_bucket(&[]);
+    write(&cluster.mount(1), 0..2);
+    wait_until("all members have the extents", || (1..=3).all(|id| cluster.extents(id).len() == 2));
+    cluster.kill_member(1);
+    let answer = cluster.ask(&["check", "--data"]);
+    assert!(answer.starts_with("no errors found, but not all members were checked\n"), "{answer}");
+    let dir = cluster.dir().join("store-1/extents");
+    let paths: Vec<_> = cluster.extents(1).into_iter().map(|(name, _)| dir.join(name)).collect();
+    let right = fs::read(&paths[1]).expect("read");
+    fs::copy(&paths[0], &paths[1]).expect("copied");
+    let _member = start_and_repair(&cluster, 1);
+    assert_has(&cluster.mount(2), 0..2);
+    assert!(fs::read(&paths[1]).expect("read") == right);
+    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
 }
 
 #[test]
