@@ -114,7 +114,15 @@ impl Bucket {
     /// Checks that the bucket answers and belongs to the file system.
     pub(crate) async fn check(&self) -> Result<(), String> {
         let path = self.path(ID);
-        repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| self.describe(&error))
+        repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| match error {
+            // yfs does not create it again, because a wrong or lost bucket gives the same answer.
+            object_store::Error::NotFound { .. } => format!(
+                "the bucket {} does not exist or lacks the object {path}, which marks it as the bucket of this file \
+                 system; if the other objects are there, create that object again with the text 'yfs'",
+                self.address
+            ),
+            error => self.describe(&error),
+        })
     }
 
     /// Reads a small object beside the extents. `None` if the server says that it does not exist.

@@ -44,7 +44,9 @@ impl Mount {
         if !was_queued || !self.has_outage() {
             // This ends a little before the timeouts of the operation's own steps.
             sleep(OPERATION_TIMEOUT - QUEUED_TIMEOUT - QUEUED_WITHIN).await;
-            tracing::warn!("an operation has failed, because a lock or the store was not available in time");
+            tracing::warn!(
+                "an operation has failed, because a lock, the store or intact file data was not available in time"
+            );
         }
         *self.timed_out.lock() = Some(Instant::now());
     }

@@ -122,6 +122,10 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
         fs::read(other.dir.join("old")).expect("read") == old && fs::read(other.dir.join("new")).expect("read") == new
     );
     assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    let id = marks.iter().find(|name| name.ends_with("/id")).expect("the mark");
+    objects.1.block_on(objects.0.delete(&id.as_str().into())).expect("deleted");
+    expect(cluster.ask(&["check", "--data"]), &format!("lacks the object {id}, which marks it"));
+    objects.put(id, b"yfs".into());
     objects.put(object, vec![0; MIB as usize]);
     expect(cluster.ask(&["check", "--data"]), "is missing or damaged in the bucket");
 }
