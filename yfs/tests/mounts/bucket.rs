@@ -103,8 +103,12 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     expect(String::from_utf8_lossy(&keyless.output().expect("it ends").stderr).into(), "needs --bucket-credentials");
 
     let (one, other) = (Mount::start(&cluster, "one", &["--lease", "2"]), Mount::start(&cluster, "other", &[]));
-    let (on_member, marks) = (cluster.extents(1), objects.names());
+    wait_until("the primary has left its note", || objects.names().iter().any(|name| name.ends_with("/writer")));
+    let in_extents = || cluster.status()["space"]["extent_used_bytes"].as_u64().expect("a number");
+    let (on_member, marks, before) = (cluster.extents(1), objects.names(), in_extents());
     store(&one.dir.join("new"), &new).expect("stored");
+    // A block that the kernel has split between two writes reaches the bucket later.
+    wait_until("the whole file is in the bucket", || in_extents() == before + 2 * MIB);
     let kept = objects.names();
     store(&one.dir.join("removed"), &old).expect("stored");
     assert!(marks.len() < kept.len() && kept.len() < objects.names().len() && cluster.extents(1) == on_member);
