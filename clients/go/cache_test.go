@@ -85,7 +85,7 @@ func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
 	equal(t, client.current.Load(), session)
 }
 
-// hookCall is a call of the flush hook that waits for its result.
+// hookCall is a call of the revoke hook that waits for its result.
 type hookCall struct {
 	*Revocation
 	ctx    context.Context

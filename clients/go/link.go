@@ -110,7 +110,7 @@ func (s *session) attach(conn *wire.Conn) *link {
 	defer s.mu.Unlock()
 	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
 	if s.ended == nil {
-		// Many clients arrive together after a fail-over, and their questions can wait.
+		// Many clients arrive together after a failover, and their questions can wait.
 		k.nextMembers = s.now.mono + s.pace.spread
 		s.link = k
 		close(s.linked)

@@ -15,7 +15,7 @@ import (
 const stressLocks, stressLimit = 4, 3
 
 // ledger is the resource that the locks protect. Each client adds to counters in a cache of its own,
-// and only its flush hook writes them back.
+// and only its revoke hook writes them back.
 type ledger struct {
 	t  *testing.T
 	mu sync.Mutex

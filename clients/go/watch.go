@@ -16,7 +16,7 @@ type EventKind string
 // The kinds of events.
 const (
 	// EventState means that the watch has read the whole state. It comes first, and again if changes
-	// were missed: after a fail-over, or if the program was too slow.
+	// were missed: after a failover, or if the program was too slow.
 	EventState EventKind = "state"
 	// EventSilent means that no primary has answered for a lease. The locks may have changed meanwhile.
 	EventSilent EventKind = "silent"
@@ -64,7 +64,7 @@ const (
 )
 
 // Watch follows locks. It reports every change in order and once, or else the whole state again (L26).
-// It outlasts fail-overs and sessions, and needs no closing. It is not safe for concurrent use.
+// It outlasts failovers and sessions, and needs no closing. It is not safe for concurrent use.
 type Watch struct {
 	client  *Client
 	prefix  string

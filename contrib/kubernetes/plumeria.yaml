@@ -82,7 +82,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: plumeria}
       containers:
         - name: lock-server
-          image: plumeria:0.1.2
+          image: plumeria:0.1.3
           # Replaces the arguments of the image, which name a configuration file.
           command: [/usr/bin/lock-server]
           env:

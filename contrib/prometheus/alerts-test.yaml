@@ -91,7 +91,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="PlumeriaLogFull", job="a"}', value: 1}
 
-  - name: one fail-over, and later many
+  - name: one failover, and later many
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}

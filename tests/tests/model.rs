@@ -137,16 +137,16 @@ fn the_first_states_of_larger_models_lose_no_committed_entry() {
 }
 
 /// In the mode epoch-ss, a store is lost with its process. The search is complete for one
-/// fail-over. For two, it visits only the first states.
+/// failover. For two, it visits only the first states.
 #[test]
 #[ignore = "slow, so tests/long runs it"]
 fn volatile_members_that_restart_in_turn_lose_no_committed_entry() {
     let one =
         ViewBounds { crashes: 0, losses: 2, views: 2, beats: false, grain: Grain::Start, ..ViewBounds::default() };
     let report = explore(&ViewModel::new(one), WITHOUT_BOUND);
-    expect_whole("two restarts that forget, one fail-over", &report);
+    expect_whole("two restarts that forget, one failover", &report);
     assert!(report.is_exhaustive);
     let two = ViewBounds { views: 3, ..one };
     let report = explore(&ViewModel::new(two), Bounds { depth: usize::MAX, states: 10 * some_states() });
-    expect_whole("two restarts that forget, two fail-overs", &report);
+    expect_whole("two restarts that forget, two failovers", &report);
 }

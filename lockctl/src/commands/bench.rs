@@ -1,4 +1,4 @@
-//! `lockctl bench`: latency, throughput and fail-over of a running cluster.
+//! `lockctl bench`: latency, throughput and failover of a running cluster.
 //!
 //! Each client has its own session and thread. An uncached acquire takes a name that was never
 //! used, so it cannot profit from another measurement.
@@ -26,15 +26,15 @@ use crate::output::text::one_line;
 use crate::output::{layout, print, print_json, say};
 use crate::platform::program_name;
 
-/// Lease of all sessions, longer than a fail-over.
+/// Lease of all sessions, longer than a failover.
 const LEASE: Duration = Duration::from_secs(15);
 /// Cache of the clients that always cache: the number of locks, and their longest idle time.
 const CACHE: (usize, Duration) = (100_000, Duration::from_secs(3600));
 /// Acquires of a cached lock per reading of the clock.
 const ROUND: u32 = 20_000;
-/// Length of the fail-over measurement before the primary is killed.
+/// Length of the failover measurement before the primary is killed.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
-/// Length of the fail-over measurement after the first grant that follows the kill. This grant may
+/// Length of the failover measurement after the first grant that follows the kill. This grant may
 /// still come from the old primary.
 const AFTER_GAP: Duration = Duration::from_secs(1);
 /// Longest time without a grant. The measurement fails if it takes longer.

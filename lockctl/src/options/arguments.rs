@@ -175,7 +175,7 @@ pub(crate) enum Action {
     /// Save a backup of the cluster's state, or describe one
     #[command(subcommand, after_help = help::SNAPSHOT)]
     Snapshot(SnapshotAction),
-    /// Measure latency, throughput and fail-over of the cluster
+    /// Measure latency, throughput and failover of the cluster
     #[command(after_help = help::BENCH)]
     Bench(Bench),
     /// Print a completion script for a shell
@@ -375,7 +375,7 @@ pub(crate) struct Bench {
     /// Start of the names of its locks
     #[arg(long, value_name = "TEXT", default_value = "bench", value_parser = bench_prefix)]
     pub(crate) prefix: LockName,
-    /// Also kill the primary with SIGKILL and measure the fail-over. It must run on this host
+    /// Also kill the primary with SIGKILL and measure the failover. It must run on this host
     #[arg(long)]
     pub(crate) kill_primary: bool,
 }

@@ -293,7 +293,7 @@ Each measurement takes --duration:
   uncached    acquire a new lock, one at a time
   throughput  acquire new locks with --clients sessions, --in-flight in each
   hand-over   pass one lock between --clients sessions
-  fail-over   with --kill-primary: longest time in which no lock is granted
+  failover    with --kill-primary: longest time in which no lock is granted
 
 The workloads acquire and release with the default settings of a client. Each
 runs under load, with --tasks in each of --clients sessions, and one at a time:

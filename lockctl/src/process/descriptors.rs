@@ -7,7 +7,7 @@ use crate::output::failure::Failure;
 use crate::platform::OPEN_FILES;
 
 /// Descriptors that `lockctl` opens at most, beside those that it has at its start. A run uses
-/// about 25, and a fail-over of the cluster some more.
+/// about 25, and a failover of the cluster some more.
 const NEEDED: usize = 32;
 
 /// Fails unless this process can open as many files as it will need. Otherwise it would run out of

@@ -24,7 +24,7 @@ const RENEWALS_PER_LEASE: u32 = 5;
 /// Number of renewals for which there must be time before SIGTERM. With only one, a lost packet
 /// would end the command.
 const RENEWALS_BEFORE_END: u32 = 2;
-/// Spare time below which a fail-over of the cluster can end the command.
+/// Spare time below which a failover of the cluster can end the command.
 const FAIL_OVER: Duration = Duration::from_secs(2);
 /// Time after which a process that got SIGKILL should have ended, however much memory it used.
 pub(crate) const DYING_MAX: Duration = Duration::from_secs(5);
@@ -87,7 +87,7 @@ impl Schedule {
                 false => "a lease of 8 s or more",
             };
             let lease = seconds(self.lease);
-            format!("with a lease of {lease}, a fail-over of the cluster can end the command; {remedy} avoids this")
+            format!("with a lease of {lease}, a failover of the cluster can end the command; {remedy} avoids this")
         })
     }
 

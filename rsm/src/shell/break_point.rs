@@ -1,4 +1,4 @@
-//! Points in the code at which a member can be made to die, for tests of fail-over with real processes.
+//! Points in the code at which a member can be made to die, for tests of failover with real processes.
 //!
 //! They exist only with the feature `break-points`. Otherwise each check is the constant `false`. A
 //! break point aborts the process, like `kill -9`.

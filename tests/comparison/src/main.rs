@@ -5,7 +5,7 @@
 //!
 //! - **Applications** acquire and release, beside etcd, Valkey and PostgreSQL (`applications.rs`).
 //!   `adaptation.rs` measures how fast Plumeria's client learns which locks to cache.
-//! - **Steps** are single acquires, hand-overs and fail-overs, beside etcd and ZooKeeper
+//! - **Steps** are single acquires, hand-overs and failovers, beside etcd and ZooKeeper
 //!   (`workload.rs`) and lower bounds (`round_trip.rs`, `cached.rs`). Then follows how Plumeria's
 //!   figures change with its size (`growth.rs`).
 //!
@@ -91,7 +91,7 @@ enum Only {
     Applications,
     /// The same on Plumeria alone.
     Plumeria,
-    /// Single acquires, hand-overs, fail-overs and growth.
+    /// Single acquires, hand-overs, failovers and growth.
     Steps,
 }
 

@@ -1,4 +1,4 @@
-//! Measurements of a single step: an acquire, a hand-over, a fail-over. They are the same for all
+//! Measurements of a single step: an acquire, a hand-over, a failover. They are the same for all
 //! lock services.
 //!
 //! Except for hand-overs, each acquire takes a name that was never used, and the client keeps the

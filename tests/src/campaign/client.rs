@@ -25,7 +25,7 @@ use crate::simulator::dice::{Dice, MILLION};
 const USERS: [User; 6] = [User::Locks, User::Locks, User::Locks, User::Permits, User::Permits, User::Jobs];
 /// Limits and weights of the requests for permits.
 const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
-/// Periods of the jobs. The longer one outlasts a fail-over and a restart of all members.
+/// Periods of the jobs. The longer one outlasts a failover and a restart of all members.
 const PERIODS_MS: [u64; 2] = [300, 5000];
 /// Timeout for finding a primary.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -23,7 +23,7 @@ const ROUND_TRIP_MS: (u64, u64) = (128, 1000);
 const DELAYS_PER_ROUND: u64 = 20;
 /// Smallest and largest step of the time of day, in seconds.
 const STEP_S: (u64, u64) = (1, 1 << 25);
-/// Flushes and round trips that a fail-over, a new session and a grant may take together, in
+/// Flushes and round trips that a failover, a new session and a grant may take together, in
 /// addition to [`DEADLINE`].
 const FLUSHES_MAX: u32 = 40;
 const ROUND_TRIPS_MAX: u32 = 60;

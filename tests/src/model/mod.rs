@@ -20,8 +20,8 @@
 //!
 //! # Checked so far
 //!
-//! The tests visit these models completely: one fail-over with three members (6,498 states), two
-//! fail-overs (199,098), three ballots of Paxos (101,286), and two ballots with a crash and a
+//! The tests visit these models completely: one failover with three members (6,498 states), two
+//! failovers (199,098), three ballots of Paxos (101,286), and two ballots with a crash and a
 //! delayed write (158,760). `quorums.rs` covers up to 6 members.
 //!
 //! Larger models, also visited completely with `model-check views --grain 2 --quiet` and these

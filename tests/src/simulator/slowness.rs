@@ -87,7 +87,7 @@ impl World {
         self.expect_within(slowness.time_for(RECOVERY_STEPS), "a slow cluster serves", World::is_in_order)?;
         self.expect_commits(slowness)?;
         if let Some(view) = self.end_primary()? {
-            self.invariants.counters.hit("fail-overs of slow clusters");
+            self.invariants.counters.hit("failovers of slow clusters");
             self.expect_within(slowness.time_for(FAIL_OVER_STEPS), "a slow cluster replaces its primary", |world| {
                 world.serving().is_some() && world.invariants.last_view().is_some_and(|last| last.number > view)
             })?;

@@ -21,7 +21,7 @@ const EVENT_MAX: Duration = Duration::from_secs(60);
 pub struct Streamed {
     /// Changes.
     pub changes: u64,
-    /// States. The first one begins the watch, the others follow a fail-over or an overflow.
+    /// States. The first one begins the watch, the others follow a failover or an overflow.
     pub states: u64,
     /// Duration of the stream.
     pub took: Duration,

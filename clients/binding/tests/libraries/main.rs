@@ -18,9 +18,9 @@ mod interface;
 mod java;
 mod node;
 mod python;
-mod tutorial;
 #[path = "../../../rust/examples/driver.rs"]
 mod rust_driver;
+mod tutorial;
 
 const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Default of `--test-threads`. It is more than two cores, because the suites mostly wait for leases to end.

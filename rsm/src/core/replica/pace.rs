@@ -9,7 +9,7 @@
 //! - twice as long after each failed attempt, until a primary serves.
 //!
 //! The first two rules make the first attempt succeed. The last one works without any measurement.
-//! A successful attempt never waits for these timeouts, so they do not slow down a fail-over.
+//! A successful attempt never waits for these timeouts, so they do not slow down a failover.
 //!
 //! The timeout for a primary that falls silent does not grow, because heartbeats wait for no flush
 //! and no answer.

@@ -1,7 +1,7 @@
 //! Service time is never faster than true time.
 //!
 //! The elapsed time of each tick lies between two readings of one primary's clock, and these spans
-//! do not overlap, also over fail-overs. Between two ticks, service time therefore advances by at
+//! do not overlap, also over failovers. Between two ticks, service time therefore advances by at
 //! most the true time between them. In other words, its lead over true time never grows.
 
 use super::lock_truth::Seen;

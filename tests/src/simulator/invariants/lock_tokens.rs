@@ -1,4 +1,4 @@
-//! The fencing tokens of a lock increase strictly, also over fail-overs. An op that grants a lock
+//! The fencing tokens of a lock increase strictly, also over failovers. An op that grants a lock
 //! to several shared waiters gives all of them the same token.
 
 use super::lock_truth::{Granted, Seen};

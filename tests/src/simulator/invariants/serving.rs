@@ -36,7 +36,7 @@ impl Invariants {
             return wrong("a primary serves only after its barrier", format!("{barrier:?}, executed {executed}"));
         }
         if self.last_server.replace(who.member).is_some_and(|last| last != who.member) {
-            self.counters.hit("fail-overs");
+            self.counters.hit("failovers");
         }
         Ok(())
     }

@@ -62,7 +62,7 @@ impl Invariants {
         self.counters.add("members removed", removed as u64);
         self.counters.add("promotions", promoted);
         if promoted > 0 && parent.primary != view.primary {
-            self.counters.hit("fail-overs that promote");
+            self.counters.hit("failovers that promote");
         }
     }
 }
