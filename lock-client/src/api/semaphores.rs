@@ -14,7 +14,7 @@ use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
-use crate::shell::locks::acquire::timeout_reason;
+use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::permits::held::{HeldPermit, acquire_permit};
 use crate::shell::sync::atomic::Ordering;
 use crate::shell::validity::{self, Loss};
@@ -141,13 +141,8 @@ impl Semaphore {
     /// See [`PermitError`].
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
         let (shared, was_queued) = (self.client.shared(), AtomicBool::default());
-        let limited = async {
-            let acquired = shared.within(timeout, self.wait(&was_queued)).await;
-            acquired.unwrap_or_else(|| {
-                let reason = timeout_reason(shared, was_queued.load(Ordering::Relaxed));
-                Err(AcquireError::Timeout { waited: timeout, reason }.into())
-            })
-        };
+        let reason = || timeout_reason(shared, was_queued.load(Ordering::Relaxed));
+        let limited = async { timed(shared, timeout, self.wait(&was_queued), reason).await? };
         shared.confine(AcquireError::SessionLost.into(), limited).await
     }
 

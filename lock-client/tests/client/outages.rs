@@ -51,6 +51,29 @@ async fn c6_a_timeout_means_in_use_only_if_the_server_or_a_local_user_said_so() 
 }
 
 #[tokio::test]
+async fn c6_a_wait_that_is_shorter_than_a_round_trip_gets_its_first_answer() {
+    let cluster = Cluster::start(1);
+    let (holder, client) = (connect(&cluster).await, connect(&cluster).await);
+    let _guard = holder.acquire("l", Exclusive).await.expect("the lock");
+    let _permit = holder.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");
+    cluster.control.way_ms.store(10, SeqCst);
+    let (short, semaphore) = (Duration::from_millis(1), client.semaphore("s", 1).expect("a semaphore"));
+    // Only a busy machine needs more than one attempt, and no number of attempts beats the round trip.
+    let answers = async {
+        while client.acquire_timeout("l", Exclusive, short).await.expect_err("it is held").is_unavailable() {
+            until("the cancelled wait", || cluster.control.waiters("l") == 0).await;
+        }
+        while semaphore.acquire_timeout(short).await.expect_err("it is held").is_unavailable() {}
+        for number in 0.. {
+            if client.acquire_timeout(format!("free/{number}"), Exclusive, short).await.is_ok() {
+                break;
+            }
+        }
+    };
+    soon("the answers", answers).await;
+}
+
+#[tokio::test]
 async fn c6_a_wait_that_was_queued_and_ends_during_an_outage_is_unavailable() {
     let cluster = Cluster::start(1);
     let (holder, client) = (connect(&cluster).await, connect(&cluster).await);

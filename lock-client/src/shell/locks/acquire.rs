@@ -27,6 +27,13 @@ pub const TRY_WAIT: Duration = Duration::from_millis(100);
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Longest round trip that is added to [`TRY_WAIT`]. A longer one was a search for the primary.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// A shorter wait goes on until the first answer, for at most this time. It would otherwise report an
+/// outage whenever it is shorter than a round trip.
+const ANSWER_WAIT: Duration = Duration::from_millis(250);
+/// How often such a wait looks for that answer.
+const ANSWER_CHECK: Duration = Duration::from_millis(1);
+/// The reason of a timeout without an answer and without a known outage.
+const NO_REPORT: &str = "no primary reported whether it is in use";
 
 /// Leaves the queue when the future is dropped. If the lock was granted at the same moment, the
 /// guard is inside the channel, and its drop frees the lock.
@@ -142,18 +149,36 @@ pub(crate) async fn with_timeout<T>(
 ) -> Result<T, AcquireError> {
     let limited = async {
         let began_ns = shared.lease.clock.boot_ns();
-        if let Some(acquired) = shared.within(timeout, acquire).await {
-            return acquired;
-        }
-        // A busy lock has a request under way whenever it changes its user. That is no outage.
-        let recent_ns = shared.lease.clock.boot_ns().saturating_sub(nanoseconds(shared.timeout(ROUND_TRIP_MAX)));
-        let reason = match has_local_user(shared, locals) {
-            true => IN_USE,
-            false => timeout_reason(shared, was_in_use(locals, began_ns.max(recent_ns))),
+        let reason = || {
+            // A busy lock has a request under way whenever it changes its user. That is no outage.
+            let recent_ns = shared.lease.clock.boot_ns().saturating_sub(nanoseconds(shared.timeout(ROUND_TRIP_MAX)));
+            match has_local_user(shared, locals) {
+                true => IN_USE,
+                false => timeout_reason(shared, was_in_use(locals, began_ns.max(recent_ns))),
+            }
         };
-        Err(AcquireError::Timeout { waited: timeout, reason })
+        timed(shared, timeout, acquire, reason).await?
     };
     shared.confine(AcquireError::SessionLost, limited).await
+}
+
+/// Runs an acquire for at most `timeout`, or until its first answer. `reason` tells why it still waits.
+pub(crate) async fn timed<T>(
+    shared: &Shared,
+    timeout: Duration,
+    acquire: impl Future<Output = T>,
+    reason: impl Fn() -> &'static str,
+) -> Result<T, AcquireError> {
+    let (began, mut acquire, mut limit) = (Instant::now(), pin!(acquire), timeout);
+    loop {
+        if let Some(acquired) = shared.within(limit, acquire.as_mut()).await {
+            return Ok(acquired);
+        }
+        match reason() {
+            NO_REPORT if !timeout.is_zero() && began.elapsed() < ANSWER_WAIT => limit = ANSWER_CHECK,
+            reason => return Err(AcquireError::Timeout { waited: timeout, reason }),
+        }
+    }
 }
 
 /// Runs an acquire of these locks as a try. Returns `None` if one of them is in use.
@@ -213,7 +238,7 @@ async fn is_reported_in_use(shared: &Shared, locals: &LocalLocks, limit: Duratio
 
 /// The cause of a timeout. `is_in_use` says that the server or a local user has reported that.
 pub(crate) fn timeout_reason(shared: &Shared, is_in_use: bool) -> &'static str {
-    outage(shared).unwrap_or(if is_in_use { IN_USE } else { "no primary reported whether it is in use" })
+    outage(shared).unwrap_or(if is_in_use { IN_USE } else { NO_REPORT })
 }
 
 /// Why no server can report whether a lock is in use; `None` if one can.
