@@ -165,6 +165,36 @@ fn a_volatile_member_that_loses_its_memory_and_keeps_its_incarnation_is_caught()
     println!("caught by seed {seed}: {}", violation.rule);
 }
 
+/// Each of these bugs stops a member before an invariant of the simulator is violated.
+#[cfg(feature = "mutants")]
+#[test]
+fn assertions_of_the_replica_catch_known_bugs() {
+    const CAUGHT: [&str; 12] = [
+        "no-barrier",
+        "syncing-counts",
+        "learner-counts",
+        "executes-alone",
+        "acks-unverified",
+        "acks-before-durable",
+        "longest-log",
+        "own-log-only",
+        "executes-unverified",
+        "two-slots-in-one-view",
+        "witness-drops-early",
+        "ring-unguarded",
+    ];
+    rsm::mutant::assert_known_bugs();
+    let mutants = plumeria_tests::simulator::mutants();
+    for name in CAUGHT {
+        let known = mutants.iter().find(|known| known.name == name).expect("a known bug");
+        let (workload, durability) = (known.workload, known.durability);
+        let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
+        let listed = KNOWN_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let violation = listed.chain(1..=3_000).find_map(|seed| run(seed, &options).failure).expect("a seed shows it");
+        assert!(violation.detail.contains("replica/assertions.rs"), "{name}: {}", violation.detail);
+    }
+}
+
 /// Puts back each known bug. Some seed must catch it. The short run takes every fourth bug.
 #[cfg(feature = "mutants")]
 #[test]
