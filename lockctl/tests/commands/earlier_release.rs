@@ -71,6 +71,6 @@ fn commands_for_locks_work_and_the_others_say_that_the_release_is_too_old() {
 
     for line in ["run --limit 2 s -- echo ran", "run --once-per 1h job -- echo ran", "why a", "marks", "semaphores"] {
         let (exit, stdout, stderr) = output(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
-        assert!(exit == 69 && stdout.is_empty() && stderr.contains("release"), "{line}: {exit} {stderr}");
+        assert!(exit == 69 && stdout.is_empty() && stderr.contains("version"), "{line}: {exit} {stderr}");
     }
 }

@@ -1,4 +1,6 @@
 //! Runs tests/conformance for each library. `cargo test -p lock-binding conformance_go` selects one.
+//!
+//! A lock gets hot only if its round trips are fast. So these tests must not run beside the other suites.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,6 +32,9 @@ pub(crate) fn trials() -> impl Iterator<Item = Trial> {
 }
 
 fn check(language: &str) -> Result<Completion, Failed> {
+    if env::var_os("PLUMERIA_CONFORMANCE_TESTS").is_none() {
+        return Ok(Completion::ignored_with("runs with PLUMERIA_CONFORMANCE_TESTS=1"));
+    }
     let python = env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
     if let Err(reason) = run(Command::new(python).arg("--version")) {
         return skipped(&reason);
