@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -15,7 +14,7 @@ use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
 use crate::shell::locks::acquire::{timed, timeout_reason};
-use crate::shell::permits::held::{HeldPermit, acquire_permit};
+use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
 use crate::shell::sync::atomic::Ordering;
 use crate::shell::validity::{self, Loss};
 
@@ -116,7 +115,7 @@ impl Semaphore {
     /// # Errors
     /// See [`PermitError`].
     pub async fn acquire(&self) -> Result<Permit, PermitError> {
-        self.client.shared().confine(AcquireError::SessionLost.into(), self.wait(&AtomicBool::default())).await
+        self.client.shared().confine(AcquireError::SessionLost.into(), self.wait(&Asked::default())).await
     }
 
     /// Acquires a permit if it fits and no other request waits. Otherwise returns `None`.
@@ -129,7 +128,7 @@ impl Semaphore {
         let tried = async {
             let waited = shared.timeout(QUERY_TIMEOUT);
             let reason = "no primary reported whether one is free";
-            let answer = shared.within(waited, self.ask(false, &AtomicBool::default())).await;
+            let answer = shared.within(waited, self.ask(false, &Asked::default())).await;
             answer.unwrap_or(Err(AcquireError::Timeout { waited, reason }.into()))
         };
         shared.confine(AcquireError::SessionLost.into(), tried).await
@@ -140,23 +139,23 @@ impl Semaphore {
     /// # Errors
     /// See [`PermitError`].
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
-        let (shared, was_queued) = (self.client.shared(), AtomicBool::default());
-        let reason = || timeout_reason(shared, was_queued.load(Ordering::Relaxed));
-        let limited = async { timed(shared, timeout, self.wait(&was_queued), reason).await? };
+        let (shared, asked) = (self.client.shared(), Asked::default());
+        let reason = || timeout_reason(shared, asked.is_queued(shared));
+        let limited = async { timed(shared, timeout, self.wait(&asked), reason).await? };
         shared.confine(AcquireError::SessionLost.into(), limited).await
     }
 
-    async fn wait(&self, was_queued: &AtomicBool) -> Result<Permit, PermitError> {
+    async fn wait(&self, asked: &Asked) -> Result<Permit, PermitError> {
         let refused = || PermitError::Unsupported("the server did not queue a request that may wait".into());
-        self.ask(true, was_queued).await?.ok_or_else(refused)
+        self.ask(true, asked).await?.ok_or_else(refused)
     }
 
-    async fn ask(&self, wait: bool, was_queued: &AtomicBool) -> Result<Option<Permit>, PermitError> {
+    async fn ask(&self, wait: bool, asked: &Asked) -> Result<Option<Permit>, PermitError> {
         let shared = self.client.shared();
         if !shared.permits.is_enabled.load(Ordering::Relaxed) {
             Box::pin(self.enable()).await?;
         }
-        let held = acquire_permit(shared, &self.name, self.size, wait, was_queued).await?;
+        let held = acquire_permit(shared, &self.name, self.size, wait, asked).await?;
         Ok(held.map(|held| Permit { held, semaphore: self.clone() }))
     }
 

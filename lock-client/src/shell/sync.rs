@@ -25,7 +25,7 @@ pub(crate) use shuttle::sync::{MutexGuard, atomic};
 pub(crate) use tokio::sync::Notify;
 
 /// A mutex that stays usable after a panic of its holder.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(Inner<T>);
 
 impl<T> Mutex<T> {

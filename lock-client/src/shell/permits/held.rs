@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber};
 use crate::core::permits::{PermitState, Release};
 use crate::error::AcquireError;
 use crate::shell::shared::Shared;
+use crate::shell::sync::Mutex;
 use crate::shell::validity::{self, Loss, Validity};
 
 /// An acquire that the client knows. Its drop releases the permit.
@@ -68,23 +68,25 @@ impl Drop for PermitRequest {
     }
 }
 
-/// Records at its drop whether the server has queued the request.
-struct QueueReport<'a>(&'a PermitRequest, &'a AtomicBool);
+/// The latest request of a wait for a permit.
+#[derive(Default)]
+pub(crate) struct Asked(Mutex<Option<RequestNumber>>);
 
-impl Drop for QueueReport<'_> {
-    fn drop(&mut self) {
-        self.1.store(self.0.is(&PermitState::Queued), Ordering::Relaxed);
+impl Asked {
+    /// Whether the server has queued the request.
+    pub(crate) fn is_queued(&self, shared: &Shared) -> bool {
+        let acquire = *self.0.lock();
+        acquire.is_some_and(|acquire| shared.permits.core.lock().state(acquire) == Some(&PermitState::Queued))
     }
 }
 
-/// Acquires a permit. Returns `None` if it would have to wait and `wait` is false. If the future is
-/// dropped, `was_queued` says whether the server had queued the request.
+/// Acquires a permit. Returns `None` if it would have to wait and `wait` is false.
 pub(crate) async fn acquire_permit(
     shared: &Arc<Shared>,
     name: &LockName,
     size: PermitSize,
     wait: bool,
-    was_queued: &AtomicBool,
+    asked: &Asked,
 ) -> Result<Option<HeldPermit>, AcquireError> {
     // Repeats only if an operator takes the permit before its user has it.
     loop {
@@ -99,10 +101,8 @@ pub(crate) async fn acquire_permit(
         let acquire = shared.permits.core.lock().acquire(name, size, wait, &mut shared.outbox.lock());
         let request = PermitRequest { shared: Arc::clone(shared), acquire };
         shared.signals.work.notify_one();
-        let report = QueueReport(&request, was_queued);
-        let answer = request.answer().await?;
-        drop(report);
-        match answer {
+        *asked.0.lock() = Some(acquire);
+        match request.answer().await? {
             (PermitState::Granted { token, slot }, term) => {
                 return Ok(Some(HeldPermit { request, token, slot, term, validity: Validity::new() }));
             }
