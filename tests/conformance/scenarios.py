@@ -86,7 +86,9 @@ def c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> None:
         return becomes_true(lambda: held() <= allowed, 5)
 
     # A release waits at most 5 ms for the write, and a busy machine can take longer.
-    assert any(leaves_few(prefix) for prefix in "abc"), f"{held()} of 36 locks stay held"
+    assert any(leaves_few(prefix) for prefix in "abc"), (
+        f"{held()} of 36 locks stay held"
+    )
 
 
 def c3_each_use_that_reads_its_token_has_a_new_one(stage: Stage) -> None:
