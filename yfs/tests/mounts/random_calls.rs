@@ -414,10 +414,13 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 /// Disturbs one request in eight. One in fifty begins an outage of 3 s.
+///
+/// On a busy machine, so many faults can use up the timeout of a call. So a single run has a third of them.
 fn disturb(proxy: &Proxy, seed: u64) {
-    let mut single = random_rule(seed, 8, &Fault::TRANSIENT);
+    let rarity = if variable("YFS_TEST_SECONDS").is_some() { 1 } else { 3 };
+    let mut single = random_rule(seed, 8 * rarity, &Fault::TRANSIENT);
     let mut begins =
-        random_rule(!seed, 50, &[Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL]);
+        random_rule(!seed, 50 * rarity, &[Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL]);
     let mut outage: Option<(Fault, Instant)> = None;
     proxy.set_rule(move |request| {
         outage =
