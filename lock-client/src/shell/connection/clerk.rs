@@ -119,6 +119,14 @@ impl Link {
         Ok(true)
     }
 
+    /// Drops the requests that have arrived, and refuses later ones. Without the lock, a request that is
+    /// sent at the same moment could stay in the channel, and its caller would wait for ever.
+    fn refuse(&self, mut joins: mpsc::UnboundedReceiver<Join>) {
+        let no_sends = self.joins.lock();
+        joins.close();
+        drop(no_sends);
+    }
+
     /// Starts a thread for this session. It also serves the requests of `later`.
     fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
         let route = self.cluster.route().ok_or(ConnectError::NoEndpoint)?;
@@ -144,7 +152,10 @@ async fn run(
     // Boxed, so that a connection does not keep the memory of the search.
     let (opened, found) = match Box::pin(search.run(&mut route, &link.cluster)).await {
         Ok(found) => found,
-        Err(error) => return start(Err(error)).map(|served| served.in_use).into_iter().collect(),
+        Err(error) => {
+            link.refuse(joins);
+            return start(Err(error)).map(|served| served.in_use).into_iter().collect();
+        }
     };
     let context = ClerkContext::new(tokio::runtime::Handle::current());
     let mut core = Clerk::new(Clocks::now(), found.0.clone(), route);
@@ -186,8 +197,9 @@ async fn run(
             observers.check_all(|| connection.describe());
         }
         if !core.is_needed() && opens.is_empty() {
+            link.refuse(joins);
             // The runtime must run once more to close the sockets. Handles can keep it for a long time.
-            drop((connection, joins));
+            drop(connection);
             tokio::task::yield_now().await;
             return ended;
         }
