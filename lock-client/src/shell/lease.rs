@@ -8,8 +8,8 @@
 //!
 //! - [`Lease::live_term`] loads the term before the deadline. So it never returns a new term because
 //!   of an old deadline.
-//! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term. So an extended deadline never makes a
-//!   guard of an old term valid.
+//! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term. So an
+//!   extended deadline never makes a guard of an old term valid.
 //!
 //! If real time runs ahead of boot time, guards become invalid at once. The clerk ends the lease
 //! term when it looks at the clocks next, within a tenth of the lease. If real time is set back

@@ -7,8 +7,8 @@
 //! - The position is from another primary, or from an earlier term of this one.
 //! - The log has dropped changes, because it has more than [`LOG_MAX_BYTES`].
 //! - No client has fetched the changes of the prefix for [`IDLE_MAX`], and the prefix was forgotten.
-//!   While [`PREFIXES_MAX`] are watched, [`FULL_IDLE_MAX`] applies. A new watch of the same prefix has another number, because the log lacks the changes in
-//!   between.
+//!   While [`PREFIXES_MAX`] are watched, [`FULL_IDLE_MAX`] applies. A new watch of the same prefix has another
+//!   number, because the log lacks the changes in between.
 //!
 //! Why no change is missed: the watch of a prefix begins in the step in which the client's first
 //! page is read, so the log has every later change. Each answer begins where the previous one
