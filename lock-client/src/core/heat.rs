@@ -1,4 +1,4 @@
-//! Whether a client uses its locks again so often that caching saves much (C1).
+//! Decides whether a client reuses its locks often enough to cache them (C1).
 //!
 //! Only uses that needed a new grant count. Such a use is a *repeat* if the client has recently
 //! released the same lock. The client is hot after [`REPEATS`] repeats within a second. On a slow

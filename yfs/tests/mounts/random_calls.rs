@@ -415,7 +415,7 @@ fn variable(name: &str) -> Option<u64> {
 
 /// Disturbs one request in eight. One in fifty begins an outage of 3 s.
 ///
-/// On a busy machine, so many faults can use up the timeout of a call. So a single run has a third of them.
+/// Without `YFS_TEST_SECONDS`, faults are three times rarer, because a call can time out on a busy machine.
 fn disturb(proxy: &Proxy, seed: u64) {
     let rarity = if variable("YFS_TEST_SECONDS").is_some() { 1 } else { 3 };
     let mut single = random_rule(seed, 8 * rarity, &Fault::TRANSIENT);
