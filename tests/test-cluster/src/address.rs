@@ -3,10 +3,19 @@
 //! All ports are below the range for outgoing connections. The port of a dead member therefore
 //! stays free until it returns.
 
+use std::collections::VecDeque;
 use std::io;
-use std::net::{Ipv4Addr, TcpStream};
-use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 
+use parking_lot::Mutex;
+
+const PORTS: Range<u16> = 10_000..30_000;
+/// Number of ports that a process reserves at once.
+const BLOCK: u16 = 100;
+/// A process that needs more blocks gives up its oldest one.
+const BLOCKS_PER_PROCESS: usize = 20;
 /// Largest number of clusters of one process at a time.
 const CLUSTERS_PER_PROCESS: u32 = 250;
 const PROCESSES: u32 = 65_000;
@@ -17,12 +26,39 @@ const ATTEMPTS: u32 = 20;
 
 static COUNTER: AtomicU32 = AtomicU32::new(0);
 
-/// Returns free ports of 127.0.0.1.
+/// Returns free ports of 127.0.0.1 that no other test process gets.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = u16::try_from(std::process::id() * 61 % 20_000).expect("below 20,000");
-    let next = || 10_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-    std::iter::repeat_with(next).filter(|port| is_free(*port)).take(count).collect()
+    static OWN: Mutex<Ports> = Mutex::new(Ports::NONE);
+    let mut ports = OWN.lock();
+    std::iter::repeat_with(|| ports.take()).filter(|port| is_free(*port)).take(count).collect()
+}
+
+/// The ports of one process. It reserves each block with a UDP socket on the block's first port,
+/// because nothing listens on a TCP port while its member is down.
+struct Ports {
+    unused: Range<u16>,
+    reserved: VecDeque<UdpSocket>,
+}
+
+impl Ports {
+    const NONE: Ports = Ports { unused: 0..0, reserved: VecDeque::new() };
+
+    fn take(&mut self) -> u16 {
+        if self.unused.is_empty() {
+            let reserve = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
+            // A block that was given up a moment ago may still get calls from its clients.
+            let blocks = PORTS.step_by(BLOCK.into());
+            let start = std::process::id() as usize % blocks.len();
+            let mut blocks = blocks.clone().skip(start).chain(blocks);
+            let (first, socket) = blocks.find_map(reserve).expect("a free block of ports");
+            if self.reserved.len() == BLOCKS_PER_PROCESS {
+                self.reserved.pop_front();
+            }
+            self.reserved.push_back(socket);
+            self.unused = first..first + BLOCK;
+        }
+        self.unused.next().expect("a block is not empty")
+    }
 }
 
 /// Whether nothing listens on this port of 127.0.0.1.
@@ -62,6 +98,13 @@ fn check_free(address: Ipv4Addr, port: u16) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_processes_never_get_the_same_port() {
+        let (mut one, mut other) = (Ports::NONE, Ports::NONE);
+        let taken: std::collections::BTreeSet<u16> = (0..250).flat_map(|_| [one.take(), other.take()]).collect();
+        assert_eq!(taken.len(), 500);
+    }
 
     #[test]
     fn a_port_with_a_listener_is_not_free() {
