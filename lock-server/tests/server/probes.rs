@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::metrics::{ask, started, try_get, watched};
-use crate::cluster::{Client, DEADLINE, run};
+use crate::cluster::{Client, DEADLINE, name, run};
+use lock_protocol::{Command, LOCK_SET_MAX, LockSet, Mode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -60,9 +61,11 @@ fn a_member_that_opens_its_store_is_alive_and_not_ready() {
     run(async {
         let (mut cluster, ports) = started(1).await;
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
-        // A log that takes a while to read.
-        for number in 0..3000 {
-            client.acquire(&format!("{number}/{}", "x".repeat(200))).await;
+        // A log that takes a while to read. Sets fill it with few flushes.
+        for set in 0..50 {
+            let lock = |number| (name(&format!("{set}/{number}/{}", "x".repeat(200))), Mode::Exclusive);
+            let set = LockSet::new((0..LOCK_SET_MAX).map(lock)).expect("a set");
+            client.ask(Command::AcquireAll { set }).await;
         }
         cluster.kill(1);
         // Restarts the member until a request arrives while the store is opened. How long that
@@ -79,7 +82,7 @@ fn a_member_that_opens_its_store_is_alive_and_not_ready() {
                         return;
                     }
                     Some(_) => break,
-                    None => tokio::task::yield_now().await,
+                    None => assert_eq!(cluster.has_ended(1), None, "{}", cluster.last_words()),
                 }
             }
             cluster.kill(1);
