@@ -30,10 +30,10 @@ const STORED_BYTES: usize = BLOCK_BYTES + size_of::<u32>();
 const ID: &str = "id";
 /// Shortest time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
-/// Time without progress after which the first attempt of a request fails. It doubles for each further attempt,
-/// because the server may just be slow. Three attempts fit into the timeout of an operation.
+/// Time without progress after which the first attempt of a request fails. It doubles after each attempt that
+/// has lasted that time, because the server may just be slow. Three such attempts fit into the timeout of an operation.
 const SILENCE_FIRST: Duration = Duration::from_secs(3);
-/// Pause after the first attempt. It also doubles.
+/// Pause after the first attempt. It doubles for each further attempt.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 /// Attempts of one request.
 const ATTEMPTS: u32 = 4;
@@ -232,15 +232,19 @@ impl Bucket {
 /// Makes the attempts of a request. The S3 client has its own kinds of errors for the answers that are final, such
 /// as 403 and 404.
 async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
-    let mut attempt = 0;
+    let (mut attempt, mut silence) = (0, SILENCE_FIRST);
     loop {
-        match SILENCE_MAX.scope(SILENCE_FIRST * (1 << attempt), request()).await {
+        let began = Instant::now();
+        match SILENCE_MAX.scope(silence, request()).await {
             Err(error @ object_store::Error::Generic { .. })
                 if attempt + 1 < ATTEMPTS && !is_full(&error.to_string()) =>
             {
                 tracing::debug!("a request to the bucket is repeated: {error}");
             }
             result => return result,
+        }
+        if began.elapsed() >= silence {
+            silence *= 2;
         }
         tokio::time::sleep(PAUSE_FIRST * (1 << attempt)).await;
         attempt += 1;

@@ -105,6 +105,18 @@ fn a_read_without_an_answer_is_repeated() {
 }
 
 #[test]
+fn quick_failures_do_not_prolong_the_wait_for_a_silent_request() {
+    let Some(test) = Disturbed::start("quick failures and a silent read", "2") else { return };
+    let data = random_bytes(1, MIB / 16);
+    store(&test.path(1, "file"), &data).expect("stored");
+    let mut faults = [Fault::Drop, Fault::Drop, Fault::Drop, Fault::Hang].repeat(2).into_iter();
+    test.proxy
+        .set_rule(move |request| (request.method == "GET" && is_extent(&request.target)).then(|| faults.next())?);
+    assert!(has(&test.path(2, "file"), &data));
+    assert_eq!(test.proxy.counts().faults, 8);
+}
+
+#[test]
 fn a_slow_answer_that_makes_progress_is_not_repeated() {
     let Some(test) = Disturbed::start("a slow read", "2") else { return };
     let data = random_bytes(1, MIB / 4);
