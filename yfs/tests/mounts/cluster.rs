@@ -18,7 +18,10 @@ use crate::link::Link;
 /// Longest wait for a condition.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Lock servers, a store and mounts. They are stopped when this value is dropped.
+/// Lines of each log that a failed test prints.
+const PRINTED_LINES: usize = 60;
+
+/// Lock servers, a store and mounts. They are stopped when this value is dropped. A failed test prints their logs.
 pub(crate) struct Cluster {
     child: Child,
     dir: tempfile::TempDir,
@@ -210,6 +213,14 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let paths = std::fs::read_dir(self.dir()).into_iter().flatten().flatten().map(|entry| entry.path());
+            for path in paths.filter(|path| path.extension().is_some_and(|ending| ending == "log")) {
+                let text = std::fs::read_to_string(&path).unwrap_or_default();
+                let lines: Vec<_> = text.lines().collect();
+                eprintln!("--- {}\n{}", path.display(), lines[lines.len().saturating_sub(PRINTED_LINES)..].join("\n"));
+            }
+        }
         self.stop();
     }
 }

@@ -20,4 +20,5 @@ mod open_files;
 mod operation;
 mod outages;
 mod random_calls;
+mod random_faults;
 mod space;

@@ -21,7 +21,7 @@ use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
 use rustix::fs::{self as sys, FallocateFlags, FlockOperation, Mode, OFlags, RenameFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
-use test_bucket::{Fault, Proxy, random_rule};
+use test_bucket::{Fault, Proxy};
 use test_size::short_or_long;
 
 use crate::bucket_faults::Disturbed;
@@ -29,6 +29,7 @@ use crate::cluster::{Cluster, Mount, program, wait_until};
 use crate::coherence::checksum;
 use crate::conventions::send;
 use crate::open_files::{range, set_lock};
+use crate::random_faults::RandomFaults;
 
 /// Descriptors. Those with even numbers are on the first mount.
 const SLOTS: usize = 8;
@@ -337,6 +338,7 @@ struct Run {
     tested: World,
     local: World,
     steps: Vec<Step>,
+    faults: RandomFaults,
 }
 
 impl Run {
@@ -355,6 +357,7 @@ impl Run {
     }
 
     fn compare(&mut self, step: Step) -> bool {
+        self.faults.on_call();
         let (expected, mut found) = (self.local.apply(&step), self.tested.apply(&step));
         // The kernel reports the last close of a file only after `close` has returned.
         if matches!(step.1, Call::Flock(_) | Call::Lock(..) | Call::TestLock(_)) && found != expected {
@@ -413,23 +416,6 @@ fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|value| value.parse().expect("a number"))
 }
 
-/// Disturbs one request in eight. One in fifty begins an outage of 3 s.
-///
-/// Without `YFS_TEST_SECONDS`, faults are three times rarer, because a call can time out on a busy machine.
-fn disturb(proxy: &Proxy, seed: u64) {
-    let rarity = if variable("YFS_TEST_SECONDS").is_some() { 1 } else { 3 };
-    let mut single = random_rule(seed, 8 * rarity, &Fault::TRANSIENT);
-    let mut begins =
-        random_rule(!seed, 50 * rarity, &[Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL]);
-    let mut outage: Option<(Fault, Instant)> = None;
-    proxy.set_rule(move |request| {
-        outage =
-            outage.filter(|(_, began)| began.elapsed().as_secs() < 3).or_else(|| Some((begins()?, Instant::now())));
-        let lasting = outage.map(|(fault, _)| fault).filter(|fault| *fault != Fault::FULL || request.method == "PUT");
-        lasting.or_else(&mut single)
-    });
-}
-
 fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
     let lease = if proxy.is_some() { "10" } else { "3" };
     let programs = [program(), std::env::var_os("YFS_TEST_OLDER_MOUNT").map_or_else(program, PathBuf::from)];
@@ -439,10 +425,11 @@ fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
     let roots = [0, 1].map(|number| mounts[number].dir.clone());
     let tested = World { roots, files: Default::default(), local: None, can_be_full: proxy.is_some() };
     let dice = Dice(Pcg64Mcg::seed_from_u64(seed));
-    let mut run = Run { seed, dice, tested, local: World::local_after(&[]), steps: Vec::new() };
+    let faults = RandomFaults::new(variable("YFS_TEST_SECONDS").is_some());
+    let mut run = Run { seed, dice, tested, local: World::local_after(&[]), steps: Vec::new(), faults };
     let (rounds, calls) = if proxy.is_some() { (2, 500) } else { short_or_long((1, 600), (3, 1000)) };
     for round in 0..rounds {
-        proxy.inspect(|proxy| disturb(proxy, seed * rounds + round));
+        proxy.inspect(|proxy| run.faults.start(proxy, seed * rounds + round, cluster.dir()));
         for _ in 0..calls {
             run.step(None);
         }
