@@ -29,14 +29,14 @@ const READ_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum Patience {
     /// It asks again, because a program waits.
     Program,
-    /// It fails. The file is not held, so the extent may be gone.
+    /// It fails. No program needs all of the blocks, or the file is not held and the extent may be gone.
     Background,
 }
 
 impl Session {
-    /// Loads the blocks from `first` to `last` that are not known.
+    /// Loads the blocks from `first` to `last` that are not known. Damage in later blocks does not fail it.
     pub(super) async fn load_blocks(&self, held: &Held, first: u32, last: u32, reads_ahead: bool) -> Result<(), Errno> {
-        let grant = held.grant();
+        let (grant, mut reads_ahead) = (held.grant(), reads_ahead);
         loop {
             let (start, ahead, size) = {
                 let cache = held.cache();
@@ -51,14 +51,18 @@ impl Session {
             // A part ends where an extent usually ends.
             let starts = std::iter::successors(Some(start), |start| Some((start + 1).next_multiple_of(BLOCKS_MAX)));
             let (needed, later): (Vec<u32>, _) = starts.take_while(|start| *start < end).partition(|at| *at <= last);
+            let patience = if end > last + 1 { Patience::Background } else { Patience::Program };
             let load = |starts: Vec<u32>| {
                 let part = |start: u32| {
-                    self.load_part(&grant, start, (start + 1).next_multiple_of(BLOCKS_MAX).min(end), Patience::Program)
+                    self.load_part(&grant, start, (start + 1).next_multiple_of(BLOCKS_MAX).min(end), patience)
                 };
                 try_join_all(starts.into_iter().map(part))
             };
             let began = Instant::now();
-            join(load(needed), timeout(AHEAD_TIMEOUT, load(later))).await.0?;
+            match join(load(needed), timeout(AHEAD_TIMEOUT, load(later))).await.0 {
+                Err(Errno::IO) if patience == Patience::Background => reads_ahead = false,
+                result => drop(result?),
+            }
             if reads_ahead {
                 let next = if began.elapsed() < AHEAD_TIMEOUT / 4 { ahead * 2 } else { ahead / 2 };
                 held.cache().blocks.ahead = next.min(AHEAD_MAX);
