@@ -9,7 +9,7 @@ use rand_pcg::Pcg64;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
-use crate::cluster::{Cluster, Mount, can_run_long, wait_until};
+use crate::cluster::{Cluster, Mount, can_mount, can_run_long, wait_until};
 
 const BLOCK: u64 = 16 << 10;
 const MIB: u64 = 1 << 20;
@@ -124,6 +124,22 @@ fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
     assert!(size > 0 && size % GIB == 0, "{size}");
     assert!((0..).zip(data).all(|(gib, bytes)| bytes == if gib < size / GIB { BLOCK } else { 0 }));
     assert_eq!(cluster.check(), "no errors\n");
+}
+
+#[test]
+fn large_writes_from_an_unaligned_buffer_make_about_one_extent_each() {
+    if !can_mount("unaligned writes") {
+        return;
+    }
+    let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
+    let (buffer, mut file) =
+        (random_bytes(1, MIB + 8192), File::create(cluster.mount(1).join("file")).expect("created"));
+    // The kernel splits a write that touches more than 256 pages.
+    let data = &buffer[buffer.as_ptr().align_offset(4096) + 16..][..MIB as usize];
+    (0..16).for_each(|_| file.write_all(data).expect("written"));
+    file.sync_all().expect("stored");
+    // The mount may tidy the file if the test is delayed between two writes.
+    assert!(cluster.extents(1).len() < 28, "{:?}", cluster.extents(1));
 }
 
 #[test]
