@@ -1,5 +1,6 @@
 //! Stores and reads extents at all members, or in the bucket.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 use wire::{Endpoint, Tls};
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, ReadError};
 use super::credentials::Credentials;
 use super::member::{Member, Report, context, status_of};
 use super::primary::{StoreClient, StoreError};
@@ -285,6 +286,33 @@ impl Copies {
             }
         }
         None
+    }
+
+    /// Reads single blocks of a damaged extent, each from any copy that has it intact. Leaves out the others.
+    pub(crate) async fn salvage(&self, extent: ExtentId, wanted: &[u32]) -> BTreeMap<u32, Bytes> {
+        let mut found = BTreeMap::new();
+        if let Some(bucket) = self.bucket_of(extent) {
+            for &number in wanted {
+                match bucket.get(extent, number, 1).await {
+                    Ok(block) => drop(found.insert(number, block)),
+                    Err(ReadError::Lost(_)) => {}
+                    // The server also refuses a range after the end of a truncated object.
+                    Err(ReadError::Failed(_)) => break,
+                }
+            }
+            return found;
+        }
+        for slot in self.slots() {
+            let Ok(member) = self.member(&slot).await else { continue };
+            for &number in wanted {
+                if !found.contains_key(&number) {
+                    let answer = timeout(ANSWER_TIMEOUT, member.client.get_extent(context(), extent, number, 1)).await;
+                    let Ok(Ok(block)) = answer else { break };
+                    found.extend(block.filter(|block| block.len() == BLOCK_BYTES).map(|block| (number, block)));
+                }
+            }
+        }
+        found
     }
 
     /// Lets all members read these extents. Returns for each member which of them it has without damage.

@@ -174,8 +174,8 @@ async fn save(
     Ok(Outcome { problems, summary })
 }
 
-/// Copies the extents that the directory lacks or has with damage. Returns their number, and the extents
-/// that the store has lost.
+/// Copies the blocks that the directory lacks or has with damage. Returns the number of extents that it has
+/// written, and the extents of which the store has lost such a block.
 async fn copy_extents(
     contents: &Arc<Contents>,
     dir: &Arc<ExtentDir>,
@@ -183,13 +183,22 @@ async fn copy_extents(
 ) -> Result<(usize, Vec<ExtentId>), String> {
     let copy = async |extent: ExtentId| -> Result<_, String> {
         let (own, dir) = (Arc::clone(contents), Arc::clone(dir));
-        if spawn_blocking(move || own.extent(extent).is_some()).await.unwrap_or(false) {
+        let mut blocks = spawn_blocking(move || own.blocks(extent)).await.map_err(|bug| bug.to_string())?;
+        let wanted = contents.lacking(extent, &blocks);
+        if wanted.is_empty() {
             return Ok((false, None));
         }
-        let data = read(copies, extent).await?.filter(|data| contents.is_complete(extent, data));
-        let Some(data) = data else { return Ok((false, Some(extent))) };
-        let put = blocking(move || dir.put(extent, &data)).await;
-        put.map(|()| (true, None)).map_err(|error| format!("extent {extent} cannot be saved: {error}"))
+        blocks.extend(match read(copies, extent).await? {
+            Some(data) => extents::split(&data),
+            None => copies.salvage(extent, &wanted).await,
+        });
+        let lacking = contents.lacking(extent, &blocks);
+        let is_new = lacking != wanted;
+        if is_new {
+            let put = blocking(move || dir.put_blocks(extent, &blocks)).await;
+            put.map_err(|error| format!("extent {extent} cannot be saved: {error}"))?;
+        }
+        Ok((is_new, (!lacking.is_empty()).then_some(extent)))
     };
     let mut progress = Progress::new("extents saved", Some(contents.extents.len() as u64));
     let mut results = futures::stream::iter(contents.extents.keys().copied()).map(copy).buffer_unordered(AT_ONCE);

@@ -10,7 +10,8 @@ use rustix::fs::FileType;
 use super::progress::Progress;
 use crate::model::change::ExtentId;
 use crate::model::inode::Ino;
-use crate::model::limits::BLOCK_BYTES;
+use crate::model::limits::EXTENT_MAX_BLOCKS;
+use crate::store::extents::Blocks;
 use crate::store::state::check::Checker;
 use crate::store::state::checkpoints::Saved;
 use crate::store::state::image::Object;
@@ -18,13 +19,15 @@ use crate::store::state::keys::{self, Key, Part};
 use crate::store::state::paths::Paths;
 use crate::store::{database, extents};
 
+const _: () = assert!(EXTENT_MAX_BLOCKS <= u64::BITS);
+
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     path: PathBuf,
     /// `None` if that row is lost.
     pub(super) saved: Option<Saved>,
-    /// The extents that files refer to, each with its file and its least number of blocks.
-    pub(super) extents: BTreeMap<ExtentId, (Ino, u32)>,
+    /// The extents that files refer to, each with its file and one bit for each block that the file uses.
+    pub(super) extents: BTreeMap<ExtentId, (Ino, u64)>,
     /// The first damage of the file.
     pub(super) damage: Option<String>,
     /// Some rows cannot be read.
@@ -49,8 +52,8 @@ impl Contents {
             } else if let Some((key, object)) = object(&key, &value)
                 && let Some(run) = object.run()
             {
-                let (_, blocks) = contents.extents.entry(run.extent).or_insert((key.ino, 0));
-                *blocks = (*blocks).max(run.first + run.count);
+                let (_, used) = contents.extents.entry(run.extent).or_insert((key.ino, 0));
+                (run.first..EXTENT_MAX_BLOCKS).take(run.count as usize).for_each(|number| *used |= 1 << number);
             }
             Ok(())
         })?;
@@ -64,15 +67,15 @@ impl Contents {
         Ok(contents)
     }
 
-    /// Whether data of an extent has all blocks that files use.
-    pub(super) fn is_complete(&self, extent: ExtentId, data: &Bytes) -> bool {
-        self.extents.get(&extent).is_some_and(|(_, blocks)| data.len() >= *blocks as usize * BLOCK_BYTES)
+    /// Reads the intact blocks that the backup has of an extent.
+    pub(super) fn blocks(&self, extent: ExtentId) -> Blocks {
+        extents::read_blocks(&self.path.with_file_name(extents::FOLDER), extent)
     }
 
-    /// Reads an extent of the backup. `None` if it is missing or damaged.
-    pub(super) fn extent(&self, extent: ExtentId) -> Option<Bytes> {
-        let read = extents::read(&self.path.with_file_name(extents::FOLDER), extent, 0, u32::MAX);
-        read.ok().filter(|data| self.is_complete(extent, data))
+    /// The blocks of an extent that its file uses and that are not among these.
+    pub(super) fn lacking(&self, extent: ExtentId, blocks: &Blocks) -> Vec<u32> {
+        let used = self.extents.get(&extent).map_or(0, |(_, used)| *used);
+        (0..EXTENT_MAX_BLOCKS).filter(|number| used >> number & 1 == 1 && !blocks.contains_key(number)).collect()
     }
 
     /// Returns one line for each file that uses one of these extents.

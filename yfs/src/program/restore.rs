@@ -17,6 +17,7 @@ use super::backup::{self, Outcome};
 use super::contents::Contents;
 use super::flags::RestoreFlags;
 use super::progress::Progress;
+use crate::model::limits::BLOCK_BYTES;
 use crate::store::database::{self, Database, FILE};
 use crate::store::extents::{self, ExtentDir};
 use crate::store::state::checkpoints::Saved;
@@ -93,18 +94,19 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     let (member, data_dir) = (work.join("member"), &settings.data_dir);
     let settings = NodeSettings { data_dir: member.clone(), ..settings.clone() };
     rsm::make_restored_store(&settings, saved.op, &saved.marker().to_snapshot())?;
-    let [old, new] = [backup, &member].map(|dir| dir.join(extents::FOLDER));
-    let (dir, mut lost) = (ExtentDir::open(&new)?, Vec::new());
+    let (dir, mut lost) = (ExtentDir::open(&member.join(extents::FOLDER))?, Vec::new());
     let mut progress = Progress::new("extents copied", Some(image.extents().count() as u64));
     for extent in image.extents() {
-        if let Some(data) = contents.extent(extent) {
-            dir.put(extent, &data)?;
+        let mut blocks = contents.blocks(extent);
+        if contents.lacking(extent, &blocks).is_empty() {
+            // No file uses a missing block, and members copy only extents without damage.
+            for number in 0..blocks.last_key_value().map_or(0, |(last, _)| *last) {
+                blocks.entry(number).or_insert_with(|| vec![0; BLOCK_BYTES].into());
+            }
         } else {
-            // Each block has its own checksum, so the intact ones stay readable. The others give errors.
-            let name = extents::name(extent);
-            drop(fs::copy(old.join(&name), new.join(&name)));
             lost.push(extent);
         }
+        dir.put_blocks(extent, &blocks)?;
         progress.add(1);
     }
     fs::rename(to, member.join(FILE))?;

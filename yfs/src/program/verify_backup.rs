@@ -13,7 +13,8 @@ pub(super) fn verify(dir: &Path) -> Result<Outcome, Box<dyn Error>> {
     let contents = Contents::read(&dir.join(FILE))?;
     let mut progress = Progress::new("extents checked", Some(contents.extents.len() as u64));
     let extents = contents.extents.keys().copied().inspect(|_| progress.add(1));
-    let lost: Vec<_> = extents.filter(|extent| contents.extent(*extent).is_none()).collect();
+    let lost: Vec<_> =
+        extents.filter(|extent| !contents.lacking(*extent, &contents.blocks(*extent)).is_empty()).collect();
     let effect = if contents.has_gaps { "a restore names the lost files" } else { "a restore can correct this" };
     let damage = contents.damage.iter().map(|damage| format!("{FILE}: {damage}; {effect}")).collect();
     let problems = [damage, contents.name_files(&lost)?, contents.problems].concat();

@@ -11,7 +11,7 @@
 //! Versions before 0.1.3 write no label. They ignore it, because it is shorter than a block. A file
 //! without an intact label is accepted, so that one flipped bit costs at most one block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::model::change::{CopyId, ExtentId, MountId};
-use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
+use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES, EXTENT_MAX_BLOCKS};
 
 /// Name of the directory in that of a member.
 pub(crate) const FOLDER: &str = "extents";
@@ -37,6 +37,9 @@ const UNFINISHED: &str = "new";
 /// Free space below which no extent is stored, in bytes. Mounts stop writing long before, unless only a
 /// minority of the members is full.
 const FREE_MIN_BYTES: u64 = DISK_RESERVE_BYTES / 2;
+
+/// The readable blocks of an extent, by their number.
+pub(crate) type Blocks = BTreeMap<u32, Bytes>;
 
 /// A directory with extents.
 #[derive(Debug)]
@@ -105,12 +108,24 @@ impl ExtentDir {
     /// Stores an extent durably. It replaces a file of that name that has other contents.
     pub(crate) fn put(&self, extent: ExtentId, data: &[u8]) -> io::Result<()> {
         if !self.has(extent) || !read(&self.dir, extent, 0, u32::MAX).is_ok_and(|stored| stored == data) {
-            self.check_room()?;
-            let checksums: Vec<u8> =
-                data.chunks(BLOCK_BYTES).flat_map(|block| crc32c::crc32c(block).to_le_bytes()).collect();
-            write_durably(&self.dir, &name(extent), &[data, &checksums, &label(extent)])?;
-            self.present.lock().insert(extent);
+            self.write(extent, data, |_| true)?;
         }
+        Ok(())
+    }
+
+    /// Stores the blocks that are left of an extent. Each missing one gets a wrong checksum, so it stays unreadable.
+    pub(crate) fn put_blocks(&self, extent: ExtentId, blocks: &Blocks) -> io::Result<()> {
+        let Some((last, _)) = blocks.last_key_value() else { return Ok(()) };
+        let all = (0..=*last).map(|number| blocks.get(&number).map_or(&[0; BLOCK_BYTES][..], |block| &block[..]));
+        self.write(extent, &all.collect::<Vec<_>>().concat(), |number| blocks.contains_key(&number))
+    }
+
+    fn write(&self, extent: ExtentId, data: &[u8], is_valid: impl Fn(u32) -> bool) -> io::Result<()> {
+        self.check_room()?;
+        let checksum = |(number, block)| if is_valid(number) { crc32c::crc32c(block) } else { !crc32c::crc32c(block) };
+        let checksums: Vec<u8> = (0..).zip(data.chunks(BLOCK_BYTES)).map(checksum).flat_map(u32::to_le_bytes).collect();
+        write_durably(&self.dir, &name(extent), &[data, &checksums, &label(extent)])?;
+        self.present.lock().insert(extent);
         Ok(())
     }
 
@@ -166,6 +181,21 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
         return Ok(data.into());
     }
     Err(io::Error::other("it is damaged"))
+}
+
+/// Reads all intact blocks of an extent in a directory.
+pub(crate) fn read_blocks(dir: &Path, extent: ExtentId) -> Blocks {
+    let block = |number| Some((number, read(dir, extent, number, 1).ok().filter(|block| !block.is_empty())?));
+    match read(dir, extent, 0, u32::MAX) {
+        Ok(data) => split(&data),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Blocks::new(),
+        Err(_) => (0..EXTENT_MAX_BLOCKS).filter_map(block).collect(),
+    }
+}
+
+/// The blocks of a whole extent.
+pub(crate) fn split(data: &Bytes) -> Blocks {
+    (0..).zip(data.chunks_exact(BLOCK_BYTES).map(|block| data.slice_ref(block))).collect()
 }
 
 /// The end of the file of an extent, which shows whose data the file has.

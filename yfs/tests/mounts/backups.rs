@@ -1,13 +1,17 @@
 //! Backups that are damaged, backups of a damaged store, and a backup of an older version.
 
 use std::fs;
+use std::io::{Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::cluster::{Cluster, can_mount, yfs_command};
+use crate::bucket::{self, Objects};
+use crate::cluster::{Cluster, can_mount, wait_until, yfs_command};
 use crate::damage::{FILE_BYTES, ONE, assert_has, flip, flip_inner_keys, free_address, write};
-use crate::database::{assert_has_old_files, unpack};
+use crate::database::{assert_has_old_files, repeated, unpack};
 use crate::space::random_bytes;
+
+const BLOCK: usize = 16 << 10;
 
 /// The exit status of `yfs` with these arguments and a path, and its output.
 fn run(arguments: &[&str], path: &Path) -> (i32, String) {
@@ -47,6 +51,19 @@ fn extent_of(dir: &Path, number: u64) -> PathBuf {
     let mut files = fs::read_dir(dir.join("extents")).expect("listed").flatten().map(|file| file.path());
     let data = random_bytes(number, FILE_BYTES);
     files.find(|path| fs::read(path).is_ok_and(|found| found.starts_with(&data))).expect("an extent")
+}
+
+/// Checks all blocks but one of a file of [`write`]. It reads them in order, so that the mount reads ahead.
+fn assert_has_other_blocks(dir: &Path, number: u64, damaged: usize) {
+    let (mut file, mut found) = (fs::File::open(dir.join(number.to_string())).expect("opened"), vec![0; BLOCK]);
+    for (index, block) in random_bytes(number, FILE_BYTES).chunks(BLOCK).enumerate() {
+        if index == damaged {
+            file.seek_relative(BLOCK as i64).expect("skipped");
+        } else {
+            file.read_exact(&mut found).unwrap_or_else(|error| panic!("block {index}: {error}"));
+            assert!(found == block, "block {index}");
+        }
+    }
 }
 
 fn store_with_backup(test: &str, files: u64) -> Option<(Cluster, PathBuf)> {
@@ -108,6 +125,69 @@ fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_ke
 }
 
 #[test]
+fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_that_it_uses() {
+    if !can_mount("damaged blocks in all copies") {
+        return;
+    }
+    let mut cluster = Cluster::without_bucket(&["--mounts", "1"]);
+    write(&cluster.mount(1), 0..3);
+    wait_until("all members have the extents", || (1..=3).all(|id| cluster.extents(id).len() == 3));
+    // File 2 keeps three of its four blocks, so the mount does not rewrite them.
+    let file = fs::File::options().write(true).open(cluster.mount(1).join("2")).expect("opened");
+    let punch = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
+    rustix::fs::fallocate(&file, punch, BLOCK as u64, BLOCK as u64).expect("punched");
+    file.sync_all().expect("stored");
+    drop(file);
+    // A member would replace its damaged copy while another one is still intact.
+    cluster.crash_and_restart(|dir| {
+        for id in 1..=3 {
+            for (number, block) in [(0, id), (1, 2), (2, 1)] {
+                flip(&extent_of(&dir.join(format!("store-{id}")), number), 8 * block * BLOCK);
+            }
+        }
+    });
+    let backup = cluster.dir().join("backup");
+    // The backup needs only a majority, and each block of file 0 is on two members.
+    assert_names_only(&back_up(&cluster, &backup), "/1");
+    assert_names_only(&verify(&backup), "/1");
+    let (restored, result) = restore(&backup);
+    assert_names_only(&result, "/1");
+    assert_has(&restored.mount(1), [0]);
+    assert_has_other_blocks(&restored.mount(1), 1, 2);
+    assert_has_other_blocks(&restored.mount(1), 2, 1);
+    assert_eq!(restored.ask(&["check", "--data"]).matches("no good copy").count(), 1);
+}
+
+#[test]
+fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
+    let Some(server) = bucket::own_server("a backup of a damaged bucket") else { return };
+    let flags = ["--bucket", "s3://test", "--endpoint", &server.endpoint()];
+    let (cluster, objects) = (Cluster::without_bucket(&[&ONE[..], &flags].concat()), Objects::of(&server));
+    write(&cluster.mount(1), 0..3);
+    let object_of = |number| {
+        let (data, mut found) = (random_bytes(number, FILE_BYTES), None);
+        wait_until("the file is in the bucket", || {
+            let extents = objects.names().into_iter().filter(|name| name.ends_with(|last: char| last.is_ascii_digit()));
+            let mut all = extents.map(|name| (objects.get(&name), name));
+            found = all.find(|(object, _)| object.starts_with(&data[..BLOCK]));
+            found.is_some()
+        });
+        found.expect("it was found")
+    };
+    objects.delete(&object_of(0).1);
+    let (mut damaged, name) = object_of(1);
+    damaged[BLOCK + 100] ^= 1;
+    objects.put(&name, damaged);
+    let backup = cluster.dir().join("backup");
+    let (status, output) = back_up(&cluster, &backup);
+    let named: Vec<_> = output.lines().filter_map(|line| line.strip_prefix('/')?.split(':').next()).collect();
+    assert!(status == 1 && named == ["0", "1"], "{output}");
+    let restored = restore(&backup).0;
+    assert_has(&restored.mount(1), [2]);
+    assert_has_other_blocks(&restored.mount(1), 1, 1);
+}
+
+#[test]
 fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
     let Some((cluster, backup)) = store_with_backup("a damaged inner page of a backup", 40) else { return };
     flip_inner_keys(&backup.join("state.redb"), &[1, 0, 0, 0]);
@@ -147,6 +227,42 @@ fn a_backup_of_6184f6a8_is_verified_and_restored() {
         assert_has_old_files(&restored);
         assert_eq!((status, &*restored.ask(&["check", "--data"])), (0, "no errors\n"));
     }
+}
+
+/// The fixture has labelled extents, two patches in its database, and a third one only in its log.
+#[test]
+fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
+    if !can_mount("a store of format 3") {
+        return;
+    }
+    let (copy, mut data) = (unpack("store-format-3"), repeated("patched", 3 * BLOCK));
+    let member = copy.path().join("store-1");
+    fs::write(member.join("file-system"), "").expect("written");
+    let (restored, (status, _)) = restore(&member);
+    [5, 20_000].into_iter().for_each(|offset| data[offset..offset + 5].copy_from_slice(b"PATCH"));
+    assert!(status == 0 && fs::read(restored.mount(1).join("patched")).expect("read") == data);
+    let cluster = Cluster::start_in(unpack("store-format-3"), &ONE);
+    data[40_000..40_005].copy_from_slice(b"PATCH");
+    assert!(fs::read(cluster.mount(1).join("patched")).expect("read") == data);
+    assert_has_old_files(&cluster);
+    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+}
+
+#[test]
+fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
+    if !can_mount("a backup of an older copy") {
+        return;
+    }
+    let [newer, older] = [(); 2].map(|()| Cluster::start_in(unpack("store-6184f6a8"), &ONE));
+    let backup = newer.dir().join("backup");
+    // Each of these takes an op.
+    for number in 0..100 {
+        bucket::store(&newer.mount(1).join("new"), &[number]).expect("stored");
+    }
+    assert_eq!(back_up(&newer, &backup).0, 0);
+    let refusal = back_up(&older, &backup);
+    assert!(refusal.0 == 2 && refusal.1.contains("its backup is newer than the store"), "{refusal:?}");
+    assert_eq!(fs::read(restore(&backup).0.mount(1).join("new")).expect("read"), [99]);
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub(crate) fn can_run(test: &str) -> bool {
 }
 
 /// Starts a server for one test, if that can run.
-fn own_server(test: &str) -> Option<S3Server> {
+pub(crate) fn own_server(test: &str) -> Option<S3Server> {
     can_run(test).then(|| S3Server::start(&std::env::temp_dir()))
 }
 
@@ -67,7 +67,15 @@ impl Objects {
         self.1.block_on(self.0.list(None).map_ok(|found| found.location.to_string()).try_collect()).expect("listed")
     }
 
-    fn put(&self, name: &str, data: Vec<u8>) {
+    pub(crate) fn get(&self, name: &str) -> Vec<u8> {
+        self.1.block_on(async { self.0.get(&name.into()).await?.bytes().await }).expect("read").into()
+    }
+
+    pub(crate) fn delete(&self, name: &str) {
+        self.1.block_on(self.0.delete(&name.into())).expect("deleted");
+    }
+
+    pub(crate) fn put(&self, name: &str, data: Vec<u8>) {
         self.1.block_on(self.0.put(&name.into(), data.into())).expect("stored");
     }
 }
@@ -127,7 +135,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     );
     assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
     let id = marks.iter().find(|name| name.ends_with("/id")).expect("the mark");
-    objects.1.block_on(objects.0.delete(&id.as_str().into())).expect("deleted");
+    objects.delete(id);
     expect(cluster.ask(&["check", "--data"]), &format!("lacks the object {id}, which marks it"));
     objects.put(id, b"yfs".into());
     objects.put(object, vec![0; MIB as usize]);

@@ -27,7 +27,7 @@ pub(crate) fn unpack(name: &str) -> tempfile::TempDir {
 }
 
 /// What `yes` prints.
-fn repeated(line: &str, length: usize) -> Vec<u8> {
+pub(crate) fn repeated(line: &str, length: usize) -> Vec<u8> {
     format!("{line}\n").bytes().cycle().take(length).collect()
 }
 
