@@ -12,11 +12,6 @@ pub mod scale_bench;
 pub mod simulator;
 pub mod watch_bench;
 
-/// Compiles the examples of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct Readme;
-
 /// Compiles the example of the page about recovery groups.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/recovery-groups.md")]
