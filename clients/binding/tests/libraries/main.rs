@@ -1,5 +1,6 @@
 //! Runs the tests of the libraries for Python and Node, against the native modules that Cargo has
-//! just built, and the conformance suite for all libraries. `cargo test -p lock-binding node_` selects one language.
+//! just built, the conformance suite for all libraries, and the samples of the docs.
+//! `cargo test -p lock-binding node_` selects one language.
 //!
 //! Under the names `lock-server` and `lockctl`, this program is those programs. Both libraries share
 //! it, because it takes long to link.
@@ -20,6 +21,7 @@ mod node;
 mod python;
 #[path = "../../../rust/examples/driver.rs"]
 mod rust_driver;
+mod samples;
 mod tutorial;
 
 const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -46,7 +48,8 @@ fn main() -> ExitCode {
             let mut arguments = Arguments::from_args();
             arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
             let trials = conformance::trials().chain(interface::trials()).chain(python::trials()).chain(node::trials());
-            libtest_mimic::run(&arguments, trials.chain([java::trial(), tutorial::trial()]).collect()).exit_code()
+            let trials = trials.chain(samples::trials()).chain([java::trial(), tutorial::trial()]);
+            libtest_mimic::run(&arguments, trials.collect()).exit_code()
         }
     }
 }

@@ -1,0 +1,207 @@
+//! Checks the fenced samples of the README and of all pages outside the internals.
+//!
+//! Each sample in a programming language has a test in `PROGRAMS`. In every other sample, `lockctl` and `lock-server`
+//! must accept their arguments. The shell samples in `SCRIPTS` also run. The others need root, other hosts or a build.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use libtest_mimic::{Completion, Failed, Trial};
+
+use crate::{CHECKOUT, PATH, empty_folder, run, skipped};
+
+/// Languages of the samples that are commands, configuration or output.
+const COMMANDS: &[&str] = &["sh", "console", "text", "ini", "nginx", "toml", "yaml"];
+
+/// Page, language, number of tested samples, and their test. Without a number, the test finds new samples by itself.
+const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
+    ("README.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
+    ("docs/tutorial.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
+    ("docs/clients/python.md", "python", Some(12), "clients/python/tests/test_guide.py"),
+    ("docs/clients/node.md", "js", Some(7), "clients/node/tests/guide.test.mjs"),
+    ("docs/clients/go.md", "go", None, "clients/go/plumeriatest/guide_test.go"),
+    ("docs/clients/java.md", "java", None, "clients/java/tests/src/test/java/org/example/plumeria/SamplesTest.java"),
+    ("docs/clients/rust.md", "rust", None, "clients/rust/tests/library/guide.rs"),
+    ("docs/guides/fencing.md", "python", Some(6), "tests/fencing/recipes.py"),
+    ("docs/guides/fencing.md", "js", Some(1), "tests/fencing/recipes.py"),
+    ("docs/guides/fencing.md", "rust", Some(1), "tests/fencing/test_recipes.py"),
+    ("docs/guides/fencing.md", "sql", Some(1), "tests/fencing/test_recipes.py"),
+    ("docs/guides/recovery-groups.md", "rust,no_run", None, "tests/src/lib.rs"),
+    ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
+];
+
+/// The shell samples of a page, which run as one script in an empty folder, beside a cluster.
+struct Script {
+    page: &'static str,
+    /// Only samples with this text run.
+    with: &'static str,
+    /// Replacements, each of which must apply.
+    edits: &'static [(&'static str, &'static str)],
+    prints: &'static [&'static str],
+}
+
+const SCRIPTS: &[Script] = &[
+    Script {
+        page: "guides/shell",
+        with: "",
+        edits: &[("make report", "./make report"), ("|| echo 'the lock was lost", "|| false '")],
+        prints: &["ran ./backup.sh", "ran ./make report", "ran ./deploy.sh --token"],
+    },
+    Script {
+        page: "guides/semaphores",
+        with: "",
+        edits: &[],
+        prints: &["ran ./encode.sh", "ran ./encode-large.sh", "ran ./train --gpu 0"],
+    },
+    Script {
+        page: "guides/scheduled-jobs",
+        with: "lockctl",
+        edits: &[],
+        prints: &["ran ./report.sh", "ran ./sync.sh"],
+    },
+    // The leader's command is the follower's sample, without the endless watch.
+    Script {
+        page: "guides/leaders",
+        with: "",
+        edits: &[("./serve", "sh <<'END'"), ("lockctl watch --exact leader", "END")],
+        prints: &[":8080\n"],
+    },
+    Script { page: "operate/backup", with: "snapshot", edits: &[("/backup/", "")], prints: &["plumeria.backup"] },
+    // Sockets in the script's folder replace the fixed ports.
+    Script {
+        page: "operate/security",
+        with: "",
+        edits: &[("127.0.0.1:710", "unix:/proc/$$/cwd/"), ("lockctl run", "lockctl --connect-timeout 1m run")],
+        prints: &["mine\n"],
+    },
+];
+
+/// Creates each `./program` of the script in `$0`, runs it, and stops what it has left in the background.
+const RUNNER: &str = r#"
+    for program in $(grep -oE '\./[a-z.-]+' <<< "$0"); do
+        printf '#!/bin/sh\necho ran "$0" "$@"\n' > "$program"
+        chmod +x "$program"
+    done
+    trap 'jobs -p | xargs -r kill -KILL' EXIT
+    eval "$0"
+"#;
+
+pub(crate) fn trials() -> impl Iterator<Item = Trial> {
+    let scripts = SCRIPTS.iter().map(|script| {
+        Trial::ignorable_test(format!("samples_of_{}_run", script.page.replace(['/', '-'], "_")), || script.run())
+    });
+    scripts.chain([
+        Trial::test("samples_in_a_programming_language_have_a_test", programs_have_a_test),
+        Trial::test("samples_have_valid_arguments", arguments_are_valid),
+    ])
+}
+
+impl Script {
+    fn run(&self) -> Result<Completion, Failed> {
+        let samples = samples_of(&format!("docs/{}.md", self.page)).into_iter();
+        let selected = samples.filter(|sample| sample.language == "sh" && sample.text.contains(self.with));
+        let mut text: String = selected.map(|sample| sample.text).collect();
+        for (old, new) in self.edits {
+            assert!(text.contains(old), "no sample has {old:?}");
+            text = text.replace(old, new);
+        }
+        if text.contains("| jq ") && run(Command::new("jq").arg("--version")).is_err() {
+            return skipped("jq is missing");
+        }
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("samples").join(self.page);
+        empty_folder(&folder)?;
+        let mut dev = Command::new("lock-server");
+        dev.args(["dev", "--replicas=1", "--base-port=0", "--exec", r#"exec bash -ec "$RUNNER" "$SCRIPT""#]);
+        dev.env("RUNNER", RUNNER).env("SCRIPT", text).env("LOCK_SERVER_ALLOW_VOLATILE", "true");
+        let output = run(dev.current_dir(&folder).env("PATH", &*PATH).env("LOCK_CONFIG", "/dev/null"))?;
+        fs::remove_dir_all(folder)?;
+        match self.prints.iter().find(|text| !output.contains(*text)) {
+            Some(missing) => Err(format!("no {missing:?} in:\n{output}").into()),
+            None => Ok(Completion::Completed),
+        }
+    }
+}
+
+fn programs_have_a_test() -> Result<(), Failed> {
+    let mut found = BTreeMap::new();
+    for sample in samples_below("docs").into_iter().chain(samples_of("README.md")) {
+        if !COMMANDS.contains(&sample.language.as_str()) {
+            *found.entry((sample.page, sample.language)).or_insert(0) += 1;
+        }
+    }
+    for &(page, language, tested, test) in PROGRAMS {
+        assert!(Path::new(CHECKOUT).join(test).exists(), "{test} does not exist");
+        let count = found.remove(&(page.into(), language.into())).unwrap_or(0);
+        assert!(count > 0, "{page} has no sample in {language}");
+        assert_eq!(count, tested.unwrap_or(count), "run each sample of {page} in {test}, then update PROGRAMS");
+    }
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("test these samples, and add them to PROGRAMS: {found:?}").into())
+    }
+}
+
+/// With `--help` at its end, a program checks its subcommand, flags and values, and does nothing else.
+fn arguments_are_valid() -> Result<(), Failed> {
+    let mut checked = 0;
+    for sample in samples_below("docs").into_iter().chain(samples_of("README.md")) {
+        if COMMANDS.contains(&sample.language.as_str()) {
+            for call in sample.text.replace("\\\n", " ").lines().flat_map(calls_in) {
+                run(Command::new(&call[0]).args(&call[1..]).arg("--help").env("PATH", &*PATH))
+                    .map_err(|error| format!("{}: {error}", sample.page))?;
+                checked += 1;
+            }
+        }
+    }
+    if checked >= 40 { Ok(()) } else { Err(format!("only {checked} calls were found").into()) }
+}
+
+/// The calls of `lockctl` and `lock-server` in a line of a script, crontab, unit or manifest. Variables become examples.
+fn calls_in(line: &str) -> Vec<Vec<String>> {
+    let line = line.split("# ").next().unwrap_or_default().replace(", ", " ").replace("$LIST", "1=127.0.0.1:1");
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let mut calls = Vec::new();
+    for (index, word) in words.iter().enumerate() {
+        let last_part = word.rsplit(['=', '(', '[', '\'']).next().unwrap_or_default();
+        let program = last_part.trim_start_matches("/usr/bin/");
+        if matches!(program, "lockctl" | "lock-server") && !words.starts_with(&["cargo", "install"]) {
+            let arguments = words[index + 1..]
+                .iter()
+                .take_while(|word| !matches!(**word, "--" | "--exec") && !word.starts_with(['|', '&', ';', '>', '<']));
+            let values = arguments.map(|word| if word.contains('$') { "1" } else { word.trim_end_matches([')', ']']) });
+            calls.push([program].into_iter().chain(values).map(str::to_owned).collect());
+        }
+    }
+    calls
+}
+
+struct Sample {
+    /// Path of the page in the checkout.
+    page: String,
+    language: String,
+    text: String,
+}
+
+fn samples_below(folder: &str) -> Vec<Sample> {
+    let entries = fs::read_dir(Path::new(CHECKOUT).join(folder)).expect("a folder of the docs");
+    let samples = entries.map(|entry| entry.expect("an entry")).flat_map(|entry| {
+        let path = format!("{folder}/{}", entry.file_name().display());
+        if entry.path().is_dir() && path != "docs/internals" {
+            samples_below(&path)
+        } else if path.ends_with(".md") {
+            samples_of(&path)
+        } else {
+            Vec::new()
+        }
+    });
+    samples.collect()
+}
+
+fn samples_of(page: &str) -> Vec<Sample> {
+    let text = fs::read_to_string(Path::new(CHECKOUT).join(page)).expect("a page");
+    let blocks = text.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a fenced block"));
+    blocks.map(|(language, text)| Sample { page: page.into(), language: language.into(), text: text.into() }).collect()
+}
