@@ -60,13 +60,18 @@ func (s spiedSocket) Write(frames []byte) (int, error) {
 	return s.Conn.Write(frames)
 }
 
-func TestC2AReleaseIsWrittenBeforeItReturnsUnlessTheSocketBlocks(t *testing.T) {
+func spiedClient(t *testing.T) (*Client, spiedSocket) {
 	spy := spiedSocket{name: t.Name(), writes: new(atomic.Int32), gate: new(atomic.Pointer[chan struct{}])}
 	dial := func(ctx context.Context, kind, address string) (net.Conn, error) {
 		socket, err := new(net.Dialer).DialContext(ctx, kind, address)
 		return spiedSocket{socket, spy.name, spy.writes, spy.gate}, err
 	}
-	client, ctx := commonCluster(t).connect(t, Config{Dial: dial}), limited(t)
+	return commonCluster(t).connect(t, Config{Dial: dial, Lease: time.Hour}), spy
+}
+
+func TestC2AReleaseIsWrittenBeforeItReturns(t *testing.T) {
+	client, spy := spiedClient(t)
+	ctx := limited(t)
 	for i := 0; i < 20; i++ {
 		// More releases in a row than submissions that are normally in flight.
 		releases := []func() error{must(client.Semaphore(t.Name(), 1).Acquire(ctx))(t).Release}
@@ -81,11 +86,44 @@ func TestC2AReleaseIsWrittenBeforeItReturnsUnlessTheSocketBlocks(t *testing.T) {
 			}
 		}
 	}
+}
 
-	guard, gate := must(client.Acquire(ctx, t.Name()))(t), make(chan struct{})
+func TestC2ASlowWriteIsAwaitedAndABlockedSocketDelaysOnlyOneRelease(t *testing.T) {
+	client, spy := spiedClient(t)
+	acquire := func(n int) *Guard { return must(client.Acquire(limited(t), fmt.Sprint(t.Name(), n)))(t) }
+	guards := []*Guard{acquire(0), acquire(1), acquire(2), acquire(3), acquire(4), acquire(5)}
+	gate, delayed := make(chan struct{}), 0
 	spy.gate.Store(&gate)
-	check(t, guard.Release())
+	for _, guard := range guards {
+		began := time.Now()
+		if check(t, guard.Release()); time.Since(began) >= writeWait {
+			delayed++
+		}
+	}
 	close(gate)
+	// A stall of the host can delay another one.
+	equal(t, delayed == 1 || delayed == 2, true)
+
+	const slow = 100 * time.Millisecond
+	guard, slowGate, began := acquire(6), make(chan struct{}), time.Now()
+	spy.gate.Store(&slowGate)
+	time.AfterFunc(slow, func() { close(slowGate) })
+	check(t, guard.Release())
+	equal(t, time.Since(began) >= slow, true)
+}
+
+func TestC2AReleaseDoesNotWaitForTheHook(t *testing.T) {
+	returned := make(chan struct{})
+	defer close(returned)
+	client := commonCluster(t).connect(t, Config{OnRevoke: func(context.Context, *Revocation) error {
+		<-returned
+		return nil
+	}})
+	check(t, must(client.Acquire(limited(t), t.Name(), NeverCache))(t).Release())
+	until(t, "the session", client, func(s *session) bool {
+		equal(t, s.link != nil && s.link.isStalled, false)
+		return true
+	})
 }
 
 func TestC4OnlyAMajorityOfTheConfiguredAddressesNamesASuccessor(t *testing.T) {

@@ -115,8 +115,8 @@ func (h *hold) ValidFor() time.Duration {
 	return left
 }
 
-// Release ends the use. Unless the lock stays cached, it waits up to 5 ms until the release is written to
-// the connection. It does not wait for an answer.
+// Release ends the use. It waits until the release is written to the connection, for at most 1 s. It does
+// not wait for an answer, a connection or a revoke hook, or if the lock stays cached.
 //
 // It returns an error that matches [ErrLost] if the guard became invalid before. Further calls do nothing
 // and return the same result.
@@ -128,7 +128,7 @@ func (h *hold) Release() error {
 	s.settle()
 	err := h.err
 	var writes []chan struct{}
-	if wasUser && s.link != nil {
+	if wasUser && s.link != nil && !s.link.isStalled {
 		for _, l := range h.locks {
 			if l.isLeaving() {
 				writes = append(writes, l.ticket.whenWritten())

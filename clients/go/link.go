@@ -37,6 +37,9 @@ type link struct {
 	view uint64
 	// Whether the server has renewed the lease or executed a submission.
 	hasServed bool
+	// A wait for the write of a release has expired, and no submission was answered since. No release waits
+	// in that time, so an outage delays the users only once (C2).
+	isStalled bool
 
 	// Monotonic times.
 	busyUntil, nextAskAgain, nextMembers, nextProbe time.Duration

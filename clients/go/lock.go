@@ -155,9 +155,9 @@ func (l *lock) settle() {
 // isBusy reports whether a local user has the lock, or the server has queued the session.
 func (l *lock) isBusy() bool { return l.users > 0 || l.isFlushing || l.place.number != 0 }
 
-// isLeaving reports whether a release is due, or follows after the hook.
+// isLeaving reports whether a release is due.
 func (l *lock) isLeaving() bool {
-	return l.toRelease != 0 && !l.isPending || l.isFlushing && l.grant != nil && l.grant.isSpent
+	return l.toRelease != 0 && !l.isPending
 }
 
 // isBlank reports whether the session neither holds nor requests the lock.

@@ -13,8 +13,8 @@ const (
 	submissionsMax = 4
 	// The same limit while a user waits for the write of its release.
 	urgentSubmissionsMax = 32
-	// Longest wait for that write (C2).
-	writeWait = 5 * time.Millisecond
+	// Longest wait for that write (C2). It is far above the scheduling delays of a busy host.
+	writeWait = time.Second
 	// Pause after a server said that it is busy.
 	busyPause = 20 * time.Millisecond
 )
@@ -75,9 +75,9 @@ func (o *outbox) setDue(t *ticket, isDue bool) {
 }
 
 // awaitWrites unlocks the session. It returns when these requests have left the process, the connection
-// has ended, or writeWait has passed.
+// has ended, or writeWait has passed. In the last case, it marks the link as stalled.
 func (o *outbox) awaitWrites(writes []chan struct{}) {
-	conn := o.session.link.conn
+	k := o.session.link
 	o.awaited.Add(1)
 	defer o.awaited.Add(-1)
 	o.session.mu.Unlock()
@@ -86,9 +86,12 @@ func (o *outbox) awaitWrites(writes []chan struct{}) {
 	for _, written := range writes {
 		select {
 		case <-written:
-		case <-conn.Done():
+		case <-k.conn.Done():
 			return
 		case <-timer.C:
+			o.session.mu.Lock()
+			k.isStalled = true
+			o.session.mu.Unlock()
 			return
 		}
 	}
@@ -175,7 +178,7 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 		k.onRefusal(refusal)
 		return
 	}
-	k.hasServed = true
+	k.hasServed, k.isStalled = true, false
 	for i, r := range sent.requests {
 		if outcomes[i].Kind == wire.SessionGone {
 			s.end(errSessionGone)
