@@ -295,7 +295,7 @@ func TestAfterAPauseAMaximumHoldIsOverBeforeItsTimer(t *testing.T) {
 
 func TestAJobRunsOncePerPeriodWithAnyStartAndEnd(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
-	run := func(start, end time.Time) (Once, error) {
+	run := func(start, end time.Time) (JobResult, error) {
 		return client.RunJob(ctx, Job{Name: t.Name(), Period: Period{start, end}}, func(context.Context, Run) error { return nil })
 	}
 	month := func(m time.Month) time.Time { return time.Date(2020, m, 1, 0, 0, 0, 0, time.UTC) }

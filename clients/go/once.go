@@ -51,6 +51,11 @@ type Once struct {
 	// Done describes the run that has marked this period or a later one. If it is nil and the job was
 	// skipped, another run is still active.
 	Done *Mark
+}
+
+// JobResult is the result of [Client.RunJob].
+type JobResult struct {
+	Once
 	// Active is the holder of the job's lock if another run is still active. It is nil if that run has
 	// just ended, or if the access rules do not allow listing the lock.
 	Active *Holder
@@ -76,11 +81,23 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	if err != nil {
 		return Once{}, err
 	}
-	return c.RunJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job)
+	return c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job)
 }
 
 // RunJob is like [Client.RunOnce] for a period with any start and end, such as a month or a local day.
-func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context, Run) error) (once Once, err error) {
+// Its result also names a run that is still active.
+func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context, Run) error) (JobResult, error) {
+	once, err := c.runJob(ctx, job, work)
+	result := JobResult{Once: once}
+	if err == nil && !once.Ran && once.Done == nil {
+		if state, err := c.Inspect(ctx, job.Name); err == nil && len(state.Holders) > 0 {
+			result.Active = &state.Holders[0]
+		}
+	}
+	return result, err
+}
+
+func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context, Run) error) (once Once, err error) {
 	started := time.Unix(0, int64(c.config.clock().wall))
 	once.Period = job.Period
 	if err := job.Period.check(); err != nil {
@@ -88,9 +105,6 @@ func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache, MaxHold(job.MaxHold)}, options{isTry: true, isBlock: true})
 	if errors.Is(err, ErrInUse) {
-		if state, err := c.Inspect(ctx, job.Name); err == nil && len(state.Holders) > 0 {
-			once.Active = &state.Holders[0]
-		}
 		return once, nil
 	} else if err != nil {
 		return once, err

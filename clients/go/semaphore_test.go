@@ -91,8 +91,9 @@ func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
 	once, err := one.RunOnce(ctx, name, schedule, func(_ context.Context, run Run) error {
 		token = run.Guard.Token()
 		for _, client := range []*Client{one, other} {
-			skip := must(client.RunOnce(ctx, name, schedule, never))(t)
-			equal(t, skip, Once{Period: run.Period, Active: skip.Active})
+			// Programs can use a literal without keys, so Once cannot get another field.
+			equal(t, must(client.RunOnce(ctx, name, schedule, never))(t), Once{false, run.Period, nil})
+			skip := must(client.RunJob(ctx, Job{Name: name, Period: run.Period}, never))(t)
 			equal(t, fmt.Sprint(skip.Active.Client, skip.Active.Token), fmt.Sprint("one", token))
 		}
 		return failure
