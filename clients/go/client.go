@@ -66,13 +66,18 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 // otherwise its guards and cached locks stay taken until the lease ends.
 //
 // Close ends all waits and makes all guards invalid. It waits for the running work of [Client.Do] and
-// similar calls, for at most a lease or 15 s, whichever is shorter. So that work must not call Close.
+// similar calls, for at most a lease or 15 s, whichever is shorter. It does not wait for work that has
+// called it on its own goroutine, and that work continues without its lock.
 // A lock whose work has not stopped stays taken as after a crash, and no hook runs for it.
 //
 // Then Close waits for guards that have reported a time with ValidFor, for the revoke hooks, and about
 // 5 s for a primary. If it returns an error, locks stay taken until the lease ends. Further calls return
 // the same result.
 func (c *Client) Close() error {
+	// First, because another call of Close may already wait for this caller.
+	if s := c.current.Load(); s != nil {
+		s.stopOwnWork()
+	}
 	c.closeOnce.Do(func() {
 		c.mu.Lock()
 		c.cancel()

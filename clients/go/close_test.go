@@ -67,3 +67,35 @@ func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
 	expect(t, guard.passFences(limited(t), nil, PostgreSQL), ErrReleased, "")
 	equal(t, guard.isSeen.Load(), true)
 }
+
+func TestC5CloseInsideWorkWaitsOnlyForOtherWork(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	client, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
+	otherWork, stop := blocked(t, client, name+"/other")
+	var closeError error
+	closing := start(func() (any, error) {
+		return nil, client.Do(ctx, name, func(context.Context, *Guard) error {
+			return client.Semaphore(name, 1).Do(ctx, func(context.Context, *Permit) error {
+				closeError = client.Close()
+				return nil
+			})
+		})
+	})
+	untilDone(t, otherWork)
+	closing.isPendingFor(t, 200*time.Millisecond)
+	expect(t, stop(), ErrClosed, "")
+	expect(t, errorOf(closing.get()), ErrLost, "")
+	check(t, closeError)
+	use(t, other, name)
+	must(other.Semaphore(name, 1).Acquire(ctx))(t)
+}
+
+func TestC5WorkCanCallCloseWhileAnotherCloseWaitsForIt(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
+	expect(t, client.Do(limited(t), t.Name(), func(ctx context.Context, _ *Guard) error {
+		go client.Close()
+		untilDone(t, ctx)
+		check(t, client.Close())
+		return nil
+	}), ErrLost, "")
+}

@@ -1,0 +1,37 @@
+package plumeria
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"runtime"
+	"runtime/debug"
+	"strings"
+)
+
+// callWork calls the work. Its frame shows the address of the hold in the goroutine's stack trace.
+//
+//go:noinline
+func callWork(h *hold, ctx context.Context, work func(context.Context) error) error {
+	err := work(ctx)
+	// A trace has the exact value only of an argument that is still in use.
+	runtime.KeepAlive(h)
+	return err
+}
+
+// stopOwnWork makes bare guards of the blocks that run on the calling goroutine, because a close cannot
+// wait for its own caller (C5). If the trace omits a frame, the close waits for that block as for any other.
+func (s *session) stopOwnWork() {
+	trace, function := string(debug.Stack()), runtime.FuncForPC(reflect.ValueOf(callWork).Pointer()).Name()
+	s.enter()
+	defer s.mu.Unlock()
+	for _, h := range s.users(isBlock) {
+		if strings.Contains(trace, fmt.Sprintf("\n%s(%p, ", function, h)) {
+			h.isBlock = false
+			if h.err != nil {
+				h.dismiss()
+			}
+		}
+	}
+	s.settle()
+}
