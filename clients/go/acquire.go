@@ -57,6 +57,8 @@ type options struct {
 	mode    Mode
 	caching Caching
 	isTry   bool
+	// Whether maxHold applies.
+	hasMaxHold bool
 	// See the fields of hold.
 	isBlock, isOfHook bool
 }

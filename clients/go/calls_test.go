@@ -279,6 +279,8 @@ func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
 	})), ErrLost, "maximum hold")
 
 	check(t, one.Do(ctx, name, func(context.Context, *Guard) error { return nil }, MaxHold(1<<63-1)))
+	expect(t, must(one.Acquire(ctx, name, MaxHold(0)))(t).Release(), ErrLost, "maximum hold")
+	expect(t, must(one.Semaphore(name+"/zero", 1).WithMaxHold(0).Acquire(ctx))(t).Release(), ErrLost, "maximum hold")
 	expect(t, errorOf(one.Acquire(ctx, name, MaxHold(-1))), ErrInvalid, "negative")
 	expect(t, errorOf(one.Semaphore(name, 1).WithMaxHold(-1).Acquire(ctx)), ErrInvalid, "negative")
 }

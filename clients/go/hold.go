@@ -166,7 +166,7 @@ func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
 func (s *session) begin(h *hold, o options) {
 	h.session, h.entry = s, s.holds.PushBack(h)
 	h.caching, h.isHook, h.isBlock = o.caching, o.isOfHook, o.isBlock
-	if o.maxHold > 0 {
+	if o.hasMaxHold {
 		h.limit(o.maxHold)
 	}
 }

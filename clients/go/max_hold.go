@@ -3,11 +3,12 @@ package plumeria
 import "time"
 
 // MaxHold is an [Option] that ends a use after this time, even if the program hangs. The guard is then
-// lost. The client gives the lock back a tenth of the lease later, at least 50 ms. Zero means no limit.
+// lost. The client gives the lock back a tenth of the lease later, at least 50 ms. Zero ends the use at
+// once, like a timeout of a context.
 type MaxHold time.Duration
 
 func (m MaxHold) apply(o options) options {
-	o.maxHold = time.Duration(m)
+	o.maxHold, o.hasMaxHold = time.Duration(m), true
 	return o
 }
 

@@ -31,7 +31,7 @@ type Job struct {
 	Period Period
 	// RetryAfterFailure is as in [Schedule].
 	RetryAfterFailure bool
-	// MaxHold is as in [MaxHold]. Default: none.
+	// MaxHold is as in [MaxHold], except that the zero value of this field sets no limit.
 	MaxHold time.Duration
 }
 
@@ -103,7 +103,8 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache, MaxHold(job.MaxHold)}, options{isTry: true, isBlock: true})
+	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) {
 		return once, nil
 	} else if err != nil {

@@ -15,6 +15,7 @@ type Semaphore struct {
 	name          string
 	limit, weight int
 	maxHold       time.Duration
+	hasMaxHold    bool
 }
 
 // Semaphore returns a semaphore whose holders have at most limit units together. If programs name
@@ -32,7 +33,7 @@ func (m Semaphore) WithWeight(weight int) Semaphore {
 
 // WithMaxHold returns a copy whose permits end after this time, as [MaxHold] describes.
 func (m Semaphore) WithMaxHold(maxHold time.Duration) Semaphore {
-	m.maxHold = maxHold
+	m.maxHold, m.hasMaxHold = maxHold, true
 	return m
 }
 
@@ -66,7 +67,7 @@ func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) e
 }
 
 func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
-	o.maxHold = m.maxHold
+	o.maxHold, o.hasMaxHold = m.maxHold, m.hasMaxHold
 	if err := checkMaxHold(o.maxHold); err != nil {
 		return nil, err
 	}
