@@ -95,6 +95,8 @@
 //!
 //! - If more than a minority of the stores are lost, the cluster waits forever. There is no command
 //!   to accept the loss.
+//! - A member that starts from an older copy of its store has forgotten acknowledgements and votes.
+//!   It catches up with a serving primary. A view change before that can lose committed entries.
 //! - An even number of members tolerates no more failures than one member less.
 //! - A learner becomes a voter as soon as it has caught up. An operator can remove it, but cannot
 //!   delay it.

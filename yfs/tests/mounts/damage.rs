@@ -3,11 +3,12 @@
 //! `YFS_FLIPS=N` sets the number of random flips in the files of members.
 
 use std::fs::{self, File, Permissions};
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use rustix::process::Signal;
 use test_bucket::S3Server;
 
 use crate::bucket;
-use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until};
+use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until, yfs_command};
 use crate::space::random_bytes;
 
 /// Size of the smallest file that has an extent.
@@ -147,7 +148,7 @@ fn an_unused_extent_stays_until_a_second_member_agrees() {
 }
 
 #[test]
-fn a_member_with_the_last_copy_is_replaced_only_with_a_flag() {
+fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
     if !can_mount("the last copy") {
         return;
     }
@@ -164,6 +165,13 @@ fn a_member_with_the_last_copy_is_replaced_only_with_a_flag() {
     let address = free_address(cluster.addresses().0.split(':').next().expect("a host"));
     let refusal = cluster.ask(&["members", "replace", "3", &address]);
     assert!(refusal.contains("no other running member has 2 extents of 2 files"), "{refusal}");
+    let mut remove = yfs_command();
+    remove.args(["members", "remove", "3", "--store", cluster.addresses().0]).stderr(Stdio::piped());
+    let mut remove = Process(remove.spawn().expect("yfs starts"));
+    // It waits or refuses, depending on whether the members have compared their extents since.
+    let mut lines = BufReader::new(remove.0.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("waiting until member") || line.contains("no other running member")));
+    drop(remove);
     wait_until("the flag replaces it", || {
         cluster.ask(&["members", "replace", "3", &address, "--accept-data-loss"]).contains("start it there")
     });
@@ -191,8 +199,29 @@ fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced()
 }
 
 #[test]
+fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
+    if !can_mount("an old copy of a member") {
+        return;
+    }
+    let cluster = Cluster::without_bucket(&["--mounts", "1"]);
+    write(&cluster.mount(1), 0..2);
+    let [used, copy] = ["store-3", "copy"].map(|name| cluster.dir().join(name));
+    cluster.kill_member(3);
+    assert!(Command::new("cp").arg("-a").args([&used, &copy]).status().expect("cp runs").success());
+    write(&cluster.mount(1), 2..4);
+    // The member copies the new extents only after it has executed their records.
+    let member = cluster.start_member(3);
+    wait_until("the member has the extents", || cluster.extents(3).len() == 4);
+    drop(member);
+    fs::remove_dir_all(&used).and_then(|()| fs::rename(&copy, &used)).expect("replaced");
+    let _member = cluster.start_member(3);
+    wait_until("the member has the extents again", || cluster.extents(3).len() == 4);
+    cluster.signal("mount 1", Signal::KILL);
+}
+
+#[test]
 fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_original() {
-    let Some((mut cluster, _server)) = with_bucket("an old copy of a store") else { return };
+    let Some((mut cluster, server)) = with_bucket("an old copy of a store") else { return };
     let swap = |dir: &Path| {
         let [used, other] = ["store-1", "other"].map(|name| dir.join(name));
         rustix::fs::renameat_with(rustix::fs::CWD, used, rustix::fs::CWD, other, rustix::fs::RenameFlags::EXCHANGE)
@@ -213,6 +242,15 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     cluster.crash_and_restart(swap);
     assert_has(&cluster.mount(1), 0..5);
     assert!(cluster.ask(&["check", "--data"]).contains("two copies of this store"));
+
+    // The operator gives up the copy. Other tests use the same server, but only this one has such a note.
+    let objects = bucket::Objects::of(&server);
+    let note = objects.names().into_iter().find(|name| name.ends_with("/shared")).expect("the note");
+    let folder = note.strip_suffix("shared").expect("a folder");
+    let is_extent = |name: &&String| name.strip_prefix(folder).is_some_and(|rest| rest.contains('/'));
+    objects.delete(&note);
+    wait_until("the objects of the copy are deleted", || objects.names().iter().filter(is_extent).count() == 5);
+    assert_has(&cluster.mount(1), 0..5);
 }
 
 /// Flips a bit in a part of a member's files that is not empty. Returns the place.

@@ -15,6 +15,9 @@
 //!   because the member has promised nothing about them. They are used only if a member offers the
 //!   same snapshot in the new view and the digest of the whole is right.
 //! - *Promises, votes and the last view do not change.*
+//! - *The primary may forget acknowledgements at any time.* That only delays commits and releases
+//!   (S3, S13). It does so if a member keeps refusing what it has acknowledged, as one does that
+//!   starts from an older copy of its store. That member then catches up like any other.
 //! - *A full disk does not stop the member.* The store reserves room for the snapshot before the
 //!   state is replaced. If there is no room, the member keeps its state and ignores offers for a
 //!   while.
@@ -33,6 +36,10 @@ use crate::{MemberId, Message, Micros, Output, Record, RecordNumber, SnapshotIma
 /// A member that was offered a snapshot and does not ask for it within this many intervals of its
 /// back-off gets entries instead.
 const FETCH_PATIENCE: u64 = 3;
+
+/// Successive refusals of its last acknowledged entry after which a member counts as having lost it. A single
+/// refusal can be a late or duplicated message. A member that has lost the entry refuses it after each heartbeat.
+const REFUSALS_MAX: u8 = 3;
 
 /// A snapshot that is being fetched from another member.
 #[derive(Clone, Debug)]
@@ -83,10 +90,12 @@ impl<M: StateMachine> Replica<M> {
         let barrier = primary.barrier();
         let Some(progress) = primary.progress.get_mut(&from) else { return };
         progress.heard_at = now;
-        if progress.acked >= refused && Some(progress.acked) < barrier {
-            // S14: the member may have restored its log from its mirror and lack this part.
-            // Acknowledgements below the barrier do not count for anything.
-            progress.acked = Viewstamp::default();
+        progress.refusals += u8::from(refused == progress.acked);
+        // S14: the member may have restored its log from its mirror and lack this part.
+        // Acknowledgements below the barrier do not count for anything.
+        let may_be_restored = progress.acked >= refused && Some(progress.acked) < barrier;
+        if may_be_restored || progress.refusals == REFUSALS_MAX {
+            (progress.acked, progress.refusals) = (Viewstamp::default(), 0);
         }
         if progress.acked >= refused || progress.probe.is_some_and(|probe| refused > probe) {
             return; // The mismatch is about a message from before the last attempt.

@@ -321,6 +321,9 @@ impl<M: StateMachine> Replica<M> {
         if verified > last {
             return; // Impossible in this view: only this member adds entries.
         }
+        if verified >= progress.acked {
+            progress.refusals = 0;
+        }
         if verified > progress.acked {
             progress.acked = verified;
             progress.moved_at = now;
@@ -337,8 +340,8 @@ impl<M: StateMachine> Replica<M> {
             self.advance_commit(now, out);
             self.send_appends(now, out);
         } else if verified < progress.acked {
-            // The member has restarted. It holds what it acknowledged, but must verify it again
-            // before it can execute it.
+            // The member has restarted, and must verify what it acknowledged before it can execute
+            // it. If it has lost that part, it answers with a mismatch.
             let previous = progress.acked;
             self.send(from, Message::Append { view, previous, entries: Vec::new(), commit }, out);
         }

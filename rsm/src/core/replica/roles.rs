@@ -152,6 +152,8 @@ pub(super) enum Phase {
 pub(super) struct Progress {
     /// The last viewstamp that the member has acknowledged in this view.
     pub(super) acked: Viewstamp,
+    /// Number of mismatches about `acked` since the member last acknowledged it.
+    pub(super) refusals: u8,
     /// The last viewstamp that was sent to it.
     pub(super) sent: Viewstamp,
     /// After a mismatch, the viewstamp from which entries were sent again. Mismatches about later
@@ -177,6 +179,7 @@ impl Progress {
     pub(super) fn new(sent: Viewstamp, now: Micros) -> Self {
         Progress {
             acked: Viewstamp::default(),
+            refusals: 0,
             sent,
             probe: None,
             fetches_until: 0,

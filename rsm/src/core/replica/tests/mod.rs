@@ -17,6 +17,7 @@ mod leaving;
 mod membership;
 mod mirrored;
 mod newcomers;
+mod older_copies;
 mod paxos_rules;
 mod script;
 mod slowness;

@@ -83,8 +83,8 @@ impl Journal {
 }
 
 /// A medium: the records that were asked for, and how many are durable.
-#[derive(Debug)]
-struct Medium {
+#[derive(Clone, Debug)]
+pub(super) struct Medium {
     identity: Identity,
     records: Vec<Record>,
     durable: usize,
@@ -329,6 +329,18 @@ impl Script {
         let medium = self.media.get_mut(&id).expect("a member of the script");
         medium.records.push(Record::TruncateAfter { op });
         medium.durable = medium.records.len();
+    }
+
+    /// A copy of a member's store.
+    pub(super) fn copy_store(&self, id: u64) -> Medium {
+        self.media[&id].clone()
+    }
+
+    /// Stops a member, and starts it with a copy of its store.
+    pub(super) fn start_from(&mut self, id: u64, copy: Medium) {
+        self.media.insert(id, copy);
+        self.kill(id);
+        self.start(id);
     }
 
     /// The member loses its store.
