@@ -177,6 +177,19 @@ async fn a_client_learns_after_a_reconnect_that_its_session_has_ended() {
 }
 
 #[tokio::test]
+async fn a_connect_gives_up_only_at_its_timeout() {
+    let cluster = Cluster::start(1);
+    cluster.control.set_primary(9);
+    let fails_in_time = async |ms| {
+        let (began, timeout) = (std::time::Instant::now(), Duration::from_millis(ms));
+        let connecting = LockClient::builder(cluster.addresses()).connect_timeout(timeout).connect();
+        let error = soon("the error", connecting).await.expect_err("there is no primary");
+        assert!(began.elapsed() >= timeout, "{error}");
+    };
+    futures::future::join_all([100, 700, 1500].map(fails_in_time)).await;
+}
+
+#[tokio::test]
 async fn a_failed_connect_reports_the_answer_of_each_server() {
     let cluster = Cluster::start(2);
     cluster.control.set_primary(9);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use lock_protocol::{ATTACH_REVISION, LockServiceClient, OpenWith, SessionOptions};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint};
 
@@ -30,6 +30,8 @@ const NEXT_DIAL: Duration = Duration::from_secs(1);
 /// First timeout of an open, which a primary answers after one commit. The time of the dial is added.
 /// The timeout doubles each time that it expires.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// If a pause would last beyond the end of the search, the next round begins this long before that end.
+const LAST_ROUND: Duration = Duration::from_millis(250);
 
 /// Why a server is left that does not answer.
 const UNANSWERED: &str = "it left an open without an answer";
@@ -62,10 +64,15 @@ impl Search {
         let mut dials = JoinSet::new();
         let (mut dial_timeout, mut open_timeout) = (SLOW_DIAL_TIMEOUT, OPEN_TIMEOUT);
         loop {
-            let (next, pause) = route.next_server();
-            let left = self.limit.saturating_sub(started.elapsed());
+            let (next, mut pause) = route.next_server();
+            let mut left = self.limit.saturating_sub(started.elapsed());
             if left <= pause {
-                return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
+                if left <= LAST_ROUND {
+                    sleep(left).await;
+                    return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
+                }
+                sleep(left - LAST_ROUND).await;
+                (pause, left) = (Duration::ZERO, LAST_ROUND);
             }
             dials.spawn(dial(next.clone(), Arc::clone(cluster), pause, dial_timeout));
             let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
@@ -124,7 +131,7 @@ impl Search {
                     }
                 }
                 drop(permit);
-                tokio::time::sleep(OPEN_PAUSE).await;
+                sleep(OPEN_PAUSE).await;
             }
         };
         let opened = timeout(left, attempts).await;
