@@ -10,11 +10,9 @@
 //!
 //! Each method has its description and its errors at its async twin.
 
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
+
+use lock_client::blocking::{block_on, block_until};
 
 use crate::engine::Wait;
 use crate::guard::Guards;
@@ -201,30 +199,7 @@ impl Watch {
     }
 }
 
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    block_within(Duration::MAX, future).expect("the wait has no deadline")
-}
-
 /// Returns `None` if the future has not finished within `timeout`.
 fn block_within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
-    let (waker, deadline) = (Waker::from(Arc::new(Unpark(thread::current()))), Instant::now().checked_add(timeout));
-    // Inside a task of tokio whose budget is used up, a channel would otherwise stay pending for ever.
-    let mut future = pin!(tokio::task::unconstrained(future));
-    loop {
-        if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return Some(result);
-        }
-        match deadline {
-            Some(deadline) => thread::park_timeout(deadline.checked_duration_since(Instant::now())?),
-            None => thread::park(),
-        }
-    }
+    block_until(Instant::now().checked_add(timeout), future)
 }

@@ -100,7 +100,7 @@ impl Cluster {
     /// # Errors
     /// No primary confirmed the end of the session.
     pub fn lose_locks(&self, client: &impl AsRef<Client>) -> Result<(), Error> {
-        blocking::block_on(client.as_ref().sessions()?.lose_locks())
+        lock_client::blocking::block_on(client.as_ref().sessions()?.lose_locks())
     }
 }
 

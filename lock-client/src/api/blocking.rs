@@ -33,8 +33,8 @@ use crate::error::{AcquireError, CloseError, ConnectError, FlushError, PublishEr
 use crate::shell::hooks::releaser::Revocation;
 use crate::shell::locks::guard::{LockGuard, UpgradeError};
 use crate::shell::state::SessionState;
-use executor::block_on;
-pub(crate) use executor::block_until;
+#[doc(hidden)]
+pub use executor::{block_on, block_until};
 pub use semaphores::{Semaphore, SemaphoreWatch};
 
 /// A session with the lock service; see [`crate::LockClient`].

@@ -1,4 +1,4 @@
-//! Runs a future on the calling thread.
+//! Runs a future on the calling thread. The functions are internal, and public only for the crate `plumeria`.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -14,12 +14,12 @@ impl Wake for Unpark {
 }
 
 /// Blocks the thread until the future is ready.
-pub(super) fn block_on<F: Future>(future: F) -> F::Output {
+pub fn block_on<F: Future>(future: F) -> F::Output {
     block_until(None, future).expect("the wait has no deadline")
 }
 
 /// Like [`block_on`], but returns `None` at the deadline.
-pub(crate) fn block_until<F: Future>(deadline: Option<Instant>, future: F) -> Option<F::Output> {
+pub fn block_until<F: Future>(deadline: Option<Instant>, future: F) -> Option<F::Output> {
     // Within a task, tokio's channels stop being ready after some operations, until the task
     // yields. This call cannot yield, so its operations must not count.
     let mut future = std::pin::pin!(tokio::task::coop::unconstrained(future));
