@@ -40,7 +40,7 @@ impl Watch {
     }
 
     /// Returns the text that the lock's first holder has published. Each later call waits until it differs.
-    /// `None` means that there is none, or that no primary answers.
+    /// The result is `None` if the lock is free, its holder has published nothing, or no primary answers.
     ///
     /// # Errors
     /// See [`Watch::next`]. A watch of a prefix has no single value.
