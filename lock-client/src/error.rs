@@ -138,13 +138,16 @@ pub enum QueryError {
     Closed,
 }
 
-/// The text of [`QueryError::Refused`] if the primary is too old for a call.
-pub(crate) const UNKNOWN_CALL: &str = "the server has a version that does not know this call";
-
 impl QueryError {
+    /// The error if the primary is too old for a call. It has no variant of its own, because programs
+    /// match this enum exhaustively. The client makes it, so it does not depend on a server's wording.
+    pub(crate) fn unsupported() -> Self {
+        QueryError::Refused("the server has a version that does not know this call".to_owned())
+    }
+
     /// Whether the primary has an older version that does not know the call.
     pub fn is_unsupported(&self) -> bool {
-        matches!(self, QueryError::Refused(reason) if reason == UNKNOWN_CALL)
+        *self == QueryError::unsupported()
     }
 }
 

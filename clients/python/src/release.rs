@@ -34,7 +34,7 @@ impl Released {
         self.error.as_ref().map_or(Ok(()), |error| Err(error.clone_ref(py)))
     }
 
-    /// Blocks the thread for at most 5 ms, then raises the error of the release.
+    /// Blocks the thread for at most 1 s, then raises the error of the release.
     pub(crate) fn wait(&self, py: Python<'_>) -> PyResult<()> {
         if !self.sending.is_empty() {
             py.detach(|| self.locks().for_each(|lock| lock.wait_sent()));

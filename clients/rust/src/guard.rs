@@ -28,7 +28,7 @@ impl Form for Async {
 
 /// The use of a lock or permit, until the guard is dropped or lost. Any thread or task can own it.
 ///
-/// The drop of a blocking guard waits until the release has left the process, at most 5 ms. The drop of an
+/// The drop of a blocking guard waits until the release has left the process, at most 1 s. The drop of an
 /// async guard does not wait. Neither reports a loss, but `release` does.
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct Guard<F: Form = Async> {
@@ -188,7 +188,7 @@ impl Guard {
         self.publish_value(value.as_ref()).await
     }
 
-    /// Releases the lock, and waits until the release has left the process, at most 5 ms.
+    /// Releases the lock, and waits until the release has left the process, at most 1 s.
     ///
     /// # Errors
     /// The guard was invalid before this call.

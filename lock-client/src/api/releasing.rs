@@ -1,4 +1,7 @@
 //! The wait until a release has left the process (C2).
+//!
+//! The clerk's thread writes a release within microseconds. On a busy host, that thread can wait much
+//! longer for a core. The clerk also holds a release back while several submissions have no answer.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,9 +13,8 @@ use crate::api::blocking::block_until;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::shared::Shared;
 
-/// Longest wait for the write of a release. The clerk's thread needs some microseconds for it, unless
-/// the machine is overloaded or earlier requests have no answer.
-const WAIT_MAX: Duration = Duration::from_millis(5);
+/// Longest wait for the write of a release. It is far above the scheduling delays of a busy host.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl LockGuard {
     /// Frees the lock like a drop. The result can wait until the release is written to the socket.
@@ -31,8 +33,9 @@ impl LockGuard {
 /// A release on its way to the socket; see [`LockGuard::finish`]. Dropping this value does not stop the
 /// release.
 ///
-/// A wait ends at most 5 ms after the use. There is no wait if the lock stays cached, if a revoke hook
-/// must run first, or if the client has no connection.
+/// A wait ends at most 1 s after the use. After a wait has reached that limit, no release waits until the
+/// primary answers again. There is also no wait if the lock stays cached, if a revoke hook must run
+/// first, or if the client has no connection.
 #[derive(Debug, Default)]
 pub struct Releasing(Option<Unwritten>);
 
@@ -60,6 +63,7 @@ impl Releasing {
     pub fn wait(self) {
         if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
             block_until(Some(unwritten.deadline), unwritten.done());
+            unwritten.after_wait();
         }
     }
 
@@ -68,6 +72,7 @@ impl Releasing {
         if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
             let (shared, left) = (&unwritten.shared, unwritten.deadline.saturating_duration_since(Instant::now()));
             shared.confine((), async { shared.within(left, unwritten.done()).await.ok_or(()) }).await.ok();
+            unwritten.after_wait();
         }
     }
 }
@@ -78,18 +83,30 @@ impl Unwritten {
         shared.lease.origin.is_forked()
             || shared.is_over()
             || shared.calls.is_disconnected()
-            || shared.outbox.lock().is_written(self.release)
+            || !shared.outbox.lock().is_worth_waiting(self.release)
             || Instant::now() >= self.deadline
     }
 
     async fn done(&self) {
+        let shared = &self.shared;
         loop {
-            let mut written = pin!(Arc::clone(&self.shared.signals.written).notified_owned());
+            let mut written = pin!(Arc::clone(&shared.signals.written).notified_owned());
             written.as_mut().enable();
             if self.is_done() {
                 return;
             }
-            written.await;
+            tokio::select! {
+                biased;
+                () = written => {}
+                () = shared.calls.disconnected() => return,
+                () = shared.ended() => return,
+            }
+        }
+    }
+
+    fn after_wait(&self) {
+        if Instant::now() >= self.deadline && !self.shared.lease.origin.is_forked() {
+            self.shared.outbox.lock().on_wait_expired(self.release);
         }
     }
 }

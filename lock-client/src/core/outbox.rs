@@ -49,6 +49,8 @@ pub struct Outbox {
     doubtful: BTreeSet<RequestNumber>,
     /// Unanswered releases that were written to a socket.
     written: BTreeSet<RequestNumber>,
+    /// A wait for the write of a release has expired, and no batch was answered since.
+    is_stalled: bool,
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
     names_in_flight: BTreeSet<LockName>,
     /// Queued acquires to repeat. Their numbers may be below the floor.
@@ -71,6 +73,7 @@ impl Outbox {
             unsent: BTreeSet::new(),
             doubtful: BTreeSet::new(),
             written: BTreeSet::new(),
+            is_stalled: false,
             batches: BTreeMap::new(),
             names_in_flight: BTreeSet::new(),
             again: BTreeMap::new(),
@@ -168,13 +171,20 @@ impl Outbox {
         }
     }
 
-    /// Whether this release has left the process, or was withdrawn.
-    pub fn is_written(&self, number: RequestNumber) -> bool {
-        self.written.contains(&number) || !self.unanswered.contains_key(&number)
+    /// Whether a user should wait for the write of this release (C2). False if it has left the process
+    /// or was withdrawn. Also false after an expired wait, so that an outage delays the users only once.
+    pub fn is_worth_waiting(&self, number: RequestNumber) -> bool {
+        !self.is_stalled && self.unanswered.contains_key(&number) && !self.written.contains(&number)
+    }
+
+    /// A user's wait for the write of this release has reached its time limit.
+    pub fn on_wait_expired(&mut self, number: RequestNumber) {
+        self.is_stalled |= self.is_worth_waiting(number);
     }
 
     /// The server answered every request of the batch.
     pub fn on_answered(&mut self, id: BatchId) {
+        self.is_stalled = false;
         for number in self.batches.remove(&id).unwrap_or_default() {
             self.written.remove(&number);
             if let Some(command) = self.unanswered.remove(&number) {
@@ -282,6 +292,21 @@ mod tests {
         assert_eq!(greatest, REQUEST_WINDOW);
         outbox.on_answered(taken[0].id);
         assert_eq!(numbers(&outbox.take().expect("there is something to send")).len(), 10);
+    }
+
+    #[test]
+    fn c2_after_an_expired_wait_no_user_waits_until_the_next_answer() {
+        let mut outbox = Outbox::new();
+        let written = outbox.send(acquire("a"));
+        let batch = outbox.take().expect("there is something to send");
+        outbox.on_written(written);
+        let (first, second) = (outbox.send(acquire("b")), outbox.send(acquire("c")));
+        outbox.on_wait_expired(written);
+        assert!(!outbox.is_worth_waiting(written) && outbox.is_worth_waiting(second));
+        outbox.on_wait_expired(first);
+        assert!(!outbox.is_worth_waiting(second));
+        outbox.on_answered(batch.id);
+        assert!(outbox.is_worth_waiting(second));
     }
 
     #[test]

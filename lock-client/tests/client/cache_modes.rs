@@ -1,6 +1,5 @@
 //! Locks without explicit caching: when they are released, and which tokens their uses get.
 
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use lock_client::Mode::{Exclusive, Shared};
@@ -48,44 +47,6 @@ async fn c1_a_hot_lock_is_cached_and_is_released_after_a_rest() {
     let client = connect(&cluster, CacheMode::Hot).await;
     heat(&client).await;
     until("the release", || cluster.control.holders("l") == 0).await;
-}
-
-#[tokio::test]
-async fn c2_a_release_is_on_its_way_when_the_wait_for_it_ends() {
-    let cluster = Cluster::start(1);
-    let client = connect(&cluster, CacheMode::Never).await;
-    // The answers come late, so only the write can end a wait before its limit of 5 ms.
-    cluster.control.way_ms.store(20, SeqCst);
-    for is_blocking in [false, true] {
-        let mut shortest = Duration::MAX;
-        for _ in 0..100 {
-            let guard = take(&client).await;
-            let (began, releasing) = (std::time::Instant::now(), guard.finish());
-            if is_blocking {
-                releasing.wait()
-            } else {
-                releasing.written().await
-            }
-            shortest = shortest.min(began.elapsed());
-            if shortest < Duration::from_millis(5) {
-                break;
-            }
-        }
-        assert!(shortest < Duration::from_millis(5), "no write was reported");
-    }
-    client.abandon();
-    until("the release", || cluster.control.holders("l") == 0).await;
-}
-
-#[tokio::test]
-async fn c2_there_is_no_wait_for_a_cached_lock_or_without_a_connection() {
-    let cluster = Cluster::start(1);
-    let client = connect(&cluster, CacheMode::Explicit).await;
-    assert!(take(&client).await.finish().is_done());
-    let guard = take(&client).await;
-    cluster.control.kill(0);
-    until("the end of the connection", || client.state() == lock_client::SessionState::Disconnected).await;
-    assert!(guard.finish_uncached().is_done());
 }
 
 #[tokio::test]

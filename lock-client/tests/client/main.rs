@@ -9,6 +9,7 @@ mod connecting;
 mod hooks;
 mod outages;
 mod over_sockets;
+mod releasing;
 mod semaphores;
 mod sharing;
 mod watches;

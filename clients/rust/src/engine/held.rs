@@ -188,7 +188,7 @@ impl Held {
         self.state.get().is_some_and(|state| state.lock().is_sending())
     }
 
-    /// Resolves when the release has left the process, after at most 5 ms (C2).
+    /// Resolves when the release has left the process, after at most 1 s (C2).
     pub fn sent(&self) -> impl Future<Output = ()> + use<> {
         self.take_releasing().written()
     }

@@ -8,7 +8,7 @@ use lock_protocol::{LockServiceClient, Refusal};
 use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 
-use crate::error::{QueryError, UNKNOWN_CALL};
+use crate::error::QueryError;
 use crate::shell::connection::dial::Server;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
@@ -69,6 +69,12 @@ impl Calls {
     pub(crate) fn is_disconnected(&self) -> bool {
         self.is_disconnected.load(Ordering::Relaxed)
     }
+
+    /// Waits until [`Calls::is_disconnected`] is true.
+    pub(crate) async fn disconnected(&self) {
+        // The channel cannot close before, because `self` has its sender.
+        drop(self.server.subscribe().wait_for(|_| self.is_disconnected()).await);
+    }
 }
 
 /// Why a call that needs a later version has no answer.
@@ -88,7 +94,7 @@ impl From<QueryError> for CallError {
 impl From<CallError> for QueryError {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::UnknownCall => QueryError::Refused(UNKNOWN_CALL.to_owned()),
+            CallError::UnknownCall => QueryError::unsupported(),
             CallError::Query(error) => error,
         }
     }

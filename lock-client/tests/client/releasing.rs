@@ -1,0 +1,137 @@
+//! The wait until a release has left the process (C2).
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use lock_client::Mode::Exclusive;
+use lock_client::{Builder, LockClient, LockGuard, Releasing, SessionState};
+
+use crate::fake::{Cluster, soon, until};
+
+/// The documented limit of the wait.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A test that expects a wait to end before its limit has this many attempts, because the host can stall.
+const ATTEMPTS: usize = 5;
+
+/// With this lease, only a release can free a lock during a test.
+fn builder(cluster: &Cluster) -> Builder {
+    LockClient::builder(cluster.addresses()).lease(Duration::from_secs(600))
+}
+
+async fn connect(cluster: &Cluster) -> LockClient {
+    soon("a session", builder(cluster).connect()).await.expect("the cluster runs")
+}
+
+async fn take(client: &LockClient, name: &str) -> LockGuard {
+    soon("the lock", client.acquire(name, Exclusive)).await.expect("the lock")
+}
+
+async fn wait(releasing: Releasing, is_blocking: bool) {
+    match is_blocking {
+        true => tokio::task::spawn_blocking(|| releasing.wait()).await.expect("no panic"),
+        false => releasing.written().await,
+    }
+}
+
+/// From now on, the primary answers no submission.
+fn hang(cluster: &Cluster) {
+    cluster.control.way_ms.store(600_000, SeqCst);
+}
+
+/// Returns a client whose primary hangs, and more guards than it sends releases without an answer.
+async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<LockGuard>) {
+    let (client, mut guards) = (connect(cluster).await, Vec::new());
+    for number in 0..12 {
+        guards.push(take(&client, &number.to_string()).await);
+    }
+    hang(cluster);
+    (client, guards)
+}
+
+#[tokio::test]
+async fn c2_the_wait_outlasts_a_starved_clerk_and_needs_no_answer() {
+    'forms: for is_blocking in [false, true] {
+        for _ in 0..ATTEMPTS {
+            let cluster = Cluster::start(1);
+            let client = connect(&cluster).await;
+            let guard = take(&client, "l").await;
+            // The observer of another session occupies the clerk's thread.
+            let is_starved = Arc::new(AtomicBool::new(false));
+            let (starved, (resume, resumed)) = (Arc::clone(&is_starved), std::sync::mpsc::channel::<()>());
+            let resumed = std::sync::Mutex::new(resumed);
+            let other = builder(&cluster).share_connection(&client).on_state_change(move |_| {
+                starved.store(true, SeqCst);
+                resumed.lock().expect("no panic").recv().ok();
+            });
+            let other = soon("a session", other.connect()).await.expect("the cluster runs");
+            until("the observer", || is_starved.load(SeqCst)).await;
+            hang(&cluster);
+
+            let began = Instant::now();
+            let waiting = tokio::spawn(wait(guard.finish_uncached(), is_blocking).map(move |()| began.elapsed()));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let starved_for = began.elapsed();
+            drop(resume);
+            let waited = waiting.await.expect("no panic");
+            assert!(waited >= starved_for.min(WAIT_MAX), "the wait ended after {waited:?}, before the write");
+            other.abandon();
+            client.abandon();
+            if waited < WAIT_MAX {
+                continue 'forms;
+            }
+        }
+        panic!("no write was reported");
+    }
+}
+
+#[tokio::test]
+async fn c2_a_hanging_primary_delays_only_one_release() {
+    for is_blocking in [false, true] {
+        let cluster = Cluster::start(1);
+        let (client, guards) = guards_at_a_hanging_primary(&cluster).await;
+        let mut waits = 0;
+        for releasing in guards.into_iter().map(LockGuard::finish_uncached).filter(|releasing| !releasing.is_done()) {
+            waits += 1;
+            wait(releasing, is_blocking).await;
+        }
+        // Four submissions can be in flight. The fifth wait expires.
+        assert!(waits <= 5, "{waits} releases have waited");
+        client.abandon();
+    }
+}
+
+#[tokio::test]
+async fn c2_the_wait_ends_with_the_connection_or_the_session() {
+    'causes: for ends_session in [false, true] {
+        for _ in 0..ATTEMPTS {
+            let cluster = Cluster::start(1);
+            let (client, mut guards) = guards_at_a_hanging_primary(&cluster).await;
+            for guard in guards.drain(..4) {
+                guard.finish_uncached().written().await;
+            }
+            let (began, releasing) = (Instant::now(), guards.remove(0).finish_uncached());
+            let end = async { if ends_session { client.abandon() } else { cluster.control.kill(0) } };
+            futures::future::join(releasing.written(), end).await;
+            let waited = began.elapsed();
+            client.abandon();
+            if waited < WAIT_MAX {
+                continue 'causes;
+            }
+        }
+        panic!("each wait has reached its limit");
+    }
+}
+
+#[tokio::test]
+async fn c2_there_is_no_wait_for_a_cached_lock_or_without_a_connection() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster).await;
+    assert!(take(&client, "l").await.finish().is_done());
+    let guard = take(&client, "l").await;
+    cluster.control.kill(0);
+    until("the end of the connection", || client.state() == SessionState::Disconnected).await;
+    assert!(guard.finish_uncached().is_done());
+}
