@@ -92,11 +92,14 @@ impl Stage {
     /// Checks that the service commits at once and that clients were granted locks all the time.
     pub(super) async fn serves_without_interruption(&mut self) -> Checked<()> {
         let asked_at = Instant::now();
-        self.serves().await?;
+        self.keeper.is_served().await?;
         let took = asked_at.elapsed();
         match &self.storm {
-            _ if took > NO_INTERRUPTION => disturbed(format!("a commit and some grants took {took:?}")),
-            Some(storm) => storm.was_never_without_grants_for(NO_INTERRUPTION),
+            _ if took > NO_INTERRUPTION => disturbed(format!("a commit took {took:?}")),
+            Some(storm) => {
+                storm.progress(SOME_GRANTS).await?;
+                storm.was_never_without_grants_for(NO_INTERRUPTION)
+            }
             None => Ok(()),
         }
     }
