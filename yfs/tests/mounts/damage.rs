@@ -96,8 +96,14 @@ fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
     write(&cluster.mount(1), 0..300);
     wait_for_checkpoint(&cluster, 1, &[2, 0, 0, 0]);
     cluster.signal("mount 1", Signal::KILL);
-    cluster.kill_member(1);
     let [database, whole] = ["store-1/state.redb", "whole"].map(|name| cluster.dir().join(name));
+    // The pages of an unfinished checkpoint are never read.
+    wait_until("the database rests", || {
+        let before = fs::read(&database).expect("read");
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        fs::read(&database).expect("read") == before
+    });
+    cluster.kill_member(1);
     fs::copy(&database, &whole).expect("copied");
     flip_inner_keys(&database, &[2, 0, 0, 0]);
     let mut member = cluster.start_member(1);
