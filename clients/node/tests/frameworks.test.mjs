@@ -135,7 +135,7 @@ test('the compiler knows the names of a set', async () => {
 
 test('the compiler accepts the examples of the guide in strict mode', async () => {
   const given = `
-    declare const locks: import('plumeria').Client, ADDRESS: string;
+    declare const locks: import('plumeria').Client, ADDRESS: string, server: import('node:http').Server;
     declare function doOneStep(token: number, options: { signal: AbortSignal }): Promise<void>;`;
   const files = examples(GUIDE).map((text, at) => (text.includes('require(') ? [`${at}.cjs`, text] : [`${at}.mts`, text]));
   const { pass } = await project(TYPESCRIPT, { ...Object.fromEntries(files), 'given.d.ts': given });
