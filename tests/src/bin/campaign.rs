@@ -271,6 +271,10 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
             }
         }
     }
+    let is_silent = common.porcupine.is_some() && !total.porcupine.contains_key("linearizable");
+    if total.rounds > 0 && (is_silent || total.undecided == total.rounds) {
+        return Err(format!("a checker has decided no history. {total}"));
+    }
     println!("campaign: no violation found. {total}");
     Ok(())
 }
