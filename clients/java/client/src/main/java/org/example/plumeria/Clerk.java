@@ -46,8 +46,6 @@ final class Clerk {
     static final long SECOND = 1000 * MS;
     /** Longest wait of a try or query for a primary. It grows in a slow cluster. */
     static final long ANSWER_WAIT = 5 * SECOND;
-    /** Longest wait of a release for its write (C2). */
-    private static final long WRITE_WAIT = 5 * MS;
 
     private static final long ORIGIN = System.nanoTime();
     private static final System.Logger LOGGER = System.getLogger("org.example.plumeria");
@@ -59,7 +57,7 @@ final class Clerk {
 
     private final Executor logs = Threads.pool(1, Threads.named("log"));
     private final ReentrantLock mutex = new ReentrantLock();
-    /** Signalled after each write, and after each step of a closing client. */
+    /** Signalled after each write and outcome, at the end of a link, and after each step of a closing client. */
     final Condition progress = mutex.newCondition();
 
     final Map<String, LocalLock> locks = new HashMap<>();
@@ -218,15 +216,6 @@ final class Clerk {
             Thread.currentThread().interrupt();
         }
         return condition.getAsBoolean();
-    }
-
-    void awaitWrite(Hold released) {
-        Link current = link;
-        long deadline = now + WRITE_WAIT;
-        if (current != null && awaitUntil(deadline, () -> !released.isReleaseDue())) {
-            long batch = current.batchesTaken;
-            awaitUntil(deadline, () -> current.batchesWritten >= batch);
-        }
     }
 
     /** A logger can block, so it has a thread of its own. */

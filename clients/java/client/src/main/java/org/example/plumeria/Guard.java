@@ -64,7 +64,7 @@ public final class Guard extends Hold implements AutoCloseable {
     }
 
     /**
-     * Ends the use. Unless the lock stays cached, this waits at most 5 ms until the release is written (C2). Further
+     * Ends the use. Unless the lock stays cached, this waits at most 1 s until the release is written (C2). Further
      * calls do nothing.
      *
      * @throws LockLostException if the lock was lost before

@@ -216,8 +216,8 @@ public sealed class Hold permits Guard, Permit {
             invalidate(Loss.RELEASED);
             stopCounting();
             clerk.settle();
-            if (waits && isReleaseDue()) {
-                clerk.awaitWrite(this);
+            if (waits && isReleaseDue() && clerk.link != null) {
+                clerk.link.awaitWrite(this);
             }
             return before;
         } finally {

@@ -10,6 +10,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import org.example.plumeria.wire.Answers.Renewed;
 import org.example.plumeria.wire.Call;
@@ -35,6 +36,8 @@ final class Link {
     private static final long NOTICE_GRACE = 200 * Clerk.MS;
     /** After this time without an answer, the client asks another member who the primary is. */
     private static final long SUSPICION_TIME = 500 * Clerk.MS;
+    /** Longest wait of a release for its write (C2). */
+    private static final long WRITE_WAIT = Clerk.SECOND;
 
     private record Pending<T>(Call<T> call, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
         void answer(Decoder response) throws ProtocolException {
@@ -58,8 +61,10 @@ final class Link {
 
     private final Map<Long, Long> keepAlives = new LinkedHashMap<>();
     private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
-    long batchesTaken;
-    long batchesWritten;
+    private long batchesTaken;
+    private long batchesWritten;
+    /** Whether a wait for a write has expired since the last answer to a submission. */
+    private boolean isStalled;
     /** Whether the member has renewed the lease or executed a submission. */
     boolean hasServed;
     /** Number of the view in which the member was the primary, or 0. */
@@ -154,6 +159,21 @@ final class Link {
         }
     }
 
+    /** Waits until the release has left the process (C2). A member that hangs costs only one such wait. */
+    void awaitWrite(Hold released) {
+        long deadline = clerk.now + WRITE_WAIT;
+        awaitProgress(deadline, () -> !released.isReleaseDue());
+        long batch = batchesTaken;
+        awaitProgress(deadline, () -> batchesWritten >= batch);
+    }
+
+    private void awaitProgress(long deadline, BooleanSupplier condition) {
+        if (!clerk.awaitUntil(deadline, () -> isStalled || !isCurrent() || condition.getAsBoolean())) {
+            isStalled = true;
+            clerk.progress.signalAll();
+        }
+    }
+
     void wake() {
         if (!hasWork) {
             hasWork = true;
@@ -167,6 +187,7 @@ final class Link {
             clerk.link = null;
             submissions.forEach(session.outbox.again::addAll);
             clerk.queries.onLinkEnded();
+            clerk.progress.signalAll();
             wake();
         }
         return connection.close(why);
@@ -240,6 +261,8 @@ final class Link {
         } else {
             submissions.remove(batch);
             hasServed = true;
+            isStalled = false;
+            clerk.progress.signalAll();
             for (int i = 0; i < batch.size(); i++) {
                 batch.get(i).onOutcome(outcomes.get(i));
             }
