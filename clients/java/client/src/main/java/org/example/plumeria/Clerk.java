@@ -52,8 +52,8 @@ final class Clerk {
 
     final Settings settings;
     final ScheduledExecutorService timer = Threads.timer();
-    /** Completes the program's futures. An action can wait for another future, so any bound could deadlock. */
-    final Executor callbacks = Threads.unbounded(Threads.named("callback"));
+    /** Completes the program's futures. An action can wait for another future, so a fixed size could deadlock. */
+    final Executor callbacks = Threads.growing(Threads.named("callback"));
 
     private final Executor logs = Threads.pool(1, Threads.named("log"));
     private final ReentrantLock mutex = new ReentrantLock();

@@ -38,10 +38,30 @@ final class Threads {
         return pool;
     }
 
-    /** Like {@link #pool}, but starts a thread whenever none is idle. */
-    static Executor unbounded(ThreadFactory factory) {
-        return new ThreadPoolExecutor(
-                0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), daemons(factory));
+    /**
+     * Like {@link #pool}, but grows while all its threads are busy. A dispatcher starts them, so a caller starts at most
+     * that one thread, and a burst of short tasks needs only a few.
+     */
+    static Executor growing(ThreadFactory factory) {
+        Executor dispatcher = pool(1, named("dispatcher"));
+        Executor workers =
+                new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new Handover(), daemons(factory));
+        return task -> dispatcher.execute(() -> workers.execute(task));
+    }
+
+    /** Waits for an idle thread about as long as the start of a new one takes. */
+    private static final class Handover extends SynchronousQueue<Runnable> {
+        private static final long serialVersionUID = 1;
+
+        @Override
+        public boolean offer(Runnable task) {
+            try {
+                return offer(task, 200, TimeUnit.MICROSECONDS);
+            } catch (InterruptedException e) {
+                Thread.currentThread().interrupt();
+                return false;
+            }
+        }
     }
 
     /** After its shutdown, it ignores new tasks. */

@@ -109,7 +109,7 @@ public final class Watch implements AutoCloseable {
     }
 
     /**
-     * Like {@link #next}, on a thread of its own.
+     * Like {@link #next}, on a thread of the client.
      *
      * @return a future; cancelling it closes the watch
      */
@@ -121,7 +121,7 @@ public final class Watch implements AutoCloseable {
                 close();
             }
         });
-        Threads.start("watch", () -> {
+        clerk.callbacks.execute(() -> {
             try {
                 event.complete(next());
             } catch (InterruptedException | RuntimeException e) {
