@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.time.Duration;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
@@ -36,7 +37,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /**
-     * Waits at most this long. If the timeout is shorter than a round trip, it waits for the primary's answer (C6).
+     * Waits at most this long. A very short wait lasts until the primary's answer, at most 250 ms (C6).
      *
      * @param timeout the longest wait; zero is a try
      * @return the hold
@@ -91,6 +92,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      */
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Function<? super T, ? extends CompletionStage<R>> work) {
+        Objects.requireNonNull(work, "work");
         return use(acquireAsync(), work);
     }
 
@@ -109,6 +111,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      */
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {
+        Objects.requireNonNull(work, "work");
         return use(acquireAsync(timeout), work);
     }
 

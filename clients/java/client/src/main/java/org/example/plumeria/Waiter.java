@@ -12,6 +12,8 @@ abstract class Waiter<T extends Hold> {
     private static final long TRY_WAIT = 100 * Clerk.MS;
     /** Interval at which a wait that is past its timeout checks for an outage. */
     private static final long OUTAGE_CHECK = 20 * Clerk.MS;
+    /** Longest time to which a wait is extended for its first answer (C6). */
+    private static final long FIRST_ANSWER_WAIT = 250 * Clerk.MS;
 
     final Clerk clerk;
     final String name;
@@ -87,17 +89,14 @@ abstract class Waiter<T extends Hold> {
             fail(new InUseException(name));
         } else if (!isTry && expectsAnswer()) {
             isOverdue = true;
-            expireAfter(OUTAGE_CHECK);
+            expireAfter(Math.min(OUTAGE_CHECK, began + FIRST_ANSWER_WAIT - clerk.now));
         } else {
             fail(clerk.unavailable(name, !isTry));
         }
     }
 
     private boolean expectsAnswer() {
-        long waited = clerk.now - began;
-        return clerk.isServed()
-                ? waited < clerk.answerTimeout()
-                : beganWithoutSession && waited < clerk.pace.timeout(Clerk.SECOND);
+        return clerk.now - began < FIRST_ANSWER_WAIT && (clerk.isServed() || beganWithoutSession);
     }
 
     void grant(T hold) {
@@ -120,7 +119,9 @@ abstract class Waiter<T extends Hold> {
 
     /** The caller has given up, so it will not close a hold (C7). */
     void abandon() {
-        clerk.step(() -> fail(new CancellationException()));
+        if (!result.isDone()) {
+            clerk.step(() -> fail(new CancellationException()));
+        }
         if (!result.isCompletedExceptionally()) {
             result.join().release(false);
         }
