@@ -4,6 +4,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.LongSupplier;
 import java.util.function.Supplier;
 import javax.net.ssl.SNIHostName;
@@ -213,6 +214,31 @@ public final class Builder {
             client.clerk.step(client.clerk::stop);
             throw e;
         }
+    }
+
+    /**
+     * Like {@link #connect}, on a thread of the client.
+     *
+     * @return a future; cancelling it closes the client
+     */
+    @SuppressWarnings("FutureReturnValueIgnored") // The action only stops the client.
+    public CompletableFuture<Plumeria> connectAsync() {
+        Plumeria client = build();
+        CompletableFuture<Plumeria> connected = new CompletableFuture<>();
+        connected.whenComplete((done, failure) -> {
+            if (failure != null) {
+                client.clerk.step(client.clerk::stop);
+            }
+        });
+        client.clerk.callbacks.execute(() -> {
+            try {
+                client.awaitSession();
+                connected.complete(client);
+            } catch (InterruptedException | RuntimeException e) {
+                connected.completeExceptionally(e);
+            }
+        });
+        return connected;
     }
 
     private @Nullable Tls tlsSettings() {

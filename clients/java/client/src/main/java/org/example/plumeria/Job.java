@@ -2,6 +2,9 @@ package org.example.plumeria;
 
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
 import java.util.function.Function;
 import org.example.plumeria.wire.Answers;
 import org.example.plumeria.wire.Call;
@@ -105,7 +108,45 @@ public final class Job {
      * @throws InterruptedException if the thread is interrupted
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
-        try (Turn turn = begin()) {
+        return run(begin(), work);
+    }
+
+    /**
+     * Like {@link #runOnce}, on a thread of the client.
+     *
+     * @param work the work
+     * @return a future; cancelling it ends the wait. Work that has got its turn still runs, without an interrupt.
+     */
+    @SuppressWarnings("FutureReturnValueIgnored") // The action only ends the wait.
+    public CompletableFuture<Turn> runOnceAsync(Work<?> work) {
+        Objects.requireNonNull(work, "work");
+        CompletableFuture<Turn> begun = new CompletableFuture<>();
+        // A cancelled task would drop its own result, and with it the turn.
+        FutureTask<Boolean> wait = new FutureTask<>(() -> {
+            try {
+                return begun.complete(begin());
+            } catch (InterruptedException | RuntimeException | Error e) {
+                return begun.completeExceptionally(e);
+            }
+        });
+        CompletableFuture<Turn> result = new CompletableFuture<>();
+        result.whenComplete((turn, failure) -> wait.cancel(true));
+        client.clerk.callbacks.execute(() -> {
+            wait.run();
+            Thread.interrupted(); // The interrupt of a cancel arrives before run returns.
+            try {
+                if (begun.isDone()) {
+                    result.complete(run(Waits.await(begun), work));
+                }
+            } catch (Exception | Error e) {
+                result.completeExceptionally(e);
+            }
+        });
+        return result;
+    }
+
+    private static <E extends Exception> Turn run(Turn turn, Work<E> work) throws E, InterruptedException {
+        try (turn) {
             if (turn.status() == Turn.Status.RUNS) {
                 work.run(turn.guard());
                 turn.succeeded();
