@@ -5,6 +5,8 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.lockctl;
+import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -14,11 +16,14 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeoutException;
@@ -77,6 +82,36 @@ class WaitsTest {
                     .isTimeout());
         } finally {
             cluster.startMember(1);
+        }
+    }
+
+    @Test
+    void aHangingMemberCostsTheReleasesOneWait() throws Exception {
+        try (Plumeria client = cluster.builder().lease(Duration.ofMinutes(10)).connect()) {
+            List<Guard> guards = new ArrayList<>();
+            for (int lock = 0; lock < 20; lock++) {
+                guards.add(client.acquire("hanging/" + lock));
+            }
+            String[] row = lockctl(cluster.endpoints(), "status")
+                    .lines()
+                    .filter(line -> line.contains(" primary "))
+                    .findFirst()
+                    .orElseThrow()
+                    .strip()
+                    .split(" +", -1);
+            int slow = 0;
+            run("sh", "-c", "kill -STOP " + row[row.length - 1]);
+            try {
+                for (Guard guard : guards) {
+                    long began = System.nanoTime();
+                    guard.close();
+                    slow += System.nanoTime() - began >= MILLISECONDS.toNanos(1000) ? 1 : 0;
+                }
+            } finally {
+                run("sh", "-c", "kill -CONT " + row[row.length - 1]);
+            }
+            // A loaded host can delay a further one.
+            assertTrue(slow == 1 || slow == 2, slow + " releases have waited");
         }
     }
 
@@ -170,5 +205,72 @@ class WaitsTest {
             end.complete(true);
         }
         get(CompletableFuture.allOf(actions.toArray(CompletableFuture<?>[]::new)));
+    }
+
+    @Test
+    void aUseWithoutWorkTakesNoLock(Plumeria client) throws Exception {
+        assertThrows(NullPointerException.class, () -> client.request("null").useAsync(null));
+        assertThrows(NullPointerException.class, () -> client.request("null").useAsync(DEADLINE, null));
+        client.acquire("null", DEADLINE).close();
+    }
+
+    @Test
+    void aBurstOfResultsSharesItsThreads(Plumeria client) throws Exception {
+        Set<Thread> threads = ConcurrentHashMap.newKeySet();
+        List<CompletableFuture<Boolean>> actions = new ArrayList<>();
+        client.acquire("burst");
+        for (int wait = 0; wait < 3000; wait++) {
+            actions.add(client.request("burst")
+                    .acquireAsync()
+                    .handle((guard, failure) -> threads.add(Thread.currentThread())));
+        }
+        client.clerk.step(() -> client.clerk.failWaiters(ClosedException::new));
+        get(CompletableFuture.allOf(actions.toArray(CompletableFuture<?>[]::new)));
+        assertTrue(threads.size() < 1000, threads.size() + " threads");
+    }
+
+    @Test
+    void aClientConnectsInTheBackground() throws Exception {
+        try (Plumeria client = get(cluster.builder().connectAsync())) {
+            assertTrue(client.clerk.get(() -> client.clerk.session != null));
+        }
+        cluster.stopMember(1);
+        try {
+            Builder builder = cluster.builder().connectTimeout(Duration.ofMillis(50));
+            assertInstanceOf(UnavailableException.class, failureOf(builder.connectAsync()));
+        } finally {
+            cluster.startMember(1);
+        }
+    }
+
+    @Test
+    void aCancelEndsTheWaitOfAJobButNotItsWork(Plumeria client) throws Exception {
+        Instant now = Instant.now();
+        Job job = client.job("async", now, now.plusSeconds(3600)).retryAfterFailure();
+        Exception failure = new Exception("the work fails");
+        Job.Work<Exception> fails = guard -> {
+            throw failure;
+        };
+        cluster.stopMember(1);
+        try {
+            CompletableFuture<Turn> waiting = job.runOnceAsync(fails);
+            waitUntil(() -> client.clerk.get(() -> !client.clerk.waiters.isEmpty()));
+            assertTrue(waiting.cancel(true));
+            waitUntil(() -> client.clerk.get(client.clerk.waiters::isEmpty));
+        } finally {
+            cluster.startMember(1);
+        }
+        client.awaitSession();
+        assertSame(failure, failureOf(job.runOnceAsync(fails)));
+
+        CompletableFuture<Guard> started = new CompletableFuture<>();
+        CompletableFuture<Boolean> end = new CompletableFuture<>();
+        CompletableFuture<Turn> running = job.runOnceAsync(guard -> {
+            started.complete(guard);
+            get(end);
+        });
+        Guard guard = get(started);
+        assertTrue(running.cancel(true) && guard.isValid() && end.complete(true));
+        waitUntil(() -> get(job.runOnceAsync(fails)).status() == Turn.Status.DONE);
     }
 }
