@@ -74,21 +74,13 @@ def c1_without_caching_each_use_makes_a_request(stage: Stage) -> None:
 
 
 def c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> None:
-    def held() -> int:
-        return sum(session["held"] for session in stage.cluster.sessions())
-
-    def leaves_few(prefix: str) -> bool:
-        allowed = held() + 2
-        for number in range(12):
-            client = stage.client()
-            client.send("last", f"{prefix}{number}", 2)
-            assert client.process.wait(DEADLINE) == -signal.SIGKILL
-        return becomes_true(lambda: held() <= allowed, 5)
-
-    # A release waits at most 5 ms for the write, and a busy machine can take longer.
-    assert any(leaves_few(prefix) for prefix in "abc"), (
-        f"{held()} of 36 locks stay held"
-    )
+    for number in range(12):
+        # Only a release can free the lock before the deadline.
+        client = stage.client(lease_ms=600_000)
+        client.send("last", f"a{number}", 2)
+        assert client.process.wait(DEADLINE) == -signal.SIGKILL
+    sessions = stage.cluster.sessions
+    wait_until("all locks are free", lambda: not any(s["held"] for s in sessions()))
 
 
 def c3_each_use_that_reads_its_token_has_a_new_one(stage: Stage) -> None:
@@ -153,6 +145,8 @@ def c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
     calls = stage.folder / "hook"
     calls.touch()
     client, other = stage.client(hook=calls), stage.client()
+    # A driver can take long to start and connect.
+    other.use("other", 1)
     block = client.send("block", "a", 1500)
     client.expect(block, "entered")
     waiter = other.send("acquire", "a", "exclusive", -1)
@@ -319,6 +313,13 @@ def calls_a_maximum_hold_ends_the_use_before_the_next_grant(stage: Stage) -> Non
     held = client.send("hold", "a", 500)
     client.expect(held, "granted")
     stage.client().acquire("a")
+    assert not client.is_valid(held)
+
+
+def calls_a_maximum_hold_of_zero_ends_the_use_at_once(stage: Stage) -> None:
+    client = stage.client()
+    held = client.send("hold", "a", 0)
+    client.expect(held, "granted")
     assert not client.is_valid(held)
 
 

@@ -51,31 +51,25 @@ LAST_USES = {
 def test_a_process_that_dies_after_its_release_leaves_no_lock(
     script, other, name, form
 ):
-    def freed(prefix):
-        program = script(f"""
-            import asyncio
-            client = plumeria.Client(lease=3600)
+    program = script(f"""
+        import asyncio
+        client = plumeria.Client(lease=3600)
 
-            async def use(name):
-                async with plumeria.AsyncClient(lease=3600).lock(name):
-                    pass
+        async def use(name):
+            async with plumeria.AsyncClient(lease=3600).lock(name):
+                pass
+            os._exit(0)
+
+        for name in [f"{{NAME}}/{{number}}" for number in range(12)]:
+            if not (child := os.fork()):
+                {LAST_USES[form]}
                 os._exit(0)
-
-            for name in [f"{{NAME}}/{prefix}{{number}}" for number in range(12)]:
-                if not (child := os.fork()):
-                    {LAST_USES[form]}
-                    os._exit(0)
-                os.waitpid(child, 0)
-        """)
-        assert program.finish() == []
-        names = [f"{name}/{prefix}{number}" for number in range(12)]
-        locks = [
-            other.semaphore(n, 1) if form == "permit" else other.lock(n) for n in names
-        ]
-        return sum(lock.acquire(timeout=1) for lock in locks)
-
-    # A release waits at most 5 ms for the write, and a busy machine can take longer.
-    assert any(freed(prefix) >= 10 for prefix in "abcde")
+            os.waitpid(child, 0)
+    """)
+    assert program.finish() == []
+    for used in [f"{name}/{number}" for number in range(12)]:
+        lock = other.semaphore(used, 1) if form == "permit" else other.lock(used)
+        assert lock.acquire(timeout=20), used
 
 
 def test_a_forked_child_stays_with_the_cluster_of_its_parent(script):
