@@ -1,4 +1,5 @@
-# A cluster of three members on Kubernetes 1.28 or later.
+# A cluster of three members on Kubernetes 1.28 or later. This is the output of the Helm chart in
+# the folder plumeria with its default values, which the script update-manifest writes.
 #
 # Create the certificates and deploy the members:
 #
@@ -17,72 +18,107 @@
 # To add a member, put its certificate into the secret, follow docs/operate/members.md, add it to
 # LOCK_SERVER_CLUSTER, and raise `replicas`. After you remove the last member, lower `replicas`.
 ---
+# Source: plumeria/templates/poddisruptionbudget.yaml
+# Kubernetes may stop one member at a time.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "plumeria"
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.3"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: "plumeria"
+
+---
+# Source: plumeria/templates/service.yaml
 # Gives each member a name of its own. Clients find the primary themselves.
 apiVersion: v1
 kind: Service
 metadata:
-  name: plumeria
-  labels: {app.kubernetes.io/name: plumeria}
+  name: "plumeria"
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.3"
 spec:
   clusterIP: None
   # Members must find each other before they are ready.
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: plumeria}
+  selector:
+    app.kubernetes.io/name: "plumeria"
   ports:
     - {name: locks, port: 7101}
     - {name: metrics, port: 7111}
+
 ---
-# Three members tolerate the loss of one.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: plumeria
-  labels: {app.kubernetes.io/name: plumeria}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: plumeria}
----
+# Source: plumeria/templates/statefulset.yaml
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: plumeria
-  labels: {app.kubernetes.io/name: plumeria}
+  name: "plumeria"
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.3"
 spec:
-  serviceName: plumeria
+  serviceName: "plumeria"
   replicas: 3
-  # The pods are plumeria-1 to plumeria-3, and the number is the member's id.
+  # The number in a pod's name is the member's id.
   ordinals: {start: 1}
   # A member is ready only when a majority runs, so all must start at once.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app.kubernetes.io/name: plumeria}
+    matchLabels:
+      app.kubernetes.io/name: "plumeria"
   template:
     metadata:
-      labels: {app.kubernetes.io/name: plumeria}
+      labels:
+        app.kubernetes.io/name: "plumeria"
+        app.kubernetes.io/instance: "plumeria"
+        app.kubernetes.io/part-of: "plumeria"
+        app.kubernetes.io/managed-by: "Helm"
+        helm.sh/chart: "plumeria-0.1.3"
     spec:
       # A primary hands over when it is stopped.
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
-      # Kubernetes would add a variable for each service. The server needs none of them.
+      # Kubernetes would add a variable for each service. The programs need none of them.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      # Two members on one node would fail together. For a test on fewer than three nodes, remove this.
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      # Two members on one node would fail together. For a test on fewer nodes than members, remove this.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
+            - topologyKey: "kubernetes.io/hostname"
               labelSelector:
-                matchLabels: {app.kubernetes.io/name: plumeria}
+                matchLabels:
+                  app.kubernetes.io/name: "plumeria"
       containers:
         - name: lock-server
           image: plumeria:0.1.3
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           # Replaces the arguments of the image, which name a configuration file.
           command: [/usr/bin/lock-server]
           env:
@@ -91,10 +127,12 @@ spec:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - name: LOCK_SERVER_CLUSTER
               value: 1=plumeria-1.plumeria:7101,2=plumeria-2.plumeria:7101,3=plumeria-3.plumeria:7101
+            - {name: LOCK_SERVER_NAME, value: "plumeria"}
             # [::] accepts IPv4 and IPv6. If the kernel of the nodes has no IPv6, write 0.0.0.0.
             - {name: LOCK_SERVER_LISTEN, value: "[::]:7101"}
             - {name: LOCK_SERVER_METRICS_LISTEN, value: "[::]:7111"}
             - {name: LOCK_SERVER_DATA_DIR, value: /var/lib/plumeria/data}
+            - {name: LOCK_SERVER_LOG_MIB, value: "64"}
             - {name: LOCK_SERVER_TLS_CA, value: /etc/plumeria/tls/ca.crt}
             - {name: LOCK_SERVER_TLS_CERT, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).crt}
             - {name: LOCK_SERVER_TLS_KEY, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).key}
@@ -117,17 +155,15 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            requests:
+              cpu: 500m
+              memory: 512Mi
           volumeMounts:
             - {name: data, mountPath: /var/lib/plumeria}
             - {name: tls, mountPath: /etc/plumeria/tls, readOnly: true}
       volumes:
         - name: tls
-          secret: {secretName: plumeria-tls, defaultMode: 0440}
+          secret: {secretName: "plumeria-tls", defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

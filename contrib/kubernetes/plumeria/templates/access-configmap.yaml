@@ -1,0 +1,21 @@
+{{- if .Values.access.enabled }}
+{{- $rules := .Values.access.rules | default list }}
+{{- if .Values.web.enabled }}
+{{- $rules = append $rules (dict "client" .Values.web.clientName "may" (list "list")) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "plumeria.fullname" . }}-access
+  labels:
+    {{- include "plumeria.labels" . | nindent 4 }}
+data:
+  {{- /* These strings and lists are the same in JSON and in TOML. */}}
+  rules.toml: |
+    {{- range $rules }}
+    [[rule]]
+    {{- range $key, $value := . }}
+    {{ $key }} = {{ toJson $value }}
+    {{- end }}
+    {{- end }}
+{{- end }}

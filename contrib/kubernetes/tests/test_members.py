@@ -1,0 +1,128 @@
+"""Real members and web pages with the configuration that the chart renders."""
+
+import json
+import os
+import re
+import shutil
+import ssl
+from pathlib import Path
+
+from chart import CERT_MANAGER, Case, install, released, render, scratch
+from pods import DEADLINE_SECONDS, Namespace, get
+
+SMALL = {"storage": {"logMib": 4}}
+DENIED = 77
+
+
+class Members(Case):
+    def setUp(self):
+        if "HOSTS_FILE" not in os.environ:
+            self.skip("no unshare or ip, or no right to create namespaces")
+        if not all(Path(os.environ["PROGRAMS"], it).exists() for it in ("lock-server", "lockctl")):
+            self.skip("no lock-server and lockctl in PROGRAMS")
+        folder = scratch()
+        self.addCleanup(folder.cleanup)
+        self.team = Namespace(folder.name)
+        self.addCleanup(self.team.close)
+
+    def lockctl(self, env, client, command, check=True):
+        tls = f"--tls-ca tls/ca.crt --tls-cert tls/{client}.crt --tls-key tls/{client}.key"
+        return self.team.run(f"lockctl --connect-timeout {DEADLINE_SECONDS}s {tls} {command}", env, check)
+
+    def token(self, env, client="me"):
+        return int(self.lockctl(env, client, "run a -- printenv LOCK_TOKEN").stdout)
+
+    def change_members(self, env, change, expected):
+        """Repeats the change, because the primary can refuse it unless it has just heard from the other members."""
+
+        def is_done():
+            self.lockctl(env, "me", f"members {change}", check=False)
+            listed = self.lockctl(env, "me", "members", check=False).stdout
+            return set(re.findall(r"plumeria-(\d)\.", listed)) == expected
+
+        self.team.wait_until(is_done)
+
+    def test_a_cluster_of_the_earlier_manifest_continues_with_the_chart(self):
+        objects, notes = install(installed=released())
+        env = self.team.follow(notes)
+        self.team.apply(released())
+        before = self.token(env)
+        self.team.roll(objects)
+        self.assertGreater(self.token(env), before)
+
+    def test_a_member_is_added_and_removed_as_the_values_describe(self):
+        values = {**SMALL, "members": 2}
+        two, notes = install(values)
+        env = self.team.follow(notes)
+        self.team.apply(two)
+        before = self.token(env)
+
+        self.team.run("lock-server certs tls --member 3")
+        self.team.secrets["plumeria-tls"] |= {
+            it: self.team.read(f"tls/{it}") for it in ("member-3.crt", "member-3.key")
+        }
+        self.change_members(env, "add 3 plumeria-3.plumeria:7101", {"1", "2", "3"})
+        three, _ = install({**values, "members": 3, "memberChange": "2-to-3"}, installed=two)
+        self.team.roll(three)
+        self.assertGreater(self.token({"LOCK_ENDPOINTS": "plumeria-3.plumeria:7101"}), before)
+
+        leaving = self.team.processes.pop("plumeria-3")
+        self.addCleanup(leaving.wait)
+        self.addCleanup(leaving.kill)
+        self.change_members(env, "remove 3", {"1", "2"})
+        self.team.roll(install({**values, "memberChange": "3-to-2"}, installed=three)[0])
+        self.assertGreater(self.token(env), before)
+
+    def test_access_rules_apply_and_change_without_a_restart(self):
+        def values(prefix):
+            rules = [{"client": "me", "prefix": prefix, "may": ["acquire"]}]
+            return {
+                **SMALL,
+                "members": 1,
+                "listenAddress": "0.0.0.0",
+                "tls": {"secretName": "own"},
+                "access": {"enabled": True, "rules": rules},
+                "web": {"enabled": True},
+                "env": {"LOCK_SERVER_LOG_FORMAT": "json", "LOCK_SERVER_MAX_CONNECTIONS": 100},
+            }
+
+        objects, notes = install(values('<ä "\\>/'), "other")
+        env = self.team.follow(notes)
+        self.team.apply(objects)
+        self.lockctl(env, "me", """run '<ä "\\>/x' -- true""")
+        self.assertEqual(self.lockctl(env, "me", "run a -- true", check=False).returncode, DENIED)
+        self.assertEqual(self.lockctl(env, "web", "run a -- true", check=False).returncode, DENIED)
+        self.team.wait_until(lambda: get("http://localhost:7180/v1/locks")[0] == 200)
+        self.assertIn("<html", get("http://localhost:7180/")[1])
+        self.assertEqual(get(f"http://{self.team.address('other-plumeria-web')}:7180/")[0], 0)
+        json.loads(self.team.read("other-plumeria-1.log").splitlines()[0])
+
+        changed = render(values("a"), "other")
+        self.assertEqual(changed["StatefulSet/other-plumeria"], objects["StatefulSet/other-plumeria"])
+        self.team.mount("other-plumeria-1", changed)
+        self.team.wait_until(lambda: self.lockctl(env, "me", "run a -- true", check=False).returncode == 0)
+
+    def test_two_releases_with_cert_manager_are_two_clusters_and_the_page_needs_its_token(self):
+        if not shutil.which("openssl"):
+            self.skip("no openssl")
+        values = {**SMALL, "tls": {"certManager": {**CERT_MANAGER, "clients": ["me"]}}}
+        web = {"enabled": True, "tokenSecretName": "token", "service": {"enabled": True, "httpsSecretName": "https"}}
+        first, first_notes = install({**values, "members": 1})
+        second, second_notes = install({**values, "clusterDomain": "cluster.local", "web": web}, "other", first)
+        self.team.secrets["token"] = {"token": "0123456789abcdef"}
+        https = {"secretName": "https", "dnsNames": ["other-plumeria-web"], "usages": ["server auth"]}
+        self.team.issue(first["Certificate/plumeria-member-1"]["spec"] | https)
+        self.team.apply(first | second)
+
+        # The same lock is held in both clusters at once.
+        inner = " ".join(f"{name}={value}" for name, value in self.team.follow(second_notes).items())
+        files = "tls/other-plumeria-client-me"
+        inner += f" LOCK_TLS_CA=tls/ca.crt LOCK_TLS_CERT={files}.crt LOCK_TLS_KEY={files}.key"
+        command = f"run a -- env {inner} lockctl --connect-timeout {DEADLINE_SECONDS}s run --try a -- echo both"
+        self.assertEqual(self.lockctl(self.team.follow(first_notes), "plumeria-client-me", command).stdout, "both\n")
+
+        context = ssl.create_default_context(cafile=self.team.folder / "tls/ca.crt")
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        url = "https://other-plumeria-web:7180/v1/locks"
+        self.team.wait_until(lambda: get(url, {"Authorization": "Bearer 0123456789abcdef"}, context)[0] == 200)
+        self.assertEqual(get(url, context=context)[0], 401)
