@@ -1,0 +1,10 @@
+module counter
+
+go 1.19
+
+require (
+	example.org/plumeria/clients/go v0.0.0
+	github.com/mattn/go-sqlite3 v1.14.22
+)
+
+replace example.org/plumeria/clients/go => ../..

@@ -1,0 +1,39 @@
+package counter;
+
+import java.sql.DriverManager;
+import java.sql.SQLException;
+import java.time.Duration;
+import org.example.plumeria.Fence;
+import org.example.plumeria.Plumeria;
+
+/** Increments a counter in SQLite under a fenced lock. See docs/tutorial.md. */
+public final class Counter {
+    private Counter() {}
+
+    public static void main(String[] arguments) throws InterruptedException, SQLException {
+        try (var client = Plumeria.connect();
+                var db = DriverManager.getConnection("jdbc:sqlite:tutorial.db?busy_timeout=60000");
+                var sql = db.createStatement()) {
+            Fence.createTable(db);
+            sql.executeUpdate("CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n");
+            db.setAutoCommit(false);
+
+            long n;
+            try (var guard = client.acquire("counter", Duration.ofSeconds(30))) {
+                try {
+                    Fence.enter(db, guard); // Throws if a later holder has been here.
+                    try (var row = sql.executeQuery("SELECT n FROM counter")) {
+                        row.next();
+                        n = row.getLong("n");
+                    }
+                    sql.executeUpdate("UPDATE counter SET n = " + (n + 1));
+                    db.commit();
+                } catch (SQLException | RuntimeException e) {
+                    db.rollback();
+                    throw e;
+                }
+            }
+            System.out.println("the counter is " + (n + 1));
+        }
+    }
+}
