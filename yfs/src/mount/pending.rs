@@ -2,9 +2,6 @@
 //!
 //! A record can be sent when its extents are stored. If the bucket does not take them, the record can be
 //! *diverted*: it then carries the data itself, to the database of the members. This keeps the order of the records.
-//!
-//! Consecutive operations can share a record, so that the store writes each inode once. A crash still leaves the
-//! state after some operation.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -14,9 +11,6 @@ use crate::model::blocks::start_of;
 use crate::model::change::{Change, Command, CopyId, ExtentId, MountId, Record};
 use crate::model::inode::{Ino, Inode};
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES};
-
-/// Number of changes from which a record takes no further operation. Each operation searches them.
-const MERGED_MAX: usize = 32;
 
 /// Number of an operation in the log of its mount. The first is 1.
 pub(crate) type RecordNumber = u64;
@@ -131,17 +125,8 @@ impl Pending {
         };
         let extents: Vec<Extent> = unnamed.zip(new.data).map(name).collect();
         self.to_store.extend(extents.iter().cloned());
-        let is_unsent = self.entries.len() > self.sent;
-        let can_share = |last: &&mut Entry| is_unsent && last.extents.is_empty() && extents.is_empty();
-        if let Some(last) = self.entries.back_mut().filter(can_share).filter(|last| can_merge(&last.record, &record)) {
-            self.record_bytes -= last.record.size_bytes();
-            merge(&mut last.record, record);
-            self.record_bytes += last.record.size_bytes();
-            last.number = self.last;
-        } else {
-            self.record_bytes += record.size_bytes();
-            self.entries.push_back(Entry { number: self.last, record, extents, size_before: new.size_before });
-        }
+        self.record_bytes += record.size_bytes();
+        self.entries.push_back(Entry { number: self.last, record, extents, size_before: new.size_before });
         self.last
     }
 
@@ -273,40 +258,6 @@ impl Pending {
     pub(super) fn take_all(&mut self) -> Vec<Record> {
         let empty = Pending { last: self.last, ..Pending::new(self.mount, self.last_extent) };
         std::mem::replace(self, empty).entries.into_iter().map(|entry| entry.record).collect()
-    }
-}
-
-/// Whether one record can replace two consecutive ones.
-fn can_merge(earlier: &Record, later: &Record) -> bool {
-    // The store ignores a record with one lock if the inode is gone. So that lock must be in both records.
-    // A record without locks can remove an inode, which the next record must find.
-    let is_related = match later.locks[..] {
-        [] => false,
-        [lock] => earlier.locks.contains(&lock),
-        _ => earlier.locks.len() > 1,
-    };
-    let has_other_token = |(ino, token): &(Ino, u64)| earlier.locks.iter().any(|it| it.0 == *ino && it.1 != *token);
-    is_related
-        && earlier.changes.len() < MERGED_MAX
-        && !later.locks.iter().any(has_other_token)
-        && earlier.size_bytes() + later.size_bytes() <= COMMAND_MAX_BYTES
-}
-
-/// Appends the changes of a record to another. Only the last state of each inode remains.
-fn merge(earlier: &mut Record, mut later: Record) {
-    later.locks.retain(|lock| !earlier.locks.contains(lock));
-    earlier.locks.extend(later.locks);
-    for change in later.changes {
-        if let Change::Update(ino, new) = &change
-            && let Some(old) = earlier.changes.iter_mut().rev().find_map(|change| match change {
-                Change::Create(other, old) | Change::Update(other, old) if other == ino => Some(old),
-                _ => None,
-            })
-        {
-            old.clone_from(new);
-        } else {
-            earlier.changes.push(change);
-        }
     }
 }
 

@@ -1,8 +1,6 @@
 use super::*;
 use crate::model::inode::{Extra, Time};
 
-const DIR: Ino = Ino(2);
-
 fn inode(size: u64) -> Inode {
     let (time, extra) = (Time::default(), Extra::None);
     Inode {
@@ -98,41 +96,4 @@ fn a_diverted_move_sends_no_data() {
     let moved = refer(&mut pending, Ino(3), start_of(9), None);
     assert!(pending.uploading(moved).is_empty() && !pending.divert(moved)[0].is_new);
     assert_eq!(send(&mut pending).1, [record(&[Ino(3)], Vec::new())]);
-}
-
-#[test]
-fn consecutive_operations_share_a_record_until_it_is_sent() {
-    let (mut pending, files) = (Pending::new(MountId(1), 0), [Ino(3), Ino(4)]);
-    for (entries, file) in (1..).zip(files) {
-        let changes = vec![Change::Create(file, inode(0)), Change::Update(DIR, inode(entries))];
-        pending.append(record(&[DIR, file], changes), NewExtents::default());
-        resize(&mut pending, file, 7);
-    }
-    let changes =
-        vec![Change::Create(files[0], inode(7)), Change::Update(DIR, inode(2)), Change::Create(files[1], inode(7))];
-    let merged = record(&[DIR, files[0], files[1]], changes);
-    assert_eq!(send(&mut pending), (1, vec![merged.clone()]));
-    // The store may have executed the first record, and would ignore a longer one with its number.
-    resize(&mut pending, files[1], 8);
-    assert_eq!(send(&mut pending).1[0], merged);
-    assert_eq!([1, 1].map(|count| pending.on_confirmed(count)), [4, 5]);
-    assert_eq!(pending.bytes(), 0);
-}
-
-#[test]
-fn records_stay_apart_if_the_store_would_treat_one_record_differently() {
-    let of = |locks: &[(u64, u64)]| Record {
-        locks: locks.iter().map(|(ino, token)| (Ino(*ino), *token)).collect(),
-        changes: Vec::new(),
-    };
-    for (earlier, later) in [
-        (of(&[(3, 1)]), of(&[(4, 1)])),
-        (of(&[(3, 1)]), of(&[(3, 1), (4, 1)])),
-        (of(&[(2, 1), (3, 1)]), of(&[(4, 1)])),
-        (of(&[(2, 1), (3, 1)]), of(&[(2, 2), (4, 1)])),
-        (of(&[(3, 1)]), of(&[])),
-        (of(&[]), of(&[(3, 1)])),
-    ] {
-        assert!(!can_merge(&earlier, &later), "{earlier:?} {later:?}");
-    }
 }
