@@ -43,7 +43,7 @@ pub(super) struct Pending {
     entries: VecDeque<Entry>,
     /// Number of the oldest entries that the store may have executed. They must not change.
     sent: usize,
-    /// Number of records that the store has confirmed. It differs from the number of operations.
+    /// Number of records that the store has confirmed. One operation can have several records.
     confirmed: u64,
     /// Number of the last operation.
     last: RecordNumber,

@@ -159,7 +159,8 @@ fn arguments_are_valid() -> Result<(), Failed> {
     if checked >= 40 { Ok(()) } else { Err(format!("only {checked} calls were found").into()) }
 }
 
-/// The calls of `lockctl` and `lock-server` in a line of a script, crontab, unit or manifest. Variables become examples.
+/// Returns the calls of `lockctl` and `lock-server` in one line of a sample.
+/// It replaces each variable with an example value.
 fn calls_in(line: &str) -> Vec<Vec<String>> {
     let line = line.split("# ").next().unwrap_or_default().replace(", ", " ").replace("$LIST", "1=127.0.0.1:1");
     let words: Vec<&str> = line.split_whitespace().collect();
