@@ -210,6 +210,10 @@ pub use lock_protocol::{
     Recoverer, RecoveryToken, Refusal, RetainedLocks, Role, SessionId, ValueError, ViewMember, ViewSummary, Waiter,
     WatchedHolder, WatchedLock, lease_margin,
 };
+pub use lock_protocol::{
+    Amounts, Evicted, IdentityUse, Job, Nesting, OwnedSession, Quota, ResourceUse, RunOutcome, SCHEDULE_MAX_BYTES,
+    Schedule, TIME_ZONE_MAX_BYTES,
+};
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};
 #[doc(hidden)]
 pub use wire::{Listener, input};

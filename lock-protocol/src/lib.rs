@@ -47,7 +47,7 @@
 //! - **L3, nonce.** An open that is sent again has the same nonce and returns the same session.
 //!   (`lock-server/src/core/machine/apply.rs`)
 //! - **L4, service time.** The primary ticks while a session exists or a restored cluster waits, and one
-//!   tick adds at most two tick intervals. (`lock-server/src/core/machine/time.rs`)
+//!   tick takes at most two tick intervals from a lease. (`lock-server/src/core/machine/time.rs`)
 //! - **L5, outage.** Only one tick is uncommitted at a time, so an outage adds at most two tick
 //!   caps to service time. (`lock-server/src/core/primary/ticker.rs`)
 //! - **L6, late reader.** The server reads the requests that have arrived before it closes a tick,
@@ -116,8 +116,14 @@
 //!   then always, whether it was granted or not. (`lock-client/src/core/permits.rs`)
 //! - **L35, mark.** Only the exclusive holder of a lock sets its mark, and only for a period that
 //!   begins at or after the end of the stored one. (`lock-server/src/core/machine/marks.rs`)
-//! - **L36, new ops.** No op for a permit or mark enters the log before all members know these ops.
-//!   (`lock-server/src/shell/edge/permits.rs`)
+//! - **L36, new ops.** No op enters the log before all members know it.
+//!   (`lock-server/src/shell/edge/features.rs`)
+//! - **L37, quota.** An op that names a quota takes nothing that would bring its owner above it. No quota
+//!   refuses a repetition or a release. (`lock-server/src/core/machine/owners.rs`)
+//! - **L38, eviction.** A session that an operator ends gets no renewal, and keeps its locks and permits until
+//!   it expires, unless the operator skips the wait. (`lock-server/src/core/machine/eviction.rs`)
+//! - **L39, outcome.** A run goes on while its grant does. Its client can report one outcome in that time.
+//!   (`lock-server/src/core/machine/runs.rs`)
 //!
 //! # Limits
 //!
@@ -131,7 +137,9 @@ mod command;
 mod compat;
 mod connection;
 mod force;
+pub mod history;
 mod ids;
+mod job;
 mod listing;
 mod lock_set;
 mod mark;
@@ -142,7 +150,9 @@ mod query;
 mod recovery;
 mod service;
 mod session;
+mod usage;
 mod value;
+mod waits;
 mod watch;
 
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
@@ -153,6 +163,9 @@ pub use connection::{
 };
 pub use force::{ForceRelease, ForcedGrant};
 pub use ids::{FencingToken, LockName, Mode, NameError, RequestNumber, SessionId};
+pub use job::{
+    BeginRun, Begun, DeletedMarks, EndRun, Job, RunOutcome, SCHEDULE_MAX_BYTES, Schedule, TIME_ZONE_MAX_BYTES,
+};
 pub use listing::{Listed, Listing, Party, Resource, SessionEntry, Share, WaitQueue, WaitsPosition};
 pub use lock_set::{LOCK_SET_MAX, LockSet, LockSetError};
 pub use mark::{Mark, Marked, PERIOD_LEAD_MAX, PERIOD_MAX, Period, PeriodError, SetMark};
@@ -172,7 +185,12 @@ pub use session::{
     ClientIdentity, KeepAlive, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, Open, OpenWith, Opened, Renewed, SessionEnd,
     SessionOptions, lease_margin, tick_interval,
 };
+pub use usage::{
+    Amounts, Evicted, IDENTITY_MAX_BYTES, IdentityUse, Nesting, OwnedSession, Page, Quota, ResourceUse, TEAM_REVISION,
+    Usage,
+};
 pub use value::{LockValue, Publish, Published, ValueError};
+pub use waits::*;
 pub use watch::{
     Changes, FetchChanges, LockChange, LockEvent, LocksPage, ReadLocks, WATCH_WAIT_MAX_MS, WatchPosition,
     WatchedHolder, WatchedLock,

@@ -6,11 +6,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::{HistoryPage, HistoryQuery};
 use crate::{
-    About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
-    KeepAlive, Listed, Listing, LockName, LocksPage, Mark, Marked, MemberChange, MemberStatus, Notice, Open, OpenWith,
-    Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport,
-    Renewed, RenewedSessions, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark, Submission,
+    About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
+    FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LocksPage, Mark,
+    Marked, MemberChange, MemberStatus, Nesting, Notice, Open, OpenWith, Opened, Outcome, OwnedSession, Page,
+    PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits,
+    Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark, Submission,
+    Usage,
 };
 
 /// Why a server refused a request. Some variants say that nothing was executed. After any other
@@ -116,6 +119,34 @@ pub trait LockService {
     /// Waits for notices to the sessions of this connection. The list is empty after
     /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once.
     async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
+    /// Like `renew`, and checks the waits of the sessions. This call and the calls below need
+    /// [`crate::TEAM_REVISION`].
+    async fn renew_waits(renew: RenewWaits) -> Result<RenewedWaits, Refusal>;
+    /// Like `set_mark`, for a run with an outcome. Returns `None` and does nothing while a member may not
+    /// know such runs. The client then uses `set_mark`.
+    async fn begin_run(run: BeginRun) -> Result<Option<Begun>, Refusal>;
+    /// Records the outcome of a run. Returns false if the run has lost its lock, has another outcome, or
+    /// is not stored any more.
+    async fn end_run(end: EndRun) -> Result<bool, Refusal>;
+    /// Lists the jobs with this prefix by name, as `list` does.
+    async fn jobs(prefix: String, after: Option<LockName>) -> Result<Page<Job>, Refusal>;
+    /// Deletes the next marks with this prefix, at most [`crate::PAGE_MAX_ENTRIES`].
+    async fn delete_marks(prefix: String, after: Option<LockName>) -> Result<DeletedMarks, Refusal>;
+    /// Lists the sessions by id, as `list` does.
+    async fn owned_sessions(after: Option<SessionId>) -> Result<Page<OwnedSession>, Refusal>;
+    /// Ends any client's session (L38). `now` has the meaning of [`ForceRelease::now`]. Repeating the
+    /// request is safe. The access rules must allow `force-release` for all names.
+    async fn end_session(session: SessionId, now: bool) -> Result<Evicted, Refusal>;
+    /// Records a nesting of the caller's session. Returns false if the parent is not an older live
+    /// session, or while a member may not know nestings.
+    async fn set_parent(nesting: Nesting) -> Result<bool, Refusal>;
+    /// Lists all nestings of live sessions by the inner session. `prefix` is any prefix that the client
+    /// may list.
+    async fn nestings(prefix: String, after: Option<SessionId>) -> Result<Page<Nesting>, Refusal>;
+    /// Returns the use of the primary's resources, and a page of the identities behind this one.
+    async fn usage(after: Option<String>) -> Result<Usage, Refusal>;
+    /// Reads this member's own history, whatever its role.
+    async fn history(query: HistoryQuery) -> Result<HistoryPage, Refusal>;
 }
 
 /// The service of a client on a callback connection, which it needs if one side lacks

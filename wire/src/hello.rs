@@ -27,7 +27,8 @@ pub const VERSION: u16 = 1;
 /// - 4: semaphores, marks and listings; one connection for many sessions and their notices; the
 ///   database of a yfs store
 /// - 5: patches in a yfs store
-pub const REVISION: u32 = 5;
+/// - 6: quotas, outcomes of runs, the history, and renewals that check waits
+pub const REVISION: u32 = 6;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
 /// socket.

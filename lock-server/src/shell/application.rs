@@ -42,6 +42,8 @@ pub(crate) struct Pulse {
     pub(crate) is_at_session_limit: bool,
     /// See [`lock_protocol::Load::is_crowded`].
     pub(crate) is_crowded: bool,
+    /// See [`Machine::needed_revision`].
+    pub(crate) revision: u32,
 }
 
 /// A period in which this member serves.
@@ -103,6 +105,7 @@ impl LockApplication {
                 restore_wait,
                 is_at_session_limit,
                 is_crowded: self.machine.is_crowded(),
+                revision: self.machine.needed_revision(),
             };
             let differs = *pulse != next;
             *pulse = next;

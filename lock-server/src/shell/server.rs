@@ -112,7 +112,6 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         Ok(Edge {
             callbacks,
             about: About { cluster_name: cluster.clone(), version: env!("CARGO_PKG_VERSION").to_owned() },
-            permits_enabled: false.into(),
             backups: Arc::new(Backups::new(handle.clone(), cluster)),
             keep_alives,
             counters,

@@ -88,7 +88,7 @@ pub(crate) struct TlsOptions {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
     /// Run a command under locks, under a semaphore, or once per period
-    #[command(after_help = help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
+    #[command(after_help = super::run_help::RUN, override_usage = "lockctl run [OPTIONS] NAME... -- COMMAND [ARGUMENT]...")]
     Run(Run),
     /// Acquire a lock for the calling script and print its fencing token
     #[command(after_help = help::ACQUIRE)]

@@ -4,6 +4,7 @@ pub(crate) mod arguments;
 mod file;
 mod help;
 pub(crate) mod locking;
+mod run_help;
 pub(crate) mod serve;
 pub(crate) mod usage;
 pub(crate) mod values;

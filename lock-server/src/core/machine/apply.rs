@@ -10,6 +10,7 @@ use super::effects::Effects;
 use super::limits::Limits;
 use super::marks::Marks;
 use super::op::{Op, Reply};
+use super::owners::quota_reached;
 use super::permits::PermitStatistics;
 use super::semaphores::Semaphores;
 use super::sessions::Sessions;
@@ -39,6 +40,8 @@ pub struct Machine {
     pub(super) marks: Marks,
     /// See [`Machine::has_permits_enabled`].
     pub(super) has_permits_enabled: bool,
+    /// See [`Machine::needed_revision`].
+    pub(super) has_teams_enabled: bool,
     /// See [`Machine::has_published`].
     pub(super) has_published: bool,
     /// Not part of the state.
@@ -86,7 +89,7 @@ impl Machine {
 
     /// Whether the limit on sessions is reached.
     pub(crate) fn is_at_session_limit(&self) -> bool {
-        !self.has_place(&SessionOptions::default())
+        self.sessions.len() as u64 >= self.limits.sessions
     }
 
     /// Whether the session is live and was opened with this nonce. The nonce is how a client proves
@@ -140,10 +143,18 @@ impl Machine {
         if op.needs_permits() {
             self.enable_permits();
         }
+        if op.needs_teams() {
+            self.enable_teams();
+        }
         match op {
-            Op::Open(open) => self.on_open(open, SessionOptions::default()),
-            Op::OpenWith(with) => self.on_open(with.open, with.options),
-            Op::Request { session, floor, request } => Reply::Outcome(self.on_request(session, floor, &request)),
+            Op::Open(open) => self.on_open(open, SessionOptions::default(), "", None),
+            Op::OpenWith(with) => self.on_open(with.open, with.options, "", None),
+            Op::OpenAs { open, owner, quota } => self.on_open(open.open, open.options, &owner, quota),
+            Op::Request { session, floor, request } => Reply::Outcome(self.on_request(session, floor, &request, None)),
+            Op::RequestWithin { session, floor, request, quota } => {
+                Reply::Outcome(self.on_request(session, floor, &request, Some(quota)))
+            }
+            Op::Withdraw { session, request } => Reply::Outcome(self.on_withdraw(session, &request)),
             Op::Tick { elapsed_us, keep_alives } => self.on_tick(elapsed_us, &keep_alives),
             Op::Sweep => self.on_sweep(),
             Op::Close { session } => self.on_close(session),
@@ -152,15 +163,21 @@ impl Machine {
             Op::ForceKept { name, token } => self.on_force_retained(&name, token),
             Op::Read(query) => Reply::Answer(self.on_read(&query)),
             Op::ForceRelease(force) => self.on_force(&force),
-            Op::Publish(publish) => self.on_publish(publish),
-            Op::EnablePermits => Reply::Enabled,
+            Op::Publish(publish) => self.on_publish(publish, None),
+            Op::PublishWithin { publish, quota } => self.on_publish(publish, Some(quota)),
+            Op::EnablePermits | Op::EnableTeams => Reply::Enabled,
             Op::ForcePermit(force) => self.on_force_permit(&force),
-            Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark)),
+            Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark.into(), "", None)),
+            Op::BeginRun { run, owner, quota } => Reply::Begun(Box::new(self.on_begin_run(run, &owner, quota))),
+            Op::EndRun(end) => Reply::Recorded(self.on_end_run(&end)),
+            Op::Evict { session, now } => self.on_evict(session, now),
+            Op::SetParent(nesting) => Reply::Recorded(self.sessions.set_parent(self.applied, nesting)),
+            Op::DeleteMarks { prefix, after } => Reply::DeletedMarks(self.on_delete_marks(&prefix, after.as_ref())),
             Op::DeleteMark { name, token } => Reply::DeletedMark(self.on_delete_mark(&name, token)),
         }
     }
 
-    fn on_open(&mut self, open: Open, options: SessionOptions) -> Reply {
+    fn on_open(&mut self, open: Open, options: SessionOptions, owner: &str, quota: Option<u64>) -> Reply {
         if let Some(refusal) = self.refusal_after_restore() {
             return refusal;
         }
@@ -169,19 +186,23 @@ impl Machine {
         {
             return Reply::Opened(Opened { session, lease_ms: lease_ms(entry.lease) });
         }
-        if !self.has_place(&options) {
+        if let Some(most) =
+            quota.filter(|&most| !self.has_place(self.sessions.owners.of(owner).sessions, most, &options))
+        {
+            return Reply::Refused(quota_reached("sessions", most, owner));
+        }
+        if !self.has_place(self.sessions.len() as u64, self.limits.sessions, &options) {
             return Reply::Busy(format!("at most {} sessions", self.limits.sessions));
         }
         self.statistics.opened += 1;
-        let lease = self.sessions.open(self.applied, self.time, open, options).lease;
+        let lease = self.sessions.open(self.applied, self.time, open, options, owner).lease;
         Reply::Opened(Opened { session: SessionId(self.applied), lease_ms: lease_ms(lease) })
     }
 
     /// Whether one more session may be opened. The limit includes dead sessions that wait for their
     /// recovery. They could keep out the clients that would recover them. So a client may exceed
     /// the limit, up to twice its value, to recover a group that has no live member.
-    fn has_place(&self, options: &SessionOptions) -> bool {
-        let (count, limit) = (self.sessions.len() as u64, self.limits.sessions);
+    fn has_place(&self, count: u64, limit: u64, options: &SessionOptions) -> bool {
         let is_awaited = || options.recovery.as_ref().is_some_and(|group| self.sessions.is_awaited(&group.name));
         count < limit || (count < limit.saturating_mul(2) && is_awaited())
     }
@@ -190,7 +211,7 @@ impl Machine {
     /// renewed. Renewing first would let a lease end before the client expects it, and would revive
     /// sessions that have expired.
     fn on_tick(&mut self, elapsed_us: u64, keep_alives: &[(SessionId, RequestNumber)]) -> Reply {
-        self.time.advance(elapsed_us, self.sessions.shortest_lease());
+        self.advance_time(elapsed_us);
         let (expired, forced) = self.sessions.expire(self.applied, self.time, &mut self.statistics);
         self.free_forced(forced);
         self.on_recovery_time();

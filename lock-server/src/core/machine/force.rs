@@ -56,6 +56,10 @@ pub(super) struct Forced {
 pub(super) struct BlockedLocks(BTreeSet<(u64, SessionId, LockName)>);
 
 impl BlockedLocks {
+    pub(super) fn insert(&mut self, until_us: u64, session: SessionId, name: LockName) {
+        self.0.insert((until_us, session, name));
+    }
+
     /// Removes a lock that was blocked until this time. Returns whether it was listed.
     pub(super) fn remove(&mut self, until_us: u64, session: SessionId, name: &LockName) -> bool {
         self.0.remove(&(until_us, session, name.clone()))

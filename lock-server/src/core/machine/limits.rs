@@ -17,11 +17,15 @@ pub(super) const ENTRIES_MAX: u64 = 4_000_000;
 pub(super) const PLACE_ENTRIES: u64 = 4;
 /// Entries that a permit counts as, whether it is held or waits. So a grant never needs room.
 pub(super) const PERMIT_ENTRIES: u64 = 4;
-/// Entries that a mark counts as. It has three texts of up to 255 bytes.
+/// Entries that a mark counts as, until marks have their own budget. It has three texts of up to 255 bytes.
 pub(super) const MARK_ENTRIES: u64 = 4;
 /// Largest size of an entry in a snapshot: a name of 255 bytes, and seven numbers.
 pub(super) const ENTRY_MAX_BYTES: u64 = 320;
 const _: () = assert!(ENTRIES_MAX * ENTRY_MAX_BYTES < rsm::limits::SNAPSHOT_MAX_BYTES / 3);
+/// Largest size of a mark in a snapshot, with its owner, its schedule and the mark of an earlier run.
+const MARK_MAX_BYTES: u64 = 2400;
+const _: () =
+    assert!(ENTRIES_MAX * (ENTRY_MAX_BYTES + MARK_MAX_BYTES / MARK_ENTRIES) < rsm::limits::SNAPSHOT_MAX_BYTES);
 /// Size of a session's request window when all entries are taken. Clients must still be able to
 /// release locks then, and the outcomes of these requests are remembered. With 100,000 sessions,
 /// these are at most 6.4 million outcomes of about 60 bytes.
@@ -57,6 +61,13 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// Most marks: as many as an earlier version could store in its lock entries.
+    pub(super) fn marks(&self) -> u64 {
+        self.entries / MARK_ENTRIES
+    }
+}
+
 fn entries_max() -> u64 {
     ENTRIES_MAX
 }
@@ -68,6 +79,10 @@ pub(super) struct EntryCount(u64);
 impl EntryCount {
     pub(super) fn new(entries: u64) -> Self {
         EntryCount(entries)
+    }
+
+    pub(super) fn get(self) -> u64 {
+        self.0
     }
 
     pub(super) fn add(&mut self, entries: u64) {

@@ -4,8 +4,8 @@ use std::ops::Bound::{self, Excluded, Unbounded};
 use std::ops::ControlFlow;
 
 use lock_protocol::{
-    ClientIdentity, FencingToken, Listed, Listing, LockName, PAGE_MAX_ENTRIES, Party, Resource, SessionEntry,
-    SessionId, Share, WaitQueue, WaitsPosition,
+    ClientIdentity, FencingToken, Job, Listed, Listing, LockName, Nesting, OwnedSession, PAGE_MAX_ENTRIES, Page, Party,
+    Resource, SessionEntry, SessionId, Share, WaitQueue, WaitsPosition,
 };
 
 use super::Machine;
@@ -113,10 +113,7 @@ impl Machine {
         match listing {
             Listing::Permits { prefix, after, .. } => self.list_permits(prefix, after.as_ref()),
             Listing::Marks { prefix, after } => {
-                let start = first_name(prefix, after.as_ref().map_or(Unbounded, Excluded));
-                let marks = start.into_iter().flat_map(|start| self.marks.by_name.range((start, Unbounded)));
-                let marks = marks.take_while(|(name, _)| name.as_str().starts_with(prefix));
-                let marks = marks.map(|(_, stored)| stored.mark.clone());
+                let marks = self.marks.behind(prefix, after.as_ref()).filter_map(|stored| stored.done().cloned());
                 let (marks, more) = page(marks, |mark| [mark.name.as_str(), &mark.client, &mark.host]);
                 Listed::Marks { marks, more }
             }
@@ -131,6 +128,34 @@ impl Machine {
                 Listed::Waits { queues: waits.queues, next }
             }
         }
+    }
+
+    /// A page of the jobs with this prefix.
+    pub fn jobs(&self, prefix: &str, after: Option<&LockName>) -> Page<Job> {
+        let jobs = self.marks.behind(prefix, after).map(|stored| self.job_of(stored));
+        let (entries, more) = page(jobs, |job| [job.run.name.as_str(), &job.run.client, &job.run.host]);
+        Page { entries, more }
+    }
+
+    /// A page of the sessions with their owners.
+    pub fn owned_sessions(&self, after: Option<SessionId>) -> Page<OwnedSession> {
+        let sessions = self.sessions.after(after).map(|(id, session)| OwnedSession {
+            entry: self.session_entry(id, session),
+            identity: session.owner.to_string(),
+            lock_entries: session.entries,
+            is_evicted: session.is_evicted,
+        });
+        let (entries, more) = page(sessions, |owned| [&owned.identity, &owned.entry.client, &owned.entry.host]);
+        Page { entries, more }
+    }
+
+    /// A page of the nestings of live sessions.
+    pub fn nestings(&self, after: Option<SessionId>) -> Page<Nesting> {
+        let all =
+            self.sessions.after(after).filter_map(|(session, entry)| Some(Nesting { session, parent: entry.parent? }));
+        let live = all.filter(|nesting| self.lives(nesting.session) && self.lives(nesting.parent));
+        let (entries, more) = page(live, |_| [""; 3]);
+        Page { entries, more }
     }
 
     /// The semaphores with this prefix, from the name `from` on.

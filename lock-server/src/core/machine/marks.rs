@@ -6,18 +6,24 @@
 //!
 //! A sweep removes a mark after its length and [`MARK_GRACE`] of service time. Service time never
 //! runs faster than real time, so the period has ended by then on every clock that is roughly right.
-//! A late removal is harmless.
+//! A late removal is harmless. The mark of a job with a schedule stays, so that the job can be overdue.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use lock_protocol::{ClientIdentity, FencingToken, LockName, Mark, Marked, Mode, SetMark};
+use lock_protocol::{
+    BeginRun, Begun, ClientIdentity, DeletedMarks, FencingToken, LockName, Mark, Marked, PAGE_MAX_ENTRIES, SetMark,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use super::limits::MARK_ENTRIES;
+use super::owners::quota_reached;
+use super::queries::first_name;
 use super::requests::no_entries_left;
+use super::runs::{DonePeriod, Run};
 use super::versioned::Versioned;
 use crate::mutant::{self, Mutant};
 
@@ -27,13 +33,16 @@ const MARK_GRACE: Duration = Duration::from_secs(24 * 3600);
 /// A mark. Its bytes are part of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredMark {
+    /// The latest run.
     pub(super) mark: Mark,
     /// See [`SetMark::number`].
-    number: u64,
+    pub(super) number: u64,
     /// Service time from which a sweep may remove it, µs.
     expires_us: u64,
-    /// The op that stored it.
+    /// The op that last changed it.
     pub(super) changed: u64,
+    #[serde(skip)]
+    pub(super) run: Run,
 }
 
 /// All marks.
@@ -50,11 +59,11 @@ impl Marks {
         self.by_name.entry(stored.mark.name.clone()).or_insert(stored);
     }
 
-    fn remove(&mut self, name: &LockName) -> Option<Mark> {
+    fn remove(&mut self, name: &LockName) -> Option<StoredMark> {
         let Entry::Occupied(entry) = self.by_name.entry(name.clone()) else { return None };
         let stored = entry.remove();
         self.by_expiry.remove(&(stored.expires_us, name.clone()));
-        Some(stored.mark)
+        Some(stored)
     }
 
     /// The name of a mark whose time is over.
@@ -62,9 +71,21 @@ impl Marks {
         self.by_expiry.first().filter(|(expires_us, _)| *expires_us <= now_us).map(|(_, name)| name)
     }
 
-    /// Number of lock entries that the marks count as.
-    pub(super) fn entries(&self) -> u64 {
-        MARK_ENTRIES * self.by_name.len() as u64
+    /// The marks with this prefix behind a name.
+    pub(super) fn behind(&self, prefix: &str, after: Option<&LockName>) -> impl Iterator<Item = &StoredMark> {
+        let start = first_name(prefix, after.map_or(Unbounded, Excluded));
+        let marks = start.into_iter().flat_map(|start| self.by_name.range((start, Unbounded)));
+        marks.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, stored)| stored)
+    }
+}
+
+impl StoredMark {
+    /// The mark of the latest period that counts as done.
+    pub(super) fn done(&self) -> Option<&Mark> {
+        match &self.run.done {
+            DonePeriod::OfThisRun => Some(&self.mark),
+            DonePeriod::Earlier(mark) => mark.as_deref(),
+        }
     }
 }
 
@@ -73,39 +94,95 @@ impl Machine {
         self.marks.by_name.len()
     }
 
-    pub(super) fn on_set_mark(&mut self, set: SetMark) -> Marked {
-        let SetMark { session, name, token, number, period, started_ms, only_check } = set;
-        let grant = self.table.get(&name).and_then(|lock| lock.holder(session));
-        let is_held = grant.is_some_and(|grant| (grant.token(), grant.mode()) == (token, Mode::Exclusive));
-        if !is_held || !self.lives(session) || self.forced(session, &name).is_some() {
+    /// Number of lock entries that all marks count as.
+    pub(super) fn entries_of_marks(&self) -> u64 {
+        self.entries_of_a_mark() * self.mark_count() as u64
+    }
+
+    fn entries_of_a_mark(&self) -> u64 {
+        if self.has_teams_enabled { 0 } else { MARK_ENTRIES }
+    }
+
+    pub(super) fn on_begin_run(&mut self, run: BeginRun, owner: &str, quota: Option<u64>) -> Begun {
+        let name = run.mark.name.clone();
+        let marked = self.on_set_mark(run, owner, quota);
+        Begun { latest: self.job(&name).filter(|_| marked != Marked::Yours), marked }
+    }
+
+    pub(super) fn on_set_mark(&mut self, run: BeginRun, owner: &str, quota: Option<u64>) -> Marked {
+        let SetMark { session, ref name, token, number, period, only_check, .. } = run.mark;
+        if !self.holds_exclusively(session, name, token) {
             return Marked::NotHeld;
         }
-        match self.marks.by_name.get(&name) {
-            Some(stored) if (stored.mark.session, stored.number) == (session, number) => return Marked::Yours,
-            Some(stored) if mutant::is(Mutant::MarkGoesBack) && stored.mark.period != period => {}
-            Some(stored) if period.from_ms() < stored.mark.period.until_ms() => {
-                return Marked::Taken(stored.mark.clone());
-            }
-            None if !self.sessions.entries.has_room_for(MARK_ENTRIES, &self.limits) => {
-                return Marked::LimitReached { limit: no_entries_left(&self.limits) };
-            }
+        let stored = self.marks.by_name.get(name);
+        let own_number = stored.filter(|stored| stored.mark.session == session).map(|stored| stored.number);
+        match stored.and_then(StoredMark::done) {
+            _ if own_number == Some(number) => return Marked::Yours,
+            Some(done) if mutant::is(Mutant::MarkGoesBack) && done.period != period => {}
+            Some(done) if period.from_ms() < done.period.until_ms() => return Marked::Taken(done.clone()),
+            // A late copy of a failed attempt must not replace the attempt that followed it.
+            _ if run.marks_on_success && own_number > Some(number) => return Marked::NotHeld,
             _ => {}
         }
+        if let Some(limit) = self.no_room_for_mark(owner, quota).filter(|_| stored.is_none()) {
+            return Marked::LimitReached { limit };
+        }
         if !only_check {
-            self.remove_mark(&name);
-            let ClientIdentity { client, host, pid } = self.identity(session);
-            let mark = Mark { name, period, started_ms, session, client, host, pid, token };
-            let expires_us = self.time.renewed_until(period.length() + MARK_GRACE);
-            self.marks.insert(StoredMark { mark, number, expires_us, changed: self.applied });
-            self.sessions.entries.add(MARK_ENTRIES);
-            self.permit_statistics.marked += 1;
+            self.store_mark(run, owner);
         }
         Marked::Yours
     }
 
+    /// The limit that a mark with a new name would exceed.
+    fn no_room_for_mark(&self, owner: &str, quota: Option<u64>) -> Option<String> {
+        let limits = &self.limits;
+        if !self.has_teams_enabled {
+            return (!self.sessions.entries.has_room_for(MARK_ENTRIES, limits)).then(|| no_entries_left(limits));
+        }
+        if let Some(most) = quota.filter(|&most| self.sessions.owners.of(owner).marks >= most) {
+            return Some(quota_reached("marks", most, owner));
+        }
+        (self.mark_count() as u64 >= limits.marks())
+            .then(|| format!("marks of the whole cluster: at most {}", limits.marks()))
+    }
+
+    fn store_mark(&mut self, run: BeginRun, owner: &str) {
+        let BeginRun { mark, schedule, marks_on_success, reports_end } = run;
+        let SetMark { session, name, token, number, period, started_ms, .. } = mark;
+        let before = self.remove_mark(&name);
+        // A job stays with its first owner, so no quota stops a job that exists.
+        let first_owner = before.as_ref().map(|before| &*before.run.owner).filter(|first| !first.is_empty());
+        let owner = self.sessions.owners.shared(first_owner.unwrap_or(owner));
+        let done = match marks_on_success {
+            true => DonePeriod::Earlier(before.as_ref().and_then(StoredMark::done).cloned().map(Box::new)),
+            false => DonePeriod::OfThisRun,
+        };
+        let expires_us = match schedule {
+            Some(_) => u64::MAX,
+            None => self.time.renewed_until(period.length() + MARK_GRACE),
+        };
+        self.sessions.entries.add(self.entries_of_a_mark());
+        self.sessions.owners.change(&owner, |used| used.marks += 1);
+        self.permit_statistics.marked += u64::from(!marks_on_success);
+        let ClientIdentity { client, host, pid } = self.identity(session);
+        let mark = Mark { name, period, started_ms, session, client, host, pid, token };
+        let run = Run { owner, schedule: schedule.map(Box::new), reports_end, end: None, done };
+        self.marks.insert(StoredMark { mark, number, expires_us, changed: self.applied, run });
+    }
+
     pub(super) fn on_delete_mark(&mut self, name: &LockName, token: FencingToken) -> Option<Mark> {
-        self.marks.by_name.get(name).filter(|stored| stored.mark.token == token)?;
-        self.remove_mark(name)
+        let stored = self.marks.by_name.get(name)?;
+        let mark = stored.done().into_iter().chain([&stored.mark]).find(|mark| mark.token == token)?.clone();
+        self.remove_mark(name).map(|_| mark)
+    }
+
+    pub(super) fn on_delete_marks(&mut self, prefix: &str, after: Option<&LockName>) -> DeletedMarks {
+        let names = self.marks.behind(prefix, after).take(PAGE_MAX_ENTRIES).map(|stored| stored.mark.name.clone());
+        let names: Vec<LockName> = names.collect();
+        for name in &names {
+            self.remove_mark(name);
+        }
+        DeletedMarks { count: names.len() as u64, next: names.get(PAGE_MAX_ENTRIES - 1).cloned() }
     }
 
     /// Removes marks whose time is over, in up to `steps` steps.
@@ -116,7 +193,10 @@ impl Machine {
         }
     }
 
-    fn remove_mark(&mut self, name: &LockName) -> Option<Mark> {
-        self.marks.remove(name).inspect(|_| self.sessions.entries.subtract(MARK_ENTRIES))
+    fn remove_mark(&mut self, name: &LockName) -> Option<StoredMark> {
+        let stored = self.marks.remove(name)?;
+        self.sessions.entries.subtract(self.entries_of_a_mark());
+        self.sessions.owners.change(&stored.run.owner, |used| used.marks -= 1);
+        Some(stored)
     }
 }

@@ -44,6 +44,8 @@
 //! **Semaphores** have a table of their own, because a session can hold several permits of one
 //! semaphore and wait for more. **Marks** record the latest period in which a job has run.
 //!
+//! **Owners.** Each session and mark belongs to a client identity. An op can name a quota for it.
+//!
 //! **Restore from a backup.** No session is opened until service time has advanced by the longest
 //! lease of the old cluster.
 //!
@@ -67,19 +69,22 @@
 //!   a change frees. It also grants all permits that fit.
 //! - Shared grants that were made by one op have one token, and one op ends all of them by force.
 //! - [`Limits`] are fixed when the machine is made. No op changes them.
-//! - The limit on lock entries is for the whole cluster. A client that uses all of them keeps
-//!   others from taking new locks.
+//! - The limit on lock entries is for the whole cluster. A client without a quota that uses all of
+//!   them keeps others from taking new locks.
 
 mod apply;
 mod changes;
 mod compat;
 mod effects;
+mod eviction;
 mod force;
 mod limits;
 mod listings;
 mod lock;
+mod long_ticks;
 mod marks;
 mod op;
+mod owners;
 mod permits;
 mod queries;
 mod queue;
@@ -87,6 +92,7 @@ mod recovery;
 mod requests;
 mod restored;
 mod retained;
+mod runs;
 mod semaphores;
 mod sessions;
 mod sets;
@@ -110,6 +116,7 @@ pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
 pub use op::{FormatError, Op, Reply};
+pub(crate) use owners::{QUOTA_REFUSAL, quota_reached};
 pub(crate) use permits::PermitStatistics;
 pub use retained::RetainedCounts;
 pub(crate) use semaphores::PermitCounts;

@@ -6,9 +6,9 @@
 //! so an op that this version knows only in part has no effect.
 
 use lock_protocol::{
-    FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked, Open, OpenWith, Opened, Outcome, Publish,
-    Published, Query, QueryAnswer, RecoveryAnswer, RecoveryReport, Request, RequestNumber, SessionEnd, SessionId,
-    SetMark,
+    BeginRun, Begun, DeletedMarks, EndRun, Evicted, FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked,
+    Nesting, Open, OpenWith, Opened, Outcome, Publish, Published, Query, QueryAnswer, RecoveryAnswer, RecoveryReport,
+    Request, RequestNumber, SessionEnd, SessionId, SetMark,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -87,6 +87,70 @@ pub enum Op {
         /// Fencing token in the mark.
         token: FencingToken,
     },
+    /// Like `EnablePermits`, for [`lock_protocol::TEAM_REVISION`] and the ops below.
+    EnableTeams,
+    /// Like `OpenWith`, for an owner. The reply is `Refused` if the quota is used up.
+    OpenAs {
+        /// The session to open.
+        open: OpenWith,
+        /// Identity of the client.
+        owner: String,
+        /// Most sessions of the owner.
+        quota: Option<u64>,
+    },
+    /// Like `Request`, with a quota.
+    RequestWithin {
+        /// Session that sent the request.
+        session: SessionId,
+        /// The client's floor when it sent the request.
+        floor: RequestNumber,
+        /// The command with its request number.
+        request: Request,
+        /// Most lock entries of the session's owner.
+        quota: u64,
+    },
+    /// Like `Publish`, with a quota.
+    PublishWithin {
+        /// The value and its grant.
+        publish: Publish,
+        /// Most lock entries of the session's owner.
+        quota: u64,
+    },
+    /// Ends an acquire if it waits. Reply: `Outcome`, which is the grant if there is one, and otherwise
+    /// `Gone` or `SessionGone`.
+    Withdraw {
+        /// Session that repeated the acquire.
+        session: SessionId,
+        /// The acquire.
+        request: Request,
+    },
+    /// Ends a session for an operator. Reply: `Evicted`.
+    Evict {
+        /// Session to end.
+        session: SessionId,
+        /// Whether it ends without waiting for its lease.
+        now: bool,
+    },
+    /// Records a session's parent. Reply: `Recorded`.
+    SetParent(Nesting),
+    /// Like `SetMark`, for an owner. Reply: `Begun`.
+    BeginRun {
+        /// The run and its period.
+        run: BeginRun,
+        /// Identity of the client.
+        owner: String,
+        /// Most marks of the owner.
+        quota: Option<u64>,
+    },
+    /// Records the outcome of a run. Reply: `Recorded`.
+    EndRun(EndRun),
+    /// Deletes the next marks with a prefix. Reply: `DeletedMarks`.
+    DeleteMarks {
+        /// Common beginning of the names.
+        prefix: String,
+        /// Last name of the previous step.
+        after: Option<LockName>,
+    },
 }
 
 /// The reply to an op. Append-only.
@@ -139,12 +203,25 @@ pub enum Reply {
     SessionGone,
     /// To `Publish`.
     Published(Published),
-    /// To `EnablePermits`.
+    /// To `EnablePermits` and `EnableTeams`.
     Enabled,
     /// To `SetMark`.
     Marked(Marked),
     /// To `DeleteMark`: the mark, if there was one with this token.
     DeletedMark(Option<Mark>),
+    /// To `Evict`.
+    Evicted {
+        /// What became of the session.
+        answer: Evicted,
+        /// The session may still wait in queues, so the op has to be repeated.
+        more: bool,
+    },
+    /// To `SetParent` and `EndRun`: whether the state has what the op reported.
+    Recorded(bool),
+    /// To `BeginRun`.
+    Begun(Box<Begun>),
+    /// To `DeleteMarks`.
+    DeletedMarks(DeletedMarks),
 }
 
 /// Why bytes are not an op or reply.
@@ -168,6 +245,23 @@ impl Op {
             Op::Request { request, .. } => request.command.is_for_permit(),
             other => matches!(other, Op::EnablePermits | Op::ForcePermit(_) | Op::SetMark(_) | Op::DeleteMark { .. }),
         }
+    }
+
+    /// Whether only members of [`lock_protocol::TEAM_REVISION`] know this op.
+    pub fn needs_teams(&self) -> bool {
+        matches!(
+            self,
+            Op::EnableTeams
+                | Op::OpenAs { .. }
+                | Op::RequestWithin { .. }
+                | Op::PublishWithin { .. }
+                | Op::Withdraw { .. }
+                | Op::Evict { .. }
+                | Op::SetParent(_)
+                | Op::BeginRun { .. }
+                | Op::EndRun(_)
+                | Op::DeleteMarks { .. }
+        )
     }
 
     /// The op as it is written to the log.

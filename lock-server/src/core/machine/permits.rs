@@ -36,6 +36,8 @@ pub(crate) struct PermitStatistics {
     pub(crate) lost: u64,
     /// Marks that were stored.
     pub(crate) marked: u64,
+    /// Runs that reported a failure.
+    pub(crate) failed_runs: u64,
 }
 
 impl Machine {
@@ -78,7 +80,7 @@ impl Machine {
         if !self.sessions.entries.has_room_for(PERMIT_ENTRIES, &self.limits) {
             return Outcome::LimitReached { limit: no_entries_left(&self.limits) };
         }
-        self.sessions.entries.add(PERMIT_ENTRIES);
+        self.sessions.charge(session, PERMIT_ENTRIES);
         self.permit_statistics.granted_at_once += u64::from(slot.is_some());
         let (state, change) = match slot {
             Some(slot) => (PermitState::Held { slot }, PermitChange::Granted),
@@ -121,7 +123,7 @@ impl Machine {
 
     fn end_permit(&mut self, token: FencingToken, is_lost: bool) {
         let Some(permit) = self.semaphores.remove(token) else { return };
-        self.sessions.entries.subtract(PERMIT_ENTRIES);
+        self.sessions.refund(permit.session, PERMIT_ENTRIES);
         let change = match permit.state {
             PermitState::Unconfirmed => return,
             PermitState::Waiting => PermitChange::Left,
@@ -199,7 +201,7 @@ impl Machine {
     }
 
     /// Returns the permit as it was before.
-    fn set_permit_state(&mut self, token: FencingToken, state: PermitState) -> Option<Permit> {
+    pub(super) fn set_permit_state(&mut self, token: FencingToken, state: PermitState) -> Option<Permit> {
         let before = self.semaphores.remove(token)?;
         self.semaphores.insert(token, Permit { state, changed: self.applied, ..before.clone() });
         Some(before)

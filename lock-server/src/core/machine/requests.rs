@@ -16,10 +16,19 @@ use super::window::{Admission, Done};
 use crate::mutant::{self, Mutant};
 
 impl Machine {
-    pub(super) fn on_request(&mut self, session: SessionId, floor: RequestNumber, request: &Request) -> Outcome {
+    /// `quota` is the most lock entries of the session's owner.
+    pub(super) fn on_request(
+        &mut self,
+        session: SessionId,
+        floor: RequestNumber,
+        request: &Request,
+        quota: Option<u64>,
+    ) -> Outcome {
         self.sessions.hear(self.applied, session, floor);
         let window = self.window();
-        let Some(entry) = self.sessions.live(session) else { return Outcome::SessionGone };
+        let Some(entry) = self.sessions.live(session).filter(|entry| !entry.is_evicted) else {
+            return Outcome::SessionGone;
+        };
         let admission = match entry.window.admit(request.number, window) {
             Admission::Repeated(_) if mutant::is(Mutant::ExecutesTwice) => Admission::New,
             Admission::BelowFloor if mutant::is(Mutant::IgnoresFloor) => Admission::New,
@@ -31,11 +40,25 @@ impl Machine {
             Admission::Repeated(Done::CancelledAhead) => self.after_its_cancel(session, request),
             Admission::Repeated(done) => self.repeated(session, request, done),
             Admission::New => {
-                let outcome = self.execute(session, request);
+                let outcome = match quota {
+                    Some(most) => self.execute_within(session, request, most),
+                    None => self.execute(session, request),
+                };
                 self.record(session, request, &outcome);
                 outcome
             }
         }
+    }
+
+    fn execute_within(&mut self, session: SessionId, request: &Request, most: u64) -> Outcome {
+        // A requeue replaces the entry of a grant by those of a place.
+        if let Command::Release { name, token, requeue: Some(_) } = &request.command {
+            let freed = u64::from(self.current_grant(session, name, *token).is_some());
+            if self.beyond_quota(session, PLACE_ENTRIES - freed, Some(most)).is_some() {
+                return self.release(session, name, *token, request.number, None);
+            }
+        }
+        self.refusal_by_quota(session, &request.command, most).unwrap_or_else(|| self.execute(session, request))
     }
 
     fn execute(&mut self, session: SessionId, request: &Request) -> Outcome {
@@ -103,7 +126,7 @@ impl Machine {
     /// Answers a request whose number is below the session's floor, and executes nothing. An acquire
     /// that still waits can be below the floor, because "queued" counts as its answer. If such an
     /// acquire still waits or holds the lock, the answer is its state in the lock's entry.
-    fn below_floor(&self, session: SessionId, request: &Request) -> Outcome {
+    pub(super) fn below_floor(&self, session: SessionId, request: &Request) -> Outcome {
         match request.command {
             Command::Acquire { .. } | Command::AcquireAll { .. } => {
                 self.place(session, request).map_or(Outcome::BelowFloor, Outcome::from)

@@ -52,10 +52,11 @@ impl Machine {
         let known = old.sessions.iter().map(|(_, session)| session.lease + session.lock_delay()).max();
         let longest = known.unwrap_or_default().max(longest_lease).min(WAIT_MAX);
         let opens_from_us = old.time.renewed_until(longest).max(old.opens_from_us);
-        let Machine { limits, hash, time, marks, .. } = old;
-        let mut new = Machine { limits, hash, time, marks, applied: op, opens_from_us, ..Machine::default() };
-        if new.mark_count() > 0 {
-            new.sessions.count_entries(new.marks.entries());
+        let Machine { limits, hash, time, marks, has_teams_enabled, .. } = old;
+        let mut new =
+            Machine { limits, hash, time, marks, has_teams_enabled, applied: op, opens_from_us, ..Machine::default() };
+        new.count_use();
+        if has_teams_enabled || new.mark_count() > 0 {
             new.enable_permits();
         }
         Ok(new)

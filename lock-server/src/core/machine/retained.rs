@@ -153,7 +153,7 @@ impl Machine {
             SessionEnd::Flushed => Ending::Closed,
             SessionEnd::Abandoned => Ending::Abandoned,
         };
-        self.end_now(session, ending)
+        if self.is_served(session) { self.end_now(session, ending) } else { Reply::Closed }
     }
 
     /// Whether a dead session retains this lock.

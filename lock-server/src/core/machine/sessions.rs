@@ -11,12 +11,13 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use lock_protocol::{
-    ClientIdentity, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockName, Mode, Open, RequestNumber, SessionId,
-    SessionOptions,
+    ClientIdentity, GroupName, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockName, Mode, Nesting, Open, RequestNumber,
+    SessionId, SessionOptions,
 };
 
 use super::force::{BlockedLocks, Forced};
 use super::limits::{EntryCount, PLACE_ENTRIES};
+use super::owners::{Owner, Owners};
 use super::recovery::Recoveries;
 use super::retained::{Retention, RetentionIndex, Swept, retention_of};
 use super::statistics::Statistics;
@@ -40,6 +41,13 @@ pub(super) struct Session {
     /// How it died. `None` if it is live, or if this member knows it from a snapshot.
     pub(super) ending: Option<Ending>,
     pub(super) identity: ClientIdentity,
+    pub(super) owner: Owner,
+    /// See [`Nesting`].
+    pub(super) parent: Option<SessionId>,
+    /// Whether an operator has ended it; see `eviction.rs`.
+    pub(super) is_evicted: bool,
+    /// Lock entries that count for its owner's quota. Not part of snapshots.
+    pub(super) entries: u64,
     pub(super) options: SessionOptions,
     /// Why its exclusive locks are still held; `None` if it is live, or dead without retained
     /// locks.
@@ -72,6 +80,7 @@ pub(super) struct Sessions {
     pub(super) recoveries: Recoveries,
     pub(super) blocked: BlockedLocks,
     pub(super) entries: EntryCount,
+    pub(super) owners: Owners,
 }
 
 /// How a session ends.
@@ -121,6 +130,10 @@ impl Sessions {
         self.leases.first_key_value().map(|(&lease, _)| lease)
     }
 
+    pub(super) fn longest_lease(&self) -> Option<Duration> {
+        self.leases.last_key_value().map(|(&lease, _)| lease)
+    }
+
     /// The session with this id, if it is live.
     pub(super) fn live(&self, id: SessionId) -> Option<&Session> {
         self.by_id.get(&id).filter(|session| !session.dead)
@@ -157,7 +170,14 @@ impl Sessions {
     }
 
     /// Opens a session. Its id is the number of the op.
-    pub(super) fn open(&mut self, op: u64, now: ServiceTime, open: Open, mut options: SessionOptions) -> &Session {
+    pub(super) fn open(
+        &mut self,
+        op: u64,
+        now: ServiceTime,
+        open: Open,
+        mut options: SessionOptions,
+        owner: &str,
+    ) -> &Session {
         options.lock_delay_ms = options.lock_delay_ms.min(LOCK_DELAY_MAX.as_millis() as u64);
         let lease = Duration::from_millis(open.lease_ms).clamp(LEASE_MIN, LEASE_MAX);
         let mut window = Window::default();
@@ -173,6 +193,10 @@ impl Sessions {
                 host: cut(open.identity.host),
                 pid: open.identity.pid,
             },
+            owner: self.owners.shared(owner),
+            parent: None,
+            is_evicted: false,
+            entries: 0,
             options,
             retention: None,
             window,
@@ -206,7 +230,53 @@ impl Sessions {
             self.nonces.insert(session.nonce, id);
         }
         *self.leases.entry(session.lease).or_default() += 1;
+        self.owners.change(&session.owner, |used| used.sessions += 1);
         self.by_id.entry(id).or_insert(session)
+    }
+
+    /// Counts lock entries for the cluster, the session and its owner.
+    pub(super) fn charge(&mut self, id: SessionId, entries: u64) {
+        self.entries.add(entries);
+        let Some(session) = self.by_id.get_mut(&id) else { return };
+        session.entries += entries;
+        self.owners.change(&session.owner, |used| used.lock_entries += entries);
+    }
+
+    /// The opposite of [`Sessions::charge`].
+    pub(super) fn refund(&mut self, id: SessionId, entries: u64) {
+        self.entries.subtract(entries);
+        let Some(session) = self.by_id.get_mut(&id) else { return };
+        session.entries -= entries;
+        self.owners.change(&session.owner, |used| used.lock_entries -= entries);
+    }
+
+    /// Returns false unless both sessions are live and the parent is older.
+    pub(super) fn set_parent(&mut self, op: u64, Nesting { session, parent }: Nesting) -> bool {
+        let is_valid = parent < session && self.live(parent).is_some();
+        let Some(inner) = self.by_id.get_mut(&session).filter(|inner| is_valid && !inner.dead) else { return false };
+        (inner.parent, inner.changed) = (Some(parent), op);
+        true
+    }
+
+    /// Moves the ends of a session's lease, lock delay and blocked locks.
+    pub(super) fn postpone(&mut self, op: u64, id: SessionId, by_us: u64) {
+        let Some(session) = self.by_id.get_mut(&id) else { return };
+        session.changed = op;
+        if self.deadlines.remove(&(session.deadline_us, id)) {
+            session.deadline_us = session.deadline_us.saturating_add(by_us);
+            self.deadlines.insert((session.deadline_us, id));
+        }
+        if let Some(retention) = &mut session.retention {
+            self.retained.remove(id, retention);
+            retention.until_us = retention.until_us.saturating_add(by_us);
+            self.retained.insert(id, retention);
+        }
+        for (name, forced) in &mut session.forced {
+            let Some(until_us) = &mut forced.blocked_until_us else { continue };
+            self.blocked.remove(*until_us, id, name);
+            *until_us = until_us.saturating_add(by_us);
+            self.blocked.insert(*until_us, id, name.clone());
+        }
     }
 
     /// What [`Mutant::Revives`] does to a dead session.
@@ -217,12 +287,14 @@ impl Sessions {
         }
     }
 
-    /// Renews a lease. Returns false if the session is dead or unknown.
+    /// Renews a lease. Returns false if the session is dead, evicted or unknown.
     pub(super) fn renew(&mut self, op: u64, id: SessionId, floor: RequestNumber, now: ServiceTime) -> bool {
         if mutant::is(Mutant::Revives) {
             self.revive(id);
         }
-        let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) else { return false };
+        let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead && !session.is_evicted) else {
+            return false;
+        };
         session.changed = op;
         self.entries.subtract(session.raise_floor(floor));
         let lease = if mutant::is(Mutant::ExpiresEarly) { session.lease * 3 / 4 } else { session.lease };
@@ -252,12 +324,14 @@ impl Sessions {
         }
     }
 
-    /// Counts the entries of sessions that come from a snapshot. `others` is the number of entries
-    /// that values, permits and marks count as.
+    /// Counts the locks, places and outcomes of sessions that come from a snapshot. `others` is the
+    /// number of entries that belong to no session.
     pub(super) fn count_entries(&mut self, others: u64) {
-        let places = |session: &Session| PLACE_ENTRIES * session.waiting.len() as u64;
-        let entries = |session: &Session| session.held.len() as u64 + places(session) + session.window.len();
-        self.entries = EntryCount::new(others + self.by_id.iter().map(|(_, session)| entries(session)).sum::<u64>());
+        self.entries = EntryCount::new(others + self.iter().map(|(_, session)| session.window.len()).sum::<u64>());
+        let entries = |session: &Session| session.held.len() as u64 + PLACE_ENTRIES * session.waiting.len() as u64;
+        for (id, entries) in self.iter().map(|(id, session)| (id, entries(session))).collect::<Vec<_>>() {
+            self.charge(id, entries);
+        }
     }
 
     /// Ends all sessions that have expired. Returns their number, and the locks that
@@ -368,6 +442,7 @@ impl Sessions {
             "session {id} is removed while it is live or has locks"
         );
         self.unswept.remove(&id);
+        self.owners.change(&session.owner, |used| used.sessions -= 1);
         if self.nonces.get(&session.nonce) == Some(&id) {
             self.nonces.remove(&session.nonce);
         }

@@ -19,7 +19,7 @@
 //!
 //! # Formats
 //!
-//! There are four formats, and a member writes the oldest one that can express the state. So members
+//! There are five formats, and a member writes the oldest one that can express the state. So members
 //! of two releases can work together and exchange snapshots, and a downgrade is possible, until a
 //! client uses a feature that needs the newer format. The state alone determines the format, so all
 //! members write the same bytes.
@@ -42,18 +42,18 @@ use serde::{Deserialize, Serialize};
 
 use self::permits::{CountsRecord, take_marks, take_permits};
 use self::records::{
-    LockRecord, LockRecordV7, SessionRecordV3, SessionRecordV6, WaiterRecordV3, WaiterRecordV6, check_recoveries,
+    LockRecord, LockRecordV7, OwnerRecord, SessionRecordV3, SessionRecordV6, WaiterRecordV3, WaiterRecordV6,
+    check_recoveries,
 };
 use super::Machine;
 use super::effects::Effects;
-use super::limits::{Limits, PERMIT_ENTRIES};
+use super::limits::Limits;
 use super::lock::Lock;
 use super::restored::{may_wait, take_wait};
 use super::sessions::{Session, Sessions};
 use super::statistics::Statistics;
 use super::table::Table;
 use super::time::ServiceTime;
-use super::values::GrantValue;
 use super::versioned::Object;
 use crate::mutant::{self, Mutant};
 
@@ -61,7 +61,7 @@ use crate::mutant::{self, Mutant};
 const MAGIC_NAME: [u8; 7] = *b"PLUMLK\x00";
 
 /// The format of a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub(super) enum Format {
     /// Cannot express session options, retained locks and waiting lock sets.
     V3,
@@ -71,6 +71,8 @@ pub(super) enum Format {
     V7,
     /// Can also express permits and marks. Their numbers follow the header.
     V8,
+    /// Can also express the owners of sessions and marks, and the outcomes of runs.
+    V9,
 }
 
 impl Format {
@@ -80,6 +82,7 @@ impl Format {
             Format::V6 => 6,
             Format::V7 => 7,
             Format::V8 => 8,
+            Format::V9 => 9,
         };
         let mut magic = [number; 8];
         magic[..7].copy_from_slice(&MAGIC_NAME);
@@ -87,7 +90,7 @@ impl Format {
     }
 
     fn of(magic: [u8; 8]) -> Result<Format, SnapshotError> {
-        [Format::V3, Format::V6, Format::V7, Format::V8]
+        [Format::V3, Format::V6, Format::V7, Format::V8, Format::V9]
             .into_iter()
             .find(|format| format.magic() == magic)
             .ok_or(SnapshotError::Magic)
@@ -140,6 +143,9 @@ impl Machine {
 
     /// The oldest format that can express the state.
     fn snapshot_format(&self) -> Format {
+        if self.has_teams_enabled {
+            return Format::V9;
+        }
         if self.has_permits_enabled {
             return Format::V8;
         }
@@ -164,7 +170,7 @@ impl Machine {
         let mut bytes = self.write_wait();
         bytes.extend(format.magic());
         put(&mut bytes, &header);
-        if format == Format::V8 {
+        if format >= Format::V8 {
             let (permits, marks) = (self.semaphores.permits.len() as u64, self.mark_count() as u64);
             put(&mut bytes, &CountsRecord { permits, marks });
         }
@@ -176,7 +182,7 @@ impl Machine {
         let header = self.write_header(format);
         self.sessions.versioned().freeze(self.applied, format);
         self.table.locks.freeze(self.applied, format);
-        if format == Format::V8 {
+        if format >= Format::V8 {
             self.semaphores.permits.freeze(self.applied, format);
             self.marks.by_name.freeze(self.applied, format);
         }
@@ -219,7 +225,7 @@ impl Machine {
         let (magic, mut rest) = snapshot.split_first_chunk::<8>().ok_or(SnapshotError::Magic)?;
         let format = Format::of(*magic)?;
         let header: HeaderRecord = take(&mut rest)?;
-        let counts: CountsRecord = if format == Format::V8 { take(&mut rest)? } else { CountsRecord::default() };
+        let counts: CountsRecord = if format >= Format::V8 { take(&mut rest)? } else { CountsRecord::default() };
         check(header.applied < 1 << 53, "its op number is too large")?;
         let time = ServiceTime(header.time_us);
         check(may_wait(opens_from_us, time, header.sessions), "it waits after a restore, and has sessions")?;
@@ -229,27 +235,33 @@ impl Machine {
         for _ in 0..header.sessions {
             let mut record = match format {
                 Format::V3 => SessionRecordV6::from(take::<SessionRecordV3>(&mut rest)?),
-                Format::V6 | Format::V7 | Format::V8 => take(&mut rest)?,
+                Format::V6 | Format::V7 | Format::V8 | Format::V9 => take(&mut rest)?,
             };
             let v3 = &mut record.v3;
             check(last < Some(v3.id), "sessions are out of order")?;
             last = Some(v3.id);
             forced.extend(std::mem::take(&mut v3.forced).into_iter().map(|forced| (v3.id, forced)));
-            let (id, session) = record.check(&header)?;
+            let (id, mut session) = record.check(&header)?;
+            if format == Format::V9 {
+                let OwnerRecord { owner, parent, is_evicted } = take(&mut rest)?;
+                check(parent < Some(id), "a session is older than its parent")?;
+                (session.owner, session.parent, session.is_evicted) =
+                    (sessions.owners.shared(&owner), parent, is_evicted);
+            }
             sessions.insert(id, session);
         }
         check_recoveries(&header, &sessions)?;
         sessions.recoveries.clear_pending();
         let mut locks: Vec<(LockName, Lock)> = Vec::new();
         let mut held = Held::new();
-        let mut values = 0;
         for _ in 0..header.locks {
             let (name, lock) = match format {
                 Format::V3 => take::<LockRecord<WaiterRecordV3>>(&mut rest)?.check(&header, &mut sessions)?,
                 Format::V6 => take::<LockRecord<WaiterRecordV6>>(&mut rest)?.check(&header, &mut sessions)?,
-                Format::V7 | Format::V8 => take::<LockRecordV7>(&mut rest)?.check(&header, &mut sessions)?,
+                Format::V7 | Format::V8 | Format::V9 => {
+                    take::<LockRecordV7>(&mut rest)?.check(&header, &mut sessions)?
+                }
             };
-            values += lock.values().map(GrantValue::entries).sum::<u64>();
             check(locks.last().is_none_or(|(last, _)| *last < name), "locks are out of order")?;
             for grant in lock.holders() {
                 let (names, exclusive) = held.entry(grant.session).or_default();
@@ -259,14 +271,13 @@ impl Machine {
             locks.push((name, lock));
         }
         let semaphores = take_permits(&mut rest, counts.permits, &header, &sessions)?;
-        let marks = take_marks(&mut rest, counts.marks, &header)?;
+        let marks = take_marks(&mut rest, counts.marks, &header, format)?;
         check(rest.is_empty(), "there is something behind its end")?;
         let mut table = Table::restored(locks);
         for (session, (names, exclusive)) in held {
             let holder = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a holder has no session"))?;
             (holder.held, holder.exclusive) = (names.into_iter().collect(), exclusive);
         }
-        sessions.count_entries(values + PERMIT_ENTRIES * counts.permits + marks.entries());
         table.derive_sets().map_err(SnapshotError::Contradiction)?;
         let mut last = None;
         for (session, record) in forced {
@@ -288,13 +299,15 @@ impl Machine {
             table,
             semaphores,
             marks,
-            has_permits_enabled: format == Format::V8,
-            has_published: matches!(format, Format::V7 | Format::V8),
+            has_permits_enabled: format >= Format::V8,
+            has_teams_enabled: format >= Format::V9,
+            has_published: format >= Format::V7,
             permit_statistics: std::mem::take(&mut self.permit_statistics),
             effects,
             walk: None,
             statistics: Statistics { waiters, ..std::mem::take(&mut self.statistics) },
         };
+        self.count_use();
         Ok(())
     }
 }
@@ -311,7 +324,10 @@ impl Object<SessionId> for Session {
         }
         match format {
             Format::V3 => put(bytes, &v3),
-            Format::V6 | Format::V7 | Format::V8 => put(bytes, &SessionRecordV6::of(v3, self)),
+            Format::V6 | Format::V7 | Format::V8 | Format::V9 => put(bytes, &SessionRecordV6::of(v3, self)),
+        }
+        if format == Format::V9 {
+            put(bytes, &OwnerRecord { owner: self.owner.clone(), parent: self.parent, is_evicted: self.is_evicted });
         }
     }
 }
@@ -325,7 +341,7 @@ impl Object<LockName> for Lock {
         match format {
             Format::V3 => put(bytes, &LockRecord::of(name, self, WaiterRecordV3::of)),
             Format::V6 => put(bytes, &LockRecord::of(name, self, WaiterRecordV6::of)),
-            Format::V7 | Format::V8 => put(bytes, &LockRecordV7::of(name, self)),
+            Format::V7 | Format::V8 | Format::V9 => put(bytes, &LockRecordV7::of(name, self)),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! while [`Machine::needs_sweep`]. A sweep op names no session, because the state already
 //! determines which sessions are dead.
 
-use lock_protocol::{LockName, SessionId};
+use lock_protocol::{LockName, SessionEnd, SessionId};
 
 use super::Machine;
 use super::op::Reply;
@@ -48,7 +48,7 @@ impl Machine {
                 "a session whose death requires a recovery ends by saying that its locks were flushed".into(),
             );
         }
-        self.end_now(session, Ending::Closed)
+        self.on_end(session, SessionEnd::Flushed)
     }
 
     /// Ends the session and cleans up at once, as far as one op may. Sweeps do the rest.

@@ -374,7 +374,7 @@ impl OpContext<'_> {
     }
 
     pub(super) fn add_holder(&mut self, session: SessionId, name: LockName, mode: Mode) {
-        self.sessions.entries.add(1);
+        self.sessions.charge(session, 1);
         let session = self.session(session);
         session.exclusive += u64::from(mode == Mode::Exclusive);
         assert!(session.held.insert(name), "a session holds a lock twice");
@@ -383,7 +383,7 @@ impl OpContext<'_> {
     fn remove_holder(&mut self, session: SessionId, name: &LockName, grant: &Grant) {
         self.record_end(grant);
         self.report_end(name, session, grant.token());
-        self.sessions.entries.subtract(1);
+        self.sessions.refund(session, 1);
         let session = self.session(session);
         session.exclusive -= u64::from(grant.mode() == Mode::Exclusive);
         assert!(session.held.remove(name), "'{name}' is released by a session that does not hold it");
@@ -394,21 +394,21 @@ impl OpContext<'_> {
             return;
         }
         if let Some(value) = lock.values.remove(&session) {
-            self.sessions.entries.subtract(value.entries());
+            self.sessions.refund(session, value.entries());
         }
     }
 
     pub(super) fn add_waiter(&mut self, session: SessionId, name: LockName) {
         let op = self.op;
         self.statistics.waiters += 1;
-        self.sessions.entries.add(PLACE_ENTRIES);
+        self.sessions.charge(session, PLACE_ENTRIES);
         assert!(self.session(session).waiting.insert(name, op).is_none(), "a session waits twice for a lock");
     }
 
     /// Returns the name in its shared allocation, and the place.
     pub(super) fn remove_waiter(&mut self, session: SessionId, name: &LockName) -> (LockName, u64) {
         self.statistics.waiters -= 1;
-        self.sessions.entries.subtract(PLACE_ENTRIES);
+        self.sessions.refund(session, PLACE_ENTRIES);
         let waiting = self.session(session).waiting.remove_entry(name);
         waiting.unwrap_or_else(|| panic!("session {session} leaves the queue of '{name}' without waiting in it"))
     }

@@ -16,10 +16,10 @@ use crate::mutant::{self, Mutant};
 pub(super) struct ServiceTime(pub(super) u64);
 
 impl ServiceTime {
-    /// Adds the elapsed time of a tick, cut to the cap for the shortest lease (L4).
-    pub(super) fn advance(&mut self, elapsed_us: u64, shortest: Option<Duration>) {
+    /// Adds the elapsed time of a tick, cut to the cap for this lease (L4).
+    pub(super) fn advance(&mut self, elapsed_us: u64, lease: Option<Duration>) {
         let has_no_cap = [Mutant::NoCap, Mutant::ClockFirst, Mutant::FormerTerm].into_iter().any(mutant::is);
-        let cap_us = if has_no_cap { u64::MAX } else { tick_cap_us(shortest.unwrap_or(LEASE_MAX)) };
+        let cap_us = if has_no_cap { u64::MAX } else { tick_cap_us(lease.unwrap_or(LEASE_MAX)) };
         self.0 = self.0.saturating_add(elapsed_us.min(cap_us));
     }
 
@@ -30,7 +30,7 @@ impl ServiceTime {
 
     /// The end of a lease that begins between two ticks. The next tick also adds time from before
     /// the session was opened, at most one cap. That cap is at most the cap for this session's own
-    /// lease, because it depends on the shortest lease.
+    /// lease; see `long_ticks.rs`.
     pub(super) fn opened_until(self, lease: Duration) -> u64 {
         self.renewed_until(lease).saturating_add(tick_cap_us(lease))
     }
@@ -47,9 +47,9 @@ impl ServiceTime {
     }
 }
 
-/// The cap on the elapsed time of a tick: two tick intervals for the shortest lease, µs.
-fn tick_cap_us(shortest: Duration) -> u64 {
-    micros(2 * tick_interval(shortest))
+/// The cap on the elapsed time of a tick: two tick intervals for this lease, µs.
+pub(super) fn tick_cap_us(lease: Duration) -> u64 {
+    micros(2 * tick_interval(lease))
 }
 
 fn micros(duration: Duration) -> u64 {

@@ -37,10 +37,10 @@ impl Machine {
         self.has_published
     }
 
-    pub(super) fn on_publish(&mut self, publish: Publish) -> Reply {
+    pub(super) fn on_publish(&mut self, publish: Publish, quota: Option<u64>) -> Reply {
         self.has_published = true;
         let Publish { session, name, token, number, value } = publish;
-        let is_held = self.sessions.live(session).is_some()
+        let is_held = self.is_served(session)
             && self.forced(session, &name).is_none()
             && self.table.get(&name).and_then(|lock| lock.holder(session)).is_some_and(|grant| grant.token() == token);
         if !is_held {
@@ -55,8 +55,11 @@ impl Machine {
         if new.entries() > had && !self.sessions.entries.has_room_for(new.entries() - had, &self.limits) {
             return Reply::Published(Published::LimitReached { limit: no_entries_left(&self.limits) });
         }
-        self.sessions.entries.subtract(had);
-        self.sessions.entries.add(new.entries());
+        if let Some(limit) = self.beyond_quota(session, new.entries().saturating_sub(had), quota) {
+            return Reply::Published(Published::LimitReached { limit });
+        }
+        self.sessions.refund(session, had);
+        self.sessions.charge(session, new.entries());
         let (table, mut context) = self.table_and_context();
         let value = new.value.clone();
         table.publish(context.op, session, &name, new);

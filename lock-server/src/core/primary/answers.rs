@@ -7,7 +7,10 @@
 //! releases that can work together. Some of them are replaced by clearer ones here; see
 //! `REWORDED`.
 
-use lock_protocol::{ForcedGrant, Mark, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal};
+use lock_protocol::{
+    Begun, DeletedMarks, Evicted, ForcedGrant, Mark, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer,
+    Refusal,
+};
 use rsm::{MemberId, Rejection, View};
 
 #[doc(hidden)]
@@ -74,6 +77,7 @@ pub fn in_place(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Out
 pub fn opened(bytes: &[u8]) -> Result<Opened, Refusal> {
     match reply(bytes)? {
         Reply::Opened(opened) => Ok(opened),
+        Reply::Refused(quota) => Err(Refusal::Invalid(quota)),
         Reply::Busy(limit) => Err(Refusal::Busy(limit)),
         other => Err(unexpected(&other)),
     }
@@ -157,6 +161,38 @@ pub fn marked(bytes: &[u8]) -> Result<Marked, Refusal> {
 pub fn deleted_mark(bytes: &[u8]) -> Result<Option<Mark>, Refusal> {
     match reply(bytes)? {
         Reply::DeletedMark(mark) => Ok(mark),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to the beginning of a run.
+pub(crate) fn begun(bytes: &[u8]) -> Result<Begun, Refusal> {
+    match reply(bytes)? {
+        Reply::Begun(begun) => Ok(*begun),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to the end of a run, or to a nesting.
+pub(crate) fn recorded(bytes: &[u8]) -> Result<bool, Refusal> {
+    match reply(bytes)? {
+        Reply::Recorded(is_recorded) => Ok(is_recorded),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to a deletion by prefix.
+pub(crate) fn deleted_marks(bytes: &[u8]) -> Result<DeletedMarks, Refusal> {
+    match reply(bytes)? {
+        Reply::DeletedMarks(deleted) => Ok(deleted),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The answer to an eviction. `None` if the op has to be repeated.
+pub(crate) fn evicted(bytes: &[u8]) -> Result<Option<Evicted>, Refusal> {
+    match reply(bytes)? {
+        Reply::Evicted { answer, more } => Ok((!more).then_some(answer)),
         other => Err(unexpected(&other)),
     }
 }

@@ -19,7 +19,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use lock_protocol::{Command, MemberChange, Outcome, Query, Refusal, Request};
+use lock_protocol::{Command, MemberChange, Outcome, Query, Quota, Refusal, Request};
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use wire::input::{find_character, quoted};
@@ -218,6 +218,16 @@ impl Rules {
 impl Caller {
     pub(crate) fn new(names: Vec<String>, access: Option<Access>) -> Self {
         Caller { names: names.into(), access }
+    }
+
+    /// The name under which the client's use is counted. Empty without TLS.
+    pub(crate) fn identity(&self) -> String {
+        self.names.first().cloned().unwrap_or_default()
+    }
+
+    /// The limits of the client's identity.
+    pub(crate) fn quota(&self) -> Quota {
+        Quota::default()
     }
 
     /// Returns the refusal of each request, or `None` for an allowed one.

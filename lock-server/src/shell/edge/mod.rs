@@ -1,20 +1,25 @@
 //! The connections of clients: their requests, and the calls of this member to them.
 
 pub(crate) mod access;
+mod eviction;
+mod features;
+mod history;
+mod jobs;
+mod listings;
 mod next_primary;
 mod owners;
 mod permits;
 pub(crate) mod seats;
 mod service;
 mod sessions;
+mod usage;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use lock_protocol::{
     About, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
 };
-use rsm::{Handle, MemberId};
+use rsm::Handle;
 use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_calls};
 use tarpc::server::InFlightRequest;
 use tokio::sync::{Semaphore, watch};
@@ -54,8 +59,6 @@ pub(crate) struct Edge {
     /// requests.
     pub(crate) queries: Semaphore,
     pub(crate) pulse: watch::Receiver<Pulse>,
-    /// Set when the state was seen to have permits enabled. It never changes back.
-    pub(crate) permits_enabled: AtomicBool,
     pub(crate) watches: Arc<Watches>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
@@ -210,29 +213,9 @@ impl Edge {
         }
     }
 
-    /// Refuses values until all members know them. A member that does not know values would stop.
-    async fn check_values(&self) -> Result<(), Refusal> {
-        let look = |application: &mut LockApplication| application.machine().has_published();
-        match self.handle.visit(look).await {
-            Some(true) => return Ok(()),
-            Some(false) => {}
-            None => return Err(Refusal::Busy("this member is overloaded".into())),
-        }
-        match self.member_before(1) {
-            None => Ok(()),
-            Some(member) => Err(Refusal::Invalid(format!(
-                "the first value can be published when all members know values: member {member} has an older version, \
-                 or is not connected"
-            ))),
-        }
-    }
-
-    /// A member that has an older revision than this, or is not connected.
-    fn member_before(&self, revision: u32) -> Option<MemberId> {
-        let status = self.handle.status();
-        let slots = status.view.iter().flat_map(|view| &view.slots);
-        let mut others = slots.map(|slot| slot.member).filter(|&member| member != self.handle.member());
-        others.find(|&member| self.handle.revision_of(member) < revision)
+    /// Changes when the access rules change.
+    fn rules_generation(&self) -> u64 {
+        0
     }
 
     /// The refusal for a request that needs a serving primary; `None` if this member is one.

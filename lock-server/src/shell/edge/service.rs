@@ -8,12 +8,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use lock_protocol::history::{HistoryPage, HistoryQuery};
 use lock_protocol::{
-    About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
-    KeepAlive, Listed, Listing, LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Open,
-    OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer,
-    RecoveryReport, Refusal, Renewed, RenewedSessions, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark,
-    Submission,
+    About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
+    FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LockService,
+    LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession, Page,
+    PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal,
+    RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark,
+    Submission, Usage,
 };
 use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::{Call, TurnedAway};
@@ -167,7 +169,7 @@ impl LockService for Service {
         let work = async {
             self.check_owner(publish.session).await?;
             self.caller.may(Action::Acquire, publish.name.as_str())?;
-            self.edge.check_values().await?;
+            self.check_revision(1, "values").await?;
             answers::published(&self.submit_one(Op::Publish(publish)).await?)
         };
         self.count(Request::Publish, work).await
@@ -206,12 +208,55 @@ impl LockService for Service {
     }
 
     async fn list(self, _: Context, listing: Listing) -> Result<Listed, Refusal> {
-        self.call.large.take().await;
         self.count(Request::Query, self.on_list(listing)).await
     }
 
     async fn fetch_permit_changes(self, _: Context, fetch: FetchChanges) -> Result<PermitChanges, Refusal> {
         self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch)).await
+    }
+
+    async fn renew_waits(self, _: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
+        self.count(Request::KeepAlive, self.on_renew_waits(renew)).await
+    }
+
+    async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Begun>, Refusal> {
+        self.count(Request::SetMark, self.on_begin_run(run)).await
+    }
+
+    async fn end_run(self, _: Context, end: EndRun) -> Result<bool, Refusal> {
+        self.count(Request::SetMark, self.on_end_run(end)).await
+    }
+
+    async fn jobs(self, _: Context, prefix: String, after: Option<LockName>) -> Result<Page<Job>, Refusal> {
+        self.count(Request::Query, self.on_jobs(prefix, after)).await
+    }
+
+    async fn delete_marks(self, _: Context, prefix: String, after: Option<LockName>) -> Result<DeletedMarks, Refusal> {
+        self.count(Request::DeleteMark, self.on_delete_marks(prefix, after)).await
+    }
+
+    async fn owned_sessions(self, _: Context, after: Option<SessionId>) -> Result<Page<OwnedSession>, Refusal> {
+        self.count(Request::Query, self.on_owned_sessions(after)).await
+    }
+
+    async fn end_session(self, _: Context, session: SessionId, now: bool) -> Result<Evicted, Refusal> {
+        self.count(Request::ForceRelease, self.on_end_session(session, now)).await
+    }
+
+    async fn set_parent(self, _: Context, nesting: Nesting) -> Result<bool, Refusal> {
+        self.count(Request::Publish, self.on_set_parent(nesting)).await
+    }
+
+    async fn nestings(self, _: Context, prefix: String, after: Option<SessionId>) -> Result<Page<Nesting>, Refusal> {
+        self.count(Request::Query, self.on_nestings(prefix, after)).await
+    }
+
+    async fn usage(self, _: Context, after: Option<String>) -> Result<Usage, Refusal> {
+        self.count(Request::Query, self.on_usage(after)).await
+    }
+
+    async fn history(self, _: Context, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
+        self.count(Request::Query, self.on_history(query)).await
     }
 
     async fn about(self, _: Context) -> About {

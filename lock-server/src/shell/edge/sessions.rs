@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
-    KeepAlive, Load, NOTICE_WAIT_MAX_MS, Query, Refusal, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionId,
-    SessionNotices, SessionProof,
+    KeepAlive, Load, NOTICE_WAIT_MAX_MS, Query, Refusal, RenewWaits, RenewedSessions, RenewedWaits,
+    SESSIONS_IN_CALL_MAX, SessionId, SessionNotices, SessionProof,
 };
 
 use super::service::Service;
@@ -112,6 +112,10 @@ impl Service {
         let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
         let load = Load { spread_ms, is_crowded: self.edge.pulse.borrow().is_crowded };
         Ok(RenewedSessions { answers, load })
+    }
+
+    pub(super) async fn on_renew_waits(&self, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
+        self.renew_sessions(renew).await
     }
 
     /// Waits for notices while this member serves. A view change that keeps the primary does not end the

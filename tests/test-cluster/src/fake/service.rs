@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use lock_protocol::history::{HistoryPage, HistoryQuery};
 use lock_protocol::{
-    About, Activity, BackupAnswer, BackupRequest, Changes, FencingToken, FetchChanges, ForceRelease, ForcedGrant,
-    Holder, KeepAlive, Listed, Listing, Load, LockEntry, LockName, LockService, LocksPage, Mark, Marked, MemberChange,
-    MemberStatus, NOTICES_MAX, Notice, Open, OpenWith, Opened, Outcome, PermitChanges, Publish, Published, Query,
-    QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal, Renewed, RenewedSessions, Role, SessionEnd,
-    SessionId, SessionNotices, SessionProof, SetMark, Submission, ViewMember, ViewSummary, Waiter, WatchPosition,
-    WatchedLock,
+    About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
+    FencingToken, FetchChanges, ForceRelease, ForcedGrant, Holder, Job, KeepAlive, Listed, Listing, Load, LockEntry,
+    LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, NOTICES_MAX, Nesting, Notice, Open,
+    OpenWith, Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
+    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, Role, SessionEnd,
+    SessionId, SessionNotices, SessionProof, SetMark, Submission, Usage, ViewMember, ViewSummary, Waiter,
+    WatchPosition, WatchedLock,
 };
 use tarpc::context::Context;
 use tokio::sync::Notify;
@@ -109,6 +111,50 @@ impl LockService for Server {
 
     async fn fetch_permit_changes(self, _: Context, _: FetchChanges) -> Result<PermitChanges, Refusal> {
         Err(Refusal::Invalid("this server has no watches of semaphores".into()))
+    }
+
+    async fn renew_waits(self, context: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
+        self.renew(context, renew).await
+    }
+
+    async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Begun>, Refusal> {
+        Ok(None)
+    }
+
+    async fn end_run(self, _: Context, _: EndRun) -> Result<bool, Refusal> {
+        Ok(false)
+    }
+
+    async fn jobs(self, _: Context, _: String, _: Option<LockName>) -> Result<Page<Job>, Refusal> {
+        Ok(Page { entries: Vec::new(), more: false })
+    }
+
+    async fn delete_marks(self, _: Context, _: String, _: Option<LockName>) -> Result<DeletedMarks, Refusal> {
+        Err(Refusal::Invalid("this server is a fake".into()))
+    }
+
+    async fn owned_sessions(self, _: Context, _: Option<SessionId>) -> Result<Page<OwnedSession>, Refusal> {
+        Ok(Page { entries: Vec::new(), more: false })
+    }
+
+    async fn end_session(self, _: Context, _: SessionId, _: bool) -> Result<Evicted, Refusal> {
+        Err(Refusal::Invalid("this server is a fake".into()))
+    }
+
+    async fn set_parent(self, _: Context, _: Nesting) -> Result<bool, Refusal> {
+        Ok(false)
+    }
+
+    async fn nestings(self, _: Context, _: String, _: Option<SessionId>) -> Result<Page<Nesting>, Refusal> {
+        Ok(Page { entries: Vec::new(), more: false })
+    }
+
+    async fn usage(self, _: Context, _: Option<String>) -> Result<Usage, Refusal> {
+        Err(Refusal::Invalid("this server is a fake".into()))
+    }
+
+    async fn history(self, _: Context, _: HistoryQuery) -> Result<HistoryPage, Refusal> {
+        Err(Refusal::Invalid("this server is a fake".into()))
     }
 
     async fn about(self, _: Context) -> About {

@@ -1,4 +1,4 @@
-//! The records of permits and marks in a snapshot of format 8, and the checks when they are read.
+//! The records of permits and marks in a snapshot of format 8 or 9, and the checks when they are read.
 
 use lock_protocol::{FencingToken, LockName};
 use serde::{Deserialize, Serialize};
@@ -32,8 +32,11 @@ impl Object<LockName> for StoredMark {
         self.changed
     }
 
-    fn write(&self, _: &LockName, _: Format, bytes: &mut Vec<u8>) {
+    fn write(&self, _: &LockName, format: Format, bytes: &mut Vec<u8>) {
         put(bytes, self);
+        if format == Format::V9 {
+            put(bytes, &self.run);
+        }
     }
 }
 
@@ -67,11 +70,19 @@ pub(super) fn take_permits(
     Ok(semaphores)
 }
 
-pub(super) fn take_marks(rest: &mut &[u8], count: u64, header: &HeaderRecord) -> Result<Marks, SnapshotError> {
+pub(super) fn take_marks(
+    rest: &mut &[u8],
+    count: u64,
+    header: &HeaderRecord,
+    format: Format,
+) -> Result<Marks, SnapshotError> {
     let mut marks = Marks::default();
     let mut last = None;
     for _ in 0..count {
-        let stored: StoredMark = take(rest)?;
+        let mut stored: StoredMark = take(rest)?;
+        if format == Format::V9 {
+            stored.run = take(rest)?;
+        }
         check(last.as_ref() < Some(&stored.mark.name), "marks are out of order")?;
         last = Some(stored.mark.name.clone());
         check(stored.changed <= header.applied, "a mark was set by a later op")?;

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{HeaderRecord, SnapshotError, check};
 use crate::core::machine::force::{FORCED_MAX, Forced};
 use crate::core::machine::lock::{FullLock, Grant, Lock};
+use crate::core::machine::owners::Owner;
 use crate::core::machine::queue::{Queue, Waiter};
 use crate::core::machine::recovery::Turn;
 use crate::core::machine::retained::Retention;
@@ -43,6 +44,14 @@ pub(super) struct SessionRecordV6 {
     pub(super) v3: SessionRecordV3,
     options: SessionOptions,
     retention: Option<Retention>,
+}
+
+/// Follows each session in format 9.
+#[derive(Serialize, Deserialize)]
+pub(super) struct OwnerRecord {
+    pub(super) owner: Owner,
+    pub(super) parent: Option<SessionId>,
+    pub(super) is_evicted: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -153,6 +162,10 @@ impl SessionRecordV6 {
             dead: v3.dead,
             ending: None,
             identity: v3.identity,
+            owner: Owner::default(),
+            parent: None,
+            is_evicted: false,
+            entries: 0,
             options,
             retention,
             window,

@@ -1,0 +1,74 @@
+//! Sessions that an operator ends, and waiters whose client has lost its permission.
+//!
+//! Why an eviction is safe (L38): the session stays live and keeps what it holds, but nothing renews
+//! it. So it expires at the deadline of its last renewal, exactly as if its client were cut off. The
+//! client is told that the session is gone. It may then stop caring about its promises, so the machine
+//! does not execute its releases or its close.
+
+use lock_protocol::{Command, Evicted, Outcome, Request, SessionId};
+
+use super::Machine;
+use super::op::Reply;
+use super::semaphores::PermitState;
+use super::sessions::Ending;
+use super::sweep::SWEEP_MAX_STEPS;
+use super::time::ServiceTime;
+
+impl Machine {
+    pub(super) fn on_evict(&mut self, session: SessionId, now: bool) -> Reply {
+        let Some(entry) = self.sessions.get_mut(session).filter(|entry| !entry.dead) else {
+            return Reply::Evicted { answer: Evicted::NotFound, more: false };
+        };
+        (entry.is_evicted, entry.changed) = (true, self.applied);
+        let permits = self.semaphores.of_session(session).map_or(0, |owned| owned.counts.held);
+        if now || (entry.held.is_empty() && permits == 0) {
+            self.statistics.forced += entry.held.len() as u64;
+            self.end_now(session, Ending::Abandoned);
+            return Reply::Evicted { answer: Evicted::Ended, more: false };
+        }
+        let lease_left_ms = ServiceTime(entry.deadline_us).ms_since(self.time.0);
+        let more = self.end_some_waits(session);
+        Reply::Evicted { answer: Evicted::Ending { lease_left_ms }, more }
+    }
+
+    /// Whether the session is live and an operator has not ended it.
+    pub(super) fn is_served(&self, session: SessionId) -> bool {
+        self.sessions.live(session).is_some_and(|entry| !entry.is_evicted)
+    }
+
+    /// Removes the session from some of its queues. Returns whether it may still wait in others.
+    fn end_some_waits(&mut self, session: SessionId) -> bool {
+        // The latest go first, so that no permit is granted to this session because an earlier one left.
+        let permits = self.semaphores.of_session(session).into_iter().flat_map(|owned| owned.by_acquire.values().rev());
+        let waiting = permits.filter_map(|token| self.semaphores.permits.get(token));
+        let waiting = waiting.filter(|permit| permit.state == PermitState::Waiting).take(SWEEP_MAX_STEPS);
+        let waiting: Vec<_> = waiting.map(|permit| (permit.name.clone(), permit.acquire)).collect();
+        waiting.iter().for_each(|(name, acquire)| self.release_permit(session, name, *acquire));
+        for _ in waiting.len()..SWEEP_MAX_STEPS {
+            let first = self.sessions.get(session).and_then(|entry| entry.waiting.keys().next().cloned());
+            let Some(name) = first else { return false };
+            let (table, mut context) = self.table_and_context();
+            table.leave(&mut context, session, &name);
+        }
+        true
+    }
+
+    /// Ends an acquire only if it still waits. A grant stays, because the client may be using it.
+    pub(super) fn on_withdraw(&mut self, session: SessionId, request: &Request) -> Outcome {
+        if !self.is_served(session) {
+            return Outcome::SessionGone;
+        }
+        match (self.below_floor(session, request), &request.command) {
+            (Outcome::Queued, Command::AcquirePermit { name, .. }) => {
+                self.release_permit(session, name, request.number)
+            }
+            (Outcome::Queued, command) => {
+                let (table, mut context) = self.table_and_context();
+                table.leave(&mut context, session, command.name());
+            }
+            (granted @ (Outcome::Granted { .. } | Outcome::PermitGranted { .. }), _) => return granted,
+            _ => {}
+        }
+        Outcome::Gone
+    }
+}

@@ -1,0 +1,130 @@
+//! What each client identity uses, and its quotas (L37).
+//!
+//! The op that opens a session or stores a mark names its owner. The counts are derived from the
+//! sessions and marks. A quota is not part of the state: the primary reads it from its access rules and
+//! puts it into each op that can take something. So all members refuse the same ops.
+//!
+//! Remembered outcomes do not count for a quota, because a program cannot predict them.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use lock_protocol::{Amounts, Command, LockName, Mode, Outcome, PERMIT_REVISION, SessionId, TEAM_REVISION};
+
+use super::Machine;
+use super::limits::{PERMIT_ENTRIES, PLACE_ENTRIES};
+
+/// A client identity. Empty if the op named none.
+pub(super) type Owner = Arc<str>;
+
+/// Beginning of each refusal by a quota.
+pub(crate) const QUOTA_REFUSAL: &str = "the quota ";
+
+/// The use of all owners that use something. Watches are not part of the state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Owners(BTreeMap<Owner, Amounts<u64>>);
+
+impl Owners {
+    pub(super) fn of(&self, owner: &str) -> Amounts<u64> {
+        self.0.get(owner).copied().unwrap_or_default()
+    }
+
+    /// The name in an allocation that all sessions and marks of this owner share.
+    pub(super) fn shared(&self, owner: &str) -> Owner {
+        self.0.get_key_value(owner).map_or_else(|| owner.into(), |(shared, _)| Arc::clone(shared))
+    }
+
+    pub(super) fn change(&mut self, owner: &Owner, change: impl FnOnce(&mut Amounts<u64>)) {
+        let used = match self.0.get_mut(owner) {
+            Some(used) => used,
+            None => self.0.entry(Arc::clone(owner)).or_default(),
+        };
+        change(used);
+        if *used == Amounts::default() {
+            self.0.remove(owner);
+        }
+    }
+}
+
+/// The text of a refusal. `key` names the quota as the access rules do.
+pub(crate) fn quota_reached(key: &str, most: u64, owner: &str) -> String {
+    match owner {
+        "" => format!("{QUOTA_REFUSAL}{key} = {most} of this client is used up"),
+        _ => format!("{QUOTA_REFUSAL}{key} = {most} of the client {owner} is used up"),
+    }
+}
+
+impl Machine {
+    /// The [`wire::REVISION`] that a member needs to execute the ops and read the snapshots (L36).
+    pub fn needed_revision(&self) -> u32 {
+        match () {
+            () if self.has_teams_enabled => TEAM_REVISION,
+            () if self.has_permits_enabled => PERMIT_REVISION,
+            () => u32::from(self.has_published),
+        }
+    }
+
+    /// From here on, marks have a budget of their own, and each session has its own cap on a tick.
+    pub(super) fn enable_teams(&mut self) {
+        self.enable_permits();
+        self.sessions.entries.subtract(self.entries_of_marks());
+        self.has_teams_enabled = true;
+    }
+
+    /// Name, use and limit of each table of the state.
+    pub fn resources(&self) -> [(&'static str, u64, u64); 3] {
+        [
+            ("sessions", self.sessions.len() as u64, self.limits.sessions),
+            ("lock_entries", self.sessions.entries.get(), self.limits.entries),
+            ("marks", self.mark_count() as u64, self.limits.marks()),
+        ]
+    }
+
+    /// The identities behind this one that use something, by name. Their watches are 0.
+    pub fn usage(&self, after: Option<&str>) -> impl Iterator<Item = (&str, Amounts<u64>)> {
+        let owners = self.sessions.owners.0.range::<str, _>((after.map_or(Unbounded, Excluded), Unbounded));
+        owners.map(|(owner, used)| (&**owner, *used))
+    }
+
+    /// The refusal of more lock entries for a session. `None` if its owner has room for them.
+    pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
+        let (most, entry) = (most?, self.sessions.get(session)?);
+        // Sessions without an owner can belong to different clients.
+        let used =
+            if entry.owner.is_empty() { entry.entries } else { self.sessions.owners.of(&entry.owner).lock_entries };
+        (more > 0 && used + more > most).then(|| quota_reached("lock-entries", most, &entry.owner))
+    }
+
+    /// The refusal of an acquire that does not fit into a quota of `most` lock entries.
+    pub(super) fn refusal_by_quota(&self, session: SessionId, command: &Command, most: u64) -> Option<Outcome> {
+        let must_queue = |name: &LockName, mode: Mode| self.table.get(name).is_some_and(|lock| lock.must_queue(mode));
+        let each = |must_queue: bool| if must_queue { PLACE_ENTRIES } else { 1 };
+        let more = match command {
+            Command::Acquire { name, .. } if self.sessions.get(session)?.held.contains(name) => 0,
+            Command::Acquire { name, mode } => each(must_queue(name, *mode)),
+            Command::AcquireAll { set } => {
+                set.len() as u64 * each(set.iter().any(|(name, mode)| must_queue(name, mode)))
+            }
+            Command::AcquirePermit { .. } => PERMIT_ENTRIES,
+            _ => 0,
+        };
+        self.beyond_quota(session, more, Some(most)).map(|limit| Outcome::LimitReached { limit })
+    }
+
+    /// Counts what the sessions and marks of a restored state use.
+    pub(super) fn count_use(&mut self) {
+        self.sessions.count_entries(self.entries_of_marks());
+        for (_, lock) in self.table.from(Unbounded).filter(|(_, lock)| lock.values().next().is_some()) {
+            for grant in lock.holders() {
+                self.sessions.charge(grant.session, lock.value(grant.session).map_or(0, |value| value.entries()));
+            }
+        }
+        for (_, permit) in self.semaphores.permits.iter() {
+            self.sessions.charge(permit.session, PERMIT_ENTRIES);
+        }
+        for (_, stored) in self.marks.by_name.iter() {
+            self.sessions.owners.change(&stored.run.owner, |used| used.marks += 1);
+        }
+    }
+}

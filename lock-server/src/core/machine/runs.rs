@@ -1,0 +1,83 @@
+//! The outcome of each job's latest run (L39).
+//!
+//! Only a reported end is stored. Without one, the outcome follows from the lock table: the run goes on
+//! exactly while its grant does. So no path that ends a grant can forget the run.
+
+use lock_protocol::{EndRun, FencingToken, Job, LockName, Mark, Mode, RunOutcome, Schedule, SessionId};
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use super::marks::StoredMark;
+use super::owners::Owner;
+
+/// What a snapshot of format 9 stores with a mark.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Run {
+    pub(super) owner: Owner,
+    pub(super) schedule: Option<Box<Schedule>>,
+    /// See [`lock_protocol::BeginRun::reports_end`].
+    pub(super) reports_end: bool,
+    /// The reported outcome, with its time in ms since 1970.
+    pub(super) end: Option<(RunOutcome, u64)>,
+    pub(super) done: DonePeriod,
+}
+
+/// The latest period of a job that counts as done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum DonePeriod {
+    #[default]
+    OfThisRun,
+    /// This run has to succeed first. Until then, the mark of an earlier run applies, if there is one.
+    Earlier(Option<Box<Mark>>),
+}
+
+impl Machine {
+    /// The job with its latest run.
+    pub fn job(&self, name: &LockName) -> Option<Job> {
+        self.marks.by_name.get(name).map(|stored| self.job_of(stored))
+    }
+
+    pub(super) fn job_of(&self, stored: &StoredMark) -> Job {
+        let StoredMark { mark, run, .. } = stored;
+        let outcome = match run.end {
+            Some((outcome, _)) => outcome,
+            None if self.holds_exclusively(mark.session, &mark.name, mark.token) => RunOutcome::Running,
+            None if run.reports_end => RunOutcome::Lost,
+            None => RunOutcome::Unknown,
+        };
+        Job {
+            run: mark.clone(),
+            is_marked: run.done == DonePeriod::OfThisRun,
+            outcome,
+            ended_ms: run.end.map(|(_, ended_ms)| ended_ms),
+            schedule: run.schedule.as_deref().cloned(),
+        }
+    }
+
+    /// Whether the session may still use this exclusive grant.
+    pub(super) fn holds_exclusively(&self, session: SessionId, name: &LockName, token: FencingToken) -> bool {
+        let grant = self.table.get(name).and_then(|lock| lock.holder(session));
+        grant.is_some_and(|grant| (grant.token(), grant.mode()) == (token, Mode::Exclusive))
+            && self.is_served(session)
+            && self.forced(session, name).is_none()
+    }
+
+    /// Returns whether the run has this outcome afterwards.
+    pub(super) fn on_end_run(&mut self, end: &EndRun) -> bool {
+        let EndRun { session, ref name, number, outcome, ended_ms } = *end;
+        let own =
+            self.marks.by_name.get(name).filter(|stored| (stored.mark.session, stored.number) == (session, number));
+        let Some(before) = own.map(|stored| self.job_of(stored).outcome) else { return false };
+        if before != RunOutcome::Running || outcome == RunOutcome::Running {
+            return before == outcome;
+        }
+        let Some(stored) = self.marks.by_name.get_mut(name) else { return false };
+        (stored.run.end, stored.changed) = (Some((outcome, ended_ms)), self.applied);
+        if outcome == RunOutcome::Succeeded && stored.run.done != DonePeriod::OfThisRun {
+            stored.run.done = DonePeriod::OfThisRun;
+            self.permit_statistics.marked += 1;
+        }
+        self.permit_statistics.failed_runs += u64::from(matches!(outcome, RunOutcome::Failed { .. }));
+        true
+    }
+}

@@ -1,0 +1,52 @@
+//! The handlers that read a page of the primary's state.
+
+use lock_protocol::{Job, Listed, Listing, LockName, Nesting, OwnedSession, Page, Query, Refusal, SessionId};
+
+use super::access::Action;
+use super::service::Service;
+use crate::core::machine::Op;
+use crate::core::primary::answers;
+use crate::shell::application::LockApplication;
+
+impl Service {
+    pub(super) async fn on_list(&self, listing: Listing) -> Result<Listed, Refusal> {
+        let target = match &listing {
+            Listing::Permits { prefix, .. } | Listing::Marks { prefix, .. } | Listing::Waits { prefix, .. } => prefix,
+            Listing::Sessions { .. } => "",
+        };
+        self.caller.may(Action::List, target)?;
+        self.read_page(move |application| application.list(&listing)).await?
+    }
+
+    pub(super) async fn on_jobs(&self, prefix: String, after: Option<LockName>) -> Result<Page<Job>, Refusal> {
+        self.caller.may(Action::List, &prefix)?;
+        self.read_page(move |application| application.machine().jobs(&prefix, after.as_ref())).await
+    }
+
+    pub(super) async fn on_owned_sessions(&self, after: Option<SessionId>) -> Result<Page<OwnedSession>, Refusal> {
+        self.caller.may(Action::List, "")?;
+        self.read_page(move |application| application.machine().owned_sessions(after)).await
+    }
+
+    pub(super) async fn on_nestings(&self, prefix: String, after: Option<SessionId>) -> Result<Page<Nesting>, Refusal> {
+        self.caller.may(Action::List, &prefix)?;
+        self.read_page(move |application| application.machine().nestings(after)).await
+    }
+
+    /// Reads from a state that is not older than the call.
+    pub(super) async fn read_page<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut LockApplication) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        self.call.large.take().await;
+        let _turn = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+        self.confirm_primary().await?;
+        self.edge.handle.visit(read).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
+    }
+
+    /// Submits an op that changes nothing. When it is executed, this member is still the primary,
+    /// and its state is not older than the call.
+    pub(super) async fn confirm_primary(&self) -> Result<(), Refusal> {
+        answers::answer(&self.submit_one(Op::Read(Query::Kept { after: None, limit: 1 })).await?).map(drop)
+    }
+}

@@ -1,0 +1,68 @@
+//! The help of `lockctl run`.
+
+pub(crate) const RUN: &str = "\
+lockctl waits until it holds all locks, runs the command, and releases the locks
+after the command has ended. Several locks are acquired in one step, so two runs
+cannot block each other.
+
+The command gets these variables:
+  LOCK_NAME, LOCK_TOKEN    name and fencing token of the first lock
+  LOCK_NAMES, LOCK_TOKENS  the same of all locks, one per line, if there are
+                           several
+  LOCK_SLOT                with --limit: the lowest number from 0 that no other
+                           holder has, for example to choose a GPU or a port
+  LOCK_PERIOD              with --once-per: start of the period, in RFC 3339
+
+If the lease cannot be renewed, lockctl ends the command before another client
+can get the lock: first with SIGTERM, and after --grace with SIGKILL. Processes
+that the command leaves running are ended before the lock is released. Signals
+to lockctl are forwarded to the command. Ctrl-Z does not suspend it, because it
+would lose the lock.
+
+lockctl cannot end processes with their own session (daemons, setsid) or of
+another user: write 'sudo lockctl run ...', not 'lockctl run ... sudo'. It
+cannot act while it is stopped or its host is suspended. If two writers at once
+would do damage, send LOCK_TOKEN with each read and write, and let the storage
+refuse a token that is smaller than an earlier one.
+
+Name all locks that the command needs. A run inside a run can wait for ever.
+
+With --value, others see the text while the lock is held, for example the
+address of a leader.
+
+With --limit, NAME is a semaphore, which is independent of the lock of that
+name. Clients get their permits in the order in which they asked. If their
+limits differ, each waits until it fits under its own.
+
+With --once-per, the first call of each period starts the command. The others
+say who ran it, and exit with 0. So does a call that finds a run still active,
+after --wait if that is given. A failed run counts, unless you pass
+--retry-failed. Each host finds the period by its own clock, so a start near a
+boundary can count for the neighbouring period. --offset moves the boundaries.
+Periods of 1d begin at midnight UTC, and those of 7d on Thursday.
+'lockctl marks' lists the latest runs.
+
+A lock name that starts with '-' needs a '--' before it:
+  lockctl run -- -x -- ./job.sh
+
+Exit status: that of the command, 128 + N if signal N ended it, or
+  2    error in the command line, a variable or a configuration file
+  69   the cluster or its majority does not answer
+  71   an operation of this host failed
+  75   the lock was in use for too long
+  76   the lock was lost or about to be lost, and the command was ended
+  77   the access rules of the cluster do not allow it
+  126  the command is not executable
+  127  the command does not exist
+
+Examples:
+  lockctl run backup -- ./backup.sh
+  lockctl run --try nightly -- make report || [ $? -eq 75 ]
+  lockctl run --wait 30s --lease 1m deploy/web -- ./deploy.sh
+  lockctl run --value \"$(hostname):8080\" leader -- ./serve
+  lockctl run --shared data -- ./read.sh
+  lockctl run --limit 4 gpu -- sh -c './train --gpu $LOCK_SLOT'
+  lockctl run --limit 3 --weight 2 encode -- ./encode.sh
+  lockctl run --once-per 1d --offset 12h report -- ./report.sh
+  lockctl run --once-per 1h --retry-failed --wait 30m sync -- ./sync.sh
+  lockctl run a b -- sh -c 'echo \"$LOCK_NAMES\"'";
