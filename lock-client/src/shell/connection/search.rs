@@ -60,36 +60,9 @@ impl Search {
         route: &mut Route,
         cluster: &Arc<Cluster>,
     ) -> Result<(OpenedSession, (Endpoint, LockServiceClient, Ends)), ConnectError> {
-        let started = self.started;
-        let mut dials = JoinSet::new();
-        let (mut dial_timeout, mut open_timeout) = (SLOW_DIAL_TIMEOUT, OPEN_TIMEOUT);
+        let (mut dials, mut open_timeout) = (Dials::new(self.started, self.limit), OPEN_TIMEOUT);
         loop {
-            let (next, mut pause) = route.next_server();
-            let mut left = self.limit.saturating_sub(started.elapsed());
-            if left <= pause {
-                if left <= LAST_ROUND {
-                    sleep(left).await;
-                    return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
-                }
-                sleep(left - LAST_ROUND).await;
-                (pause, left) = (Duration::ZERO, LAST_ROUND);
-            }
-            dials.spawn(dial(next.clone(), Arc::clone(cluster), pause, dial_timeout));
-            let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
-            else {
-                route.on_failure(&next, DialError::Timeout(NEXT_DIAL).to_string(), None);
-                continue;
-            };
-            let (service, ends) = match dialled {
-                Ok(dialled) => dialled,
-                Err(error) => {
-                    if let DialError::Timeout(expired) = error {
-                        dial_timeout = (2 * expired).clamp(dial_timeout, DIAL_TIMEOUT_MAX);
-                    }
-                    route.on_failure(&endpoint, error.to_string(), None);
-                    continue;
-                }
-            };
+            let Candidate { endpoint, service, ends, dial_time, left } = dials.next(route, cluster).await?;
             let step = timeout(open_timeout.saturating_add(dial_time).min(left), self.open(&service)).await;
             if step.is_err() {
                 open_timeout = open_timeout.saturating_mul(2);
@@ -149,6 +122,63 @@ impl Search {
         match answer {
             Ok(answer) => self.opening.on_answer(answer, Clocks::now()),
             Err(error) => OpenStep::Again { answer: broke(error), hint: None },
+        }
+    }
+}
+
+/// The dials of one search.
+pub(crate) struct Dials {
+    started: Instant,
+    limit: Duration,
+    running: JoinSet<Dialled>,
+    timeout: Duration,
+}
+
+/// A connected server that may be the primary.
+pub(crate) struct Candidate {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) service: LockServiceClient,
+    pub(crate) ends: Ends,
+    pub(crate) dial_time: Duration,
+    /// Longest time for which the search may wait for its answer.
+    pub(crate) left: Duration,
+}
+
+impl Dials {
+    /// `limit` is the longest time of the search.
+    pub(crate) fn new(started: Instant, limit: Duration) -> Self {
+        Dials { started, limit, running: JoinSet::new(), timeout: SLOW_DIAL_TIMEOUT }
+    }
+
+    /// Returns the next server that accepts a connection.
+    pub(crate) async fn next(&mut self, route: &mut Route, cluster: &Arc<Cluster>) -> Result<Candidate, ConnectError> {
+        let (started, dials) = (self.started, &mut self.running);
+        loop {
+            let (next, mut pause) = route.next_server();
+            let mut left = self.limit.saturating_sub(started.elapsed());
+            if left <= pause {
+                if left <= LAST_ROUND {
+                    sleep(left).await;
+                    return Err(ConnectError::NoPrimary { waited: started.elapsed(), tried: route.tried().to_vec() });
+                }
+                sleep(left - LAST_ROUND).await;
+                (pause, left) = (Duration::ZERO, LAST_ROUND);
+            }
+            dials.spawn(dial(next.clone(), Arc::clone(cluster), pause, self.timeout));
+            let Ok(Some(Ok((endpoint, dialled, dial_time)))) = timeout(pause + NEXT_DIAL, dials.join_next()).await
+            else {
+                route.on_failure(&next, DialError::Timeout(NEXT_DIAL).to_string(), None);
+                continue;
+            };
+            match dialled {
+                Ok((service, ends)) => return Ok(Candidate { endpoint, service, ends, dial_time, left }),
+                Err(error) => {
+                    if let DialError::Timeout(expired) = error {
+                        self.timeout = (2 * expired).clamp(self.timeout, DIAL_TIMEOUT_MAX);
+                    }
+                    route.on_failure(&endpoint, error.to_string(), None);
+                }
+            }
         }
     }
 }
