@@ -182,6 +182,7 @@ pub use crate::api::members::{
     change_members, check_connection, member_about, member_activity, member_kept, member_status,
 };
 pub use crate::api::once::{Once, OnceError, Retry, Run};
+pub use crate::api::operator::Operator;
 pub use crate::api::releasing::Releasing;
 pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::watch::{SemaphoreWatch, Watch};
@@ -211,8 +212,8 @@ pub use lock_protocol::{
     WatchedHolder, WatchedLock, lease_margin,
 };
 pub use lock_protocol::{
-    Amounts, Evicted, IdentityUse, Job, Nesting, OwnedSession, Quota, ResourceUse, RunOutcome, SCHEDULE_MAX_BYTES,
-    Schedule, TIME_ZONE_MAX_BYTES,
+    Amounts, DeletedMarks, Evicted, IdentityUse, Job, Nesting, OwnedSession, Page, Quota, ResourceUse, RunOutcome,
+    SCHEDULE_MAX_BYTES, Schedule, TIME_ZONE_MAX_BYTES, Usage,
 };
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 use wire::Tls;
 
 use crate::api::client::LockClient;
+use crate::api::operator::{Operator, Via};
 use crate::core::cache::reuse::Caching;
 use crate::core::opening::Opening;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
@@ -21,6 +22,7 @@ use crate::shell::clock::Clock;
 use crate::shell::connection::clerk::{ClerkThread, Join, Link, Served, Start};
 use crate::shell::connection::cluster::{Cluster, ClusterIdentity};
 use crate::shell::connection::search::Search;
+use crate::shell::connection::sessionless::Sessionless;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::Releaser;
 use crate::shell::platform::host_name;
@@ -258,6 +260,19 @@ impl Builder {
         };
         let forked = ConnectError::Thread(std::io::Error::other("it belongs to the parent of this forked process"));
         link.origin.confine(forked, connect).await
+    }
+
+    /// Finds the primary without opening a session, so it also succeeds in a full cluster. Only the
+    /// endpoints, [`Builder::tls`], [`Builder::cluster`] and [`Builder::connect_timeout`] apply.
+    ///
+    /// It needs a tokio runtime, on which a task keeps the connection. A child of `fork()` cannot use
+    /// the result.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub async fn connect_operator(self) -> Result<Operator, ConnectError> {
+        let connection = Sessionless::connect(Arc::clone(&self.link()?.cluster), self.connect_timeout);
+        Ok(Operator(Via::Sessionless(Arc::new(Box::pin(connection).await?))))
     }
 
     fn link(&self) -> Result<Arc<Link>, ConnectError> {

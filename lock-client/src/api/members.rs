@@ -95,7 +95,7 @@ pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<Retai
     }
 }
 
-async fn dial_member(endpoint: &str, tls: Option<&Tls>) -> Result<(LockServiceClient, Ends), QueryError> {
+pub(super) async fn dial_member(endpoint: &str, tls: Option<&Tls>) -> Result<(LockServiceClient, Ends), QueryError> {
     let endpoint: Endpoint = endpoint.parse().map_err(|error: EndpointError| QueryError::Refused(error.to_string()))?;
     let dialled = dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await;
     dialled.map_err(|error| QueryError::Refused(format!("{endpoint}: {error}")))
@@ -113,7 +113,10 @@ where
     answer_of(endpoint, ask(service)).await
 }
 
-async fn answer_of<R>(endpoint: &str, call: impl Future<Output = Result<R, RpcError>>) -> Result<R, QueryError> {
+pub(super) async fn answer_of<R>(
+    endpoint: &str,
+    call: impl Future<Output = Result<R, RpcError>>,
+) -> Result<R, QueryError> {
     let refused = |why: String| QueryError::Refused(format!("{}: {why}", endpoint.trim()));
     match tokio::time::timeout(QUERY_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer),

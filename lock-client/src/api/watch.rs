@@ -7,14 +7,13 @@ use futures::future::{Either, select};
 use lock_protocol::{FetchChanges, Listed, Listing, LockName, LockServiceClient, PERMIT_REVISION, PermitChanges};
 
 use crate::api::client::LockClient;
-use crate::api::listings::another_answer;
+use crate::api::operator::{Operator, Via, another_answer};
 use crate::core::follower::{Follower, Question, WAIT_MS, Watched};
 use crate::core::permit_watch::{PermitWatching, SemaphoreEvent, WatchedPermits};
 use crate::core::watch::{WatchEvent, WatchQuestion, WatchedState, Watching};
 use crate::error::QueryError;
 use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
-use crate::shell::shared::Shared;
 
 /// Timeout of a request with its retries while the watches of the client take turns.
 const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +25,7 @@ const WAIT_IN_TURN_MS: u32 = 250;
 /// A watch of one lock, or of all locks whose names have a common prefix; see [`LockClient::watch`].
 #[derive(Debug)]
 pub struct Watch {
-    client: LockClient,
+    operator: Operator,
     watching: Watching,
 }
 
@@ -39,15 +38,14 @@ impl Watch {
     /// The access rules do not allow the watch, the server has an older version, or the session has
     /// ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
-        let shared = self.client.shared();
-        shared.confine(QueryError::Closed, next_event(shared, &mut self.watching)).await
+        next_event(&self.operator, &mut self.watching).await
     }
 }
 
 /// A watch of all semaphores whose names have a common prefix; see [`LockClient::watch_semaphores`].
 #[derive(Debug)]
 pub struct SemaphoreWatch {
-    client: LockClient,
+    operator: Operator,
     watching: PermitWatching,
 }
 
@@ -57,8 +55,7 @@ impl SemaphoreWatch {
     /// # Errors
     /// See [`Watch::next`].
     pub async fn next(&mut self) -> Result<SemaphoreEvent, QueryError> {
-        let shared = self.client.shared();
-        shared.confine(QueryError::Closed, next_event(shared, &mut self.watching)).await
+        next_event(&self.operator, &mut self.watching).await
     }
 }
 
@@ -69,44 +66,75 @@ trait Asks {
     fn follower(&mut self) -> &mut Follower<Self::State>;
 
     /// Asks the next question, and takes in its answer.
-    async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError>;
+    async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError>;
 }
 
-/// The lease shows whether a primary serves, because each renewal needs a commit. An answer to the
-/// watch does not: a primary that is cut off from the other members also reports no changes.
-async fn next_event<W: Asks>(shared: &Shared, watching: &mut W) -> Result<<W::State as Watched>::Event, QueryError> {
-    let is_suspended = || shared.lease.left().is_zero() && !shared.is_over();
-    loop {
-        if let Some(event) = watching.follower().next_event() {
-            return Ok(event);
-        }
-        if watching.follower().is_silent() {
-            shared.lease.until(|| !is_suspended()).await;
-        }
-        // The timeout matters only if the primary renews the lease and refuses the watch.
-        let timeout = match takes_turns(shared) {
-            true => IN_TURN_TIMEOUT,
-            false => shared.lease_length().max(2 * Duration::from_millis(WAIT_MS.into())),
-        };
-        let is_answered =
-            match select(pin!(shared.lease.until(is_suspended)), pin!(watching.ask(shared, timeout))).await {
+async fn next_event<W: Asks>(
+    operator: &Operator,
+    watching: &mut W,
+) -> Result<<W::State as Watched>::Event, QueryError> {
+    let next = async {
+        loop {
+            if let Some(event) = watching.follower().next_event() {
+                return Ok(event);
+            }
+            if watching.follower().is_silent() {
+                until_silence_is(false, operator).await;
+            }
+            let silence = pin!(until_silence_is(true, operator));
+            let is_answered = match select(silence, pin!(watching.ask(operator, timeout(operator)))).await {
                 Either::Right((Ok(()), _)) => true,
                 Either::Left(_) | Either::Right((Err(QueryError::NoPrimary { .. }), _)) => false,
                 Either::Right((Err(error), _)) => return Err(error),
             };
-        if !is_answered {
-            watching.follower().on_silence();
+            let follower = watching.follower();
+            match &operator.0 {
+                Via::Sessionless(connection) if is_answered => connection.on_allowed(&follower.prefix),
+                // The next answer may come from another cluster, which has replaced this one.
+                Via::Sessionless(_) => follower.read_again(),
+                Via::Session(_) => {}
+            }
+            if !is_answered {
+                follower.on_silence();
+            }
         }
+    };
+    match &operator.0 {
+        Via::Session(client) => client.shared().confine(QueryError::Closed, next).await,
+        Via::Sessionless(_) => next.await,
     }
 }
 
-fn takes_turns(shared: &Shared) -> bool {
-    shared.calls.fetches.available_permits() == 0
+/// Renewals and probes show whether a primary serves, because they need a commit. An answer to the
+/// watch does not: a primary that is cut off from the other members also reports no changes.
+async fn until_silence_is(wanted: bool, operator: &Operator) {
+    match &operator.0 {
+        Via::Session(client) => {
+            let shared = client.shared();
+            shared.lease.until(|| (shared.lease.left().is_zero() && !shared.is_over()) == wanted).await;
+        }
+        Via::Sessionless(connection) if wanted => connection.until_silent().await,
+        Via::Sessionless(connection) => connection.until_served().await,
+    }
+}
+
+/// The timeout matters only if the primary serves and refuses the watch.
+fn timeout(operator: &Operator) -> Duration {
+    let least = 2 * Duration::from_millis(WAIT_MS.into());
+    match &operator.0 {
+        _ if takes_turns(operator) => IN_TURN_TIMEOUT,
+        Via::Session(client) => client.shared().lease_length().max(least),
+        Via::Sessionless(_) => least,
+    }
+}
+
+fn takes_turns(operator: &Operator) -> bool {
+    operator.calls().fetches.available_permits() == 0
 }
 
 /// The fetch, with a shorter wait if other watches wait for their turn.
-fn in_turn(shared: &Shared, fetch: &FetchChanges) -> FetchChanges {
-    let wait_ms = if takes_turns(shared) { fetch.wait_ms.min(WAIT_IN_TURN_MS) } else { fetch.wait_ms };
+fn in_turn(operator: &Operator, fetch: &FetchChanges) -> FetchChanges {
+    let wait_ms = if takes_turns(operator) { fetch.wait_ms.min(WAIT_IN_TURN_MS) } else { fetch.wait_ms };
     FetchChanges { wait_ms, ..fetch.clone() }
 }
 
@@ -117,21 +145,21 @@ impl Asks for Watching {
         &mut self.follower
     }
 
-    async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError> {
+    async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError> {
         match self.question() {
             WatchQuestion::Read(read) => {
                 let ask = |service: LockServiceClient| {
                     let read = read.clone();
                     async move { service.read_locks(context(), read).await }
                 };
-                self.on_page(shared.call_revision(WATCH_REVISION, &shared.calls.questions, timeout, ask).await?);
+                self.on_page(operator.call_within(WATCH_REVISION, &operator.calls().questions, timeout, ask).await?);
             }
             WatchQuestion::Fetch(fetch) => {
                 let ask = |service: LockServiceClient| {
-                    let fetch = in_turn(shared, &fetch);
+                    let fetch = in_turn(operator, &fetch);
                     async move { service.fetch_changes(context(), fetch).await }
                 };
-                self.on_changes(shared.call_revision(WATCH_REVISION, &shared.calls.fetches, timeout, ask).await?);
+                self.on_changes(operator.call_within(WATCH_REVISION, &operator.calls().fetches, timeout, ask).await?);
             }
         }
         Ok(())
@@ -145,7 +173,7 @@ impl Asks for PermitWatching {
         self
     }
 
-    async fn ask(&mut self, shared: &Shared, timeout: Duration) -> Result<(), QueryError> {
+    async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError> {
         match self.question() {
             Question::Read(after) => {
                 let listing = Listing::Permits { prefix: self.prefix.clone(), after, watch: true };
@@ -153,7 +181,7 @@ impl Asks for PermitWatching {
                     let listing = listing.clone();
                     async move { service.list(context(), listing).await }
                 };
-                let page = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, timeout, ask).await?;
+                let page = operator.call_within(PERMIT_REVISION, &operator.calls().questions, timeout, ask).await?;
                 let Listed::Permits { op, permits, more, position: position @ Some(_) } = page else {
                     return Err(another_answer());
                 };
@@ -161,16 +189,36 @@ impl Asks for PermitWatching {
             }
             Question::Fetch(fetch) => {
                 let ask = |service: LockServiceClient| {
-                    let fetch = in_turn(shared, &fetch);
+                    let fetch = in_turn(operator, &fetch);
                     async move { service.fetch_permit_changes(context(), fetch).await }
                 };
-                match shared.call_revision(PERMIT_REVISION, &shared.calls.fetches, timeout, ask).await? {
+                match operator.call_within(PERMIT_REVISION, &operator.calls().fetches, timeout, ask).await? {
                     PermitChanges::Next { events, position } => self.on_changes(events, position),
                     PermitChanges::Lost => self.read_again(),
                 }
             }
         }
         Ok(())
+    }
+}
+
+impl Operator {
+    /// See [`LockClient::watch`]. Without a session, the watch reports an outage within 10 s.
+    pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
+        Watch { operator: self.clone(), watching: Watching::new(prefix.as_ref()) }
+    }
+
+    /// See [`LockClient::watch_exact`].
+    ///
+    /// # Errors
+    /// The name is not a valid lock name.
+    pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
+        Ok(Watch { operator: self.clone(), watching: Watching::exact(&LockName::new(name)?) })
+    }
+
+    /// See [`LockClient::watch_semaphores`].
+    pub fn watch_semaphores(&self, prefix: impl AsRef<str>) -> SemaphoreWatch {
+        SemaphoreWatch { operator: self.clone(), watching: PermitWatching::new(prefix.as_ref().to_owned()) }
     }
 }
 
@@ -217,7 +265,7 @@ impl LockClient {
     /// A client asks for the changes of 128 watches at a time. With more watches, they take turns,
     /// and changes arrive about 250 ms later for each further 128 watches.
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
-        Watch { client: self.clone(), watching: Watching::new(prefix.as_ref()) }
+        self.operator().watch(prefix)
     }
 
     /// Like [`LockClient::watch`], for the lock with exactly this name.
@@ -225,11 +273,11 @@ impl LockClient {
     /// # Errors
     /// The name is not a valid lock name.
     pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
-        Ok(Watch { client: self.clone(), watching: Watching::exact(&LockName::new(name)?) })
+        self.operator().watch_exact(name)
     }
 
     /// Like [`LockClient::watch`], for semaphores. The state has all their holders and waiters.
     pub fn watch_semaphores(&self, prefix: impl AsRef<str>) -> SemaphoreWatch {
-        SemaphoreWatch { client: self.clone(), watching: PermitWatching::new(prefix.as_ref().to_owned()) }
+        self.operator().watch_semaphores(prefix)
     }
 }

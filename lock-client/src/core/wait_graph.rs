@@ -6,9 +6,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_protocol::{Party, Resource, SessionId, WaitQueue};
+use lock_protocol::{Nesting, Party, Resource, SessionId, WaitQueue};
 
 pub use deadlocks::{Deadlock, WaitLink};
+
+/// Most outer sessions for which one wait counts.
+const NESTING_MAX: usize = 64;
 
 /// The index of a queue, and of a waiter in it.
 type Place = (usize, usize);
@@ -20,6 +23,9 @@ type Place = (usize, usize);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitGraph {
     queues: Vec<WaitQueue>,
+    /// The outer session of each inner one.
+    parents: BTreeMap<SessionId, SessionId>,
+    /// The waits of each session and of its inner sessions.
     by_session: BTreeMap<SessionId, Vec<Place>>,
     /// By [`Party::number`]. Only a lock set has several places with one number.
     by_request: BTreeMap<u64, Vec<Place>>,
@@ -33,8 +39,8 @@ pub struct ChainStep<'a> {
     pub depth: usize,
     /// The lock or semaphore, with its holders.
     pub queue: &'a WaitQueue,
-    /// The waiter in `queue` that leads here. Its session holds the parent, or waits there with a lock
-    /// set. `None` in the first step.
+    /// The waiter in `queue` that leads here. Its session or an outer one holds the parent, or it waits
+    /// there with a lock set. `None` in the first step.
     pub waiter: Option<&'a Party>,
     /// Whether an earlier step has the same queue. Then this step has no children.
     pub is_repeated: bool,
@@ -45,7 +51,12 @@ pub struct ChainStep<'a> {
 impl WaitGraph {
     /// Makes the graph from the queues of all pages. It joins the parts of a queue, and leaves out
     /// queues without waiters.
-    pub fn new(mut parts: Vec<WaitQueue>) -> WaitGraph {
+    pub fn new(parts: Vec<WaitQueue>) -> WaitGraph {
+        WaitGraph::nested(parts, [])
+    }
+
+    /// Like [`WaitGraph::new`]. A wait of an inner session also counts as a wait of its outer sessions.
+    pub fn nested(mut parts: Vec<WaitQueue>, nestings: impl IntoIterator<Item = Nesting>) -> WaitGraph {
         parts.sort_by(|one, other| one.resource.cmp(&other.resource));
         parts.dedup_by(|later, first| {
             let is_same = later.resource == first.resource;
@@ -56,10 +67,14 @@ impl WaitGraph {
             is_same
         });
         parts.retain(|queue| !queue.waiters.is_empty());
-        let mut graph = WaitGraph::default();
+        let acyclic = nestings.into_iter().filter(|nesting| nesting.parent < nesting.session);
+        let parents = acyclic.map(|nesting| (nesting.session, nesting.parent)).collect();
+        let mut graph = WaitGraph { parents, ..WaitGraph::default() };
         for (at, queue) in parts.iter().enumerate() {
             for (position, waiter) in queue.waiters.iter().enumerate() {
-                graph.by_session.entry(waiter.session).or_default().push((at, position));
+                for session in lineage(&graph.parents, waiter.session) {
+                    graph.by_session.entry(session).or_default().push((at, position));
+                }
                 graph.by_request.entry(waiter.number).or_default().push((at, position));
             }
         }
@@ -76,7 +91,12 @@ impl WaitGraph {
         self.index_of(resource).map(|at| &self.queues[at])
     }
 
-    /// What a session waits for, with its entry in each queue.
+    /// The sessions inside which this one runs, the nearest first; see [`Nesting`].
+    pub fn outer_sessions(&self, inner: SessionId) -> impl Iterator<Item = SessionId> {
+        lineage(&self.parents, inner).skip(1)
+    }
+
+    /// What a session and its inner sessions wait for, with the entry in each queue.
     pub fn waits_of(&self, session: SessionId) -> impl Iterator<Item = (&WaitQueue, &Party)> {
         self.places_of(session).iter().map(|&place| (&self.queues[place.0], self.waiter(place)))
     }
@@ -131,7 +151,7 @@ impl WaitGraph {
             let (holders, waiters) = (common(&queue.holders, &before.holders), common(&queue.waiters, &before.waiters));
             Some(WaitQueue { resource: queue.resource.clone(), holders, waiters })
         });
-        WaitGraph::new(queues.collect())
+        WaitGraph::nested(queues.collect(), self.parents.iter().map(|(&session, &parent)| Nesting { session, parent }))
     }
 
     fn index_of(&self, resource: &Resource) -> Option<usize> {
@@ -145,4 +165,9 @@ impl WaitGraph {
     fn waiter(&self, (at, position): Place) -> &Party {
         &self.queues[at].waiters[position]
     }
+}
+
+/// A session, and then its outer sessions.
+fn lineage(parents: &BTreeMap<SessionId, SessionId>, session: SessionId) -> impl Iterator<Item = SessionId> {
+    std::iter::successors(Some(session), |inner| parents.get(inner).copied()).take(1 + NESTING_MAX)
 }

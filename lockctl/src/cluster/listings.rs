@@ -1,9 +1,9 @@
 //! Questions about semaphores and marks that take one page.
 
-use lock_client::{Listed, Listing, LockClient, LockName, Mark, PermitEntry, QueryError};
+use lock_client::{Listed, Listing, LockClient, LockName, Mark, Operator, PermitEntry, QueryError};
 
 /// The first permits of the semaphores that start with `prefix`, and whether there are more.
-pub(crate) async fn first_permits(client: &LockClient, prefix: &str) -> Result<(Vec<PermitEntry>, bool), QueryError> {
+pub(crate) async fn first_permits(client: &Operator, prefix: &str) -> Result<(Vec<PermitEntry>, bool), QueryError> {
     match client.list(Listing::Permits { prefix: prefix.to_owned(), after: None, watch: false }).await? {
         Listed::Permits { permits, more, .. } => Ok((permits, more)),
         _ => Err(wrong_answer()),
@@ -11,7 +11,7 @@ pub(crate) async fn first_permits(client: &LockClient, prefix: &str) -> Result<(
 }
 
 /// The first marks that start with `prefix`.
-pub(crate) async fn first_marks(client: &LockClient, prefix: &str) -> Result<Vec<Mark>, QueryError> {
+pub(crate) async fn first_marks(client: &Operator, prefix: &str) -> Result<Vec<Mark>, QueryError> {
     match client.list(Listing::Marks { prefix: prefix.to_owned(), after: None }).await? {
         Listed::Marks { marks, .. } => Ok(marks),
         _ => Err(wrong_answer()),
@@ -21,7 +21,7 @@ pub(crate) async fn first_marks(client: &LockClient, prefix: &str) -> Result<Vec
 /// The mark of one job.
 pub(crate) async fn mark(client: &LockClient, name: &LockName) -> Result<Option<Mark>, QueryError> {
     // A name comes before all longer names that start with it.
-    Ok(first_marks(client, name.as_str()).await?.into_iter().find(|mark| mark.name == *name))
+    Ok(first_marks(&client.operator(), name.as_str()).await?.into_iter().find(|mark| mark.name == *name))
 }
 
 /// Returns `None` for the refusal of a primary whose release has no semaphores and marks. Commands

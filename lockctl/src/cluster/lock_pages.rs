@@ -1,6 +1,6 @@
 //! The list of locks, page by page, so that its length has no limit.
 
-use lock_client::{LockClient, LockName, WatchedLock};
+use lock_client::{LockName, Operator, WatchedLock};
 
 use crate::output::failure::{Failure, exit};
 
@@ -9,7 +9,7 @@ pub(crate) const WAITERS_MAX: usize = 1000;
 
 /// The remaining pages, in the order of the lock names.
 pub(crate) struct LockPages<'a> {
-    client: &'a LockClient,
+    client: &'a Operator,
     prefix: &'a str,
     /// Last name of the previous page.
     after: Option<LockName>,
@@ -18,7 +18,7 @@ pub(crate) struct LockPages<'a> {
 
 impl<'a> LockPages<'a> {
     /// All locks whose names start with `prefix`.
-    pub(crate) fn new(client: &'a LockClient, prefix: &'a str) -> Self {
+    pub(crate) fn new(client: &'a Operator, prefix: &'a str) -> Self {
         LockPages { client, prefix, after: None, is_complete: false }
     }
 

@@ -1,16 +1,14 @@
-//! Sessions of `lockctl` with the cluster.
+//! Connections of `lockctl` to the cluster, with and without a session.
 
 use std::time::Duration;
 
-use lock_client::{Builder, ConnectError, LockClient};
+use lock_client::{Builder, ConnectError, LockClient, Operator};
 use nix::unistd::{User, getuid};
 
 use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::Common;
 use crate::output::failure::Failure;
 
-/// Lease of a session that only reads.
-const QUERY_LEASE: Duration = Duration::from_secs(10);
 /// Longest wait for the end of a session. After that it ends with its lease.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -26,38 +24,44 @@ pub(crate) async fn connect_with(
     limit: Duration,
     settings: impl FnOnce(Builder) -> Builder,
 ) -> Result<LockClient, Failure> {
-    let builder = LockClient::builder(common.endpoints.iter().map(ToString::to_string));
-    let builder = builder.name(client_name(common)).lease(lease).connect_timeout(limit).cluster(&common.cluster);
-    let builder = match &common.tls {
-        Some(tls) => builder.tls(tls.clone()),
-        None => builder,
-    };
-    match settings(builder).connect().await {
-        Err(ConnectError::NoPrimary { waited, tried }) => {
-            let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
-            Err(no_cluster("no primary opened a session", waited, &tried, common).await)
-        }
-        connected => Ok(connected?),
-    }
+    let connected = settings(builder(common, limit).name(client_name(common)).lease(lease)).connect().await;
+    explained(connected, "no primary opened a session", common).await
 }
 
-/// Opens a session for queries.
-pub(crate) async fn connect_to_ask(common: &Common) -> Result<LockClient, Failure> {
-    connect(common, QUERY_LEASE, common.connect_timeout).await
+/// Finds the primary without opening a session, so that operators also reach a full cluster.
+pub(crate) async fn operator(common: &Common) -> Result<Operator, Failure> {
+    explained(builder(common, common.connect_timeout).connect_operator().await, "no primary answered", common).await
 }
 
-/// Opens a session, asks, and ends the session.
+/// Asks the primary without opening a session.
 pub(crate) async fn ask<T, E>(
     common: &Common,
-    question: impl AsyncFnOnce(&LockClient) -> Result<T, E>,
+    question: impl AsyncFnOnce(&Operator) -> Result<T, E>,
 ) -> Result<T, Failure>
 where
     Failure: From<E>,
 {
-    let client = connect_to_ask(common).await?;
-    let answer = question(&client).await;
-    close(&client).await;
-    Ok(answer?)
+    Ok(question(&operator(common).await?).await?)
+}
+
+fn builder(common: &Common, limit: Duration) -> Builder {
+    let builder = LockClient::builder(common.endpoints.iter().map(ToString::to_string));
+    let builder = builder.connect_timeout(limit).cluster(&common.cluster);
+    match &common.tls {
+        Some(tls) => builder.tls(tls.clone()),
+        None => builder,
+    }
+}
+
+/// `what` begins the message if the search has found no primary.
+async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &Common) -> Result<T, Failure> {
+    match connected {
+        Err(ConnectError::NoPrimary { waited, tried }) => {
+            let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
+            Err(no_cluster(what, waited, &tried, common).await)
+        }
+        connected => Ok(connected?),
+    }
 }
 
 /// Ends a session. Returns whether the cluster confirmed it.

@@ -121,9 +121,9 @@ impl<'a> Waiting<'a> {
         for name in self.names {
             let own = client.session();
             let answer = match self.permit {
-                Some(size) => {
-                    first_permits(client, name.as_str()).await.map(|page| queued_permit(name, size, &page, own))
-                }
+                Some(size) => first_permits(&client.operator(), name.as_str())
+                    .await
+                    .map(|page| queued_permit(name, size, &page, own)),
                 None => client.inspect(name.as_str()).await.map(|entry| queued(&entry, own)),
             };
             let queued = match answer {

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use crate::cluster::observer;
-use crate::cluster::session::{ask, close, connect_with};
+use crate::cluster::session::{close, connect_with};
 use crate::commands::bench::latency::{Latencies, Latency};
 use crate::commands::bench::workloads::{Measured, Workload};
 use crate::options::arguments::{Bench, Common};
@@ -94,16 +94,21 @@ pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure>
 
 /// Whether all members know semaphores. If not, reports the reason.
 async fn has_semaphores(options: &Bench, common: &Common) -> Result<bool, Failure> {
-    ask(common, async |client| {
-        let name = Names::new(options, std::slice::from_ref(client)).stem;
-        match client.semaphore(name, 1)?.try_acquire().await {
-            Err(PermitError::Unsupported(reason)) => {
-                say(&format!("permits are not measured: {}", one_line(&reason)));
-                Ok(false)
+    with_clients(
+        &Bench { clients: 1, ..options.clone() },
+        common,
+        |builder| builder,
+        async |clients| {
+            let name = Names::new(options, clients).stem;
+            match clients[0].semaphore(name, 1)?.try_acquire().await {
+                Err(PermitError::Unsupported(reason)) => {
+                    say(&format!("permits are not measured: {}", one_line(&reason)));
+                    Ok(false)
+                }
+                acquired => Ok(acquired.map(|_| true)?),
             }
-            acquired => acquired.map(|_| true),
-        }
-    })
+        },
+    )
     .await
 }
 

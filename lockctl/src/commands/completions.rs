@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use clap_complete::Shell;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, complete as candidates};
-use lock_client::{Listed, Listing, LockClient, LockName, QueryError};
+use lock_client::{Listed, Listing, LockName, Operator, QueryError};
 
 use crate::cluster::listings::{first_marks, first_permits};
 use crate::cluster::session::ask;
@@ -49,7 +49,7 @@ enum Kind {
 
 impl Kind {
     /// The names on the first page.
-    async fn names(self, client: &LockClient, prefix: &str) -> Result<Vec<LockName>, QueryError> {
+    async fn names(self, client: &Operator, prefix: &str) -> Result<Vec<LockName>, QueryError> {
         Ok(match self {
             Kind::Lock => client.locks_page(prefix, None, usize::MAX).await?.0.into_iter().map(|it| it.name).collect(),
             Kind::Semaphore => first_permits(client, prefix).await?.0.into_iter().map(|it| it.name).collect(),

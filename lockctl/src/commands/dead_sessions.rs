@@ -1,6 +1,6 @@
 //! Dead sessions that retain exclusive locks, and the reason.
 
-use lock_client::{LockClient, QueryError, RetainedLocks, SessionId};
+use lock_client::{Operator, QueryError, RetainedLocks, SessionId};
 
 use crate::output::table::Layout;
 use crate::output::text::{age, count, one_line};
@@ -9,7 +9,7 @@ use crate::output::text::{age, count, one_line};
 const LINES_MAX: usize = 20;
 
 /// All dead sessions with retained locks, by session. Empty if this client may not list them.
-pub(crate) async fn all(client: &LockClient) -> Result<Vec<RetainedLocks>, QueryError> {
+pub(crate) async fn all(client: &Operator) -> Result<Vec<RetainedLocks>, QueryError> {
     let mut all: Vec<RetainedLocks> = Vec::new();
     loop {
         let last = all.last().map(|last| last.session);

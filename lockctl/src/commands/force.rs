@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockClient, LockName, QueryError};
+use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError};
 use serde::Serialize;
 
 use crate::cluster::listings::if_supported;
@@ -50,7 +50,7 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
 
 /// A token is the number of an op, and no op both grants a lock and asks for a permit. So at most
 /// one of the two has this token.
-async fn force(client: &LockClient, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
+async fn force(client: &Operator, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
     let ended = client.force_release(force.clone()).await?;
     if !ended.is_empty() {
         return Ok(ended);

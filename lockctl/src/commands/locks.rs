@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use lock_client::{
-    ForcedGrant, LockClient, LockName, Mark, Mode, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId,
+    ForcedGrant, LockName, Mark, Mode, Operator, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId,
     WatchedHolder, WatchedLock,
 };
 use serde::Serialize;
 
-use crate::cluster::listings::{self, first_permits, if_supported};
+use crate::cluster::listings::{first_permits, if_supported};
 use crate::cluster::lock_pages::{LockPages, WAITERS_MAX};
-use crate::cluster::session::{ask, close, connect_to_ask};
+use crate::cluster::session::{ask, operator};
 use crate::commands::dead_sessions;
 use crate::commands::lock_json::LockJson;
 use crate::commands::marks::{self, MarkJson};
@@ -33,7 +33,7 @@ pub(crate) async fn list(options: &Locks, common: &Common) -> Result<u8, Failure
 }
 
 /// Prints each page as it comes, so a list of any length takes little memory.
-async fn print_all(options: &Locks, client: &LockClient, is_json: bool) -> Result<(), Failure> {
+async fn print_all(options: &Locks, client: &Operator, is_json: bool) -> Result<(), Failure> {
     let layout = layout(options.wide);
     let mut pages = LockPages::new(client, &options.prefix);
     let mut table = LockTable::new(options.wide);
@@ -77,14 +77,10 @@ async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
     let mut client = None;
     let look = async || {
         if client.is_none() {
-            client = Some(connect_to_ask(common).await?);
+            client = Some(operator(common).await?);
         }
         let Some(connected) = &client else { return Ok(String::new()) };
-        let page = connected.values_page(&options.prefix, None, usize::MAX).await;
-        if page.is_err() {
-            client.take().iter().for_each(LockClient::abandon);
-        }
-        let (page, has_more) = page?;
+        let (page, has_more) = connected.values_page(&options.prefix, None, usize::MAX).await?;
         if common.json {
             return json(&page.iter().map(LockJson::from).collect::<Vec<_>>());
         }
@@ -95,11 +91,7 @@ async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
         let hint = wildcard_hint(&options.prefix).filter(|_| page.is_empty()).unwrap_or_default();
         Ok(table.0.render(layout) + more + &layout.wrap(&hint))
     };
-    let done = screen::watch(options.watch.interval, common, look).await;
-    if let Some(client) = &client {
-        close(client).await;
-    }
-    done
+    screen::watch(options.watch.interval, common, look).await
 }
 
 /// A line for each lock, with its first holder and the number of others that share it.
@@ -182,7 +174,7 @@ pub(super) struct Named {
 }
 
 impl Named {
-    pub(super) async fn read(name: &LockName, client: &LockClient) -> Result<Self, Failure> {
+    pub(super) async fn read(name: &LockName, client: &Operator) -> Result<Self, Failure> {
         // Names are sorted, so the name itself comes before all longer names that start with it.
         let (page, _) = client.values_page(name.as_str(), None, 1).await?;
         let lock = page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone()));
@@ -193,7 +185,7 @@ impl Named {
         let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
         let semaphore = if_supported(client.inspect_semaphore(name.as_str()).await)?;
         let semaphore = semaphore.filter(|entry| !entry.holders.is_empty() || !entry.waiters.is_empty());
-        let mark = if_supported(listings::mark(client, name).await)?.flatten();
+        let mark = if_supported(client.job(name.as_str()).await)?.flatten().map(|job| job.run);
         Ok(Named { lock, forced, dead, semaphore, mark })
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lock_client::{LockClient, SessionEntry, SessionId, WatchedLock};
+use lock_client::{Operator, SessionEntry, SessionId, WatchedLock};
 use serde::Serialize;
 
 use crate::cluster::listings::if_supported;
@@ -101,9 +101,8 @@ impl Sessions {
 
 /// `lockctl sessions`.
 pub(crate) async fn list(with_idle: bool, common: &Common) -> Result<u8, Failure> {
-    let read = async |client: &LockClient| {
-        Ok::<_, Failure>((read(client, with_idle).await?, dead_sessions::all(client).await?))
-    };
+    let read =
+        async |client: &Operator| Ok::<_, Failure>((read(client, with_idle).await?, dead_sessions::all(client).await?));
     let (sessions, dead) = ask(common, read).await?;
     if common.json {
         print_json(&sessions.0.values().collect::<Vec<_>>())?;
@@ -114,18 +113,17 @@ pub(crate) async fn list(with_idle: bool, common: &Common) -> Result<u8, Failure
     Ok(exit::OK)
 }
 
-async fn read(client: &LockClient, with_idle: bool) -> Result<Sessions, Failure> {
+async fn read(client: &Operator, with_idle: bool) -> Result<Sessions, Failure> {
     let entries = match client.sessions().await {
         answer if with_idle => Some(answer?),
         answer => if_supported(answer)?,
     };
     let Some(entries) = entries else { return gather(client).await };
-    let is_shown =
-        |it: &SessionEntry| it.session != client.session() && (with_idle || it.locks + it.permits + it.waits > 0);
+    let is_shown = |it: &SessionEntry| with_idle || it.locks + it.permits + it.waits > 0;
     Ok(Sessions(entries.into_iter().filter(is_shown).map(|entry| (entry.session, entry.into())).collect()))
 }
 
-async fn gather(client: &LockClient) -> Result<Sessions, Failure> {
+async fn gather(client: &Operator) -> Result<Sessions, Failure> {
     let mut sessions = Sessions::default();
     let mut pages = LockPages::new(client, "");
     while let Some(page) = pages.next().await? {

@@ -3,11 +3,11 @@
 use std::io::{IsTerminal, stdout};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_client::{LockClient, LockName, QueryError, SemaphoreEvent, WatchEvent};
+use lock_client::{LockName, SemaphoreEvent, WatchEvent};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::listings::if_supported;
-use crate::cluster::session::{close, connect_to_ask};
+use crate::cluster::session::operator;
 use crate::commands::watch_lines::{event_json, event_text};
 use crate::commands::watch_permits::{change_json, change_text, state_json, state_text};
 use crate::options::arguments::{Common, WatchLocks};
@@ -16,8 +16,6 @@ use crate::options::values::lock_name;
 use crate::output::failure::{Failure, exit};
 use crate::output::{is_reader_gone, print, say};
 
-/// Pause before the next search for a cluster that does not answer.
-const PAUSE: Duration = Duration::from_secs(1);
 /// Time between two checks whether the reader of the output has gone.
 const READER_CHECK: Duration = Duration::from_secs(1);
 
@@ -44,33 +42,10 @@ async fn reader_gone() {
 }
 
 async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failure> {
-    let mut client = connect_to_ask(common).await?;
-    let mut printer = Printer { options, is_json: common.json, is_silent: false, has_semaphores: false };
+    let client = operator(common).await?;
+    let mut printer = Printer { options, is_json: common.json, has_semaphores: false };
     let mut hint = wildcard_hint(&options.prefix);
-    loop {
-        let ended = follow(&client, &mut printer, &mut hint).await?;
-        if ended != QueryError::Closed {
-            close(&client).await;
-            return Err(ended.into());
-        }
-        printer.print(&WatchEvent::Silent)?;
-        client = loop {
-            match connect_to_ask(common).await {
-                Ok(client) => break client,
-                Err(failure) if failure.exit == exit::UNAVAILABLE => tokio::time::sleep(PAUSE).await,
-                Err(failure) => return Err(failure),
-            }
-        };
-    }
-}
-
-/// Prints the events of one session. Returns the error that ended its watch.
-async fn follow(
-    client: &LockClient,
-    printer: &mut Printer<'_>,
-    hint: &mut Option<String>,
-) -> Result<QueryError, Failure> {
-    let WatchLocks { prefix, exact, .. } = printer.options;
+    let WatchLocks { prefix, exact, .. } = options;
     let mut locks = if *exact { client.watch_exact(prefix)? } else { client.watch(prefix) };
     let mut semaphores = client.watch_semaphores(prefix);
     // The state of the locks is the first event.
@@ -78,22 +53,16 @@ async fn follow(
     loop {
         tokio::select! {
             event = locks.next() => {
-                let event = match event {
-                    Ok(event) => event,
-                    Err(error) => return Ok(error),
-                };
+                let event = event?;
                 printer.print(&event)?;
                 if let WatchEvent::State(state) = &event {
                     has_state = true;
-                    // A watch of a new session does not know of the silence before it.
-                    printer.print(&WatchEvent::Resumed)?;
                     hint.take().filter(|_| state.locks.is_empty()).iter().for_each(|hint| say(hint));
                 }
             }
-            event = semaphores.next(), if has_state && is_supported => match if_supported(event) {
-                Ok(Some(event)) => printer.print_semaphores(event)?,
-                Ok(None) => is_supported = false,
-                Err(error) => return Ok(error),
+            event = semaphores.next(), if has_state && is_supported => match if_supported(event)? {
+                Some(event) => printer.print_semaphores(event)?,
+                None => is_supported = false,
             },
         }
     }
@@ -102,21 +71,12 @@ async fn follow(
 struct Printer<'a> {
     options: &'a WatchLocks,
     is_json: bool,
-    /// Silence was printed, and not yet its end.
-    is_silent: bool,
     /// A semaphore was printed, so an empty state of the semaphores is news.
     has_semaphores: bool,
 }
 
 impl Printer<'_> {
-    /// Prints an event. `Silent` and `Resumed` are printed only in turns.
-    fn print(&mut self, event: &WatchEvent) -> Result<(), Failure> {
-        if matches!(event, WatchEvent::Silent | WatchEvent::Resumed) {
-            let is_silent = matches!(event, WatchEvent::Silent);
-            if std::mem::replace(&mut self.is_silent, is_silent) == is_silent {
-                return Ok(());
-            }
-        }
+    fn print(&self, event: &WatchEvent) -> Result<(), Failure> {
         self.write(|time| event_json(event, time), || event_text(event))
     }
 

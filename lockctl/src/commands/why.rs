@@ -5,7 +5,7 @@
 mod chain;
 mod waiters;
 
-use lock_client::{LockClient, LockName, QueryError, WaitGraph};
+use lock_client::{LockName, Operator, QueryError, WaitGraph};
 
 use crate::cluster::session::ask;
 use crate::commands::locks::Named;
@@ -34,7 +34,7 @@ pub(crate) async fn why(options: &Why, common: &Common) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-async fn list(client: &LockClient, prefix: &str, is_json: bool) -> Result<(), Failure> {
+async fn list(client: &Operator, prefix: &str, is_json: bool) -> Result<(), Failure> {
     let graph = client.wait_graph(prefix).await?;
     let waiters = Waiters::all(&graph);
     match (is_json, waiters.is_empty()) {
@@ -44,7 +44,7 @@ async fn list(client: &LockClient, prefix: &str, is_json: bool) -> Result<(), Fa
     }
 }
 
-async fn explain(client: &LockClient, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
+async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
     let (graph, layout) = (visible_graph(client, name, prefix).await?, layout(false));
     let chain = Chain::new(&graph, name);
     if is_json {
@@ -68,7 +68,7 @@ async fn explain(client: &LockClient, name: &LockName, prefix: &str, is_json: bo
 }
 
 /// The waits under `prefix`, or only those under `name` if the access rules hide the others.
-async fn visible_graph(client: &LockClient, name: &LockName, prefix: &str) -> Result<WaitGraph, QueryError> {
+async fn visible_graph(client: &Operator, name: &LockName, prefix: &str) -> Result<WaitGraph, QueryError> {
     match client.wait_graph(prefix).await {
         Err(QueryError::Denied(_)) if prefix.is_empty() => {
             let graph = client.wait_graph(name.as_str()).await?;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use lock_protocol::{Mode, Party, Resource, SessionId, Share};
 
-use super::WaitGraph;
+use super::{WaitGraph, lineage};
 
 /// The units that an exclusive holder takes of a lock. More than all shared holders together.
 const EXCLUSIVE: u64 = 1 << 32;
@@ -20,7 +20,8 @@ const EXCLUSIVE: u64 = 1 << 32;
 /// Sessions that wait for each other in a cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deadlock {
-    /// The session of each link's blocker is the waiter of the next link, or of the first one.
+    /// The session of each link's blocker is the waiter of the next link, or of the first one. It can
+    /// also be an outer session of that waiter; see [`WaitGraph::nested`].
     pub links: Vec<WaitLink>,
 }
 
@@ -97,7 +98,9 @@ impl<'a> Reduced<'a> {
                 reduced.served[at] += 1;
                 reduced.take(Node::Request(waiter.number), at, waiter);
                 reduced.serve(Node::Request(waiter.number), &mut open);
-                reduced.serve(Node::Session(waiter.session), &mut open);
+                for session in lineage(&graph.parents, waiter.session) {
+                    reduced.serve(Node::Session(session), &mut open);
+                }
             }
         }
         reduced

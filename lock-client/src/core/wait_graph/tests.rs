@@ -33,12 +33,19 @@ fn queue(name: &str, holders: &[(u64, Share, u64)], waiters: &[(u64, Share, u64)
 
 /// Each link as "waiter resource blocker", with "behind" for a blocker that does not hold.
 fn cycles(queues: Vec<WaitQueue>) -> Vec<String> {
+    nested_cycles(queues, &[])
+}
+
+/// `nestings` has pairs of an inner and an outer session.
+fn nested_cycles(queues: Vec<WaitQueue>, nestings: &[(u64, u64)]) -> Vec<String> {
+    let nesting = |&(inner, outer): &(u64, u64)| Nesting { session: SessionId(inner), parent: SessionId(outer) };
+    let graph = WaitGraph::nested(queues, nestings.iter().map(nesting));
     let link = |link: &WaitLink| {
         let behind = if link.blocker_holds { "" } else { "behind " };
         format!("{} {} {behind}{}", link.waiter.session, link.resource.name(), link.blocker.session)
     };
     let cycle = |cycle: &Deadlock| cycle.links.iter().map(link).collect::<Vec<_>>().join(", ");
-    WaitGraph::new(queues).deadlocks().iter().map(cycle).collect()
+    graph.unchanged_since(&graph).deadlocks().iter().map(cycle).collect()
 }
 
 fn chain(queues: Vec<WaitQueue>, name: &str) -> Vec<String> {
@@ -129,4 +136,21 @@ fn a_long_cycle_and_many_short_ones_are_all_found() {
     let lengths: Vec<usize> = graph.deadlocks().iter().map(|cycle| cycle.links.len()).collect();
     assert_eq!(lengths, [vec![10_000], vec![2; 50]].concat());
     assert_eq!(graph.chain(&lock("0")).len(), 10_001);
+}
+
+#[test]
+fn a_wait_of_an_inner_session_counts_for_all_its_outer_sessions() {
+    let queues = || vec![queue("a", &[(1, X, 1)], &[(5, X, 10)]), queue("b", &[(2, X, 2)], &[(3, X, 11)])];
+    assert_eq!(nested_cycles(queues(), &[(3, 1), (4, 2), (5, 4)]), ["3 b 2, 5 a 1"]);
+    assert_eq!(nested_cycles(queues(), &[(3, 1), (5, 4)]), [""; 0]);
+    assert_eq!(nested_cycles(queues(), &[(5, 1), (1, 5), (3, 3)]), ["5 a 1"], "nestings in a cycle are ignored");
+}
+
+#[test]
+fn an_inner_session_that_waits_for_a_sibling_or_a_working_holder_is_no_deadlock() {
+    assert_eq!(nested_cycles(vec![queue("a", &[(2, X, 1)], &[(3, X, 10)])], &[(2, 1), (3, 1)]), [""; 0]);
+    // Session 1 makes room in the pool after its inner session has had the lock.
+    let one = units(1, 2);
+    let pool = queue("pool", &[(1, one, 1), (2, one, 2)], &[(4, one, 10)]);
+    assert_eq!(nested_cycles(vec![pool, queue("a", &[(9, X, 3)], &[(3, X, 11)])], &[(3, 1), (4, 2)]), [""; 0]);
 }

@@ -66,6 +66,42 @@ impl Calls {
         self.server.send_replace(server);
     }
 
+    /// Asks each primary until one answers or refuses for good. `last` gets the reason of each other
+    /// failure. See [`Shared::call_revision`].
+    pub(crate) async fn repeat<R, Fut>(
+        &self,
+        revision: u32,
+        permits: &Semaphore,
+        ask: impl Fn(LockServiceClient) -> Fut,
+        sleep: impl Fn(Duration) -> tokio::time::Sleep,
+        last: &Mutex<Option<String>>,
+    ) -> Result<R, CallError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        let mut server = self.server.subscribe();
+        loop {
+            let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
+            let Ok(Some(current)) = current else { return Err(QueryError::Closed.into()) };
+            if current.revision < revision {
+                return Err(CallError::UnknownCall);
+            }
+            let permit = permits.acquire().await;
+            let answer = ask(current.service).await;
+            drop(permit);
+            let failure = match answer {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason).into()),
+                Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason).into()),
+                Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed.into()),
+                Ok(Err(refusal)) => refusal.to_string(),
+                Err(error) => error.to_string(),
+            };
+            *last.lock() = Some(failure);
+            sleep(CALL_PAUSE).await;
+        }
+    }
+
     pub(crate) fn is_disconnected(&self) -> bool {
         self.is_disconnected.load(Ordering::Relaxed)
     }
@@ -103,20 +139,9 @@ impl From<CallError> for QueryError {
 impl Shared {
     /// Asks the primary until it answers or the time is over. If the primary changes, the new one
     /// is asked.
-    pub(crate) async fn call<R, Fut>(
-        &self,
-        limit: Duration,
-        ask: impl Fn(LockServiceClient) -> Fut,
-    ) -> Result<R, QueryError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
-        Ok(self.call_revision(0, &self.calls.questions, limit, ask).await?)
-    }
-
-    /// Like [`Shared::call`], for a call that only servers with at least this [`wire::REVISION`]
-    /// know. An older server is not asked, and the result is [`CallError::UnknownCall`]. Each
-    /// call takes one of `permits`.
+    ///
+    /// Only servers with at least this [`wire::REVISION`] know the call. An older server is not asked, and
+    /// the result is [`CallError::UnknownCall`]. Each call takes one of `permits`.
     pub(crate) async fn call_revision<R, Fut>(
         &self,
         revision: u32,
@@ -128,29 +153,7 @@ impl Shared {
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
     {
         let last = Mutex::new(None);
-        let asking = async {
-            let mut server = self.calls.server.subscribe();
-            loop {
-                let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
-                let Ok(Some(current)) = current else { return Err(QueryError::Closed.into()) };
-                if current.revision < revision {
-                    return Err(CallError::UnknownCall);
-                }
-                let permit = permits.acquire().await;
-                let answer = ask(current.service).await;
-                drop(permit);
-                let failure = match answer {
-                    Ok(Ok(answer)) => return Ok(answer),
-                    Ok(Err(Refusal::Invalid(reason))) => return Err(QueryError::Refused(reason).into()),
-                    Ok(Err(Refusal::Denied(reason))) => return Err(QueryError::Denied(reason).into()),
-                    Ok(Err(Refusal::SessionGone)) => return Err(QueryError::Closed.into()),
-                    Ok(Err(refusal)) => refusal.to_string(),
-                    Err(error) => error.to_string(),
-                };
-                *last.lock() = Some(failure);
-                self.sleep(CALL_PAUSE).await;
-            }
-        };
+        let asking = self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last);
         let limited = async {
             let limit = self.timeout(limit);
             let asking = std::pin::pin!(asking);

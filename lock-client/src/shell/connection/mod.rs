@@ -9,6 +9,7 @@ pub(crate) mod inbox;
 mod other_member;
 mod released_member;
 pub(crate) mod search;
+pub(crate) mod sessionless;
 mod written;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Functions for operators: semaphores, marks, sessions, and who waits for whom.
+//! Functions for operators: semaphores, sessions, and who waits for whom.
 //!
 //! A listing reads one page after the other, so its parts show the state at different moments. It
 //! ends with the page that reaches [`LOCKS_MAX`] entries.
@@ -6,27 +6,22 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    ForceRelease, ForcedGrant, Listed, Listing, LockName, LockServiceClient, Mark, PERMIT_REVISION, PermitEntry,
-    Refusal, SessionEntry,
+    ForceRelease, ForcedGrant, Listed, Listing, LockName, Nesting, PERMIT_REVISION, Page, PermitEntry, SessionEntry,
+    TEAM_REVISION,
 };
-use tarpc::client::RpcError;
 
-use crate::api::client::{LOCKS_MAX, LockClient};
+use super::{Operator, another_answer};
+use crate::api::client::LOCKS_MAX;
 use crate::core::permit_watch::SemaphoreEntry;
 use crate::core::wait_graph::{Deadlock, WaitGraph};
 use crate::error::QueryError;
-use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
 
-/// Time between the two readings of [`LockClient::deadlocks`]. Most cycles that are not deadlocks
+/// Time between the two readings of [`Operator::deadlocks`]. Most cycles that are not deadlocks
 /// end within it.
 const DEADLOCK_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) fn another_answer() -> QueryError {
-    QueryError::Refused("the server answered another question".into())
-}
-
-impl LockClient {
+impl Operator {
     /// Returns the semaphores with this prefix that have holders or waiters, by name.
     ///
     /// # Errors
@@ -70,44 +65,11 @@ impl LockClient {
     /// # Errors
     /// See [`QueryError`].
     pub async fn force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        self.ask_primary(|service| {
+        self.call(PERMIT_REVISION, |service| {
             let force = force.clone();
             async move { service.force_permit(context(), force).await }
         })
         .await
-    }
-
-    /// Returns the marks of [`LockClient::run_once`] with this prefix, by name.
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub async fn marks(&self, prefix: &str) -> Result<Vec<Mark>, QueryError> {
-        let listing = |last: Option<&Mark>| Listing::Marks {
-            prefix: prefix.to_owned(),
-            after: last.map(|last| last.name.clone()),
-        };
-        let take = |page| if let Listed::Marks { marks, more } = page { Some((marks, more)) } else { None };
-        self.all_pages(listing, take).await
-    }
-
-    /// Deletes the mark of a job, so that it can run again in the same period. Returns the mark, or
-    /// `None` if the job has none. The access rules must allow `list` and `force-release`.
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub async fn delete_mark(&self, name: impl AsRef<str>) -> Result<Option<Mark>, QueryError> {
-        let name = LockName::new(name)?;
-        let listing = Listing::Marks { prefix: name.to_string(), after: None };
-        let Listed::Marks { marks, .. } = self.list(listing).await? else { return Err(another_answer()) };
-        let Some(mark) = marks.into_iter().find(|mark| mark.name == name) else { return Ok(None) };
-        // The answer has no mark if the request was repeated, or if a later run has replaced the
-        // mark. This mark is gone in both cases.
-        self.ask_primary(|service| {
-            let (name, token) = (name.clone(), mark.token);
-            async move { service.delete_mark(context(), name, token).await }
-        })
-        .await?;
-        Ok(Some(mark))
     }
 
     /// Returns all sessions with their remaining leases, by id.
@@ -133,9 +95,24 @@ impl LockClient {
             parties += queues.iter().map(|queue| queue.holders.len() + queue.waiters.len()).sum::<usize>();
             all.extend(queues);
             if next.is_none() || next == after || parties >= LOCKS_MAX {
-                return Ok(WaitGraph::new(all));
+                let nestings = if all.is_empty() { Vec::new() } else { self.nestings(prefix).await? };
+                return Ok(WaitGraph::nested(all, nestings));
             }
             after = next;
+        }
+    }
+
+    /// Servers of older versions have no nestings.
+    async fn nestings(&self, prefix: &str) -> Result<Vec<Nesting>, QueryError> {
+        let page = |last: Option<&Nesting>| {
+            let after = last.map(|last| last.session);
+            self.call(TEAM_REVISION, move |service| async move {
+                service.nestings(context(), prefix.to_owned(), after).await
+            })
+        };
+        match collect(page).await {
+            Err(error) if error.is_unsupported() => Ok(Vec::new()),
+            nestings => nestings,
         }
     }
 
@@ -150,11 +127,7 @@ impl LockClient {
         if earlier.deadlocks().is_empty() {
             return Ok(Vec::new());
         }
-        let shared = self.shared();
-        // The timer would never fire after the end of the session.
-        let pause =
-            async { shared.within(DEADLOCK_PAUSE, shared.ended()).await.map_or(Ok(()), |()| Err(QueryError::Closed)) };
-        shared.confine(QueryError::Closed, pause).await?;
+        self.pause(DEADLOCK_PAUSE).await?;
         Ok(self.wait_graph(prefix).await?.unchanged_since(&earlier).deadlocks())
     }
 
@@ -163,7 +136,7 @@ impl LockClient {
     /// # Errors
     /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
     pub async fn list(&self, listing: Listing) -> Result<Listed, QueryError> {
-        self.ask_primary(|service| {
+        self.call(PERMIT_REVISION, |service| {
             let listing = listing.clone();
             async move { service.list(context(), listing).await }
         })
@@ -177,23 +150,28 @@ impl LockClient {
         listing: impl Fn(Option<&T>) -> Listing,
         take: impl Fn(Listed) -> Option<(Vec<T>, bool)>,
     ) -> Result<Vec<T>, QueryError> {
-        let mut all = Vec::new();
-        loop {
-            let next = listing(all.last());
-            let (entries, more) = take(self.list(next).await?).ok_or_else(another_answer)?;
-            let is_last = !more || entries.is_empty();
-            all.extend(entries);
-            if is_last || all.len() >= LOCKS_MAX {
-                return Ok(all);
-            }
-        }
+        let take = &take;
+        collect(|last| {
+            let page = self.list(listing(last));
+            async move { take(page.await?).map(|(entries, more)| Page { entries, more }).ok_or_else(another_answer) }
+        })
+        .await
     }
+}
 
-    async fn ask_primary<R, Fut>(&self, ask: impl Fn(LockServiceClient) -> Fut) -> Result<R, QueryError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
-        let shared = self.shared();
-        Ok(shared.call_revision(PERMIT_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await?)
+/// Joins the pages of a listing. `page` reads the page after an entry.
+pub(super) async fn collect<T, Fut>(page: impl Fn(Option<&T>) -> Fut) -> Result<Vec<T>, QueryError>
+where
+    Fut: Future<Output = Result<Page<T>, QueryError>>,
+{
+    let mut all = Vec::new();
+    loop {
+        let next = page(all.last());
+        let Page { entries, more } = next.await?;
+        let is_last = !more || entries.is_empty();
+        all.extend(entries);
+        if is_last || all.len() >= LOCKS_MAX {
+            return Ok(all);
+        }
     }
 }

@@ -1,20 +1,17 @@
-//! Functions for operators: list locks, read the status, and take locks by force.
+//! Functions for operators: list locks, and take locks by force.
 
-use std::pin::pin;
-
-use futures::future::{Either, select};
 use lock_protocol::{
-    FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, MemberStatus, PAGE_MAX_ENTRIES, Query, QueryAnswer,
-    ReadLocks, RetainedLocks, SessionId, WatchedLock,
+    FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES, Query, QueryAnswer, ReadLocks,
+    RetainedLocks, SessionId, WatchedLock,
 };
 
-use crate::api::client::{LOCKS_MAX, LockClient};
-use crate::api::members::member_status;
+use super::{Operator, another_answer};
+use crate::api::client::LOCKS_MAX;
 use crate::error::QueryError;
-use crate::shell::connection::calls::{CallError, QUERY_TIMEOUT, WATCH_REVISION};
+use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
 
-impl LockClient {
+impl Operator {
     /// Returns the locks with this prefix that have holders or waiters, by name, at most
     /// [`LOCKS_MAX`].
     ///
@@ -34,7 +31,7 @@ impl LockClient {
         }
     }
 
-    /// Returns one page of [`LockClient::locks`] with the names after `after`, and whether there
+    /// Returns one page of [`Operator::locks`] with the names after `after`, and whether there
     /// are more.
     ///
     /// # Errors
@@ -48,13 +45,11 @@ impl LockClient {
         let limit = u32::try_from(limit.min(PAGE_MAX_ENTRIES)).unwrap_or(u32::MAX);
         match self.query(Query::Locks { prefix: prefix.to_owned(), after, limit }).await? {
             QueryAnswer::Locks { entries, more } => Ok((entries, more)),
-            QueryAnswer::Inspect(_) | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => {
-                Err(QueryError::Refused("the server answered another question".into()))
-            }
+            QueryAnswer::Inspect(_) | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(another_answer()),
         }
     }
 
-    /// Like [`LockClient::locks_page`], with the values that the holders have published. Servers of
+    /// Like [`Operator::locks_page`], with the values that the holders have published. Servers of
     /// the first version have no values.
     ///
     /// # Errors
@@ -65,20 +60,19 @@ impl LockClient {
         after: Option<LockName>,
         limit: usize,
     ) -> Result<(Vec<WatchedLock>, bool), QueryError> {
-        let shared = self.shared();
         let page_limit = u32::try_from(limit.min(PAGE_MAX_ENTRIES)).unwrap_or(u32::MAX);
         let read = ReadLocks { prefix: prefix.to_owned(), after: after.clone(), limit: page_limit, watch: false };
         let ask = |service: lock_protocol::LockServiceClient| {
             let read = read.clone();
             async move { service.read_locks(context(), read).await }
         };
-        match shared.call_revision(WATCH_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await {
+        match self.call(WATCH_REVISION, ask).await {
             Ok(page) => Ok((page.locks, page.more)),
-            Err(CallError::UnknownCall) => {
+            Err(error) if error.is_unsupported() => {
                 let (page, more) = self.locks_page(prefix, after, limit).await?;
                 Ok((page.into_iter().map(WatchedLock::from).collect(), more))
             }
-            Err(CallError::Query(error)) => Err(error),
+            Err(error) => Err(error),
         }
     }
 
@@ -89,9 +83,7 @@ impl LockClient {
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<LockEntry, QueryError> {
         match self.query(Query::Inspect { name: LockName::new(name)? }).await? {
             QueryAnswer::Inspect(entry) => Ok(entry),
-            QueryAnswer::Locks { .. } | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => {
-                Err(QueryError::Refused("the server answered another question".into()))
-            }
+            QueryAnswer::Locks { .. } | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(another_answer()),
         }
     }
 
@@ -104,7 +96,7 @@ impl LockClient {
         let limit = u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX);
         match self.query(Query::Kept { after, limit }).await? {
             QueryAnswer::Kept { entries, more } => Ok((entries, more)),
-            _ => Err(QueryError::Refused("the server answered another question".into())),
+            _ => Err(another_answer()),
         }
     }
 
@@ -117,7 +109,7 @@ impl LockClient {
             let force = force.clone();
             async move { service.force_release(context(), force).await }
         };
-        self.shared().call(QUERY_TIMEOUT, ask).await
+        self.call(0, ask).await
     }
 
     /// Frees a retained lock without waiting for recovery or the lock delay. What the dead session
@@ -132,7 +124,7 @@ impl LockClient {
             let name = name.clone();
             async move { service.force_kept(context(), name, token).await }
         };
-        self.shared().call(QUERY_TIMEOUT, ask).await
+        self.call(0, ask).await
     }
 
     /// Sends a query to the primary.
@@ -144,24 +136,6 @@ impl LockClient {
             let query = query.clone();
             async move { service.query(context(), query).await }
         };
-        self.shared().call(QUERY_TIMEOUT, ask).await
-    }
-
-    /// Returns the status that one member reports of itself.
-    ///
-    /// # Errors
-    /// The member did not answer.
-    pub async fn member_status(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
-        self.shared().confine(QueryError::Closed, self.ask_member(endpoint)).await
-    }
-
-    async fn ask_member(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
-        let (endpoint, tls) = (endpoint.to_owned(), self.tls().cloned());
-        let asked = self.shared().handle.spawn(async move { member_status(&endpoint, tls.as_ref()).await });
-        // The clerk's runtime runs no tasks after the end of the session.
-        match select(asked, pin!(self.shared().ended())).await {
-            Either::Left((answer, _)) => answer.unwrap_or(Err(QueryError::Closed)),
-            Either::Right(_) => Err(QueryError::Closed),
-        }
+        self.call(0, ask).await
     }
 }

@@ -1,0 +1,101 @@
+//! Functions for operators: jobs and their marks.
+
+use lock_protocol::{
+    DeletedMarks, Job, Listed, Listing, LockName, LockServiceClient, Mark, PERMIT_REVISION, Page, RunOutcome,
+    TEAM_REVISION,
+};
+
+use super::listings::collect;
+use super::{Operator, another_answer};
+use crate::error::QueryError;
+use crate::shell::connection::dial::context;
+
+impl Operator {
+    /// Returns the jobs with this prefix and their latest runs, by name. Servers of older versions know
+    /// only marks, so all their outcomes are [`RunOutcome::Unknown`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn jobs(&self, prefix: &str) -> Result<Vec<Job>, QueryError> {
+        collect(|last: Option<&Job>| self.jobs_page(prefix, last.map(|last| last.run.name.clone()))).await
+    }
+
+    /// Returns one page of [`Operator::jobs`] with the names after `after`.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn jobs_page(&self, prefix: &str, after: Option<LockName>) -> Result<Page<Job>, QueryError> {
+        let ask = |service: LockServiceClient| {
+            let (prefix, after) = (prefix.to_owned(), after.clone());
+            async move { service.jobs(context(), prefix, after).await }
+        };
+        match self.call(TEAM_REVISION, ask).await {
+            Err(error) if error.is_unsupported() => {}
+            page => return page,
+        }
+        let Page { entries, more } = self.marks_page(prefix, after).await?;
+        let job = |run| Job { run, is_marked: true, outcome: RunOutcome::Unknown, ended_ms: None, schedule: None };
+        Ok(Page { entries: entries.into_iter().map(job).collect(), more })
+    }
+
+    /// Returns the job with this name, as [`Operator::jobs`] does.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn job(&self, name: impl AsRef<str>) -> Result<Option<Job>, QueryError> {
+        let name = LockName::new(name)?;
+        // A name comes before all longer names that begin with it.
+        Ok(self.jobs_page(name.as_str(), None).await?.entries.into_iter().find(|job| job.run.name == name))
+    }
+
+    /// Returns the marks of [`crate::LockClient::run_once`] with this prefix, by name.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn marks(&self, prefix: &str) -> Result<Vec<Mark>, QueryError> {
+        collect(|last: Option<&Mark>| self.marks_page(prefix, last.map(|last| last.name.clone()))).await
+    }
+
+    /// Returns one page of [`Operator::marks`] with the names after `after`.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn marks_page(&self, prefix: &str, after: Option<LockName>) -> Result<Page<Mark>, QueryError> {
+        match self.list(Listing::Marks { prefix: prefix.to_owned(), after }).await? {
+            Listed::Marks { marks, more } => Ok(Page { entries: marks, more }),
+            _ => Err(another_answer()),
+        }
+    }
+
+    /// Deletes the mark of a job, so that it can run again in the same period. Returns the mark, or
+    /// `None` if the job has none. The access rules must allow `list` and `force-release`.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn delete_mark(&self, name: impl AsRef<str>) -> Result<Option<Mark>, QueryError> {
+        let name = LockName::new(name)?;
+        let Some(Job { run: mark, .. }) = self.job(name.as_str()).await? else { return Ok(None) };
+        // The answer has no mark if the request was repeated, or if a later run has replaced the
+        // mark. This mark is gone in both cases.
+        self.call(PERMIT_REVISION, |service| {
+            let (name, token) = (name.clone(), mark.token);
+            async move { service.delete_mark(context(), name, token).await }
+        })
+        .await?;
+        Ok(Some(mark))
+    }
+
+    /// Deletes the next marks with this prefix, at most 1000. The empty prefix means all marks. Begin
+    /// without `after`, and repeat the call with [`DeletedMarks::next`] until that is `None`. After a
+    /// failover, the count can be too small.
+    ///
+    /// # Errors
+    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    pub async fn delete_marks(&self, prefix: &str, after: Option<LockName>) -> Result<DeletedMarks, QueryError> {
+        self.call(TEAM_REVISION, |service| {
+            let (prefix, after) = (prefix.to_owned(), after.clone());
+            async move { service.delete_marks(context(), prefix, after).await }
+        })
+        .await
+    }
+}

@@ -1,0 +1,96 @@
+//! The functions for operators, with or without a session.
+
+mod listings;
+mod locks;
+mod marks;
+mod of_client;
+mod usage;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_protocol::{LockServiceClient, Refusal};
+use tarpc::client::RpcError;
+use tokio::sync::Semaphore;
+
+use crate::api::client::LockClient;
+use crate::error::QueryError;
+use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
+use crate::shell::connection::sessionless::Sessionless;
+
+/// Lists and watches the state of a cluster, and ends locks and sessions by force. It follows the
+/// primary through failovers. Clones are cheap and share the connection.
+///
+/// [`crate::Builder::connect_operator`] returns one without a session, which also works in a full
+/// cluster. [`LockClient::operator`] returns one that uses the connection of a session.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let operator = lock_client::LockClient::builder(["10.0.0.1:7101"]).connect_operator().await?;
+/// for lock in operator.locks("orders/").await? {
+///     println!("{} has {} waiters", lock.name, lock.waiters.len());
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Operator(pub(super) Via);
+
+/// How an [`Operator`] reaches the primary.
+#[derive(Clone, Debug)]
+pub(super) enum Via {
+    Session(LockClient),
+    Sessionless(Arc<Sessionless>),
+}
+
+pub(super) fn another_answer() -> QueryError {
+    QueryError::Refused("the server answered another question".into())
+}
+
+impl Operator {
+    pub(super) fn calls(&self) -> &Calls {
+        match &self.0 {
+            Via::Session(client) => &client.shared().calls,
+            Via::Sessionless(connection) => connection.calls(),
+        }
+    }
+
+    /// Asks the primary, if it has at least this [`wire::REVISION`]. The call must be safe to repeat.
+    pub(super) async fn call<R, Fut>(
+        &self,
+        revision: u32,
+        ask: impl Fn(LockServiceClient) -> Fut,
+    ) -> Result<R, QueryError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        self.call_within(revision, &self.calls().questions, QUERY_TIMEOUT, ask).await
+    }
+
+    /// Like [`Operator::call`], with another timeout. The call takes one of `permits`.
+    pub(super) async fn call_within<R, Fut>(
+        &self,
+        revision: u32,
+        permits: &Semaphore,
+        limit: Duration,
+        ask: impl Fn(LockServiceClient) -> Fut,
+    ) -> Result<R, QueryError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        Ok(match &self.0 {
+            Via::Session(client) => client.shared().call_revision(revision, permits, limit, ask).await?,
+            Via::Sessionless(connection) => connection.call_revision(revision, permits, limit, ask).await?,
+        })
+    }
+
+    async fn pause(&self, time: Duration) -> Result<(), QueryError> {
+        let Via::Session(client) = &self.0 else {
+            tokio::time::sleep(time).await;
+            return Ok(());
+        };
+        let shared = client.shared();
+        // The timer would never fire after the end of the session.
+        let pause = async { shared.within(time, shared.ended()).await.map_or(Ok(()), |()| Err(QueryError::Closed)) };
+        shared.confine(QueryError::Closed, pause).await
+    }
+}

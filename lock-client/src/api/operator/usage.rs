@@ -1,0 +1,55 @@
+//! Functions for operators: who uses how much of the cluster, and ending a session.
+
+use lock_protocol::{Evicted, OwnedSession, SessionId, TEAM_REVISION, Usage};
+
+use super::Operator;
+use super::listings::collect;
+use crate::api::client::LOCKS_MAX;
+use crate::error::QueryError;
+use crate::shell::connection::dial::context;
+
+impl Operator {
+    /// Returns the use and the limit of each resource, and the use and the quota of each identity.
+    ///
+    /// # Errors
+    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    pub async fn usage(&self) -> Result<Usage, QueryError> {
+        let page = |after: Option<String>| {
+            self.call(TEAM_REVISION, move |service| {
+                let after = after.clone();
+                async move { service.usage(context(), after).await }
+            })
+        };
+        let mut usage = page(None).await?;
+        let all = &mut usage.identities;
+        while all.more && all.entries.len() < LOCKS_MAX {
+            let after = all.entries.last().map(|last| last.identity.clone());
+            let next = page(after).await?.identities;
+            all.more = next.more && !next.entries.is_empty();
+            all.entries.extend(next.entries);
+        }
+        Ok(usage)
+    }
+
+    /// Like [`Operator::sessions`], with the identity and the lock entries of each session.
+    ///
+    /// # Errors
+    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    pub async fn owned_sessions(&self) -> Result<Vec<OwnedSession>, QueryError> {
+        collect(|last: Option<&OwnedSession>| {
+            let after = last.map(|last| last.entry.session);
+            self.call(TEAM_REVISION, move |service| async move { service.owned_sessions(context(), after).await })
+        })
+        .await
+    }
+
+    /// Ends the session of any client. Its locks and permits stay taken until its lease has ended. With
+    /// `now`, they are free while the client may still use them; see [`crate::ForceRelease::now`]. The
+    /// access rules must allow `force-release` for all names.
+    ///
+    /// # Errors
+    /// See [`QueryError`], and [`QueryError::is_unsupported`] for servers of an older version.
+    pub async fn end_session(&self, session: SessionId, now: bool) -> Result<Evicted, QueryError> {
+        self.call(TEAM_REVISION, |service| async move { service.end_session(context(), session, now).await }).await
+    }
+}
