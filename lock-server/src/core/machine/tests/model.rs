@@ -8,6 +8,7 @@ mod permits;
 mod queues;
 mod reference;
 mod run;
+mod teams;
 mod values;
 
 use lock_protocol::Mode;

@@ -7,9 +7,11 @@ mod permits;
 mod queries;
 mod requests;
 mod restored;
+mod runs;
 mod sessions;
 mod sets;
 mod statistics;
+mod teams;
 mod widely_held;
 
 use lock_protocol::{

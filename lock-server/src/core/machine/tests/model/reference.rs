@@ -129,7 +129,6 @@ impl Model {
             Op::SetMark(set) => Reply::Marked(self.set_mark(set)),
             Op::DeleteMark { name, token } => Reply::DeletedMark(self.delete_mark(name, *token)),
             other => unreachable!("the model makes no {other:?}"),
-            Op::Read(_) | Op::EnablePermits => unreachable!("not generated"),
         }
     }
 

@@ -1,0 +1,72 @@
+//! The random ops of the model, with owners, quotas and evictions. The model does not know these, so the test
+//! checks their invariants.
+
+use lock_protocol::{BeginRun, EndRun, Nesting, OpenWith, RunOutcome, SessionOptions};
+
+use super::*;
+
+const QUOTAS: [u64; 3] = [4, 14, 1];
+
+/// Replaces an op by one of revision 6.
+fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
+    let ([sessions, entries, marks], owner) = (QUOTAS, ["a", "b"][random.below(2) as usize].to_owned());
+    match op {
+        Op::Open(open) => {
+            for_teams(Op::OpenWith(OpenWith { open, options: SessionOptions::default() }), machine, random)
+        }
+        Op::OpenWith(open) => Op::OpenAs { open, owner, quota: Some(sessions) },
+        Op::Request { session, .. } if random.one_in(100) => Op::Evict { session, now: random.one_in(4) },
+        Op::Request { session, .. } if random.one_in(50) => {
+            Op::SetParent(Nesting { session, parent: machine.sessions.iter().next().map_or(session, |(id, _)| id) })
+        }
+        Op::Request { session, request, .. } if random.one_in(15) => Op::Withdraw { session, request },
+        Op::Request { session, floor, request } => Op::RequestWithin { session, floor, request, quota: entries },
+        Op::Publish(publish) => Op::PublishWithin { publish, quota: entries },
+        Op::SetMark(mark) => {
+            let run = BeginRun { marks_on_success: random.one_in(2), reports_end: true, ..mark.into() };
+            Op::BeginRun { run, owner, quota: Some(marks) }
+        }
+        Op::DeleteMark { name, .. } => match machine.marks.by_name.get(&name).filter(|_| random.one_in(2)) {
+            Some(stored) => Op::EndRun(EndRun {
+                session: stored.mark.session,
+                name,
+                number: stored.number,
+                outcome: RunOutcome::Succeeded,
+                ended_ms: 1,
+            }),
+            None => Op::DeleteMarks { prefix: name.to_string(), after: None },
+        },
+        other => other,
+    }
+}
+
+#[test]
+fn l37_no_owner_exceeds_a_quota_and_a_member_that_restarts_counts_the_same() {
+    let mut most = [0; 3];
+    for seed in 0..short_or_long(4, 60) {
+        let (mut run, mut random) = (Run::new(seed), Random(seed));
+        let (mut machine, mut restarting) = (Machine::new(LIMITS), Machine::new(LIMITS));
+        let (mut whole, mut parts) = (Vec::new(), Vec::new());
+        for number in 1..=1_000 {
+            run.step();
+            let op = for_teams(run.last.clone(), &machine, &mut random).encode();
+            assert_eq!(machine.apply(number, &op), restarting.apply(number, &op));
+            restarting.restore(&restarting.snapshot()).expect("own snapshot");
+            assert_eq!(
+                (&restarting.sessions.owners, restarting.resources()),
+                (&machine.sessions.owners, machine.resources())
+            );
+            for (_, used) in machine.usage(None) {
+                most = [most[0].max(used.sessions), most[1].max(used.lock_entries), most[2].max(used.marks)];
+            }
+            if parts.is_empty() {
+                whole = restarting.snapshot();
+            }
+            let part = if parts.is_empty() { machine.begin_snapshot(1) } else { machine.next_snapshot_part(1) };
+            parts.extend(part.bytes);
+            assert!(!part.is_last || std::mem::take(&mut parts) == whole, "seed {seed}, op {number}");
+        }
+    }
+    // Recoverers may exceed the quota of sessions.
+    assert!(most[0] >= QUOTAS[0] && most[1..] == QUOTAS[1..], "{most:?}");
+}
