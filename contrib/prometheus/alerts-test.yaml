@@ -230,3 +230,75 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="PlumeriaLockStuck", job="a"}', value: 1}
+
+  - name: a job waits for a permit
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_oldest_permit_wait_seconds{job="a"}', values: 0+60x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaPermitStuck", job="a"}', value: 1}
+
+  - name: a permit is lost
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_permits_lost_total{job="a"}', values: 0x5 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaPermitsLost", job="a"}', value: 1}
+
+  - name: a run is lost
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_jobs{job="a", state="succeeded"}', values: 3x30}
+      - {series: 'plumeria_jobs{job="a", state="lost"}', values: 0x5 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaJobFailed", job="a"}', value: 1}
+
+  - name: a run hangs
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_jobs{job="a", state="running"}', values: 1x30}
+      - {series: 'plumeria_jobs{job="a", state="hung"}', values: 0x5 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaJobHung", job="a"}', value: 1}
+
+  - name: a scheduled start passes without a run
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_jobs{job="a", state="overdue"}', values: 0 1 1 0 0 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaJobOverdue", job="a"}', value: 1}

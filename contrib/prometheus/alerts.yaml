@@ -142,3 +142,46 @@ groups:
         annotations:
           summary: A client of {{ $labels.job }} has not released a lock for {{ $value | humanizeDuration }} while others wait.
           description: Use `lockctl locks` and `lockctl inspect NAME` to find the holder.
+
+      - alert: PlumeriaPermitStuck
+        expr: max by (job) (plumeria_oldest_permit_wait_seconds) > 600
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client of {{ $labels.job }} has waited {{ $value | humanizeDuration }} for a permit."
+          description: "`lockctl why` finds the holders."
+
+      - alert: PlumeriaPermitsLost
+        expr: max by (job) (increase(plumeria_permits_lost_total[5m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients of {{ $labels.job }} lost permits."
+          description: "The clients died or could not reach the cluster, or an operator took the permits."
+
+      - alert: PlumeriaJobFailed
+        expr: >
+          max by (job) (plumeria_jobs{state=~"failed|lost"}) > 0
+          or max by (job) (increase(plumeria_runs_failed_total[5m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A run of a job in {{ $labels.job }} failed or lost its lock."
+          description: "`lockctl marks` and `lockctl history` name it. The alert ends when the job succeeds or its mark is deleted."
+
+      - alert: PlumeriaJobHung
+        expr: max by (job) (plumeria_jobs{state="hung"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} jobs of {{ $labels.job }} still run although their next run is due."
+          description: "`lockctl marks` names them. `lockctl run --max-hold` stops such runs."
+
+      - alert: PlumeriaJobOverdue
+        expr: max by (job) (plumeria_jobs{state="overdue"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} jobs of {{ $labels.job }} have missed a scheduled start."
+          description: "`lockctl marks` names them. Delete the mark of a job that you have retired."

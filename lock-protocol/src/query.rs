@@ -135,7 +135,7 @@ pub struct Activity {
     pub sessions: u64,
     /// Number of locks that are held or waited for.
     pub locks: u64,
-    /// Number of places in all queues.
+    /// Number of places in the queues of all locks and semaphores.
     pub waiters: u64,
     /// Number of grants since the process started.
     pub grants: u64,

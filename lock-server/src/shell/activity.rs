@@ -18,7 +18,7 @@ pub(crate) async fn activity(handle: &Handle) -> Option<Activity> {
         Activity {
             sessions: machine.session_count() as u64,
             locks: machine.lock_count() as u64,
-            waiters: statistics.waiters,
+            waiters: statistics.waiters + machine.semaphore_counts().1.waiting,
             grants: statistics.granted_at_once + statistics.waits.count(),
             expired: statistics.expired,
         }

@@ -85,7 +85,12 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         counters: Arc::clone(&counters),
         watches: Arc::clone(&watches),
     });
-    let families = LockFamilies { counters: Arc::clone(&counters), pulse: pulse.clone(), seats: Arc::clone(&seats) };
+    let families = LockFamilies {
+        counters: Arc::clone(&counters),
+        jobs: Default::default(),
+        pulse: pulse.clone(),
+        seats: Arc::clone(&seats),
+    };
     let edge = |member: &mut Member| {
         access.iter().for_each(Access::log_warnings);
         let (handle, runtime) = (member.handle().clone(), runtime::Handle::current());

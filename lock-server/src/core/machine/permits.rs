@@ -5,6 +5,8 @@
 //! holder confirms or the holder's lease would have ended, and each answer to a keep-alive reports
 //! it until the holder confirms.
 
+use std::time::Duration;
+
 use lock_protocol::{
     ClientIdentity, FencingToken, ForceRelease, ForcedGrant, LockName, NOTICES_MAX, Notice, Outcome, PermitChange,
     PermitEntry, PermitEvent, PermitSize, RECOVERIES_MAX, RequestNumber, SessionId,
@@ -55,6 +57,12 @@ impl Machine {
     /// Number of semaphores that have holders or waiters, and of their permits.
     pub(crate) fn semaphore_counts(&self) -> (usize, PermitCounts) {
         (self.semaphores.by_name.len(), self.semaphores.counts)
+    }
+
+    /// Service time for which the oldest waiting permit has waited.
+    pub(crate) fn oldest_permit_wait(&self) -> Duration {
+        let oldest = self.semaphores.waiting.first().and_then(|token| self.semaphores.permits.get(token));
+        Duration::from_millis(oldest.map_or(0, |permit| self.time.ms_since(permit.since_us)))
     }
 
     pub(crate) fn permit_statistics(&self) -> &PermitStatistics {

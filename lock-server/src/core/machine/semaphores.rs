@@ -108,6 +108,8 @@ pub(super) struct Semaphores {
     pub(super) permits: Versioned<FencingToken, Permit>,
     pub(super) by_name: BTreeMap<LockName, Semaphore>,
     by_session: BTreeMap<SessionId, Owned>,
+    /// Waiting permits. The first one has waited longest.
+    pub(super) waiting: BTreeSet<FencingToken>,
     /// Blocked permits, by the service time at which they become free, µs.
     blocked: BTreeSet<(u64, FencingToken)>,
     pub(super) counts: PermitCounts,
@@ -155,6 +157,9 @@ impl Semaphores {
         if let PermitState::Blocked { until_us, .. } = permit.state {
             self.blocked.insert((until_us, token));
         }
+        if permit.state == PermitState::Waiting {
+            self.waiting.insert(token);
+        }
         if permit.state != PermitState::Unconfirmed {
             self.by_name.entry(permit.name.clone()).or_default().enter(token, &permit);
         }
@@ -165,6 +170,7 @@ impl Semaphores {
     pub(super) fn remove(&mut self, token: FencingToken) -> Option<Permit> {
         let Entry::Occupied(entry) = self.permits.entry(token) else { return None };
         let permit = entry.remove();
+        self.waiting.remove(&token);
         if let Entry::Occupied(mut entry) = self.by_session.entry(permit.session) {
             let owned = entry.get_mut();
             owned.by_acquire.remove(&permit.acquire);

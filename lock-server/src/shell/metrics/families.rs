@@ -25,6 +25,9 @@ rsm_service::families! {
     PERMIT_WAIT: Histogram "permit_wait_seconds" "Service time between an acquire and its grant, for permits that had to wait and were granted.";
     MARKS: Gauge "marks" "Stored marks of jobs that run once per period.";
     MARKED: Counter "marks_set_total" "Periods that were marked as done.";
+    OLDEST_PERMIT_WAIT: Gauge "oldest_permit_wait_seconds" "Service time for which the oldest waiting permit has waited.";
+    JOBS: Gauge "jobs" "Jobs by the outcome of their latest run, and those that are hung or overdue; only from the primary.";
+    RUNS_FAILED: Counter "runs_failed_total" "Runs of jobs that reported a failure.";
 
     REQUESTS: Counter "requests_total" "Requests of clients by kind, including repeated ones.";
     REFUSALS: Counter "refusals_total" "Refused requests, by reason.";

@@ -6,6 +6,7 @@
 
 mod counters;
 mod families;
+mod jobs;
 mod report;
 
 pub(crate) use counters::{Callback, Counters, Request};

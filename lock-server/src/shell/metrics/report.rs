@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::counters::Counters;
 use super::families::*;
+use super::jobs::JobCensus;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
@@ -24,6 +25,7 @@ const VISIT_MAX_REVOKES: usize = 1024;
 /// The source of the metrics of locks and sessions.
 pub(crate) struct LockFamilies {
     pub(crate) counters: Arc<Counters>,
+    pub(crate) jobs: JobCensus,
     pub(crate) pulse: watch::Receiver<Pulse>,
     pub(crate) seats: Arc<Seats>,
 }
@@ -37,6 +39,7 @@ struct MachineReport {
     terms: u64,
     semaphores: (usize, PermitCounts),
     marks: usize,
+    oldest_permit_wait: Duration,
     permits: PermitStatistics,
 }
 
@@ -52,6 +55,7 @@ impl Families for LockFamilies {
                 terms: application.terms(),
                 semaphores: application.machine().semaphore_counts(),
                 marks: application.machine().mark_count(),
+                oldest_permit_wait: application.machine().oldest_permit_wait(),
                 permits: application.machine().permit_statistics().clone(),
             });
             let (report, oldest) =
@@ -62,6 +66,8 @@ impl Families for LockFamilies {
             if let Ok(Some(oldest)) = oldest {
                 page.value(&OLDEST_REVOKE, oldest.as_secs_f64());
             }
+            let term = self.pulse.borrow().serving.map(|serving| serving.term);
+            page.labelled(&JOBS, "state", self.jobs.counts(handle, term).await.into_iter().flatten());
             let obstacle = Obstacle::find(&self.pulse.borrow(), &handle.status(), &self.seats).map(Obstacle::label);
             page.labelled(
                 &REFUSES_SESSIONS,
@@ -107,6 +113,7 @@ fn machine(page: &mut Page, report: &MachineReport) {
         terms,
         semaphores: (semaphores, counts),
         marks,
+        oldest_permit_wait,
         permits,
     } = report;
     page.value(&TERMS, terms);
@@ -131,6 +138,8 @@ fn machine(page: &mut Page, report: &MachineReport) {
     add_durations(page, &PERMIT_WAIT, &permits.waits);
     page.value(&MARKS, marks);
     page.value(&MARKED, permits.marked);
+    page.value(&OLDEST_PERMIT_WAIT, oldest_permit_wait.as_secs_f64());
+    page.value(&RUNS_FAILED, permits.failed_runs);
 }
 
 /// Adds a histogram of durations.

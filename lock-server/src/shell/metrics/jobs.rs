@@ -1,0 +1,74 @@
+//! Counts the jobs by their state.
+//!
+//! Whether a job is hung or overdue depends on the time of day, so the state machine cannot count it. With
+//! many jobs, one count takes several scrapes. Each of them reports the last complete count.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lock_protocol::{Job, LockName};
+use rsm::Handle;
+use tokio::sync::Mutex;
+
+use crate::shell::application::LockApplication;
+
+/// Longest time that one scrape spends on the count.
+const SCRAPE_TIME: Duration = Duration::from_millis(200);
+const STATES: [&str; 7] = ["running", "succeeded", "failed", "lost", "unknown", "hung", "overdue"];
+
+type Counts = BTreeMap<&'static str, u64>;
+
+/// The count that is under way, and the last complete one.
+#[derive(Default)]
+pub(crate) struct JobCensus(Mutex<Progress>);
+
+#[derive(Default)]
+struct Progress {
+    /// The period as primary in which the jobs were counted.
+    term: u64,
+    /// Last job in `partial`.
+    after: Option<LockName>,
+    partial: Counts,
+    complete: Option<Counts>,
+}
+
+impl JobCensus {
+    /// Returns `None` on a backup, which has no `term`, and until the first count is complete.
+    pub(super) async fn counts(&self, handle: &Handle, term: Option<u64>) -> Option<[(&'static str, u64); 7]> {
+        let (term, mut progress) = (term?, self.0.lock().await);
+        if progress.term != term {
+            *progress = Progress { term, ..Progress::default() };
+        }
+        drop(tokio::time::timeout(SCRAPE_TIME, progress.go_on(handle)).await);
+        let counts = progress.complete.as_ref()?;
+        Some(STATES.map(|state| (state, counts.get(state).copied().unwrap_or(0))))
+    }
+}
+
+impl Progress {
+    /// Counts up to the last job. The caller may drop this future.
+    async fn go_on(&mut self, handle: &Handle) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        loop {
+            let after = self.after.clone();
+            let read = move |application: &mut LockApplication| application.machine().jobs("", after.as_ref());
+            let Some(mut page) = handle.visit(read).await else { return };
+            for state in page.entries.iter().flat_map(|job| states(job, now_ms)) {
+                *self.partial.entry(state).or_default() += 1;
+            }
+            self.after = page.entries.pop().filter(|_| page.more).map(|last| last.run.name);
+            if self.after.is_none() {
+                self.complete = Some(std::mem::take(&mut self.partial));
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+fn states(job: &Job, now_ms: u64) -> impl Iterator<Item = &'static str> {
+    [Some(job.outcome.label()), job.is_hung(now_ms).then_some("hung"), job.is_overdue(now_ms).then_some("overdue")]
+        .into_iter()
+        .flatten()
+}
