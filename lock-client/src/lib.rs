@@ -181,7 +181,7 @@ pub use crate::api::fenced::{FencedStore, StaleToken};
 pub use crate::api::members::{
     change_members, check_connection, member_about, member_activity, member_kept, member_status,
 };
-pub use crate::api::once::{Once, OnceError, Retry, Run};
+pub use crate::api::once::{Once, OnceError, Retry, Run, RunRequest};
 pub use crate::api::operator::Operator;
 pub use crate::api::releasing::Releasing;
 pub use crate::api::semaphores::{Permit, PermitError, Semaphore};

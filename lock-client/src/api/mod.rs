@@ -9,6 +9,7 @@ pub(crate) mod connect;
 pub(crate) mod fenced;
 mod hooks;
 pub(crate) mod members;
+mod nesting;
 pub(crate) mod once;
 pub(crate) mod operator;
 pub(crate) mod releasing;

@@ -1,15 +1,20 @@
-//! Jobs that run once per period (L35).
+//! Jobs that run once per period (L35), and the outcomes of their runs (L39).
 
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use lock_protocol::{Holder, LockServiceClient, Mark, Marked, Mode, PERMIT_REVISION, Period, SetMark};
+use lock_protocol::{
+    BeginRun, Begun, EndRun, FencingToken, Holder, Job, LockName, LockServiceClient, Mark, Marked, Mode,
+    PERMIT_REVISION, Period, RunOutcome, Schedule, SetMark, TEAM_REVISION,
+};
 
 use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
-use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::calls::{CallError, QUERY_TIMEOUT};
 use crate::shell::connection::dial::context;
 use crate::shell::locks::guard::LockGuard;
+use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 
 /// Whether another caller may run the job again in the same period.
@@ -21,6 +26,38 @@ pub enum Retry {
     /// The period is marked by [`Run::succeeded`]. A job can run twice if its host fails between
     /// the end of the work and that call.
     AfterFailure,
+}
+
+/// The run that a caller asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RunRequest {
+    /// The period in which the job runs once.
+    pub period: Period,
+    /// Whether a failed run uses up the period.
+    pub retry: Retry,
+    schedule: Option<Schedule>,
+    reports_end: bool,
+}
+
+impl RunRequest {
+    /// A run as [`LockClient::run_once`] asks for it.
+    pub fn new(period: Period, retry: Retry) -> Self {
+        RunRequest { period, retry, schedule: None, reports_end: false }
+    }
+
+    /// Lets the cluster report the job as overdue, and keep its mark until an operator deletes it.
+    #[must_use]
+    pub fn with_schedule(self, schedule: Schedule) -> Self {
+        RunRequest { schedule: Some(schedule), ..self }
+    }
+
+    /// Promises a call of [`Run::end`] or [`Run::succeeded`]. A run that ends without one then counts as
+    /// lost, instead of unknown.
+    #[must_use]
+    pub fn reporting_end(self) -> Self {
+        RunRequest { reports_end: true, ..self }
+    }
 }
 
 /// The result of [`LockClient::run_once`].
@@ -43,6 +80,8 @@ pub struct Run {
     period: Period,
     started: SystemTime,
     retry: Retry,
+    /// See [`SetMark::number`].
+    number: u64,
 }
 
 /// Why it is unknown whether the caller may run the job, or why a period was not marked.
@@ -88,14 +127,30 @@ impl LockClient {
     /// # Errors
     /// See [`OnceError`]. The caller must not run the job.
     pub async fn run_once(&self, name: impl AsRef<str>, period: Period, retry: Retry) -> Result<Once, OnceError> {
-        let (name, started) = (name.as_ref(), SystemTime::now());
+        self.run_once_with(name, RunRequest::new(period, retry)).await
+    }
+
+    /// Like [`LockClient::run_once`], with further settings.
+    ///
+    /// # Errors
+    /// See [`OnceError`]. The caller must not run the job.
+    pub async fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
+        let name = name.as_ref();
         let Some(guard) = self.try_acquire(name, Mode::Exclusive).await? else {
             return Ok(Once::Active(self.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next())));
         };
-        Ok(match guard.ask_mark(period, started, retry == Retry::AfterFailure).await? {
-            None => Once::Run(Run { guard, period, started, retry }),
-            Some(mark) => Once::Done(mark),
-        })
+        Ok(guard.begin_run(&request).await?.map_or_else(Once::Done, Once::Run))
+    }
+
+    /// The latest run of a job. It needs only the right to acquire the name. Without the right to list
+    /// it, the run has no session, client, host and process.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn latest_run(&self, name: impl AsRef<str>) -> Result<Option<Job>, QueryError> {
+        let period = Period::new(0, 1).expect("1 ms is a valid length");
+        let question = check(self.shared(), LockName::new(name.as_ref())?, FencingToken(0), period);
+        Ok(begin_run(self.shared(), &question.into()).await?.latest)
     }
 }
 
@@ -116,28 +171,70 @@ impl Run {
     }
 
     /// Reports that the job is done. With [`Retry::AfterFailure`] this marks the period. With
-    /// [`Retry::Never`] the period is marked already, and this does nothing.
+    /// [`Retry::Never`] the period is marked already, so a report that fails is no error.
     ///
     /// # Errors
     /// See [`OnceError`]. Another caller may then run the job again.
     pub async fn succeeded(&self) -> Result<(), OnceError> {
-        match self.retry {
-            Retry::Never => Ok(()),
+        let reported = self.end(RunOutcome::Succeeded).await;
+        if self.retry == Retry::Never { Ok(()) } else { reported }
+    }
+
+    /// Reports the outcome. The first one stays. With [`Retry::AfterFailure`], a success marks the
+    /// period. Members of earlier versions store only that mark.
+    ///
+    /// # Errors
+    /// See [`OnceError`].
+    pub async fn end(&self, outcome: RunOutcome) -> Result<(), OnceError> {
+        let shared = self.guard.exclusive_session()?;
+        let (session, number, ended_ms) = (shared.session_id(), self.number, ms_since_1970(SystemTime::now()));
+        let ask = |service: LockServiceClient| {
+            let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
+            async move { service.end_run(context(), end).await }
+        };
+        let is_stored = match shared.call_revision(TEAM_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await {
+            Err(CallError::UnknownCall) => false,
+            answer => answer.map_err(QueryError::from)?,
+        };
+        // The cluster has no record of a run that began before an upgrade, or that an operator has deleted.
+        if !is_stored && self.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
             // While the lock is held, only an earlier call of this function can have set a mark.
-            Retry::AfterFailure => self.guard.set_mark(self.period, self.started).await.map(drop),
+            self.guard.set_mark(self.period, self.started).await?;
         }
+        Ok(())
     }
 }
 
 impl LockGuard {
-    /// Marks a period as done for the name of this exclusive lock. This is the second step of
-    /// [`LockClient::run_once`]. Returns `None` on success, and otherwise the mark that ends after the
+    /// The second step of [`LockClient::run_once_with`], for a caller that has acquired the exclusive
+    /// lock itself. Returns the run, or the mark that ends after the start of the period.
+    ///
+    /// # Errors
+    /// See [`OnceError`].
+    pub async fn begin_run(self, request: &RunRequest) -> Result<Result<Run, Mark>, OnceError> {
+        let RunRequest { period, retry, schedule, reports_end } = request.clone();
+        let (shared, started) = (self.exclusive_session()?, SystemTime::now());
+        let mark = self.attempt(&shared, period, started);
+        let (number, marks_on_success) = (mark.number, retry == Retry::AfterFailure);
+        let begin = BeginRun { mark, schedule, marks_on_success, reports_end };
+        let other = match begin_run(&shared, &begin).await {
+            Err(CallError::UnknownCall) => {
+                set_mark(&shared, SetMark { only_check: marks_on_success, ..begin.mark }).await?
+            }
+            begun => other_mark(begun.map_err(QueryError::from)?.marked)?,
+        };
+        Ok(other.map_or_else(|| Ok(Run { guard: self, period, started, retry, number }), Err))
+    }
+
+    /// Marks a period as done for the name of this exclusive lock, without an outcome.
+    /// Returns `None` on success, and otherwise the mark that ends after the
     /// start of this period. The session releases the lock after its use instead of caching it.
     ///
     /// # Errors
     /// See [`OnceError`].
     pub async fn set_mark(&self, period: Period, started: SystemTime) -> Result<Option<Mark>, OnceError> {
-        self.ask_mark(period, started, false).await
+        let shared = self.exclusive_session()?;
+        set_mark(&shared, self.attempt(&shared, period, started)).await
     }
 
     /// Like [`LockGuard::set_mark`], but stores nothing.
@@ -145,31 +242,51 @@ impl LockGuard {
     /// # Errors
     /// See [`OnceError`].
     pub async fn check_mark(&self, period: Period) -> Result<Option<Mark>, OnceError> {
-        self.ask_mark(period, UNIX_EPOCH, true).await
+        let shared = self.exclusive_session()?;
+        set_mark(&shared, check(&shared, self.name().clone(), self.token(), period)).await
     }
 
-    async fn ask_mark(&self, period: Period, started: SystemTime, only_check: bool) -> Result<Option<Mark>, OnceError> {
-        let shared = self.stop_caching().filter(|_| self.mode() == Mode::Exclusive).ok_or(OnceError::NotHeld)?;
-        let started_ms = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let mark = SetMark {
-            session: shared.session_id(),
-            name: self.name().clone(),
-            token: self.token(),
-            number: shared.calls.next_value.fetch_add(1, Ordering::Relaxed),
-            period,
-            started_ms: u64::try_from(started_ms).unwrap_or(u64::MAX),
-            only_check,
-        };
-        let ask = |service: LockServiceClient| {
-            let mark = mark.clone();
-            async move { service.set_mark(context(), mark).await }
-        };
-        let answer = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await;
-        match answer.map_err(QueryError::from)? {
-            Marked::Yours => Ok(None),
-            Marked::Taken(mark) => Ok(Some(mark)),
-            Marked::NotHeld => Err(OnceError::NotHeld),
-            Marked::LimitReached { limit } => Err(OnceError::Limit(limit)),
-        }
+    fn exclusive_session(&self) -> Result<Arc<Shared>, OnceError> {
+        self.stop_caching().filter(|_| self.mode() == Mode::Exclusive).ok_or(OnceError::NotHeld)
     }
+
+    fn attempt(&self, shared: &Shared, period: Period, started: SystemTime) -> SetMark {
+        let check = check(shared, self.name().clone(), self.token(), period);
+        SetMark { started_ms: ms_since_1970(started), only_check: false, ..check }
+    }
+}
+
+/// A request with a new number that stores nothing.
+fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -> SetMark {
+    let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
+    SetMark { session: shared.session_id(), name, token, number, period, started_ms: 0, only_check: true }
+}
+
+/// The call counts as unknown until all members know it.
+async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Begun, CallError> {
+    let ask = |service: LockServiceClient| async move { service.begin_run(context(), begin.clone()).await };
+    shared
+        .call_revision(TEAM_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask)
+        .await?
+        .ok_or(CallError::UnknownCall)
+}
+
+async fn set_mark(shared: &Shared, mark: SetMark) -> Result<Option<Mark>, OnceError> {
+    let mark = &mark;
+    let ask = |service: LockServiceClient| async move { service.set_mark(context(), mark.clone()).await };
+    let answer = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await;
+    other_mark(answer.map_err(QueryError::from)?)
+}
+
+fn other_mark(marked: Marked) -> Result<Option<Mark>, OnceError> {
+    match marked {
+        Marked::Yours => Ok(None),
+        Marked::Taken(mark) => Ok(Some(mark)),
+        Marked::NotHeld => Err(OnceError::NotHeld),
+        Marked::LimitReached { limit } => Err(OnceError::Limit(limit)),
+    }
+}
+
+fn ms_since_1970(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

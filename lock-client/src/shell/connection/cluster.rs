@@ -35,6 +35,11 @@ struct Known {
 }
 
 impl ClusterIdentity {
+    /// A number that differs between clusters. `None` until the first session is open.
+    pub fn fingerprint(&self) -> Option<u64> {
+        self.id().map(|id| id.0)
+    }
+
     fn id(&self) -> Option<Fingerprint> {
         Some(Fingerprint(self.0.id.load(Ordering::SeqCst))).filter(|id| id.0 != 0)
     }
