@@ -10,8 +10,11 @@
 use std::time::Duration;
 
 use futures::future::{FutureExt, select_all};
-use lock_client::{AcquireError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize};
+use lock_client::{
+    AcquireError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError, PermitSize, Run,
+};
 
+use crate::cluster::nesting;
 use crate::cluster::session::{close, connect};
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
@@ -38,7 +41,7 @@ impl WaitLimit {
 }
 
 /// The locks that a command line asks for.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct LockRequest<'a> {
     /// In the order typed. Never empty.
     pub(crate) names: &'a [LockName],
@@ -75,13 +78,14 @@ impl<'a> LockRequest<'a> {
     }
 }
 
-/// All locks of a request, or its permit.
+/// All locks of a request, its permit, or the run of its job.
 #[derive(Debug)]
 pub(crate) struct HeldLocks {
     pub(crate) client: LockClient,
     /// In the order of the request.
     pub(super) guards: Vec<LockGuard>,
     pub(super) permit: Option<Permit>,
+    pub(super) run: Option<Run>,
     /// Time from the request to the last grant.
     pub(crate) waited: Duration,
 }
@@ -89,8 +93,7 @@ pub(crate) struct HeldLocks {
 impl HeldLocks {
     /// Time for which all of them are certainly held.
     pub(crate) fn valid_for(&self) -> Duration {
-        self.guards
-            .iter()
+        self.guards()
             .map(LockGuard::valid_for)
             .chain(self.permit.iter().map(Permit::valid_for))
             .min()
@@ -101,19 +104,18 @@ impl HeldLocks {
     pub(crate) async fn lost(&self) {
         if let Some(permit) = &self.permit {
             permit.lost().await;
-        } else if !self.guards.is_empty() {
-            select_all(self.guards.iter().map(|guard| guard.lost().boxed())).await;
+        } else if self.guards().next().is_some() {
+            select_all(self.guards().map(|guard| guard.lost().boxed())).await;
         }
     }
 
     /// The fencing tokens, in the order of the request.
     pub(crate) fn tokens(&self) -> Vec<u64> {
-        self.guards
-            .iter()
-            .map(LockGuard::token)
-            .chain(self.permit.iter().map(Permit::token))
-            .map(|token| token.0)
-            .collect()
+        self.guards().map(LockGuard::token).chain(self.permit.iter().map(Permit::token)).map(|token| token.0).collect()
+    }
+
+    fn guards(&self) -> impl Iterator<Item = &LockGuard> {
+        self.guards.iter().chain(self.run.iter().map(Run::guard))
     }
 
     /// The slot of the permit.
@@ -124,7 +126,7 @@ impl HeldLocks {
     /// Releases the locks and closes the session. Returns false if the cluster does not confirm it.
     /// Then the locks are free when the lease ends.
     pub(crate) async fn release(self) -> bool {
-        drop((self.guards, self.permit));
+        drop((self.guards, self.permit, self.run));
         close(&self.client).await
     }
 }
@@ -169,14 +171,18 @@ pub(crate) async fn acquire(
     common: &Common,
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<HeldLocks, Failure> {
-    let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| match (request.permit, request.names) {
-        (Some(size), [name]) => {
-            Ok((Vec::new(), Some(acquire_permit(client, name, size, request.limit, waiting).await?)))
+    let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
+        let never = |reason| NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason));
+        nesting::enter(client, request, common).await.map_err(never)?;
+        match (request.permit, request.names) {
+            (Some(size), [name]) => {
+                Ok((Vec::new(), Some(acquire_permit(client, name, size, request.limit, waiting).await?)))
+            }
+            _ => Ok((acquire_locks(client, request, waiting).await?, None)),
         }
-        _ => Ok((acquire_locks(client, request, waiting).await?, None)),
     };
     let (client, (guards, permit), waited) = in_session(request, common, interrupted, attempt).await?;
-    let held = HeldLocks { client, guards, permit, waited };
+    let held = HeldLocks { client, guards, permit, run: None, waited };
     let names: Vec<_> = request.names.iter().map(LockName::as_str).collect();
     tracing::debug!(?names, tokens = ?held.tokens(), ?waited, "acquired");
     Ok(held)

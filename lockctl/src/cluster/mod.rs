@@ -4,6 +4,7 @@ pub(crate) mod expiry;
 pub(crate) mod listings;
 pub(crate) mod lock_pages;
 pub(crate) mod lock_request;
+pub(crate) mod nesting;
 pub(crate) mod observer;
 pub(crate) mod period_request;
 pub(crate) mod session;

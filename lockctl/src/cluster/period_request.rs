@@ -1,100 +1,132 @@
-//! Decides whether this call of `run --once-per` starts its command.
+//! Decides whether this call of a scheduled job starts its command, and reports the outcome.
 //!
 //! A run holds the exclusive lock of the job's name, so two runs never overlap. Only the holder
 //! checks and sets the mark, so two runs never both find a period free.
 
-use std::time::SystemTime;
+use std::time::{Duration, Instant};
 
-use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period};
+use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
 
-use crate::cluster::listings;
-use crate::cluster::lock_request::{HeldLocks, LockRequest, NotAcquired, acquire_locks, in_session};
+use crate::cluster::lock_request::{HeldLocks, LockRequest, NotAcquired, WaitLimit, acquire_locks, in_session};
 use crate::cluster::session::close;
 use crate::cluster::waiting::Waiting;
+use crate::cluster::{listings, nesting};
 use crate::options::arguments::Common;
 use crate::output::failure::Failure;
+use crate::output::say;
 
-/// The period in which a job is to run.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PeriodRequest {
-    pub(crate) period: Period,
-    /// The mark is set after a successful run, instead of before the start.
-    pub(crate) retries: bool,
-}
+/// Time that a new holder of the lock has to begin its run. Until then, a host that was a moment
+/// faster looks like a program that is no run of the job.
+const BEGIN_MAX: Duration = Duration::from_secs(5);
+/// Time between two looks at such a holder.
+const BEGIN_POLL: Duration = Duration::from_millis(100);
 
-/// Why a run is skipped.
+/// Why a run is skipped. A holder is unknown if it has just left or may not be listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Skip {
-    /// This period or a later one is marked.
+    /// A mark ends after the start of this period.
     Done { mark: Mark, is_active: bool },
-    /// The lock is in use. The holder is unknown if it has just left or may not be listed.
-    Active(Option<Holder>),
+    /// A run without such a mark holds the lock.
+    Active { run: Mark, holder: Option<Holder> },
+    /// The holder of the lock has begun no run that the cluster knows.
+    Held(Option<Holder>),
+    /// A run around this call holds the lock, as this text says.
+    Nested(String),
 }
 
-impl PeriodRequest {
-    /// Acquires the lock of the job and the period, or says why the run is skipped.
-    pub(crate) async fn acquire(
-        self,
-        request: &LockRequest<'_>,
-        common: &Common,
-        interrupted: impl AsyncFnMut() -> Failure,
-    ) -> Result<Result<HeldLocks, Skip>, Failure> {
-        let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
-            let guards = match (acquire_locks(client, request, waiting).await, request.names) {
-                (Err(NotAcquired::InUse(_)), [name]) => return Ok(Err(self.why_in_use(client, name).await)),
-                (guards, _) => guards?,
-            };
-            for guard in &guards {
-                let taken = match self.retries {
-                    true => guard.check_mark(self.period).await,
-                    false => guard.set_mark(self.period, SystemTime::now()).await,
-                };
-                if let Some(mark) = taken.map_err(|error| NotAcquired::Failed(self.failure(error)))? {
-                    return Ok(Err(Skip::Done { mark, is_active: false }));
-                }
-            }
-            Ok(Ok(guards))
+impl Skip {
+    /// Whether exactly this period has its run. Every other skip needs the attention of a user.
+    pub(crate) fn has_run_of(&self, period: Period) -> bool {
+        matches!(self, Skip::Done { mark: run, .. } | Skip::Active { run, .. } if run.period == period)
+    }
+}
+
+/// Acquires the lock of the job and the period, or says why the run is skipped.
+pub(crate) async fn begin(
+    once: &RunRequest,
+    request: &LockRequest<'_>,
+    common: &Common,
+    interrupted: impl AsyncFnMut() -> Failure,
+) -> Result<Result<HeldLocks, Skip>, Failure> {
+    let attempt =
+        async |client: &LockClient, waiting: &mut Waiting<'_>| match nesting::enter(client, request, common).await {
+            Ok(()) => begin_in(client, once, *request, waiting).await,
+            Err(reason) => Ok(Err(Skip::Nested(reason))),
         };
-        match in_session(request, common, interrupted, attempt).await? {
-            (client, Ok(guards), waited) => Ok(Ok(HeldLocks { client, guards, permit: None, waited })),
-            (client, Err(skip), _) => {
-                close(&client).await;
-                Ok(Err(skip))
-            }
+    match in_session(request, common, interrupted, attempt).await? {
+        (client, Ok(run), waited) => {
+            Ok(Ok(HeldLocks { client, guards: Vec::new(), permit: None, run: Some(run), waited }))
+        }
+        (client, Err(skip), _) => {
+            close(&client).await;
+            Ok(Err(skip))
         }
     }
+}
 
-    /// The answers only improve the message, so errors are ignored.
-    async fn why_in_use(self, client: &LockClient, name: &LockName) -> Skip {
-        let (lock, mark) = tokio::join!(client.inspect(name.as_str()), listings::mark(client, name));
-        let mut holders = lock.map(|lock| lock.holders).unwrap_or_default().into_iter();
-        let holder = holders.find(|holder| holder.session != client.session());
-        match mark.ok().flatten().filter(|mark| self.period.from_ms() < mark.period.until_ms()) {
-            Some(mark) => Skip::Done { is_active: holder.is_some_and(|holder| holder.token == mark.token), mark },
-            None => Skip::Active(holder),
+/// The request has exactly one name.
+async fn begin_in(
+    client: &LockClient,
+    once: &RunRequest,
+    mut request: LockRequest<'_>,
+    waiting: &mut Waiting<'_>,
+) -> Result<Result<Run, Skip>, NotAcquired> {
+    let mut first_look = None;
+    let guard = loop {
+        let skip = match acquire_locks(client, &request, waiting).await {
+            Err(NotAcquired::InUse(_)) => why_in_use(client, &request.names[0], once.period).await,
+            guards => break guards?.remove(0),
+        };
+        let Skip::Held(holder) = &skip else { return Ok(Err(skip)) };
+        let held_for = Duration::from_millis(holder.as_ref().map_or(0, |holder| holder.since_ms));
+        if held_for.max(first_look.get_or_insert_with(Instant::now).elapsed()) >= BEGIN_MAX {
+            return Ok(Err(skip));
         }
-    }
+        tracing::debug!("the holder of the lock has begun no run yet");
+        tokio::time::sleep(BEGIN_POLL).await;
+        request.limit = WaitLimit::Try;
+    };
+    let begun = guard.begin_run(once).await.map_err(|error| NotAcquired::Failed(not_begun(once, error)))?;
+    Ok(begun.map_err(|mark| Skip::Done { mark, is_active: false }))
+}
 
-    fn failure(self, error: OnceError) -> Failure {
-        use lock_client::QueryError::{Closed, NoPrimary};
-        let is_in_doubt =
-            !self.retries && matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
-        let doubt = if is_in_doubt { ", but the period may count as done (see 'lockctl marks')" } else { "" };
-        let Failure { exit, line } = error.into();
-        Failure::new(exit, format!("the command was not started{doubt}: {line}"))
-    }
-
-    /// Call this after a successful run, while the lock is held.
-    pub(crate) async fn succeeded(self, held: &HeldLocks, started: SystemTime) -> Result<(), Failure> {
-        for guard in held.guards.iter().filter(|_| self.retries) {
-            guard.set_mark(self.period, started).await.map_err(|error| {
-                let Failure { exit, line } = error.into();
-                Failure::new(
-                    exit,
-                    format!("the command succeeded, but its mark may be missing, so it can run again: {line}"),
-                )
-            })?;
+/// If a question fails, the result is [`Skip::Held`], which is never quiet.
+async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Skip {
+    let (lock, latest) = tokio::join!(client.inspect(name.as_str()), client.latest_run(name.as_str()));
+    let mut holders = lock.map(|lock| lock.holders).unwrap_or_default().into_iter();
+    let holder = holders.find(|holder| holder.session != client.session());
+    let latest = match latest {
+        Ok(job) => job.map(|job| (job.is_marked, job.outcome == RunOutcome::Running, job.run)),
+        // Members of earlier versions know only marks.
+        Err(_) => {
+            let mark = listings::mark(client, name).await.ok().flatten();
+            mark.map(|mark| (true, holder.as_ref().is_some_and(|holder| holder.token == mark.token), mark))
         }
-        Ok(())
+    };
+    match latest {
+        Some((true, is_active, mark)) if period.from_ms() < mark.period.until_ms() => Skip::Done { mark, is_active },
+        Some((_, true, run)) => Skip::Active { run, holder },
+        _ => Skip::Held(holder),
     }
+}
+
+fn not_begun(once: &RunRequest, error: OnceError) -> Failure {
+    use lock_client::QueryError::{Closed, NoPrimary};
+    let is_in_doubt =
+        once.retry == Retry::Never && matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
+    let doubt = if is_in_doubt { ", but the period may count as done (see 'lockctl marks')" } else { "" };
+    let Failure { exit, line } = error.into();
+    Failure::new(exit, format!("the command was not started{doubt}: {line}"))
+}
+
+/// Reports the outcome, while the lock is held. Fails only if the mark of a successful run depends on it.
+pub(crate) async fn end(once: &RunRequest, held: &HeldLocks, outcome: RunOutcome) -> Result<(), Failure> {
+    let Some(run) = &held.run else { return Ok(()) };
+    let Err(Failure { exit, line }) = run.end(outcome).await.map_err(Failure::from) else { return Ok(()) };
+    if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
+        let line = format!("the command succeeded, but its mark may be missing, so it can run again: {line}");
+        return Err(Failure::new(exit, line));
+    }
+    say(&format!("the outcome may not be recorded, so 'lockctl marks' can show this run as lost: {line}"));
+    Ok(())
 }

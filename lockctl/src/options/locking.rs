@@ -8,7 +8,7 @@ use lock_client::input::find_character;
 use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
 
-use crate::options::values::{duration, lease, lock_name, lock_value, period, process, units};
+use crate::options::values::{duration, lease, lock_name, lock_value, max_hold, offset, period, process, units};
 
 /// Mode, wait and lease of `run` and `acquire`.
 #[derive(Clone, Debug, Args)]
@@ -52,17 +52,24 @@ const NOT_ONCE: [&str; 5] = ["shared", "try_only", "value", "limit", "weight"];
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options for scheduled jobs")]
 pub(crate) struct OnceOptions {
+    /// Start the command on only one host for each start of this cron expression, such as '0 3 * * *'
+    #[arg(long, value_name = "CRON", group = "periods", conflicts_with_all = NOT_ONCE, conflicts_with = "offset")]
+    pub(crate) schedule: Option<String>,
+    /// Time zone in which the scheduler reads that expression, such as UTC or Europe/London
+    #[arg(long, alias = "timezone", value_name = "ZONE", requires = "schedule")]
+    #[arg(conflicts_with_all = NOT_ONCE, conflicts_with_all = ["once_per", "offset"])]
+    pub(crate) time_zone: Option<String>,
     /// Start the command on only one host in each period of this length, such as 1h or 1d
-    #[arg(long, value_name = "TIME", value_parser = period, conflicts_with_all = NOT_ONCE)]
+    #[arg(long, value_name = "TIME", value_parser = period, group = "periods", conflicts_with_all = NOT_ONCE)]
     pub(crate) once_per: Option<Duration>,
     /// Begin each period this much later. Periods count from 1970 in UTC [default: 0s]
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    #[arg(long, value_name = "TIME", value_parser = offset, requires = "once_per", conflicts_with_all = NOT_ONCE)]
     pub(crate) offset: Option<Duration>,
     /// Count the period as done only if the command succeeds, so that another call can try again
-    #[arg(long, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    #[arg(long, requires = "periods", conflicts_with_all = NOT_ONCE)]
     pub(crate) retry_failed: bool,
-    /// Do not say why a run is skipped
-    #[arg(long, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    /// Do not report a skip if this period has its run
+    #[arg(long, requires = "periods", conflicts_with_all = NOT_ONCE)]
     pub(crate) quiet: bool,
 }
 
@@ -87,7 +94,10 @@ pub(crate) struct Run {
     /// Time between SIGTERM and SIGKILL [default: a fifth of the lease]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
-    /// Names of the locks, or one name with --limit or --once-per
+    /// End the command after this time, as if the lock were lost [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = max_hold)]
+    pub(crate) max_hold: Option<Duration>,
+    /// Names of the locks, or one name with --limit, --schedule or --once-per
     #[arg(value_name = "NAME", value_parser = lock_name)]
     pub(crate) names: Vec<LockName>,
     /// The command and its arguments

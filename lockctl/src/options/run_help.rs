@@ -1,4 +1,4 @@
-//! The help of `lockctl run`.
+//! Text below the options in the help of `lockctl run`. Lines have at most 80 columns.
 
 pub(crate) const RUN: &str = "\
 lockctl waits until it holds all locks, runs the command, and releases the locks
@@ -11,13 +11,13 @@ The command gets these variables:
                            several
   LOCK_SLOT                with --limit: the lowest number from 0 that no other
                            holder has, for example to choose a GPU or a port
-  LOCK_PERIOD              with --once-per: start of the period, in RFC 3339
+  LOCK_PERIOD              scheduled jobs: start of the period, in RFC 3339
 
 If the lease cannot be renewed, lockctl ends the command before another client
 can get the lock: first with SIGTERM, and after --grace with SIGKILL. Processes
 that the command leaves running are ended before the lock is released. Signals
 to lockctl are forwarded to the command. Ctrl-Z does not suspend it, because it
-would lose the lock.
+would lose the lock. --max-hold ends the command in the same way.
 
 lockctl cannot end processes with their own session (daemons, setsid) or of
 another user: write 'sudo lockctl run ...', not 'lockctl run ... sudo'. It
@@ -25,7 +25,9 @@ cannot act while it is stopped or its host is suspended. If two writers at once
 would do damage, send LOCK_TOKEN with each read and write, and let the storage
 refuse a token that is smaller than an earlier one.
 
-Name all locks that the command needs. A run inside a run can wait for ever.
+Name all locks that the command needs. A run inside a run exits with 75 at once
+if the runs around it hold what it needs. A scheduled job reports a skip then.
+Other nested runs can block each other, which 'lockctl deadlocks' shows.
 
 With --value, others see the text while the lock is held, for example the
 address of a leader.
@@ -34,13 +36,29 @@ With --limit, NAME is a semaphore, which is independent of the lock of that
 name. Clients get their permits in the order in which they asked. If their
 limits differ, each waits until it fits under its own.
 
-With --once-per, the first call of each period starts the command. The others
-say who ran it, and exit with 0. So does a call that finds a run still active,
-after --wait if that is given. A failed run counts, unless you pass
---retry-failed. Each host finds the period by its own clock, so a start near a
+With --schedule or --once-per, the first call of each period starts the command.
+The others say who ran it, and exit with 0. So does a call that finds the lock
+in use, after --wait if that is given. If a new holder has begun no run, the
+call first waits up to 5 s for that. A failed run counts, unless you pass
+--retry-failed. 'lockctl marks' lists the latest runs and their outcomes.
+
+--schedule does not wait for a start: cron or another scheduler calls lockctl.
+A period runs from one start to the next. A call that is up to 60 s early, at
+most half the interval, counts for the coming start. The expression is
+'MINUTE HOUR DAY MONTH WEEKDAY' with *, ?, lists, ranges, steps and names, or
+one of @hourly, @daily, @weekly, @monthly and @yearly. 0 and 7 are Sunday, and
+the DAY L is the last one. CRON_TZ=ZONE before it replaces --time-zone.
+If neither DAY nor WEEKDAY is *, either must match, and with +WEEKDAY both.
+lockctl refuses '0 0 */2 * 1', because cron and Kubernetes disagree about it.
+
+When the clocks change, a skipped time starts at the change, and a repeated time
+starts only in its first pass. If MINUTE or HOUR begins with *, a skipped time
+has no start, and a repeated time has two. lockctl has the rules of all zones
+built in, and prefers those of the host.
+
+With --once-per, each host finds the period by its own clock, so a start near a
 boundary can count for the neighbouring period. --offset moves the boundaries.
 Periods of 1d begin at midnight UTC, and those of 7d on Thursday.
-'lockctl marks' lists the latest runs.
 
 A lock name that starts with '-' needs a '--' before it:
   lockctl run -- -x -- ./job.sh
@@ -49,8 +67,9 @@ Exit status: that of the command, 128 + N if signal N ended it, or
   2    error in the command line, a variable or a configuration file
   69   the cluster or its majority does not answer
   71   an operation of this host failed
-  75   the lock was in use for too long
-  76   the lock was lost or about to be lost, and the command was ended
+  75   the lock was in use for too long, or a run around this one holds it
+  76   the command was ended: its lock was lost or about to be lost, or it ran
+       longer than --max-hold
   77   the access rules of the cluster do not allow it
   126  the command is not executable
   127  the command does not exist
@@ -63,6 +82,8 @@ Examples:
   lockctl run --shared data -- ./read.sh
   lockctl run --limit 4 gpu -- sh -c './train --gpu $LOCK_SLOT'
   lockctl run --limit 3 --weight 2 encode -- ./encode.sh
+  lockctl run --schedule '0 3 1 * *' --time-zone Europe/London bill -- ./bill.sh
+  lockctl run --max-hold 2h backup -- ./backup.sh
   lockctl run --once-per 1d --offset 12h report -- ./report.sh
   lockctl run --once-per 1h --retry-failed --wait 30m sync -- ./sync.sh
   lockctl run a b -- sh -c 'echo \"$LOCK_NAMES\"'";

@@ -73,12 +73,29 @@ pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     const EXAMPLES: &str = "write 500ms, 30s, 5m or 2h";
+    if text.trim().starts_with('-') {
+        return Err(format!("a time cannot be negative; {EXAMPLES}"));
+    }
     // `M` means months to the parser.
     if text.contains('M') {
         return Err(format!("unknown time unit \"M\"; {EXAMPLES}"));
     }
     let duration = humantime::parse_duration(text.trim());
     duration.map(|duration| duration.min(DURATION_MAX)).map_err(|error| format!("{error}; {EXAMPLES}"))
+}
+
+pub(crate) fn offset(text: &str) -> Result<Duration, String> {
+    if text.trim().starts_with('-') {
+        return Err("an offset cannot be negative; add the period to it: 23h begins a day 1h earlier".to_owned());
+    }
+    duration(text)
+}
+
+pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
+    match duration(text)? {
+        Duration::ZERO => Err("the command needs some time; leave the option out for no limit".to_owned()),
+        max_hold => Ok(max_hold),
+    }
 }
 
 /// The length of a period. All periods are equally long, so months and years are refused.

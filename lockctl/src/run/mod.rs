@@ -1,5 +1,6 @@
 //! `lockctl run`: a command under its locks.
 
+mod calendar;
 mod command;
 pub(crate) mod launch;
 mod once;
@@ -12,11 +13,12 @@ pub(crate) mod watchdog;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
-use lock_client::{Holder, LOCK_SET_MAX, LockName, LockSetError, Period};
+use lock_client::{Holder, LOCK_SET_MAX, LockName, LockSetError, Period, RunOutcome, RunRequest};
 use serde::Serialize;
 
 use crate::cluster::lock_request::{HeldLocks, LockRequest, WaitLimit, acquire};
-use crate::cluster::period_request::{PeriodRequest, Skip};
+use crate::cluster::nesting;
+use crate::cluster::period_request::{self, Skip};
 use crate::commands::marks::MarkJson;
 use crate::options::arguments::Common;
 use crate::options::locking::Run;
@@ -33,6 +35,8 @@ use crate::run::schedule::Schedule;
 /// Runs the command. Returns the exit status.
 pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     signals::block()?;
+    // A slow connection or a wait must not move the call into the next period.
+    let once = once::request(options, SystemTime::now())?;
     if let Some(name) = duplicate(&options.names) {
         return Err(Failure::usage(format!("the name '{name}' is given twice")));
     }
@@ -44,8 +48,6 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     }
     Schedule::new(options.how.lease, options.grace).map_err(Failure::usage)?;
     let mut request = LockRequest::new(&options.names, &options.how)?;
-    // A slow connection or a wait must not move the call into the next period.
-    let once = once::request(options, SystemTime::now())?;
     if once.is_some() && request.limit == WaitLimit::None {
         request.limit = WaitLimit::Try;
     }
@@ -54,13 +56,13 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     program::check(program)?;
     descriptors::check()?;
     platform::check_visible()?;
-    on_main_thread(run_locked(options, &request, once, common))
+    on_main_thread(run_locked(options, &request, once.as_ref(), common))
 }
 
 async fn run_locked(
     options: &Run,
     request: &LockRequest<'_>,
-    once: Option<PeriodRequest>,
+    once: Option<&RunRequest>,
     common: &Common,
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
@@ -68,16 +70,20 @@ async fn run_locked(
     let interrupted = async || signals.interruption().await;
     let held = match once {
         None => acquire(request, common, interrupted).await?,
-        Some(once) => match once.acquire(request, common, interrupted).await? {
+        Some(once) => match period_request::begin(once, request, common, interrupted).await? {
             Ok(held) => held,
             Err(skip) => return Ok(report_skip(options, once.period, &skip, asked.elapsed(), common)),
         },
     };
     let (tokens, slot, waited_ms) = (held.tokens(), held.slot(), ms(held.waited));
-    let (begun, started) = (Instant::now(), SystemTime::now());
-    let mut ended = run_command(options, &held, period, &mut signals).await;
-    if let (Some(once), Ok((exit::OK, _))) = (once, &ended)
-        && let Err(failure) = once.succeeded(&held, started).await
+    let begun = Instant::now();
+    let mut environment = environment(&options.names, &tokens);
+    environment.extend(slot.map(|slot| ("LOCK_SLOT", slot.to_string())));
+    environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
+    environment.push(nesting::variable(&held.client, request, common));
+    let mut ended = run_command(options, &held, environment, &mut signals).await;
+    if let (Some(once), Some(outcome)) = (once, outcome(&ended))
+        && let Err(failure) = period_request::end(once, &held, outcome).await
     {
         say(&failure.line);
         ended = Ok((failure.exit, failure.exit == exit::LOST));
@@ -92,14 +98,23 @@ async fn run_locked(
     Ok(exit)
 }
 
+/// The outcome to report. A lost run needs no report, which could only wait for a cluster that is away.
+fn outcome(ended: &Result<(u8, bool), Failure>) -> Option<RunOutcome> {
+    match ended {
+        Ok((_, true)) => None,
+        Ok((exit::OK, false)) => Some(RunOutcome::Succeeded),
+        Ok((exit, false)) | Err(Failure { exit, .. }) => Some(RunOutcome::Failed { status: Some((*exit).into()) }),
+    }
+}
+
 /// Reports that the command is not started. Returns the exit status.
 fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
     let (names, exit) = (&options.names, exit::OK);
     if common.json {
         let (waited_ms, once) = (ms(waited), Some(OnceReport::new(period, Some(skip))));
         report(&Report { names, tokens: Vec::new(), exit, lost: false, waited_ms, held_ms: 0, slot: None, once });
-    } else if !options.once.quiet {
-        names.iter().for_each(|name| say(&once::skipped(name, skip)));
+    } else if !(options.once.quiet && skip.has_run_of(period)) {
+        names.iter().for_each(|name| say(&once::skipped(name, period, skip)));
     }
     exit
 }
@@ -107,7 +122,7 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
 async fn run_command(
     options: &Run,
     held: &HeldLocks,
-    period: Option<Period>,
+    environment: Vec<(&'static str, String)>,
     signals: &mut Signals,
 ) -> Result<(u8, bool), Failure> {
     // The server may have granted another lease than the one that was asked for.
@@ -115,10 +130,7 @@ async fn run_command(
     if let Some(warning) = schedule.warning() {
         say(&warning);
     }
-    let mut environment = environment(&options.names, &held.tokens());
-    environment.extend(held.slot().map(|slot| ("LOCK_SLOT", slot.to_string())));
-    environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
-    supervisor::supervise(&options.command, environment, schedule, held, signals).await
+    supervisor::supervise(&options.command, environment, schedule.with_max_hold(options.max_hold), held, signals).await
 }
 
 fn duplicate(names: &[LockName]) -> Option<&LockName> {
@@ -141,13 +153,15 @@ struct Report<'a> {
     once: Option<OnceReport<'a>>,
 }
 
-/// The further keys of a report with `--once-per`.
+/// The further keys of a report about a scheduled job.
 #[derive(Debug, Serialize)]
 struct OnceReport<'a> {
     from_ms: u64,
     until_ms: u64,
     /// "done" or "active", or null if the command was started.
     skipped: Option<&'static str>,
+    /// False for a skip that `--quiet` does not hide.
+    period_has_run: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     mark: Option<MarkJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -159,9 +173,11 @@ impl<'a> OnceReport<'a> {
         let (skipped, mark, holder) = match skip {
             None => (None, None, None),
             Some(Skip::Done { mark, .. }) => (Some("done"), Some(mark.into()), None),
-            Some(Skip::Active(holder)) => (Some("active"), None, holder.as_ref()),
+            Some(Skip::Nested(_)) => (Some("active"), None, None),
+            Some(Skip::Active { holder, .. } | Skip::Held(holder)) => (Some("active"), None, holder.as_ref()),
         };
-        OnceReport { from_ms: period.from_ms(), until_ms: period.until_ms(), skipped, mark, holder }
+        let period_has_run = skip.is_none_or(|skip| skip.has_run_of(period));
+        OnceReport { from_ms: period.from_ms(), until_ms: period.until_ms(), skipped, period_has_run, mark, holder }
     }
 }
 

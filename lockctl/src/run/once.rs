@@ -1,42 +1,77 @@
-//! `lockctl run --once-per`: the period of a call, and what a skipped call says.
+//! `lockctl run --schedule` and `--once-per`: the period of a call, and what a skipped call says.
 
 use std::time::SystemTime;
 
-use lock_client::{LockName, Period, PeriodError};
+use lock_client::{Holder, LockName, Mark, Period, PeriodError, Retry, RunRequest};
 
-use crate::cluster::period_request::{PeriodRequest, Skip};
+use crate::cluster::period_request::Skip;
 use crate::options::locking::Run;
 use crate::output::failure::Failure;
-use crate::output::text::{age, lock_name, process, utc};
+use crate::output::text::{age, lock_name, process, shell_argument, utc};
+use crate::run::calendar::Calendar;
 
-/// The period of a call at the time `now`, or `None` without `--once-per`.
-pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<PeriodRequest>, Failure> {
-    let Some(length) = options.once.once_per else { return Ok(None) };
-    if options.names.len() > 1 {
-        return Err(Failure::usage("--once-per takes one name, which is the name of the job"));
+/// The run that a call at the time `now` asks for, or `None` if it is no scheduled job.
+pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunRequest>, Failure> {
+    let once = &options.once;
+    let retry = if once.retry_failed { Retry::AfterFailure } else { Retry::Never };
+    let (option, request) = match (&once.schedule, once.once_per) {
+        (Some(schedule), _) => {
+            let calendar = Calendar::new(schedule, once.time_zone.as_deref()).map_err(Failure::usage)?;
+            let now = now.try_into().map_err(Failure::system)?;
+            let (period, schedule) = calendar.period(now).map_err(Failure::usage)?;
+            ("--schedule", RunRequest::new(period, retry).with_schedule(schedule))
+        }
+        (None, Some(length)) => match Period::containing(now, length, once.offset.unwrap_or_default()) {
+            Ok(period) => ("--once-per", RunRequest::new(period, retry)),
+            Err(error @ PeriodError::Clock) => return Err(Failure::system(error)),
+            Err(error) => return Err(Failure::usage(error)),
+        },
+        (None, None) => return Ok(None),
+    };
+    if options.names.len() != 1 {
+        return Err(Failure::usage(format!("{option} takes one name, which is the name of the job")));
     }
-    match Period::containing(now, length, options.once.offset.unwrap_or_default()) {
-        Ok(period) => Ok(Some(PeriodRequest { period, retries: options.once.retry_failed })),
-        Err(error @ PeriodError::Clock) => Err(Failure::system(error)),
-        Err(error) => Err(Failure::usage(error)),
-    }
+    Ok(Some(request.reporting_end()))
 }
 
-/// Says who ran the job and when.
-pub(super) fn skipped(name: &LockName, skip: &Skip) -> String {
+/// Says who ran the job and when, or what keeps this period from its run.
+pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     let reason = match skip {
-        Skip::Done { mark, is_active } => {
-            let (who, started) = (process(&mark.client, &mark.host, mark.pid), utc(mark.started_ms));
-            let active = if *is_active { " and still runs it" } else { "" };
-            format!("{who} started it at {started}{active}; the period ends at {}", utc(mark.period.until_ms()))
-        }
-        Skip::Active(Some(holder)) => {
-            let who = process(&holder.client, &holder.host, holder.pid);
-            format!("a run is still active: {who} has held its lock for {}", age(holder.since_ms))
-        }
-        Skip::Active(None) => "another run was still active".to_owned(),
+        Skip::Done { mark, is_active: true } => format!("{} and still runs it", started(mark)),
+        Skip::Done { mark, is_active: false } => started(mark),
+        Skip::Active { holder: Some(holder), .. } => format!("a run is still active: {}", holds(holder)),
+        Skip::Active { run, holder: None } => format!("a run is still active: {}", started(run)),
+        Skip::Held(Some(holder)) => holds(holder),
+        Skip::Held(None) => "another client holds its lock".to_owned(),
+        Skip::Nested(reason) => reason.clone(),
     };
-    format!("skipped {}: {reason}", lock_name(name.as_str()))
+    let consequence = match skip {
+        _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
+        Skip::Done { mark, .. } => format!(
+            "; its mark is for {}, not for this period, {}; compare the clocks and options of the hosts, or use: \
+             lockctl delete-mark {}",
+            span(mark.period),
+            span(period),
+            shell_argument(name.as_str())
+        ),
+        Skip::Active { .. } | Skip::Held(_) => format!("; no run is known for this period, {}", span(period)),
+        Skip::Nested(_) => String::new(),
+    };
+    format!("skipped {}: {reason}{consequence}", lock_name(name.as_str()))
+}
+
+fn started(run: &Mark) -> String {
+    let is_hidden = run.client.is_empty() && run.host.is_empty();
+    let who = if is_hidden { "another client".to_owned() } else { process(&run.client, &run.host, run.pid) };
+    format!("{who} started it at {}", utc(run.started_ms))
+}
+
+fn holds(holder: &Holder) -> String {
+    format!("{} has held its lock for {}", process(&holder.client, &holder.host, holder.pid), age(holder.since_ms))
+}
+
+fn span(period: Period) -> String {
+    format!("{} to {}", utc(period.from_ms()), utc(period.until_ms()))
 }
 
 #[cfg(test)]
@@ -46,15 +81,16 @@ mod tests {
 
     #[test]
     fn a_skipped_run_says_who_ran_the_job_and_when() {
-        let name = mark("report").name;
+        let Mark { name, period, .. } = mark("report");
         assert_eq!(
-            skipped(&name, &Skip::Done { mark: mark("report"), is_active: false }),
+            skipped(&name, period, &Skip::Done { mark: mark("report"), is_active: false }),
             "skipped report: cron (host db1, pid 42) started it at 1970-01-01T01:00:02Z; \
              the period ends at 1970-01-01T02:00:00Z"
         );
         assert_eq!(
-            skipped(&name, &Skip::Active(Some(holder(3)))),
-            "skipped report: a run is still active: indexer-7 (host db1, pid 42) has held its lock for 1m 1s"
+            skipped(&name, period, &Skip::Active { run: mark("report"), holder: Some(holder(3)) }),
+            "skipped report: a run is still active: indexer-7 (host db1, pid 42) has held its lock for 1m 1s; \
+             the period ends at 1970-01-01T02:00:00Z"
         );
     }
 }

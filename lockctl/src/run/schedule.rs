@@ -8,7 +8,7 @@
 //! The local deadline lies before the moment from which the server may grant the lock to another
 //! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
 //! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
-//! SIGTERM back, and SIGKILL follows after the grace.
+//! SIGTERM back, and SIGKILL follows after the grace. The end of the maximum hold begins the same steps.
 
 use std::time::Duration;
 
@@ -34,11 +34,12 @@ const LOOK_MAX: Duration = Duration::from_secs(1);
 /// Shortest time between two looks at the deadline.
 const LOOK_MIN: Duration = Duration::from_millis(5);
 
-/// The lease and the grace of one run.
+/// The lease, the grace and the maximum hold of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Schedule {
     lease: Duration,
     grace: Duration,
+    max_hold: Duration,
 }
 
 /// The lease leaves no time for the command.
@@ -63,11 +64,16 @@ impl Schedule {
     /// The default `grace` is a fifth of the lease.
     pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
         let grace = grace.unwrap_or(lease / 5);
-        let schedule = Schedule { lease, grace };
+        let schedule = Schedule { lease, grace, max_hold: Duration::MAX };
         match schedule.spare() {
             Some(_) => Ok(schedule),
             None => Err(TooShort { lease, grace }),
         }
+    }
+
+    /// Sets the time from the start of the command to SIGTERM.
+    pub(crate) fn with_max_hold(self, max_hold: Option<Duration>) -> Self {
+        Schedule { max_hold: max_hold.unwrap_or(Duration::MAX), ..self }
     }
 
     /// Part of the lease that remains after the safety margins, the grace and two renewals. `None`
@@ -119,11 +125,12 @@ enum Stage {
 pub(crate) struct Countdown {
     schedule: Schedule,
     stage: Stage,
+    is_held_too_long: bool,
 }
 
 impl Countdown {
     pub(crate) fn new(schedule: Schedule) -> Self {
-        Countdown { schedule, stage: Stage::Running }
+        Countdown { schedule, stage: Stage::Running, is_held_too_long: false }
     }
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
@@ -132,11 +139,17 @@ impl Countdown {
         if self.until_kill(now, valid_for).is_zero() {
             return self.kill();
         }
-        if valid_for <= KILL_MARGIN + self.schedule.grace && self.stage == Stage::Running {
+        if self.until_term(now, valid_for).is_zero() && self.stage == Stage::Running {
+            self.is_held_too_long = now >= self.schedule.max_hold;
             self.stage = Stage::Terminated { at: now };
             return Some(Step::Terminate);
         }
         None
+    }
+
+    /// Time until SIGTERM is due, if no renewal comes.
+    fn until_term(&self, now: Duration, valid_for: Duration) -> Duration {
+        valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace).min(self.schedule.max_hold.saturating_sub(now))
     }
 
     /// Time until SIGKILL is due, if no renewal comes.
@@ -164,7 +177,7 @@ impl Countdown {
     /// Time until the next call of [`Countdown::on_time`].
     pub(crate) fn look_again(&self, now: Duration, valid_for: Duration) -> Duration {
         let next = match self.stage {
-            Stage::Running => valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace),
+            Stage::Running => self.until_term(now, valid_for),
             Stage::Terminated { .. } => self.until_kill(now, valid_for),
             Stage::Killed => LOOK_MAX,
         };
@@ -174,6 +187,11 @@ impl Countdown {
     /// Whether a step was taken to end the command because of its lock.
     pub(crate) fn has_begun(&self) -> bool {
         self.stage != Stage::Running
+    }
+
+    /// Whether the maximum hold was the reason for the first step.
+    pub(crate) fn is_held_too_long(&self) -> bool {
+        self.is_held_too_long
     }
 
     /// Whether SIGKILL, the last step, was taken.
@@ -236,6 +254,16 @@ mod tests {
         assert_eq!(countdown.on_time(now, ms(251)), None);
         assert_eq!(countdown.on_time(now, ms(250)), Some(Step::Kill));
         assert_eq!(countdown.on_time(now, ms(0)), None, "once");
+    }
+
+    #[test]
+    fn the_maximum_hold_ends_a_command_whose_lease_is_renewed() {
+        let schedule = Schedule::new(ms(15_000), None).expect("long enough");
+        let (mut countdown, valid_for) = (Countdown::new(schedule.with_max_hold(Some(ms(500)))), ms(13_000));
+        assert_eq!(countdown.look_again(ms(400), valid_for), ms(100));
+        let steps = [499, 500, 3499, 3500].map(|now| countdown.on_time(ms(now), valid_for));
+        assert_eq!(steps, [None, Some(Step::Terminate), None, Some(Step::Kill)]);
+        assert!(countdown.is_held_too_long());
     }
 
     #[test]

@@ -78,6 +78,7 @@ pub(crate) async fn supervise(
         return Ok((exit.unwrap_or(exit::SYSTEM), false));
     }
     say(match countdown.has_begun() && !reported.other_user {
+        _ if countdown.is_held_too_long() && !held.valid_for().is_zero() => "the command ran longer than --max-hold",
         true if held.valid_for() > KILL_MARGIN => "the lease was not renewed in time, so lockctl ended the command",
         true => "the lock was lost, so lockctl ended the command",
         false => "the lease ended before the command did: another client may have held the lock during its last work",
@@ -150,6 +151,9 @@ impl Supervisor<'_> {
 
     fn take(&mut self, step: Step) {
         let (is_ours, report) = match step {
+            Step::Terminate if self.countdown.is_held_too_long() => {
+                (self.command.terminate(), "the maximum hold is over: sent SIGTERM to the command")
+            }
             Step::Terminate => {
                 let is_ours = self.command.terminate();
                 (is_ours, "the lease is not renewed: sent SIGTERM to the command before the lock is lost")

@@ -6,7 +6,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
 use lock_client::Mode;
-use lock_protocol::PERMIT_REVISION;
+use lock_protocol::{PERMIT_REVISION, TEAM_REVISION};
 use serde_json::json;
 
 use crate::program::output;
@@ -16,8 +16,8 @@ use crate::watch::{event, watch};
 /// Length of a welcome, whose last four bytes are the revision.
 const WELCOME_BYTES: usize = 41;
 
-/// Forwards connections to the server, and reports the last revision without semaphores to clients.
-fn pose_as_earlier_release(server: &mut Server) {
+/// Forwards connections to the server, and reports this revision to clients.
+fn pose_as_earlier_release(server: &mut Server, revision: u32) {
     let real = Path::new(server.endpoint.trim_start_matches("unix:")).to_owned();
     let relay = real.with_file_name("relay");
     let listener = UnixListener::bind(&relay).expect("a new socket");
@@ -25,17 +25,17 @@ fn pose_as_earlier_release(server: &mut Server) {
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let real = real.clone();
-            std::thread::spawn(move || forward(&client, &UnixStream::connect(real)?));
+            std::thread::spawn(move || forward(&client, &UnixStream::connect(real)?, revision));
         }
     });
 }
 
-fn forward(mut client: &UnixStream, mut server: &UnixStream) -> io::Result<()> {
+fn forward(mut client: &UnixStream, mut server: &UnixStream, revision: u32) -> io::Result<()> {
     std::thread::scope(|scope| {
         scope.spawn(move || copy(client, server));
         let mut welcome = [0; WELCOME_BYTES];
         server.read_exact(&mut welcome)?;
-        welcome[WELCOME_BYTES - 4..].copy_from_slice(&(PERMIT_REVISION - 1).to_le_bytes());
+        welcome[WELCOME_BYTES - 4..].copy_from_slice(&revision.to_le_bytes());
         client.write_all(&welcome)?;
         copy(server, client)
     })
@@ -53,7 +53,7 @@ fn copy(mut from: &UnixStream, mut to: &UnixStream) -> io::Result<()> {
 #[test]
 fn commands_for_locks_work_and_the_others_say_that_the_release_is_too_old() {
     let (mut server, client) = Server::serving();
-    pose_as_earlier_release(&mut server);
+    pose_as_earlier_release(&mut server, PERMIT_REVISION - 1);
     let (_watch, events) = watch(&server, &["--json"]);
     assert_eq!(event(&events)["event"], "state");
     let _held = ["a", "b"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
@@ -72,5 +72,22 @@ fn commands_for_locks_work_and_the_others_say_that_the_release_is_too_old() {
     for line in ["run --limit 2 s -- echo ran", "run --once-per 1h job -- echo ran", "why a", "marks", "semaphores"] {
         let (exit, stdout, stderr) = output(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
         assert!(exit == 69 && stdout.is_empty() && stderr.contains("version"), "{line}: {exit} {stderr}");
+    }
+}
+
+#[test]
+fn schedules_and_nested_runs_work_with_members_that_store_no_outcomes() {
+    let (mut server, _client) = Server::serving();
+    pose_as_earlier_release(&mut server, TEAM_REVISION - 1);
+    for (words, status) in [
+        ("once -- false", 1),
+        ("once -- false", 0),
+        ("--retry-failed again -- false", 1),
+        ("--retry-failed again -- false", 1),
+        ("--retry-failed again -- lockctl run inner -- true", 0),
+        ("--retry-failed again -- false", 0),
+    ] {
+        let line = [&["run", "--quiet", "--schedule", "TZ=UTC 0 0 29 2 *"], &crate::nesting::words(words)[..]].concat();
+        assert_eq!(output(&server.endpoint, &line), (status, String::new(), String::new()), "{words}");
     }
 }

@@ -8,6 +8,7 @@ mod earlier_release;
 mod http;
 mod job;
 mod member;
+mod nesting;
 mod once;
 mod program;
 mod run;

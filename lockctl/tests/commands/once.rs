@@ -1,9 +1,9 @@
-//! `lockctl run --once-per`, and its marks.
+//! `lockctl run --schedule` and `--once-per`, with their marks and outcomes.
 
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_client::{Mode, Period, blocking};
+use lock_client::{Mode, Period, RunOutcome, blocking};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -74,7 +74,11 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
     let from = UNIX_EPOCH + Duration::from_secs(today.from_s);
     assert_eq!((exit, humantime::parse_rfc3339(stdout.trim())), (4, Ok(from)), "{stderr}");
     let ran: Value = serde_json::from_str(&stderr).expect("JSON");
-    let marks = server.json(&["marks", "rep"]);
+    let without_job = |mut mark: Value| {
+        mark.as_object_mut().expect("a mark").remove("job");
+        mark
+    };
+    let marks = json!([without_job(server.json(&["marks", "rep"])[0].take())]);
     assert!(marks[0]["from_ms"] == today.from_s * 1000 && marks[0]["until_ms"] == (today.from_s + DAY_S) * 1000);
     assert!(ran["skipped"].is_null() && ran["tokens"][0] == marks[0]["token"], "{ran} {marks}");
     assert_eq!((server.json(&["marks", "x"]), &server.json(&["inspect", "report"])["mark"]), (json!([]), &marks[0]));
@@ -86,7 +90,7 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
     assert!(skipped["skipped"] == "done" && skipped["mark"] == marks[0], "{skipped}");
     assert_eq!(today.run(&server, "--quiet report", "echo ran"), (0, String::new(), String::new()));
 
-    assert_eq!(server.json(&["delete-mark", "report"]), marks[0]);
+    assert_eq!(without_job(server.json(&["delete-mark", "report"])), marks[0]);
     let (exit, _, stderr) = output(&server.endpoint, &["delete-mark", "report"]);
     assert!(exit == 1 && stderr.contains("'report' has no mark"), "{stderr}");
     assert_eq!(today.run(&server, "report", "echo ran"), (0, "ran\n".to_owned(), String::new()));
@@ -95,17 +99,21 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
 /// Marks a day as a host with another clock would. The lock is held until the result is dropped.
 fn mark_day(client: &blocking::LockClient, name: &str, from_s: u64) -> lock_client::LockGuard {
     let guard = client.acquire(name, Mode::Exclusive).expect("it is free");
+    mark(&guard, from_s);
+    guard
+}
+
+fn mark(guard: &lock_client::LockGuard, from_s: u64) {
     let period = Period::new(from_s * 1000, (from_s + DAY_S) * 1000).expect("a period");
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     assert_eq!(runtime.block_on(guard.set_mark(period, SystemTime::now())).expect("an answer"), None);
-    guard
 }
 
 #[test]
 fn a_run_of_the_previous_period_prevents_a_start_only_while_it_is_active() {
     let ((server, client), today) = (Server::serving(), Today::new());
     let earlier = mark_day(&client, "report", today.from_s - DAY_S);
-    for words in ["report", "--wait 100ms report"] {
+    for words in ["--quiet report", "--quiet --wait 100ms report"] {
         let (exit, stdout, stderr) = today.run(&server, words, "echo ran");
         assert_eq!((exit, stdout.as_str()), (0, ""), "{stderr}");
         assert!(stderr.contains("a run is still active") && stderr.contains(&format!("pid {})", std::process::id())));
@@ -125,8 +133,8 @@ fn a_host_whose_clock_is_behind_does_not_run_after_one_whose_clock_is_ahead() {
     let boundary_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() + 60;
     drop(mark_day(&client, "report", boundary_s));
     client.close().expect("the session ends");
-    let (exit, stdout, stderr) = Today { from_s: boundary_s - DAY_S }.run(&server, "report", "echo ran");
-    assert!(exit == 0 && stdout.is_empty() && stderr.contains("started it at"), "{stderr}");
+    let (exit, stdout, stderr) = Today { from_s: boundary_s - DAY_S }.run(&server, "--quiet report", "echo ran");
+    assert!(exit == 0 && stdout.is_empty() && stderr.contains("not for this period"), "{stderr}");
 }
 
 #[test]
@@ -141,7 +149,8 @@ fn with_retries_a_waiting_host_takes_over_after_a_failure_and_not_after_a_succes
     });
     first.end(1);
     second.started();
-    assert_eq!(server.json(&["marks"]), json!([]));
+    assert!(client.marks("").expect("an answer").is_empty());
+    assert_eq!(today.run(&server, "--retry-failed --quiet sync", "echo ran"), (0, String::new(), String::new()));
     let runner = second.pid();
     second.end(0);
     assert!(third.start().is_none() && third.exit() == Some(0));
@@ -160,4 +169,92 @@ fn a_killed_run_counts_only_without_retries() {
         let (exit, stdout, stderr) = today.run(&server, &format!("--wait 20s {words}"), "echo ran");
         assert_eq!((exit, stdout.as_str()), (0, expected), "{stderr}");
     });
+}
+
+/// The latest run of a job, as the cluster has it.
+fn latest(server: &Server, name: &str) -> lock_client::Job {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let client = runtime.block_on(lock_client::LockClient::builder([&server.endpoint]).connect()).expect("a session");
+    runtime.block_on(client.latest_run(name)).expect("an answer").expect("a run")
+}
+
+#[test]
+fn each_end_of_a_command_has_its_outcome() {
+    let ((server, _client), today) = (Server::serving(), Today::new());
+    let failed = |status| RunOutcome::Failed { status: Some(status) };
+    for (options, name, script, status, outcome) in [
+        ("--max-hold 1h", "good", "true", 0, RunOutcome::Succeeded),
+        ("--quiet", "bad", "exit 76", 76, failed(76)),
+        ("--retry-failed", "again", "kill $$", 143, failed(143)),
+        ("--retry-failed", "again", "true", 0, RunOutcome::Succeeded),
+        ("--max-hold 200ms", "slow", "trap 'exit 0' TERM; sleep 600", 76, RunOutcome::Lost),
+        ("--max-hold 200ms --grace 50ms", "deaf", "trap '' TERM; sleep 600", 76, RunOutcome::Lost),
+    ] {
+        let (exit, _, stderr) = today.run(&server, &format!("{options} {name}"), script);
+        assert_eq!((exit, latest(&server, name).outcome), (status, outcome), "{name}: {stderr}");
+        assert_eq!(stderr.contains("longer than --max-hold"), outcome == RunOutcome::Lost, "{stderr}");
+    }
+    let script = tempfile::NamedTempFile::new().expect("a file").into_temp_path();
+    let script = script.to_str().expect("text");
+    today.run(&server, "write", &format!("echo '#!/no/interpreter' > {script}; chmod +x {script}"));
+    assert_eq!(output(&server.endpoint, &["run", "--once-per", "1d", "broken", "--", script]).0, 127);
+    assert_eq!(latest(&server, "broken").outcome, failed(127));
+}
+
+#[test]
+fn a_success_marks_its_period_although_the_record_of_the_run_was_deleted() {
+    let ((server, _client), today) = (Server::serving(), Today::new());
+    let job = today.spawn(&server, "--retry-failed sync");
+    job.started();
+    assert_eq!(latest(&server, "sync").outcome, RunOutcome::Running);
+    server.text(&["delete-mark", "sync"]);
+    job.end(0);
+    assert!(latest(&server, "sync").is_marked);
+}
+
+#[test]
+fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_nothing() {
+    let ((server, _client), zones) = (Server::serving(), tempfile::tempdir().expect("a folder"));
+    // An empty folder would be ignored.
+    std::fs::write(zones.path().join("Other"), "TZif").expect("written");
+    let line = ["run", "--quiet", "--schedule", "0\t3 29 feb *", "--time-zone", "asia/tokyo", "leap", "--"];
+    let hosts = [(); 6].map(|()| {
+        let mut host = lockctl(&server.endpoint, &line);
+        host.args(["printenv", "LOCK_PERIOD"]).env("TZDIR", zones.path());
+        host.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
+    });
+    let ended = hosts.map(|host| host.wait_with_output().expect("it ends"));
+    assert!(ended.iter().all(|host| host.status.success() && host.stderr.is_empty()), "{ended:?}");
+    assert_eq!(&ended.map(|host| host.stdout).concat()[4..], b"-02-28T18:00:00Z\n");
+    let job = latest(&server, "leap");
+    assert!(!job.is_overdue(job.run.started_ms));
+    let schedule = job.schedule.expect("a schedule");
+    assert_eq!([schedule.expression, schedule.time_zone], ["0 3 29 feb *", "Asia/Tokyo"]);
+}
+
+#[test]
+fn a_quiet_call_reports_a_holder_without_a_run_and_a_mark_of_another_length() {
+    let ((server, client), today) = (Server::serving(), Today::new());
+    let _foreign = client.acquire("held", Mode::Exclusive).expect("it is free");
+    assert_eq!(output(&server.endpoint, &["run", "--once-per", "7d", "weekly", "--", "true"]).0, 0);
+    for (name, expected) in [("held", "no run is known for this period"), ("weekly", "lockctl delete-mark weekly")] {
+        let (exit, stdout, stderr) = today.run(&server, &format!("--quiet {name}"), "echo ran");
+        assert!(exit == 0 && stdout.is_empty() && stderr.contains(expected), "{stderr}");
+    }
+    assert!(today.run(&server, "--json weekly", "true").2.contains(r#""period_has_run":false"#));
+}
+
+#[test]
+fn a_quiet_call_gives_a_faster_host_time_to_begin_its_run() {
+    let ((server, client), today) = (Server::serving(), Today::new());
+    let faster = client.acquire("report", Mode::Exclusive).expect("it is free");
+    let line = format!("run --verbose --quiet {} report -- false", today.options());
+    let mut call = lockctl(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
+    let mut call = call.stderr(Stdio::piped()).spawn().expect("it starts");
+    let log = program::Lines::of(call.stderr.take());
+    let mut log = std::iter::from_fn(|| log.next());
+    assert!(log.any(|line| line.contains("has begun no run")));
+    mark(&faster, today.from_s);
+    assert_eq!(log.find(|line| line.contains("skipped")), None);
+    assert!(call.wait().expect("it ends").success());
 }

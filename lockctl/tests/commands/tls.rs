@@ -17,7 +17,7 @@ fn start(expiring: &str) -> Launcher<ThisProgram> {
     start_with_rules(expiring, None)
 }
 
-fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<ThisProgram> {
+pub(crate) fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<ThisProgram> {
     let mut cluster = Launcher::<ThisProgram>::stopped(1);
     let file = |name: &str| cluster.dir.path().join(name).display().to_string();
     let mut authority = CertificateParams::default();
@@ -56,7 +56,7 @@ fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<ThisProgram
 }
 
 /// `lockctl` of a user whose configuration is in this directory.
-fn configured(dir: &Path, arguments: &[&str]) -> Command {
+pub(crate) fn configured(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = lockctl("", arguments);
     command.env_remove("LOCK_CONFIG").env("XDG_CONFIG_HOME", dir);
     command
@@ -120,6 +120,21 @@ fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
         let (exit, text) = said(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
         assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");
     }
+}
+
+#[test]
+fn a_client_that_may_not_list_is_quiet_only_about_a_run_of_its_own_period() {
+    let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nprefix = ''\nmay = ['acquire']"));
+    let job = |schedule| ["run", "--quiet", "--retry-failed", "--time-zone=UTC", "--schedule", schedule, "job", "--"];
+    let during_a_run = |schedule| {
+        let other_host = ["env", "-u", "LOCKCTL_HELD", env!("CARGO_BIN_EXE_lockctl")];
+        let fail_afterwards = ["sh", "-c", "\"$@\" false && exit 9", "sh"];
+        let line = [&job("0 0 29 2 *")[..], &fail_afterwards, &other_host, &job(schedule)].concat();
+        said(&mut configured(cluster.dir.path(), &line))
+    };
+    assert_eq!(during_a_run("0 0 29 2 *"), (Some(9), String::new()));
+    let (exit, text) = during_a_run("@daily");
+    assert!(exit == Some(9) && text.contains("a run is still active: another client started it"), "{text}");
 }
 
 /// Checks that `status` warns of this certificate and of no other.

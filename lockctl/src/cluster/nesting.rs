@@ -1,0 +1,83 @@
+//! The runs around this process.
+//!
+//! A run tells its command in [`VARIABLE`] what it and the runs around it hold. It releases that only
+//! after all processes of the command have ended. So none of them can get what conflicts with it.
+//! A daemon inherits the variable, too, but outlives the run and may wait.
+
+use lock_client::{LockClient, LockName, Mode, SessionId};
+use nix::unistd::{Pid, getpid, getsid};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::lock_request::LockRequest;
+use crate::options::arguments::Common;
+use crate::output::text::lock_name;
+
+/// A JSON list of [`OuterRun`], the outermost first.
+const VARIABLE: &str = "LOCKCTL_HELD";
+/// Longest value of the variable. Linux starts no program with one of 128 KiB.
+const VARIABLE_MAX_BYTES: usize = 64 * 1024;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct OuterRun {
+    cluster: Option<u64>,
+    session: SessionId,
+    /// Process id of its `lockctl`.
+    pid: i32,
+    names: Vec<LockName>,
+    mode: Mode,
+    /// Weight of its permit. `None` if it holds locks.
+    weight: Option<u32>,
+}
+
+/// The variable for the command of a run that holds what `request` asks for.
+pub(crate) fn variable(client: &LockClient, request: &LockRequest<'_>, common: &Common) -> (&'static str, String) {
+    let mut runs = inherited();
+    runs.push(OuterRun {
+        cluster: common.cluster.fingerprint(),
+        session: client.session(),
+        pid: getpid().as_raw(),
+        names: request.names.to_vec(),
+        mode: request.mode,
+        weight: request.permit.map(|size| size.weight()),
+    });
+    let mut values = (0..runs.len()).filter_map(|first| serde_json::to_string(&runs[first..]).ok());
+    (VARIABLE, values.find(|value| value.len() <= VARIABLE_MAX_BYTES).unwrap_or_default())
+}
+
+/// Lets the waits of this session count as those of the next outer run in the same cluster. Returns the
+/// reason instead if the request could never be granted.
+pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common: &Common) -> Result<(), String> {
+    let mut runs = inherited();
+    runs.retain(|run| run.cluster == common.cluster.fingerprint());
+    let Some(parent) = runs.last().map(|run| run.session) else { return Ok(()) };
+    // This drops the runs that have ended, and those for which this process is a daemon.
+    runs.retain(|run| getsid(Some(Pid::from_raw(run.pid))) == getsid(None));
+    if let Some(reason) = request.names.iter().find_map(|name| conflict(name, request, &runs)) {
+        return Err(reason);
+    }
+    // It only informs operators, so the run goes on without it.
+    let stored = client.set_parent(parent).await;
+    tracing::debug!(?stored, "named the outer run");
+    Ok(())
+}
+
+fn inherited() -> Vec<OuterRun> {
+    std::env::var(VARIABLE).ok().and_then(|value| serde_json::from_str(&value).ok()).unwrap_or_default()
+}
+
+fn conflict(name: &LockName, request: &LockRequest<'_>, runs: &[OuterRun]) -> Option<String> {
+    let mut holders = runs.iter().filter(|run| run.names.contains(name));
+    let name = lock_name(name.as_str());
+    if let Some(size) = request.permit {
+        let used = holders.filter_map(|run| run.weight).map(u64::from).sum();
+        let (limit, weight) = (size.limit(), size.weight());
+        return (!size.fits(used)).then(|| {
+            format!(
+                "this call can never get a permit of {name}: it needs {weight} of {limit}, and the runs around it \
+                 hold {used}"
+            )
+        });
+    }
+    let pid = holders.find(|run| run.weight.is_none() && [run.mode, request.mode].contains(&Mode::Exclusive))?.pid;
+    Some(format!("this call can never get the lock {name}: the 'lockctl run' around it (pid {pid}) holds it"))
+}

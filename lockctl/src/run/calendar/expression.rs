@@ -1,0 +1,127 @@
+//! Cron expressions, as crontabs and Kubernetes CronJobs have them.
+//!
+//! An expression is accepted only if it has one meaning. `croner` parses it and searches the wall clock.
+
+use croner::Cron;
+use croner::parser::CronParser;
+use jiff::civil::DateTime;
+use lock_client::SCHEDULE_MAX_BYTES;
+use lock_client::input::find_character;
+
+const NICKNAMES: [(&str, &str); 7] = [
+    ("@hourly", "0 * * * *"),
+    ("@daily", "0 0 * * *"),
+    ("@midnight", "0 0 * * *"),
+    ("@weekly", "0 0 * * 0"),
+    ("@monthly", "0 0 1 * *"),
+    ("@yearly", "0 0 1 1 *"),
+    ("@annually", "0 0 1 1 *"),
+];
+/// Name of each field, its values, and the end of an open range such as `1/2`.
+const FIELDS: [(&str, &str, u8); 5] = [
+    ("minute", "0-59", 59),
+    ("hour", "0-23", 23),
+    ("day of the month", "1-31", 31),
+    ("month", "1-12 or jan-dec", 12),
+    ("day of the week", "0-7 or sun-sat", 6),
+];
+
+/// The times on a wall clock at which a job starts.
+#[derive(Clone, Debug)]
+pub(super) struct Expression {
+    /// As typed, with single blanks.
+    pub(super) text: String,
+    /// Neither the minute nor the hour begins with `*`. When the clocks change, cron starts such a job once.
+    pub(super) has_fixed_time: bool,
+    cron: Cron,
+}
+
+impl Expression {
+    /// Returns the cause and the remedy if the words are not an expression with one meaning.
+    pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
+        let text = words.join(" ");
+        if text.len() > SCHEDULE_MAX_BYTES {
+            return Err(format!("an expression has at most {SCHEDULE_MAX_BYTES} bytes"));
+        }
+        if let Some(found) = find_character(&text, |character| !character.is_ascii()) {
+            return Err(format!("an expression cannot contain {found}"));
+        }
+        let words = match words {
+            [first, ..] if first.starts_with('@') => nickname(&text)?.split(' ').collect(),
+            _ => words.to_vec(),
+        };
+        let [minute, hour, day, month, weekday] = words[..] else {
+            return Err(format!(
+                "an expression has 5 fields, not {}: write 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without \
+                 seconds, user and command",
+                words.len()
+            ));
+        };
+        let fields = [field(0, minute)?, field(1, hour)?, field(2, day)?, field(3, month)?, field(4, weekday)?];
+        let parser = CronParser::builder().dom_and_dow(needs_both_days(&fields[2], &fields[4])?).build();
+        let cron = parser.parse(&fields.join(" ")).map_err(|error| error.to_string())?;
+        Ok(Expression { text, has_fixed_time: !fields[..2].iter().any(|field| field.starts_with('*')), cron })
+    }
+
+    /// The first match at or after this whole second.
+    pub(super) fn first_from(&self, time: DateTime) -> Option<DateTime> {
+        self.cron.find_next_occurrence(&time, true).ok()
+    }
+
+    /// The last match before this whole second.
+    pub(super) fn last_before(&self, time: DateTime) -> Option<DateTime> {
+        self.cron.find_previous_occurrence(&time, false).ok()
+    }
+}
+
+fn nickname(text: &str) -> Result<&'static str, String> {
+    match NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
+        Some((_, expression)) => Ok(expression),
+        None if text.starts_with("@every") || text.starts_with("@reboot") => {
+            Err("its starts have no times on which all hosts agree; use --once-per".to_owned())
+        }
+        None => Err(format!("write 5 fields or one of {}", NICKNAMES.map(|(name, _)| name).join(", "))),
+    }
+}
+
+/// Checks one field, and replaces the forms that only Kubernetes has: `?` and `FIRST/STEP`.
+fn field(index: usize, typed: &str) -> Result<String, String> {
+    let (name, values, last) = FIELDS[index];
+    if typed.contains('~') || typed.starts_with('H') {
+        return Err(format!("the scheduler chooses the {name} in '{typed}'; write the earliest value instead"));
+    }
+    let close = |item: &str| match item.split_once('/') {
+        Some((first, step)) if !first.contains(['*', '-']) => format!("{first}-{last}/{step}"),
+        _ => item.to_owned(),
+    };
+    let text = typed.replace('?', "*").split(',').map(close).collect::<Vec<_>>().join(",");
+    let mut alone = ["*"; 5];
+    alone[index] = &text;
+    // `6L` and `6#3` come from Quartz, which gives the days other numbers.
+    let is_quartz = index == 4 && text.contains(['#', 'L', 'l']);
+    if is_quartz || CronParser::new().parse(&alone.join(" ")).is_err() {
+        return Err(format!(
+            "'{typed}' is not a valid {name}; write * or values of {values}, also as lists, rising ranges and steps"
+        ));
+    }
+    Ok(text)
+}
+
+/// Whether a day must match both fields, instead of either. That is so if one of them is a wildcard.
+/// cron looks only at the first character for that, so it counts `*/2` as one. Kubernetes does not.
+fn needs_both_days(day: &str, weekday: &str) -> Result<bool, String> {
+    let in_cron = [day, weekday].iter().any(|field| field.starts_with('*'));
+    let in_kubernetes = day.split(',').chain(weekday.split(',')).any(|item| matches!(item, "*" | "*/1"));
+    if weekday.starts_with('+') {
+        return Ok(true);
+    }
+    if in_cron == in_kubernetes {
+        return Ok(in_cron);
+    }
+    let (both, either) = if in_cron { ("cron", "Kubernetes") } else { ("Kubernetes", "cron") };
+    let (days, weekdays) = (day.replace('*', "1-31"), weekday.replace('*', "0-6"));
+    Err(format!(
+        "{both} starts the job on days that match both '{day}' and '{weekday}', {either} on days that match \
+         either; in --schedule, write '{day}' and '+{weekday}' for {both}, or '{days}' and '{weekdays}' for {either}"
+    ))
+}

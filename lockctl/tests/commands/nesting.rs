@@ -1,0 +1,72 @@
+//! `lockctl run` inside `lockctl run`.
+
+use std::process::Stdio;
+
+use crate::http::caller::Process;
+use crate::program::{Lines, exit_of, lockctl, output, until};
+use crate::server::Server;
+
+/// The words of a command line, with the path of `lockctl`.
+pub(crate) fn words(line: &str) -> Vec<&str> {
+    line.split(' ').map(|word| if word == "lockctl" { env!("CARGO_BIN_EXE_lockctl") } else { word }).collect()
+}
+
+#[test]
+fn an_inner_run_fails_at_once_only_if_it_could_never_get_its_lock_or_permit() {
+    let ((server, _client), (other, _other_client)) = (Server::serving(), Server::serving());
+    let elsewhere = format!("--endpoints {} a", other.endpoint);
+    for (runs, status, has_run) in [
+        (&["a", "a"][..], 75, false),
+        (&["b a", "c", "d a"], 75, false),
+        (&["--shared a", "a"], 75, false),
+        (&["a", "--shared a"], 75, false),
+        (&["--limit 3 a", "--limit 3 a", "--limit 3 --weight 2 a"], 75, false),
+        (&["a", &elsewhere, "a"], 75, false),
+        (&["a", "--once-per 1d --quiet a"], 0, false),
+        (&["--shared a", "--shared a"], 0, true),
+        (&["--limit 2 a", "a", "--limit 2 a"], 0, true),
+        (&["a", &elsewhere], 0, true),
+    ] {
+        let line = format!("run --max-hold 1m {} -- echo ran", runs.join(" -- lockctl run "));
+        let (exit, stdout, stderr) = output(&server.endpoint, &words(&line));
+        assert_eq!((exit, stdout == "ran\n"), (status, has_run), "{line}: {stderr}");
+        assert_eq!(stderr.contains("can never get"), !has_run, "{line}: {stderr}");
+    }
+}
+
+#[test]
+fn a_variable_that_is_damaged_or_from_an_ended_run_has_no_effect() {
+    let (server, _client) = Server::serving();
+    for value in [&server.text(&words("run a -- printenv LOCKCTL_HELD")), "[{"] {
+        let ran = lockctl(&server.endpoint, &words("run a -- true")).env("LOCKCTL_HELD", value).status();
+        assert!(ran.expect("it runs").success(), "{value}");
+    }
+}
+
+/// Starts a script under a lock, and waits until it runs. `$0` is `lockctl`.
+fn outer(server: &Server, name: &str, script: &str) -> (Process, Lines) {
+    let mut run = lockctl(&server.endpoint, &["run", name, "--", "sh", "-c", &format!("echo; {script}")]);
+    run.args(words("lockctl")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut run = Process(run.spawn().expect("it starts"));
+    let lines = Lines::of(run.0.stdout.take());
+    lines.next().expect("the script starts");
+    (run, lines)
+}
+
+#[test]
+fn a_daemon_of_a_run_gets_the_lock_after_that_run() {
+    let (server, client) = Server::serving();
+    let (mut run, lines) = outer(&server, "a", r#"setsid "$0" run --wait 1m a -- echo ran & cat"#);
+    until("the daemon waits", || client.inspect("a").expect("an answer").waiters.len() == 1);
+    drop(run.0.stdin.take());
+    assert_eq!((exit_of(&mut run.0), lines.next().as_deref()), (Some(0), Some("ran")));
+}
+
+#[test]
+fn two_jobs_that_nest_locks_in_opposite_order_are_listed_as_a_deadlock() {
+    let (server, _client) = Server::serving();
+    let mut jobs = [("a", "b"), ("b", "a")]
+        .map(|(first, second)| outer(&server, first, &format!(r#"cat; "$0" run {second} -- true"#)));
+    jobs.iter_mut().for_each(|(job, _)| drop(job.0.stdin.take()));
+    until("the cycle is listed", || server.json(&["deadlocks"])[0].is_object());
+}
