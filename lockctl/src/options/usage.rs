@@ -40,6 +40,16 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
         (ErrorKind::UnknownArgument, Some(argument)) => Some(argument.to_string()),
         _ => None,
     };
+    if let Some((option, value)) =
+        unknown.as_ref().and_then(|word| dashed_value(arguments, word, [&known, subcommands]))
+    {
+        let joined = format!("{option}={value}");
+        let cause = match Arguments::command().try_get_matches_from(path.split(' ').chain([joined.as_str()])) {
+            Err(error) if error.kind() == ErrorKind::ValueValidation => cause(&error.render().to_string()),
+            _ => format!("a value that starts with '-' needs '=': {option}={}", quoted(value)),
+        };
+        return format!("{cause}; see '{path} --help'");
+    }
     let has_dashes = arguments.iter().any(|argument| argument == "--");
     let is_incomplete = unknown.is_some() || error.kind() == ErrorKind::MissingRequiredArgument;
     let remedy = match &unknown {
@@ -73,6 +83,21 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     };
     let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
     format!("{cause}{remedy}; see '{path} --help'")
+}
+
+/// The option and its value, if the parser has read that value as the `unknown` short option.
+fn dashed_value<'a>(
+    arguments: &'a [OsString],
+    unknown: &str,
+    commands: [&clap::Command; 2],
+) -> Option<(&'a str, &'a str)> {
+    let is_short = unknown.starts_with('-') && !unknown.starts_with("--");
+    let pair = arguments.windows(2).find(|pair| is_short && pair[1].to_string_lossy().starts_with(unknown))?;
+    let (option, value) = (pair[0].to_str()?, pair[1].to_str()?);
+    let long = option.strip_prefix("--")?;
+    let mut known = commands.into_iter().flat_map(clap::Command::get_arguments);
+    let found = known.find(|known| known.get_long_and_visible_aliases().is_some_and(|names| names.contains(&long)))?;
+    found.get_action().takes_values().then_some((option, value))
 }
 
 /// A hint for a prefix that selects no lock, if it looks like a pattern.
@@ -112,6 +137,15 @@ mod tests {
             ),
             (&["run", "--shard", "a", "--", "true"], "unknown option '--shard'; did you mean '--shared'?"),
             (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),
+            (&["run", "--once-per", "1d", "--offset", "-1h", "a", "--", "true"], "add the period to it: 23h"),
+            (&["acquire", "--timeout", "-1s", "a"], "a time cannot be negative"),
+            (&["run", "--value", "-x", "a", "--", "true"], "needs '=': --value='-x'"),
+            (&["run", "--try", "-1h", "--", "true"], "for a lock of that name"),
+            (&["run", "--max-hold", "0s", "a", "--", "true"], "leave the option out"),
+            (&["run", "--schedule", "@daily", "--once-per", "1d", "a", "--", "true"], "cannot be used with"),
+            (&["run", "--schedule", "@daily", "--offset", "1h", "a", "--", "true"], "cannot be used with"),
+            (&["run", "--time-zone", "UTC", "--once-per", "1d", "a", "--", "true"], "cannot be used with"),
+            (&["run", "--time-zone", "UTC", "a", "--", "true"], "--schedule"),
             (&["inspect", "-x"], "lockctl inspect -- -x; see 'lockctl inspect --help'"),
             (&["force-release", "-x", "--token", "3"], "write: lockctl force-release --token TOKEN -- -x;"),
             (&["snapshot", "save"], "missing argument: <FILE>; see 'lockctl snapshot save --help'"),
