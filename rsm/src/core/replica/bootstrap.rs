@@ -54,7 +54,9 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn tick_outsider(&mut self, now: Micros, out: &mut Output) {
         let retransmit = self.settings.timing.retransmit;
-        let message = Message::Join { address: self.settings.address.clone(), kind: self.kind };
+        // A primary of an earlier version records this address.
+        let address = self.own_slot().map_or(&self.settings.address, |slot| &slot.address).clone();
+        let message = Message::Join { address, kind: self.kind };
         let Role::Outsider { asked_at, .. } = &mut self.role else { return };
         if asked_at.is_none_or(|at| now >= at + JOIN_PATIENCE * retransmit) {
             *asked_at = Some(now);

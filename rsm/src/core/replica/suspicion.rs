@@ -284,7 +284,7 @@ impl<M: StateMachine> Replica<M> {
         self.own_slot().is_some_and(|slot| slot.kind == Kind::Replica) && (self.is_in_sync() || self.is_ready())
     }
 
-    fn own_slot(&self) -> Option<&Slot> {
+    pub(super) fn own_slot(&self) -> Option<&Slot> {
         self.view().and_then(|view| view.slot(self.identity.member))
     }
 

@@ -218,13 +218,8 @@ impl<M: StateMachine> Replica<M> {
             ));
             return self.send(from.member, message, out);
         }
-        let new = Slot {
-            member: from.member,
-            incarnation: from.incarnation,
-            address,
-            kind: slot.kind,
-            standing: slot.standing, // [`View::successor`] decides it
-        };
+        // Only an operator changes an address. The sender's configuration may be older than that change.
+        let new = Slot { incarnation: from.incarnation, ..slot };
         if kind == slot.kind {
             let join = primary.joins.entry(from.member).or_insert_with(|| (new.clone(), 0));
             if join.0.incarnation != new.incarnation {

@@ -22,6 +22,7 @@ mod paxos_rules;
 mod script;
 mod slowness;
 mod snapshots;
+mod successors;
 mod suspicion;
 mod view_change;
 mod witness;

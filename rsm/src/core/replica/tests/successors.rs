@@ -1,0 +1,33 @@
+//! S12: members that an operator has added, or has moved to another host.
+
+use super::script::Script;
+use crate::{Change, Identity, Incarnation, Input, Kind, MemberId, Message};
+
+const SUCCESSOR: Identity = Identity { member: MemberId(3), incarnation: Incarnation(103) };
+
+fn with_member_3_moved() -> Script {
+    let mut script = Script::serving(3, None);
+    script.lose_store(3);
+    script.make(Change::Replace { member: MemberId(3), address: "new".into() }).expect("it is replaced");
+    script.run(100);
+    script
+}
+
+#[test]
+fn s12_a_primary_keeps_the_operators_address_if_the_successor_names_the_old_one() {
+    let mut script = with_member_3_moved();
+    for _ in 0..2 {
+        let message = Message::Join { address: "m3".into(), kind: Kind::Replica };
+        script.step(1, Input::Message { cluster: script.view(1).cluster, from: SUCCESSOR, message });
+    }
+    script.run_until("it is listed", |script| script.view(1).lists(SUCCESSOR.member, SUCCESSOR.incarnation));
+    assert_eq!(script.view(1).slots[2].address, "new");
+}
+
+#[test]
+fn s12_a_successor_with_the_old_list_names_the_operators_address() {
+    let mut script = with_member_3_moved();
+    script.lose(|_, _, message| matches!(message, Message::Join { address, .. } if address != "new"));
+    script.start(3);
+    script.run_until("it counts", |script| script.view(1).is_in_sync(SUCCESSOR.member, SUCCESSOR.incarnation));
+}
