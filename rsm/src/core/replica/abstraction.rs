@@ -22,7 +22,7 @@
 //! Everything else stays. The checker compares the whole `Debug` text. So a field that is missing
 //! here can only keep equal states apart. It can never merge different ones.
 
-use super::pace::{Backoff, Pace};
+use super::pace::{Backoff, Lag, Pace};
 use super::random::Random;
 use super::roles::{Primary, Role};
 use super::{Replica, views};
@@ -74,7 +74,7 @@ fn forget_time_of_primary(primary: &mut Primary, now: Micros) {
     primary.differing.clear();
     for progress in primary.progress.values_mut() {
         (progress.moved_at, progress.heard_at, progress.fetches_until) = (now, now, 0);
-        progress.backoff = Backoff::default();
+        (progress.backoff, progress.lag) = (Backoff::default(), Lag::default());
     }
     for (_, asked) in primary.joins.values_mut() {
         *asked = (*asked).min(views::JOINS_NEEDED);

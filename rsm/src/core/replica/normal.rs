@@ -326,6 +326,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if verified > progress.acked {
             progress.acked = verified;
+            progress.lag.observe(now, verified.op, last.op);
             progress.moved_at = now;
             progress.backoff.on_answered();
             progress.probe = None;

@@ -147,6 +147,30 @@ impl Stopwatch {
     }
 }
 
+/// Measures in time how far another member's log is behind the primary's.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lag {
+    /// The op that the member has to reach next, and a time at which it was the primary's last one.
+    target: Option<(u64, Micros)>,
+    /// The member holds all ops that the primary had at this time.
+    complete_at: Option<Micros>,
+}
+
+impl Lag {
+    /// Notes the last op that the member has acknowledged, and the primary's last op.
+    pub(super) fn observe(&mut self, now: Micros, acked_op: u64, last_op: u64) {
+        if let Some((_, at)) = self.target.take_if(|(op, _)| *op <= acked_op) {
+            self.complete_at = Some(at);
+        }
+        self.target.get_or_insert((last_op, now));
+    }
+
+    /// Whether the member is known to hold all ops that are older than `limit` µs.
+    pub(super) fn is_below(self, now: Micros, limit: Micros) -> bool {
+        self.complete_at.is_some_and(|at| now < at + limit)
+    }
+}
+
 /// The interval after which a large message is sent again. It doubles with each repetition, so that
 /// copies do not fill a slow link.
 #[derive(Clone, Copy, Debug, Default)]

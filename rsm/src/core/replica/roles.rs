@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::leaving::Leaving;
-use super::pace::Backoff;
+use super::pace::{Backoff, Lag};
 use crate::core::limits::{OUTSTANDING_MAX_BYTES, WINDOW_ENTRIES};
 use crate::core::message::Health;
 use crate::{Bootstrap, Incarnation, MemberId, Micros, Slot, Tag, View, Viewstamp};
@@ -168,6 +168,7 @@ pub(super) struct Progress {
     pub(super) moved_at: Micros,
     /// Interval after which unacknowledged entries are sent again.
     pub(super) backoff: Backoff,
+    pub(super) lag: Lag,
     /// When it was last heard.
     pub(super) heard_at: Micros,
     /// The viewstamp from which entries were first sent. Until the member acknowledges something, they
@@ -186,6 +187,7 @@ impl Progress {
             outstanding: VecDeque::new(),
             moved_at: now,
             backoff: Backoff::default(),
+            lag: Lag::default(),
             heard_at: 0,
             start: sent,
         }

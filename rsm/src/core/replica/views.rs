@@ -36,8 +36,8 @@ const ALIVE_WITHIN: u64 = 4;
 /// A new store is listed after this many requests. A late message of an earlier store comes only
 /// once.
 pub(super) const JOINS_NEEDED: u32 = 2;
-/// Maximum lag, in ops, at which a syncing member or a learner becomes in sync. Safety needs only
-/// the barrier, but commits would wait for a member that is far behind.
+/// A syncing member or a learner that lacks at most this many ops is close behind, however slow its
+/// disk is.
 const PROMOTION_LAG_OPS: u64 = 4096;
 
 impl<M: StateMachine> Replica<M> {
@@ -275,18 +275,21 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// S7: the members with this state that durably hold everything up to this view's barrier and
-    /// are close behind.
+    /// are close behind. Safety needs only the barrier, but a commit may have to wait for the member.
+    /// So its lag must be shorter than the time for which a primary waits for a commit.
     pub(super) fn promotable(&self, now: Micros, state: SlotState) -> Vec<MemberId> {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Vec::new() };
         let Some(barrier) = primary.barrier() else { return Vec::new() };
         let suspect = self.settings.timing.suspect;
+        let lag_max = self.pace.timeout(self.settings.timing.stall);
         let waiting = view.slots.iter().filter(|slot| slot.standing == state);
         waiting
             .map(|slot| slot.member)
             .filter(|member| {
                 primary.progress.get(member).is_some_and(|progress| {
                     progress.acked >= barrier
-                        && progress.acked.op + PROMOTION_LAG_OPS >= self.log.last().op
+                        && (progress.lag.is_below(now, lag_max)
+                            || progress.acked.op + PROMOTION_LAG_OPS >= self.log.last().op)
                         && progress.was_heard(now, suspect)
                 })
             })

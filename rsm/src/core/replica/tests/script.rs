@@ -405,7 +405,7 @@ impl Script {
     }
 
     /// Handles inputs as one group.
-    fn step_all(&mut self, id: u64, inputs: Vec<Input>) {
+    pub(super) fn step_all(&mut self, id: u64, inputs: Vec<Input>) {
         let mut out = Output::default();
         let Some(replica) = self.members.get_mut(&id) else { return };
         for input in inputs {

@@ -31,3 +31,29 @@ fn s12_a_successor_with_the_old_list_names_the_operators_address() {
     script.start(3);
     script.run_until("it counts", |script| script.view(1).is_in_sync(SUCCESSOR.member, SUCCESSOR.incarnation));
 }
+
+/// Whether a new member with such flushes becomes a voter within `ms` under this load.
+fn is_promoted(flush_ms: u64, ops_per_second: u64, ms: u64) -> bool {
+    let mut script = Script::serving(1, None);
+    script.format(2, Kind::Replica);
+    script.slow_down(2, flush_ms, 0);
+    script.make(Change::Add { member: MemberId(2), address: "m2".into(), kind: Kind::Replica }).expect("it is added");
+    script.start(2);
+    script.run_until("it is listed", |script| script.view(1).lists(MemberId(2), Incarnation(2)));
+    (0..ms / 10).any(|_| {
+        let submit = |_| Input::Submit { tag: 0, command: vec![0], urgent: false };
+        script.step_all(1, (0..ops_per_second / 100).map(submit).collect());
+        script.run(10);
+        script.view(1).is_in_sync(MemberId(2), Incarnation(2))
+    })
+}
+
+#[test]
+fn s12_a_learner_with_flushes_of_200_ms_becomes_a_voter_under_30_000_ops_a_second() {
+    assert!(is_promoted(200, 30_000, 3000));
+}
+
+#[test]
+fn s12_a_learner_that_would_stall_commits_stays_a_learner() {
+    assert!(!is_promoted(2500, 2000, 15_000));
+}
