@@ -66,13 +66,17 @@ impl MemberWatch {
     /// milliseconds old.
     pub fn status(&self, handle: &Handle) -> MemberStatus {
         let status = handle.status();
-        let unreachable = self.unreachable(&status);
+        let unreachable = self.unreachable(handle, &status);
+        let slots = status.view.iter().flat_map(|view| &view.slots);
+        // A backup that serves leaves this report to its primary.
+        let outdated =
+            slots.filter(|_| status.is_primary || !status.serving).filter_map(|slot| handle.why_outdated(slot.member));
         MemberStatus {
             id: status.identity.member.0,
             cluster: status.view.as_ref().map_or(0, |view| view.cluster.0),
             role: own_role(&status),
             serving: status.serving,
-            waits_for: status.waits_for.clone(),
+            waits_for: status.waits_for.iter().cloned().chain(outdated).reduce(|all, next| format!("{all}; {next}")),
             view: status.view.as_ref().map(|view| summary(view, &unreachable)),
             applied_op: status.executed_op,
             commit_op: status.commit_op,
@@ -92,11 +96,13 @@ impl MemberWatch {
         }
     }
 
-    /// The members of the view that this member cannot reach.
-    pub(crate) fn unreachable(&self, status: &Status) -> BTreeSet<MemberId> {
+    /// The members of the view that this member cannot reach, or excludes because of their version.
+    pub(crate) fn unreachable(&self, handle: &Handle, status: &Status) -> BTreeSet<MemberId> {
         let (now, core, own) = (self.started.elapsed(), self.core.lock(), status.identity.member);
         let others = status.view.iter().flat_map(|view| &view.slots).filter(|slot| slot.member != own);
-        let silent = others.filter(|slot| !core.is_reachable(now, (slot.member, slot.incarnation)));
+        let silent = others.filter(|slot| {
+            !core.is_reachable(now, (slot.member, slot.incarnation)) || handle.why_outdated(slot.member).is_some()
+        });
         silent.map(|slot| slot.member).collect()
     }
 }

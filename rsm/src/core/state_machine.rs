@@ -86,4 +86,17 @@ pub trait Application: StateMachine + Any + Send {
 
     /// Ops were executed since the last call. Called only while this member serves.
     fn executed(&mut self);
+
+    /// The [`wire::REVISION`] that a member needs for the present state. This member exchanges no
+    /// messages with older ones, so they get no ops and count as down.
+    fn needed_revision(&self) -> u32 {
+        0
+    }
+
+    /// The value to which this command can raise [`Application::needed_revision`]. It applies as soon
+    /// as the command is in the log. Called for each command, so it must be fast.
+    fn revision_of_command(&self, command: &[u8]) -> u32 {
+        let _ = command;
+        0
+    }
 }

@@ -2,8 +2,9 @@
 //! each application.
 
 use std::any::Any;
+use std::sync::Arc;
 
-use crate::{Application, SnapshotPart, StateMachine};
+use crate::{Application, Entry, Payload, SnapshotPart, StateMachine};
 
 /// The application of a member.
 pub(super) struct AnyApplication(Box<dyn Application>);
@@ -27,6 +28,15 @@ impl AnyApplication {
 
     pub(super) fn executed(&mut self) {
         self.0.executed();
+    }
+
+    /// The revision that a member needs for the state and for these entries.
+    pub(super) fn needed_revision<'a>(&self, entries: impl Iterator<Item = &'a Arc<Entry>>) -> u32 {
+        let commands = entries.flat_map(|entry| match &entry.payload {
+            Payload::Batch(commands) => commands.as_slice(),
+            _ => &[],
+        });
+        commands.map(|command| self.0.revision_of_command(command)).fold(self.0.needed_revision(), u32::max)
     }
 }
 

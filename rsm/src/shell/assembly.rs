@@ -193,6 +193,7 @@ impl Parts {
             self;
         let catch_up = CatchUpReport::new(began, found.last.op, has_caught_up);
         let state = ThreadState::new(found.entered, found.last);
+        links.revisions().require(replica.machine().needed_revision(replica.parts().1.iter()));
         let ring = None;
         ReplicaThread {
             replica,

@@ -205,12 +205,6 @@ impl Handle {
         self.shared.has_caught_up.load(Ordering::Acquire)
     }
 
-    /// [`wire::REVISION`] of another member's release. 0 if that is the first release, or if this
-    /// member is not connected to the other one.
-    pub fn revision_of(&self, member: MemberId) -> u32 {
-        self.shared.incoming.revision_of(member)
-    }
-
     /// Whether the process of `store` has a connection to this member.
     pub fn is_connected(&self, store: Identity) -> bool {
         self.shared.incoming.is_connected(store)

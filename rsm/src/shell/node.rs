@@ -261,6 +261,7 @@ impl Node {
             inbox: Arc::clone(&inbox),
             break_points: Arc::clone(&break_points),
             peers: Peers::default(),
+            revisions: Default::default(),
             tls: settings.tls.clone(),
         });
         let (status_sender, status) = watch::channel(Arc::new(core.status()));

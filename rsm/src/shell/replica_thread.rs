@@ -325,6 +325,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.inbox.fail(line);
             return false;
         }
+        self.require_revision(&output.persist);
         let entered = self.count(&output.persist);
         for Send { to, after, message } in output.send {
             self.watch_proposal(&message);
@@ -352,6 +353,15 @@ impl<S: RecordStore> ReplicaThread<S> {
         true
     }
 
+    /// Excludes the members that are too old for the state or for new entries, before these are sent.
+    fn require_revision(&self, records: &[Record]) {
+        let entries = records.iter().filter_map(|record| match record {
+            Record::Append(entry) => Some(entry),
+            _ => None,
+        });
+        self.links.revisions().require(self.replica.machine().needed_revision(entries));
+    }
+
     /// Adapts the timers after this thread has flushed a control record itself.
     pub(super) fn on_blocking_flush(&mut self, began: Micros) {
         let timing = self.state.blocking_flushes.on_flush(self.clock.now() - began, self.replica.timing());
@@ -374,6 +384,9 @@ impl<S: RecordStore> ReplicaThread<S> {
                     let view = control.config.as_ref().map_or(0, |config| config.last.number);
                     if let Some(config) = &control.config {
                         self.links.follow(&config.last);
+                        if self.state.view == 0 {
+                            self.links.revisions().on_first_view(&config.last, self.replica.identity());
+                        }
                     }
                     if view != self.state.view {
                         self.inbox.counts.enter_view(now);

@@ -128,7 +128,7 @@ impl<F: Families> Probe<F> {
         page.labelled(&ROLE, "role", ROLES.map(|(other, name)| (name, u8::from(other == role))));
         page.value(&VIEW, view_number(&status));
         page.value(&VIEW_CHANGES, statistics.views);
-        page.labelled(&MEMBERS, "standing", members(&status, &self.watch));
+        page.labelled(&MEMBERS, "standing", members(handle, &status, &self.watch));
         page.value(&LAST_OP, status.last.op);
         page.value(&COMMIT_OP, status.commit_op);
         page.value(&APPLIED_OP, status.executed_op);
@@ -173,8 +173,8 @@ fn view_number(status: &Status) -> u64 {
 }
 
 /// Numbers of members of the view: the unreachable ones, and the others by their state in the view.
-fn members(status: &Status, watch: &MemberWatch) -> [(&'static str, usize); 4] {
-    let unreachable = watch.unreachable(status);
+fn members(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static str, usize); 4] {
+    let unreachable = watch.unreachable(handle, status);
     let slots = || status.view.iter().flat_map(|view| &view.slots).filter(|slot| !unreachable.contains(&slot.member));
     let count = |standing| slots().filter(|slot| slot.standing == standing).count();
     [

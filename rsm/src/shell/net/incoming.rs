@@ -72,11 +72,6 @@ impl Incoming {
         self.broken.load(Ordering::Relaxed)
     }
 
-    /// See [`crate::Handle::revision_of`].
-    pub(crate) fn revision_of(&self, member: MemberId) -> u32 {
-        self.context.peers.revision_of(member)
-    }
-
     /// Whether this store's process is connected.
     pub(crate) fn is_connected(&self, store: Identity) -> bool {
         self.newest.lock().contains_key(&(store.member, store.incarnation))
@@ -109,7 +104,13 @@ impl Incoming {
                 "member {own} belongs to cluster {ours}, not {theirs}: compare addresses and data directories"
             ));
         }
-        Ok(())
+        self.context.revisions.why_outdated(MemberId(hello.sender)).map_or(Ok(()), Err)
+    }
+
+    /// Whether a connection must end because its member is outdated. That member then connects again,
+    /// and logs the reason of the refusal.
+    fn is_outdated(&self, from: Identity) -> bool {
+        self.context.revisions.why_outdated(from.member).is_some()
     }
 
     /// Serves a connection until it ends.
@@ -149,6 +150,7 @@ impl Incoming {
         let mut messages = wire::messages(connection);
         while let Some(message) = messages.next().await {
             match message {
+                Ok(_) if self.is_outdated(from) => break,
                 Ok((cluster, message)) => self.context.deliver(cluster, from, message),
                 Err(error) if is_gone(&error) => return Ok(()),
                 Err(error) => return Err(PeerError::Garbage { member: from.member, problem: chain(&error) }),
@@ -168,6 +170,7 @@ impl Incoming {
         let lent = Lent::default();
         while let Some(request) = requests.next().await {
             let request = match request {
+                Ok(_) if self.is_outdated(from) => break,
                 Ok(request) => request,
                 Err(error) if is_gone(cause(&error)) => return Ok(()),
                 Err(error) => return garbage(chain(&error)),

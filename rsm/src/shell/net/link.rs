@@ -25,6 +25,7 @@ use crate::shell::break_point::{BreakPoint, BreakPoints};
 use crate::shell::inbox::{Inbox, Request};
 use crate::shell::net::outbox::{Outbox, REVISION_MIN, StreamEnd};
 use crate::shell::net::peers::{Peer, Peers};
+use crate::shell::net::revisions::Revisions;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
 use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View};
 
@@ -67,6 +68,7 @@ pub(crate) struct LinkContext {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) break_points: Arc<BreakPoints>,
     pub(crate) peers: Peers,
+    pub(crate) revisions: Revisions,
     pub(crate) tls: Option<Tls>,
 }
 
@@ -102,6 +104,8 @@ pub(crate) struct Link {
     peer: Arc<Peer>,
     /// Number of attempts to connect.
     attempt: usize,
+    /// The last attempt that the member answered.
+    answered_attempt: usize,
     /// Number of successive addresses at which no process listened.
     refused: usize,
     dial_timeout: Duration,
@@ -137,6 +141,7 @@ impl Links {
             to,
             peer,
             attempt: 0,
+            answered_attempt: 0,
             refused: 0,
             dial_timeout: DIAL_TIMEOUT_MIN,
             call_timeout: CALL_TIMEOUT_MIN,
@@ -165,7 +170,7 @@ impl Links {
 
     /// Sends a message, or drops it.
     pub(crate) fn send(&self, to: MemberId, message: Message) {
-        if self.context.break_points.is_armed(BreakPoint::Partition) {
+        if self.context.break_points.is_armed(BreakPoint::Partition) || self.revisions().why_outdated(to).is_some() {
             return;
         }
         let Some((_, outbox)) = self.outboxes.iter().find(|(member, _)| *member == to) else {
@@ -175,6 +180,10 @@ impl Links {
         let Identity { member, incarnation } = self.context.identity();
         let cluster = *self.context.cluster.lock();
         outbox.send(Envelope { cluster, from: member, incarnation, message });
+    }
+
+    pub(crate) fn revisions(&self) -> &Revisions {
+        &self.context.revisions
     }
 
     pub(crate) fn set_cluster(&self, cluster: ClusterId) {
@@ -202,9 +211,13 @@ impl Link {
             match self.dial().await {
                 Ok((connection, incarnation)) => {
                     let since = Instant::now();
-                    self.peer.set_revision(connection.revision());
-                    let broken = self.serve(connection, incarnation).await;
-                    self.peer.set_revision(0);
+                    let outdated = self.context.revisions.exceeded(connection.revision());
+                    let broken = tokio::select! {
+                        broken = self.serve(connection, incarnation) => broken,
+                        () = outdated => Broken::ByUs("its version is too old"),
+                    };
+                    self.outbox.disconnect();
+                    self.context.revisions.on_gone(self.to);
                     match broken {
                         Broken::Ended => return,
                         Broken::ByPeer => {
@@ -220,6 +233,10 @@ impl Link {
                 }
                 Err((endpoint, problem)) => {
                     self.attempt += 1;
+                    // Each address had its turn since an outdated member last answered.
+                    if self.attempt > self.answered_attempt + self.peer.endpoint(0).1 {
+                        self.context.revisions.on_gone(self.to);
+                    }
                     self.note(&endpoint, problem);
                 }
             }
@@ -248,6 +265,11 @@ impl Link {
             }
             Ok((mut connection, _, _)) => {
                 connection.close_first();
+                self.answered_attempt = self.attempt;
+                self.context.revisions.on_answered(self.to, connection.revision());
+                if let Some(problem) = self.context.revisions.why_outdated(self.to) {
+                    return Err((endpoint, problem));
+                }
                 tracing::info!(to = %self.to, %endpoint, "connected");
                 self.refused = 0;
                 self.dial_timeout = began.elapsed().clamp(DIAL_TIMEOUT_MIN, TIMEOUT_MAX);

@@ -4,5 +4,6 @@ pub(crate) mod incoming;
 pub(crate) mod link;
 pub(crate) mod outbox;
 pub(crate) mod peers;
+pub(crate) mod revisions;
 #[cfg(test)]
 mod tests;

@@ -128,8 +128,13 @@ impl Outbox {
         self.0.lock().stream =
             Some(MessageStream { connection, incarnation, frames: MESSAGES_FOLLOW[..].into(), problem: None });
         let end = std::future::poll_fn(|cx| self.0.lock().poll_stream(cx)).await;
-        self.0.lock().stream = None;
+        self.disconnect();
         end
+    }
+
+    /// Closes the connection of [`Outbox::stream`], also if that call was cancelled.
+    pub(crate) fn disconnect(&self) {
+        self.0.lock().stream = None;
     }
 }
 

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -28,8 +27,6 @@ pub(crate) struct Peer {
     pub(crate) wake: Notify,
     /// Possible addresses, the newest first.
     endpoints: Mutex<Vec<Endpoint>>,
-    /// Revision of its release while this member is connected to it, else 0.
-    revision: AtomicU32,
 }
 
 impl Peers {
@@ -51,11 +48,6 @@ impl Peers {
         is_new.then(|| Arc::clone(peer))
     }
 
-    /// See [`crate::Handle::revision_of`].
-    pub(crate) fn revision_of(&self, member: MemberId) -> u32 {
-        self.0.lock().get(&member).map_or(0, |peer| peer.revision.load(Ordering::Relaxed))
-    }
-
     /// Tells the member's link to connect now.
     pub(crate) fn wake(&self, member: MemberId) {
         if let Some(peer) = self.0.lock().get(&member) {
@@ -69,12 +61,6 @@ impl Peer {
     pub(crate) fn endpoint(&self, attempt: usize) -> (Endpoint, usize) {
         let endpoints = self.endpoints.lock();
         (endpoints[attempt % endpoints.len()].clone(), endpoints.len())
-    }
-
-    /// Notes the revision of the other member's release when the link is connected, and 0 when it
-    /// is not.
-    pub(crate) fn set_revision(&self, revision: u32) {
-        self.revision.store(revision, Ordering::Relaxed);
     }
 }
 

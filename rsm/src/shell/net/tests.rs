@@ -41,6 +41,7 @@ fn context_of(member: u64, cluster: u128) -> (Arc<LinkContext>, Receiver<Request
         inbox: Arc::new(inbox),
         break_points: Arc::new(BreakPoints::default()),
         peers: Peers::default(),
+        revisions: Default::default(),
         tls: None,
     };
     (Arc::new(context), requests)

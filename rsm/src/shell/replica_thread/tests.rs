@@ -77,6 +77,7 @@ fn bench_of(slots: Vec<Slot>) -> Bench {
         inbox: Arc::clone(&inbox),
         break_points: Arc::clone(&break_points),
         peers: Peers::default(),
+        revisions: Default::default(),
         tls: None,
     };
     let (spawn, spawned) = crossbeam_channel::unbounded();
