@@ -24,6 +24,7 @@ use crate::core::limits::BATCH_MAX_BYTES;
 use crate::shell::net::incoming::Incoming;
 use crate::shell::net::link::{Link, LinkContext, Links};
 use crate::shell::net::peers::Peers;
+use crate::shell::net::replaced;
 use crate::shell::storage::durability::Durability;
 use crate::shell::storage::epoch_store::EpochStore;
 use crate::shell::storage::format::FormatError;
@@ -262,11 +263,13 @@ impl Node {
             break_points: Arc::clone(&break_points),
             peers: Peers::default(),
             revisions: Default::default(),
+            serving_view: Default::default(),
             tls: settings.tls.clone(),
         });
         let (status_sender, status) = watch::channel(Arc::new(core.status()));
         let (primary_sender, last_primary) = watch::channel(None);
         let (ended_sender, ended) = watch::channel(None);
+        runtime.spawn(until_the_end(replaced::watch(Arc::clone(&context), status.clone()), ended.clone()));
         let links = links(&settings, core.status().view.as_ref(), &context, runtime, ended.clone());
         let shared = Shared {
             clock,
@@ -383,7 +386,7 @@ fn links(
     runtime: tokio::runtime::Handle,
     ended: watch::Receiver<Ended>,
 ) -> Links {
-    let spawn = move |link: Link| drop(runtime.spawn(until_the_end(link, ended.clone())));
+    let spawn = move |link: Link| drop(runtime.spawn(until_the_end(link.run(), ended.clone())));
     let mut links = Links::new(Arc::clone(context), Box::new(spawn));
     for (member, endpoint, _) in settings.members.iter().filter(|(member, ..)| *member != settings.member) {
         links.add(*member, endpoint.clone());
@@ -394,9 +397,9 @@ fn links(
     links
 }
 
-async fn until_the_end(link: Link, mut ended: watch::Receiver<Ended>) {
+async fn until_the_end(task: impl Future<Output = ()>, mut ended: watch::Receiver<Ended>) {
     tokio::select! {
-        () = link.run() => {}
+        () = task => {}
         _ = ended.wait_for(Option::is_some) => {}
     }
 }

@@ -434,6 +434,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             let status = self.status.borrow();
             self.catch_up.look(&status);
             if let Some(view) = status.view.as_ref().filter(|_| status.serving) {
+                self.links.set_serving_view(view);
                 self.last_primary.send_if_modified(|last| last.replace(view.primary) != Some(view.primary));
             }
         }

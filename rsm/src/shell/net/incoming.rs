@@ -24,7 +24,7 @@ use crate::shell::inbox::Request;
 use crate::shell::net::link::{LinkContext, MemberService, MemberServiceRequest};
 use crate::shell::net::outbox::MESSAGES_FOLLOW;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest, Lent};
-use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId};
+use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, View};
 
 /// Maximum number of unanswered calls of one connection. More are refused. A link uses at most 8.
 const CALLS_MAX: usize = 32;
@@ -124,7 +124,7 @@ impl Incoming {
         connection.welcome(&Welcome::Accepted { cluster, member: self.context.identity().member.0 }).await?;
         let number = self.enter(from);
         let result = self.deliver_all(connection, from).await;
-        let was_newest = self.leave(from, number);
+        let was_newest = self.leave(from, number) && from.incarnation != Incarnation::NONE;
         match &result {
             Err(_) => drop(self.broken.fetch_add(1, Ordering::Relaxed)),
             // If the member has a newer connection, the end of this one means nothing.
@@ -234,6 +234,10 @@ impl MemberService for Delivery<'_> {
         for Envelope { cluster, message, .. } in envelopes {
             self.context.deliver(cluster, self.from, message);
         }
+    }
+
+    async fn serving_view(self, _: context::Context) -> Option<View> {
+        self.context.serving_view.lock().clone()
     }
 
     async fn copy(self, _: context::Context, request: CopyRequest) -> CopyAnswer {

@@ -57,6 +57,8 @@ pub trait MemberService {
     async fn deliver(envelopes: Vec<Envelope>);
     /// Returns a part of a copy of log and state for the calling member.
     async fn copy(request: CopyRequest) -> CopyAnswer;
+    /// Returns the last view in which this member has served. See `replaced.rs`.
+    async fn serving_view() -> Option<View>;
 }
 
 /// What the links share with the replica thread.
@@ -69,6 +71,8 @@ pub(crate) struct LinkContext {
     pub(crate) break_points: Arc<BreakPoints>,
     pub(crate) peers: Peers,
     pub(crate) revisions: Revisions,
+    /// The last view in which this member has served. A majority has stored it.
+    pub(crate) serving_view: Mutex<Option<View>>,
     pub(crate) tls: Option<Tls>,
 }
 
@@ -184,6 +188,13 @@ impl Links {
 
     pub(crate) fn revisions(&self) -> &Revisions {
         &self.context.revisions
+    }
+
+    pub(crate) fn set_serving_view(&self, view: &View) {
+        let mut known = self.context.serving_view.lock();
+        if known.as_ref().is_none_or(|known| known.number != view.number) {
+            *known = Some(view.clone());
+        }
     }
 
     pub(crate) fn set_cluster(&self, cluster: ClusterId) {

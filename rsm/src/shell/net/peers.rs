@@ -48,6 +48,15 @@ impl Peers {
         is_new.then(|| Arc::clone(peer))
     }
 
+    /// All addresses of all members.
+    pub(crate) fn endpoints(&self) -> Vec<(MemberId, Endpoint)> {
+        let peers = self.0.lock();
+        peers
+            .iter()
+            .flat_map(|(member, peer)| peer.endpoints.lock().clone().into_iter().map(|at| (*member, at)))
+            .collect()
+    }
+
     /// Tells the member's link to connect now.
     pub(crate) fn wake(&self, member: MemberId) {
         if let Some(peer) = self.0.lock().get(&member) {

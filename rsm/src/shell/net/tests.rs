@@ -42,6 +42,7 @@ fn context_of(member: u64, cluster: u128) -> (Arc<LinkContext>, Receiver<Request
         break_points: Arc::new(BreakPoints::default()),
         peers: Peers::default(),
         revisions: Default::default(),
+        serving_view: Default::default(),
         tls: None,
     };
     (Arc::new(context), requests)
@@ -120,6 +121,10 @@ async fn unreachable(requests: &Receiver<Request>) -> u64 {
 struct Counter(Arc<Mutex<Vec<usize>>>);
 
 impl MemberService for Counter {
+    async fn serving_view(self, _: context::Context) -> Option<crate::View> {
+        None
+    }
+
     async fn deliver(self, _: context::Context, envelopes: Vec<Envelope>) {
         self.0.lock().push(envelopes.len());
     }

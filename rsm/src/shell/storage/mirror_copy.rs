@@ -297,6 +297,10 @@ mod tests {
     struct Giant(Arc<AtomicUsize>);
 
     impl MemberService for Giant {
+        async fn serving_view(self, _: context::Context) -> Option<crate::View> {
+            None
+        }
+
         async fn deliver(self, _: context::Context, _: Vec<Envelope>) {}
 
         async fn copy(self, _: context::Context, _: CopyRequest) -> CopyAnswer {

@@ -1,0 +1,67 @@
+//! How a member that was replaced in its absence learns of that.
+//!
+//! The others send all messages for its id to its successor, so none of its messages is answered.
+//! Therefore a member that does not serve also asks for the view in a call, whose answer comes back
+//! on the same connection. If that view does not list its store, the member leaves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tarpc::{client, context};
+use tokio::sync::watch;
+use wire::{Endpoint, Expected, Hello, Role};
+
+use crate::shell::net::link::{LinkContext, MemberServiceClient};
+use crate::{Identity, Incarnation, MemberId, Message, Status, View};
+
+/// First [`wire::REVISION`] with the call `serving_view`.
+const REVISION_MIN: u32 = 6;
+/// Pause between two rounds of calls.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for one call with its connection.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Asks the other members for their view whenever this one does not serve. Never returns.
+pub(crate) async fn watch(context: Arc<LinkContext>, status: watch::Receiver<Arc<Status>>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if may_be_replaced(&status.borrow()) {
+            let knows_call = |(member, _): &_| context.revisions.current(*member) >= Some(REVISION_MIN);
+            let others = context.peers.endpoints().into_iter().filter(knows_call);
+            let calls = others.map(|(member, at)| tokio::time::timeout(TIMEOUT, ask(&context, member, at)));
+            futures::future::join_all(calls).await;
+        }
+    }
+}
+
+fn may_be_replaced(status: &Status) -> bool {
+    let Identity { member, incarnation } = status.identity;
+    let is_listed = status.view.as_ref().is_some_and(|view| view.lists(member, incarnation));
+    status.is_leaving || (is_listed && !status.serving)
+}
+
+/// Passes the member's view to the replica if it does not list this store.
+async fn ask(context: &LinkContext, member: MemberId, endpoint: Endpoint) {
+    let (Some(view), own) = (serving_view(context, member, &endpoint).await, context.identity()) else { return };
+    if let Some(slot) = view.slot(member).filter(|_| !view.lists(own.member, own.incarnation)) {
+        let from = Identity { member, incarnation: slot.incarnation };
+        context.deliver(view.cluster, from, Message::Paxos(paxos::Message::Decided { value: view }));
+    }
+}
+
+/// `None` after any failure. The link to the same member logs those.
+async fn serving_view(context: &LinkContext, member: MemberId, endpoint: &Endpoint) -> Option<View> {
+    let cluster = context.cluster.lock().0;
+    // Without an incarnation, the end of this connection does not mean that the process has ended.
+    let hello = Hello { role: Role::Peer, cluster, sender: context.identity().member.0, secret: Incarnation::NONE.0 };
+    let tls = context.tls.as_ref().map(|tls| (tls, Expected::Member(member.0)));
+    let (connection, _, found) = wire::dial_with(tls, endpoint, &hello, TIMEOUT).await.ok()?;
+    if found != member.0 || connection.revision() < REVISION_MIN {
+        return None;
+    }
+    let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
+    tokio::select! {
+        view = new.client.serving_view(context::current()) => view.ok()?,
+        _ = new.dispatch => None,
+    }
+}
