@@ -90,7 +90,7 @@ pub enum Error {
     },
     /// The medium failed. The store refuses every later call. It does not repeat a failed flush,
     /// because the kernel may have dropped the data and report success the next time.
-    #[error("{doing} failed: {source}: check the medium, then restart")]
+    #[error("{doing} failed: {source}: {}", remedy(source))]
     Io {
         /// What the store was doing.
         doing: &'static str,
@@ -204,6 +204,16 @@ impl Error {
 /// Whether the file system is full, or the user's quota is used up.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => "give the directory and its files to the user of this process (chown -R)",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "choose a directory in which this process may write (ReadWritePaths of systemd), or check the mount"
+        }
+        _ => "check the medium, then restart",
+    }
 }
 
 fn by_process(pid: Option<u32>) -> String {

@@ -10,7 +10,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, lchown};
 use std::path::Path;
 
 use crate::core::error::is_full;
@@ -57,6 +57,28 @@ impl Store<Native> {
     /// The store is open ([`Error::Locked`]), or a file cannot be removed.
     pub fn remove(dir: &Path) -> Result<(), Error> {
         remove(dir)
+    }
+
+    /// Moves a closed store to another directory of the same file system. If root calls this, the
+    /// owner of that directory gets the files. After a crash, `to` has the whole store, no data of
+    /// it, or parts that [`Store::format`] refuses to overwrite.
+    ///
+    /// # Errors
+    /// `to` contains a store or parts of one ([`Error::Exists`]), or a file cannot be moved.
+    pub fn relocate(from: &Path, to: &Path) -> Result<(), Error> {
+        let moving = Error::io("moving the store");
+        refuse_if_occupied(to)?;
+        create_directory(to, flush_directory)?;
+        let target = fs::metadata(to).map_err(&moving)?;
+        for name in [AREAS[0], AREAS[1], STORE] {
+            let path = from.join(name);
+            if target.uid() != 0 && fs::symlink_metadata(&path).map_err(&moving)?.uid() == 0 {
+                lchown(&path, Some(target.uid()), Some(target.gid())).map_err(&moving)?;
+            }
+            fs::rename(path, to.join(name)).map_err(&moving)?;
+            flush_directory(to)?;
+        }
+        Ok(())
     }
 }
 

@@ -10,12 +10,12 @@
 //! Do not create all members at once. If the member with the state failed before the others have
 //! copied it, the others would be a majority without the state.
 //!
-//! The store is created in a temporary directory and then renamed. A half-written store would look
-//! like an empty one.
+//! The store is created in a subdirectory and then moved, because a half-written store would look
+//! like an empty one. The data directory itself stays, with its owner: it may be a mount point, or the
+//! only place in which the service's user may write.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
 use nvm_log::{Options, Outcome, Store};
 
@@ -23,6 +23,9 @@ use crate::shell::node::{NodeSettings, StartError};
 use crate::shell::storage::format;
 use crate::shell::storage::store::{identity_of, install_with};
 use crate::{ClusterId, Control, Identity, Incarnation, Kind, Slot, SlotState, SnapshotImage, View, Viewstamp};
+
+/// Subdirectory of the data directory in which the store is written.
+const UNFINISHED: &str = "restoring";
 
 /// Creates the store of the first member of a new cluster. The cluster starts with `state`, and its
 /// ops continue after `op`. Add the other members when it serves. Returns the new cluster's id.
@@ -44,11 +47,12 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
         return refuse(format!("member {} holds no state: choose a replica", settings.member));
     };
     let dir = &settings.data_dir;
-    if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
-        return refuse(format!("{} is not empty: name a new data directory", dir.display()));
+    let is_content = |entry: fs::DirEntry| entry.file_name() != UNFINISHED && entry.file_name() != "lost+found";
+    if fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_content)) {
+        return refuse(format!("{} is not empty: move its files away, or name a new data directory", dir.display()));
     }
-    let made = beside(dir);
-    let at = |error| StartError::Store { dir: made.clone(), error };
+    let (made, is_new) = (dir.join(UNFINISHED), !dir.exists());
+    let at = |error| StartError::Store { dir: dir.clone(), error };
     // Removes the remains of an interrupted attempt. Only this function uses the name.
     Store::remove(&made).map_err(at)?;
     let identity = Identity { member: settings.member, incarnation: Incarnation(rand::random()) };
@@ -66,12 +70,13 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
         // The remains would keep a full disk full. If they stay, the next attempt removes them.
         drop(Store::remove(&made));
         drop(fs::remove_dir(&made));
+        if is_new {
+            drop(fs::remove_dir(dir));
+        }
         return Err(at(error));
     }
-    put_in_place(&made, dir).map_err(|error| {
-        let problem = format!("{}: {error}; the new store is in {}", dir.display(), made.display());
-        StartError::Settings(problem)
-    })?;
+    Store::relocate(&made, dir).map_err(at)?;
+    drop(fs::remove_dir(&made)); // The member ignores it.
     Ok(cluster)
 }
 
@@ -104,21 +109,6 @@ fn only_member(identity: Identity, cluster: ClusterId, address: String) -> View 
     View { number: 1, parent: 0, cluster, primary: member, slots: vec![slot] }
 }
 
-/// A temporary name on the same file system.
-fn beside(dir: &Path) -> PathBuf {
-    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let mut name = dir.file_name().unwrap_or_default().to_owned();
-    name.push(".restoring");
-    dir.with_file_name(name)
-}
-
-/// Renames the directory. An empty directory at the new place is replaced.
-fn put_in_place(made: &Path, dir: &Path) -> io::Result<()> {
-    let dir = std::path::absolute(dir)?;
-    fs::rename(made, &dir)?;
-    dir.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,7 +127,7 @@ mod tests {
     fn a_restored_store_has_the_state_and_a_view_with_one_member() {
         let dir = tempfile::tempdir().expect("a directory");
         let settings = settings(dir.path());
-        fs::create_dir(&settings.data_dir).expect("empty, as an operator may have made it");
+        fs::create_dir_all(settings.data_dir.join("lost+found")).expect("like a new file system");
         let cluster = make_restored_store(&settings, 1 << 50, b"state").expect("made");
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 1 << 50);
         let options = Options { ring_bytes: 8 << 20, ..Options::default() };
@@ -154,7 +144,7 @@ mod tests {
         let in_use = highest_op(&settings.data_dir).expect_err("it is open").to_string();
         assert!(in_use.contains("in use"), "{in_use}");
         drop(opened);
-        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1, "nothing is left beside it");
+        assert!(!settings.data_dir.join(UNFINISHED).exists());
     }
 
     #[test]
@@ -191,7 +181,7 @@ mod tests {
         let settings = settings(dir.path());
         let identity = Identity { member: MemberId(2), incarnation: Incarnation(1) };
         let options = Options { ring_bytes: 8 << 20, ..Options::default() };
-        drop(Store::format(&beside(&settings.data_dir), &options, identity_of(identity)).expect("formatted"));
+        drop(Store::format(&settings.data_dir.join(UNFINISHED), &options, identity_of(identity)).expect("formatted"));
         make_restored_store(&settings, 9, b"state").expect("made");
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 9);
     }
