@@ -1,0 +1,162 @@
+//! Tests of the summary of the reports.
+
+use lock_client::ViewMember;
+
+use super::*;
+
+fn view(id: u64, primary: u64) -> ViewSummary {
+    let member = |id| ViewMember { id, address: format!("h:{id}"), role: Role::Backup };
+    ViewSummary { id, primary, in_sync: vec![1, 2], members: [1, 2, 3].map(member).into() }
+}
+
+fn report(id: u64, role: Role, view: Option<ViewSummary>) -> Report {
+    let serving = role == Role::Primary;
+    let status = MemberStatus {
+        id,
+        cluster: 7,
+        role,
+        serving,
+        waits_for: (!serving).then(|| "the primary".to_owned()),
+        view,
+        applied_op: 9,
+        commit_op: 9,
+        last_op: 9,
+        state_hash: "00000000000000aa".into(),
+        durability: "nvm: file, durable".into(),
+        pid: 100 + u32::try_from(id).expect("a small number"),
+    };
+    (format!("h:{id}"), Ok(status))
+}
+
+fn silent(id: u64) -> Report {
+    (format!("h:{id}"), Err("refused".into()))
+}
+
+#[test]
+fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
+    let reports =
+        vec![report(1, Role::Primary, Some(view(3, 1))), report(2, Role::Primary, Some(view(4, 2))), silent(3)];
+    let cluster = Cluster::new(reports);
+    let roles: Vec<Role> = cluster.status.members.iter().map(|member| member.role).collect();
+    assert_eq!(roles, [Role::Backup, Role::Primary, Role::Unreachable]);
+    assert_eq!(cluster.status.view.as_ref().map(|view| view.id), Some(4));
+    let lines = ["serving: view 4, primary 2, 2 of 3 members in sync", "member 3 does not answer: refused"];
+    assert_eq!(cluster.verdict(), Verdict { serves: true, lines: lines.map(str::to_owned).into() });
+    assert!(cluster.warnings().is_empty());
+}
+
+#[test]
+fn a_primary_that_opens_no_sessions_says_so() {
+    let mut reports = vec![report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
+    if let Ok(status) = &mut reports[0].1 {
+        status.waits_for = Some("opens no sessions for 3541 s".to_owned());
+    }
+    let verdict = Cluster::new(reports).verdict();
+    assert!(verdict.serves && verdict.lines[1] == "member 1: opens no sessions for 3541 s", "{verdict:?}");
+}
+
+#[test]
+fn the_json_has_exactly_the_promised_keys_and_nulls_for_the_unreachable() {
+    let cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(3)]);
+    let json = serde_json::to_string(&cluster.status).expect("plain data");
+    let down = |id| {
+        format!(
+            r#"{{"id":{id},"address":"h:{id}","role":"unreachable","applied_op":null,"state_hash":null,"durability":null,"pid":null}}"#
+        )
+    };
+    let up = concat!(
+        r#"{"id":1,"address":"h:1","role":"primary","applied_op":9,"state_hash":"00000000000000aa","#,
+        r#""durability":"nvm: file, durable","pid":101}"#
+    );
+    let expected =
+        format!(r#"{{"view":{{"id":4,"primary":1,"in_sync":[1]}},"members":[{up},{},{}]}}"#, down(2), down(3));
+    assert_eq!(json, expected);
+}
+
+#[test]
+fn a_primary_without_a_majority_does_not_serve_whatever_it_says() {
+    let mut cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(2), silent(3)]);
+    let verdict = cluster.verdict();
+    assert_eq!((verdict.serves, verdict.lines.len()), (false, 3));
+    assert_eq!(verdict.lines[0], "not serving: 1 of 3 members answers, 2 are needed");
+    assert!(!cluster.is_in_sync(&cluster.status.members[1]), "it does not answer");
+    // The others are reachable for the primary, but not from here.
+    cluster.on_committed();
+    assert!(cluster.verdict().serves && cluster.is_in_sync(&cluster.status.members[1]));
+}
+
+#[test]
+fn the_majority_counts_voters_that_answer_and_no_learner() {
+    let of_five = |answering: &[u64]| {
+        let mut view = view(4, 1);
+        view.in_sync = vec![1, 2, 3, 4, 5];
+        view.members = [1, 2, 3, 4, 5, 6]
+            .map(|id| ViewMember {
+                id,
+                address: format!("h:{id}"),
+                role: if id == 6 { Role::Learner } else { Role::Backup },
+            })
+            .into();
+        let role = |id| if id == 1 { Role::Primary } else { Role::Backup };
+        Cluster::new(answering.iter().map(|id| report(*id, role(*id), Some(view.clone()))).collect()).verdict()
+    };
+    assert!(of_five(&[1, 2, 3]).serves);
+    assert_eq!(of_five(&[1, 2, 6]).lines[0], "not serving: 2 of 5 members answer, 3 are needed");
+    let without_primary = of_five(&[2, 3, 4]);
+    assert_eq!(without_primary.lines[0], "not serving: the primary of view 4, member 1, does not answer");
+}
+
+#[test]
+fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported() {
+    let mut reports = vec![silent(1), report(2, Role::Backup, Some(view(4, 1))), silent(3)];
+    assert_eq!(Cluster::new(reports.clone()).verdict().lines.len(), 4);
+    if let Ok(status) = &mut reports[1].1 {
+        (status.serving, status.waits_for) = (true, None);
+    }
+    let verdict = Cluster::new(reports).verdict();
+    assert!(!verdict.serves && verdict.lines[3].starts_with("member 2 hears from the primary"), "{verdict:?}");
+}
+
+#[test]
+fn a_cluster_without_a_view_says_what_its_members_wait_for() {
+    let verdict = Cluster::new(vec![report(2, Role::Syncing, None)]).verdict();
+    assert_eq!(verdict.lines, ["not serving: the cluster has no view yet", "member 2: the primary"]);
+}
+
+#[test]
+fn the_primary_is_asked_where_it_answered_and_not_where_the_view_lists_it() {
+    let (_, status) = report(1, Role::Primary, Some(view(4, 1)));
+    let cluster = Cluster::new(vec![("published:1".to_owned(), status), silent(2)]);
+    assert_eq!(cluster.primary(), Some("published:1"));
+    assert_eq!(cluster.status.members[0].address, "h:1");
+}
+
+#[test]
+fn the_table_fits_into_80_columns() {
+    let mut reports = vec![report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
+    if let Ok(status) = &mut reports[0].1 {
+        status.applied_op = 123_456_789_012;
+        status.pid = 4_194_304;
+        let view = status.view.as_mut().expect("just made");
+        view.members[0].address = "10.100.200.103:7101".into();
+        view.id = 5;
+    }
+    let cluster = Cluster::new(reports);
+    let free = Layout { columns: None, has_colour: false };
+    let widest = |text: String| text.lines().map(crate::output::text::width).max();
+    assert!(widest(cluster.table(&["STATE-HASH", "DURABILITY"]).render(free)) <= Some(80));
+    let narrow = Layout { columns: Some(80), has_colour: false };
+    assert!(widest(cluster.table(&[]).render(narrow)) <= Some(80));
+}
+
+#[test]
+fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
+    let mut other = report(2, Role::Backup, Some(view(4, 1)));
+    if let Ok(status) = &mut other.1 {
+        status.state_hash = "bb".into();
+        status.cluster = 8;
+    }
+    let warnings = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), other]).warnings();
+    assert_eq!(warnings.len(), 2);
+    assert!(warnings[0].contains("differ at op 9"), "{warnings:?}");
+}
