@@ -16,7 +16,7 @@ use lock_client::{
 use tokio::time::{timeout, timeout_at};
 
 use crate::cluster::expiry;
-use crate::cluster::status::{Cluster, Report, newest_view};
+use crate::cluster::status::{Cluster, Report, newest_view, report_of};
 use crate::options::arguments::Common;
 use crate::output::failure::seconds;
 
@@ -36,9 +36,10 @@ pub(crate) async fn gather(common: &Common) -> Cluster {
     let endpoints: BTreeSet<String> = common.endpoints.iter().map(ToString::to_string).collect();
     let mut round = Rounds { tls: common.tls.as_ref(), reports: Vec::new(), timeout: MEMBER_TIMEOUT_MIN };
     round.ask(endpoints.clone()).await;
-    let known: BTreeSet<u64> = round.answers().map(|status| status.id).collect();
     if let Some(view) = newest_view(&round.reports) {
-        let is_known = |member: &&ViewMember| known.contains(&member.id) || endpoints.contains(&member.address);
+        let is_known = |member: &&ViewMember| {
+            report_of(&round.reports, view, member).is_some() || endpoints.contains(&member.address)
+        };
         let rest = view.members.iter().filter(|member| !is_known(member));
         round.ask(rest.map(|member| member.address.clone()).take(MEMBERS_MAX).collect()).await;
     }

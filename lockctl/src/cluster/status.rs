@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::builder::styling::Style;
-use lock_client::{MemberStatus, RetainedLocks, Role, ViewSummary};
+use lock_client::{MemberStatus, RetainedLocks, Role, ViewMember, ViewSummary};
 use serde::Serialize;
 
 use crate::output::table::{Align, BAD, GOOD, Layout, Table, WARNING};
@@ -87,9 +87,29 @@ fn statuses(reports: &[Report]) -> impl Iterator<Item = &MemberStatus> {
     reports.iter().filter_map(|(_, report)| report.as_ref().ok())
 }
 
-/// The view with the highest number in these reports.
+/// The view with the highest number in these reports. The primary knows best which members are in
+/// sync, and a member that does not serve knows least.
 pub(crate) fn newest_view(reports: &[Report]) -> Option<&ViewSummary> {
-    statuses(reports).filter_map(|status| status.view.as_ref()).max_by_key(|view| view.id)
+    let views = statuses(reports).filter_map(|status| Some((status.view.as_ref()?, status)));
+    views.max_by_key(|(view, status)| (view.id, status.serving, status.role == Role::Primary)).map(|(view, _)| view)
+}
+
+/// Whether the process has a view that lists its store.
+fn is_listed(status: &MemberStatus) -> bool {
+    status.view.is_some() && !matches!(status.role, Role::Unlisted | Role::Leaving)
+}
+
+/// The report of a member of the view. An id is no proof, because a replaced process has the same
+/// one. The process must find its store in this very view, or else answer at the listed address.
+pub(crate) fn report_of<'a>(
+    reports: &'a [Report],
+    view: &ViewSummary,
+    member: &ViewMember,
+) -> Option<&'a MemberStatus> {
+    let is_in_view =
+        |status: &&MemberStatus| is_listed(status) && status.view.as_ref().is_some_and(|own| own.id == view.id);
+    let at_address = reports.iter().filter(|(address, _)| *address == member.address).flat_map(|(_, report)| report);
+    statuses(reports).filter(is_in_view).chain(at_address).find(|status| status.id == member.id)
 }
 
 impl Cluster {
@@ -181,7 +201,7 @@ impl Cluster {
                 lines: [vec![summary], self.restrictions(), self.silent_members()].concat(),
             };
         }
-        let answering = statuses(&self.reports).map(|status| status.id).collect::<BTreeSet<_>>();
+        let answering = self.status.members.iter().filter_map(|member| member.pid.and(member.id)).collect();
         let answering = voters.intersection(&answering).count();
         let summary = if answering < majority {
             let verb = if answering == 1 { "answers" } else { "answer" };
@@ -224,7 +244,7 @@ impl Cluster {
     }
 
     fn silent_members(&self) -> Vec<String> {
-        let silent = self.status.members.iter().filter(|member| member.role == Role::Unreachable);
+        let silent = self.status.members.iter().filter(|member| member.pid.is_none());
         let line = |member: &Member| {
             let report = self.reports.iter().find(|(address, _)| *address == member.address);
             let why = report.and_then(|(_, report)| report.as_ref().err());
@@ -245,10 +265,10 @@ impl Cluster {
         [self.restrictions(), self.warnings()].concat()
     }
 
-    /// Warnings about certificates, about members whose states differ at the same op, and about
-    /// endpoints that belong to several clusters.
+    /// Warnings about certificates, about replaced processes, about members whose states differ at the
+    /// same op, and about endpoints that belong to several clusters.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.expiring.clone();
+        let mut warnings = [self.expiring.clone(), self.strays()].concat();
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         for status in statuses(&self.reports) {
             hashes.entry(status.applied_op).or_default().insert(&status.state_hash, status.id);
@@ -263,6 +283,21 @@ impl Cluster {
             warnings.push(format!("the endpoints belong to {} different clusters", clusters.len()));
         }
         warnings
+    }
+
+    /// A line for each process that has the id of a member, but does not count as that member.
+    fn strays(&self) -> Vec<String> {
+        let line = |(address, report): &Report| {
+            let status = report.as_ref().ok()?;
+            let member = self.status.members.iter().find(|member| member.id == Some(status.id))?;
+            (member.pid != Some(status.pid)).then(|| {
+                let (id, listed) = (status.id, one_line(&member.address));
+                format!(
+                    "{address} answers as member {id}, which the cluster lists at {listed}: stop it if it was replaced"
+                )
+            })
+        };
+        self.reports.iter().filter_map(line).collect()
     }
 
     /// A line for each member, without the columns that are `hidden`.
@@ -307,19 +342,23 @@ fn merge(reports: &[Report]) -> ClusterStatus {
         let members = reports.iter().map(member_without_view).collect();
         return ClusterStatus { view: None, members, kept: Vec::new(), warnings: Vec::new() };
     };
-    let by_id: BTreeMap<u64, &MemberStatus> = statuses(reports).map(|status| (status.id, status)).collect();
+    let by_id: BTreeMap<u64, &MemberStatus> =
+        view.members.iter().filter_map(|listed| Some((listed.id, report_of(reports, view, listed)?))).collect();
     let members = view.members.iter().map(|listed| {
         let status = by_id.get(&listed.id);
         let role = match status {
             None => Role::Unreachable,
-            Some(status) if status.view.as_ref().is_some_and(|own| own.id == view.id) => status.role,
+            Some(status) if !is_listed(status) || status.view.as_ref().is_some_and(|own| own.id == view.id) => {
+                status.role
+            }
             // It has not entered this view yet, so its own role is that of an older view.
             Some(_) if listed.id == view.primary => Role::Primary,
             Some(_) => listed.role,
         };
         member(Some(listed.id), listed.address.clone(), role, status.copied())
     });
-    let in_sync = view.in_sync.iter().copied().filter(|id| by_id.contains_key(id)).collect();
+    let in_sync =
+        view.in_sync.iter().copied().filter(|id| by_id.get(id).is_some_and(|status| is_listed(status))).collect();
     let members = members.collect();
     ClusterStatus {
         view: Some(View { id: view.id, primary: view.primary, in_sync }),

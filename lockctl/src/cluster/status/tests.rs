@@ -1,7 +1,5 @@
 //! Tests of the summary of the reports.
 
-use lock_client::ViewMember;
-
 use super::*;
 
 fn view(id: u64, primary: u64) -> ViewSummary {
@@ -159,4 +157,29 @@ fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
     let warnings = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), other]).warnings();
     assert_eq!(warnings.len(), 2);
     assert!(warnings[0].contains("differ at op 9"), "{warnings:?}");
+}
+
+#[test]
+fn a_replaced_process_does_not_stand_for_its_successor() {
+    for (role, old_view) in [(Role::Backup, 1), (Role::Leaving, 4)] {
+        let replaced = report(2, role, Some(view(old_view, 1))).1.map(|status| MemberStatus { pid: 9, ..status });
+        for (successor, pid) in [(silent(2), None), (report(2, Role::Backup, Some(view(4, 1))), Some(102))] {
+            let primary = report(1, Role::Primary, Some(view(4, 1)));
+            let cluster = Cluster::new(vec![primary, successor, ("old:2".into(), replaced.clone())]);
+            let member = &cluster.status.members[1];
+            assert_eq!((member.pid, cluster.is_in_sync(member)), (pid, pid.is_some()));
+            assert!(cluster.warnings()[0].starts_with("old:2 answers as member 2, which the cluster lists at h:2"));
+        }
+    }
+}
+
+#[test]
+fn neither_a_new_store_nor_a_member_that_the_primary_excludes_is_in_sync() {
+    let own_opinion = ViewSummary { in_sync: vec![1, 2, 3], ..view(4, 1) };
+    let cluster = Cluster::new(vec![
+        report(1, Role::Primary, Some(view(4, 1))),
+        report(2, Role::Unlisted, None),
+        report(3, Role::Backup, Some(own_opinion)),
+    ]);
+    assert_eq!(cluster.status.view.expect("a view").in_sync, [1]);
 }
