@@ -21,7 +21,7 @@ const AUTHORITY_NAME: &str = "Plumeria CA";
 pub enum Holder {
     /// A member, by its number and the name of its cluster.
     Member(u64, String),
-    /// A client, by its name.
+    /// A client, by its DNS name or URI.
     Client(String),
 }
 
@@ -72,6 +72,11 @@ impl Authority {
     /// The name is not possible in a certificate.
     pub fn issue(&self, holder: &Holder, until: SystemTime) -> Result<Issued, rcgen::Error> {
         let mut params = CertificateParams::new(holder.names())?;
+        if let Holder::Client(uri) = holder
+            && uri.contains("://")
+        {
+            params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into()?)];
+        }
         params.distinguished_name.push(DnType::CommonName, holder.stem());
         valid(&mut params, until);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

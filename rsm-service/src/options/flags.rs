@@ -127,7 +127,8 @@ settings! {
     /// it changes, and on SIGHUP [env: {variables}_ACCESS_RULES].
     ///
     /// Each [[rule]] has client = "NAME" or "*", may = [...] with {access_actions}, and optionally
-    /// prefix = "TEXT" for the names of {contents}.
+    /// prefix = "TEXT" for the names of {contents}. NAME is a DNS name or URI. A rule can also have
+    /// quota.sessions, quota.lock-entries, quota.watches and quota.marks.
     #[allow(rustdoc::broken_intra_doc_links, reason = "this is also the text of --help")]
     #[arg(long, value_name = "FILE", value_parser = path())]
     #[serde(deserialize_with = "path_from_text")]
