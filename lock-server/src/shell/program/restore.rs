@@ -43,17 +43,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use lock_protocol::{BackupHeader, LockEntry, LockName, PAGE_MAX_ENTRIES, Query, QueryAnswer};
+use lock_protocol::{BackupHeader, Listed, Listing, LockEntry, LockName, Mark, PAGE_MAX_ENTRIES, Query, QueryAnswer};
 use rsm::{Kind, StateMachine};
 use rsm_service::{ServeFlags, make_new_files_private, path};
 
-use crate::core::machine::Machine;
+use crate::core::machine::{Machine, Op};
 use crate::shell::backup::now_us;
 use crate::shell::options::settings;
 use crate::shell::program::PROGRAM;
 
 /// Fencing tokens stay below this number. Floating-point numbers are exact up to here.
 const TOKENS_END: u64 = 1 << 53;
+/// End of the year 9999, in ms since 1970. RFC 3339 has no later time.
+const TIME_MAX_MS: u64 = 253_402_300_799_000;
 
 /// `lock-server restore`.
 #[derive(Debug, Args)]
@@ -86,7 +88,7 @@ pub(crate) struct ShowFlags {
     /// Backup from 'lockctl snapshot save'; '-' is standard input.
     #[arg(value_parser = path())]
     file: PathBuf,
-    /// Beginning of the names of the locks to print.
+    /// Beginning of the names of the locks and marks to print.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
 }
@@ -128,7 +130,10 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let old_ops = old_data_dir.iter().map(|dir| rsm::highest_op(dir).map_err(|error| error.to_string()));
     let old_op = old_ops.collect::<Result<Vec<_>, _>>()?.into_iter().max().unwrap_or_default();
     let op = last_op_before(&header, old_op, token_floor, now_us())?;
-    let machine = Machine::restored(state, op, max_lease).map_err(|problem| format!("{at}: {problem}"))?;
+    let mut machine = Machine::restored(state, op, max_lease).map_err(|problem| format!("{at}: {problem}"))?;
+    // Like any new cluster, it has all features, even while a member is down.
+    let op = op + 1;
+    machine.apply(op, &Op::EnableTeams.encode());
     let node = &settings.node;
     let cluster = rsm::make_restored_store(node, op, &machine.snapshot()).map_err(|error| error.to_string())?;
     let wait = humantime::format_duration(machine.waits_after_restore().unwrap_or_default());
@@ -186,7 +191,7 @@ fn shown(flags: &ShowFlags) -> Result<String, String> {
     machine.restore(state).map_err(|problem| format!("{at}: {problem}"))?;
     let taken = std::time::UNIX_EPOCH + Duration::from_micros(header.taken_us);
     let mut text = format!(
-        "cluster {} ({})\ntaken   {} by member {}, at op {} of view {}\nstate   {} bytes, service time {}\nholds   {} sessions, {} locks\n",
+        "cluster {} ({})\ntaken   {} by member {}, at op {} of view {}\nstate   {} bytes, service time {}\nholds   {} sessions, {} locks, {} marks\n",
         header.name,
         rsm::ClusterId(header.cluster),
         humantime::format_rfc3339_seconds(taken),
@@ -197,13 +202,35 @@ fn shown(flags: &ShowFlags) -> Result<String, String> {
         humantime::format_duration(Duration::from_secs(machine.service_time_us() / 1_000_000)),
         machine.session_count(),
         machine.lock_count(),
+        machine.mark_count(),
     );
     let mut after = None;
     while let Some(page) = page(&machine, &flags.prefix, after.take()) {
         page.iter().for_each(|entry| text.push_str(&lines(entry)));
         after = page.last().map(|entry| entry.name.clone());
     }
+    while let Listed::Marks { marks, more } = machine.list(&Listing::Marks { prefix: flags.prefix.clone(), after }) {
+        text.extend(marks.iter().map(mark_line));
+        after = marks.last().map(|mark| mark.name.clone());
+        if !more || after.is_none() {
+            break;
+        }
+    }
     Ok(text)
+}
+
+fn mark_line(mark: &Mark) -> String {
+    let time =
+        |ms: u64| humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MAX_MS)));
+    let Mark { name, period, client, host, .. } = mark;
+    let (from, until) = (time(period.from_ms()), time(period.until_ms()));
+    printable(&format!("{name}  mark  from {from} until {until}  {client} (host {host})"))
+}
+
+/// Returns one line, with escapes for the control characters that a client has sent.
+fn printable(text: &str) -> String {
+    let escaped = |char: char| if char.is_control() { char.escape_default().to_string() } else { char.to_string() };
+    text.chars().map(escaped).collect::<String>() + "\n"
 }
 
 /// Returns the next locks after this one, or `None` at the end.
@@ -218,8 +245,8 @@ fn page(machine: &Machine, prefix: &str, after: Option<LockName>) -> Option<Vec<
 /// Returns a line for each holder.
 fn lines(entry: &LockEntry) -> String {
     let line = |holder: &lock_protocol::Holder| {
-        format!(
-            "{}  {}  token {}  {} (host {}, process {})  {} waiting\n",
+        printable(&format!(
+            "{}  {}  token {}  {} (host {}, process {})  {} waiting",
             entry.name,
             holder.mode,
             holder.token,
@@ -227,7 +254,7 @@ fn lines(entry: &LockEntry) -> String {
             holder.host,
             holder.pid,
             entry.waiters.len()
-        )
+        ))
     };
     entry.holders.iter().map(line).collect()
 }
