@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::core::machine::Machine;
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
+use crate::shell::edge::features;
 use crate::shell::metrics::Counters;
 use crate::shell::outlet::Outlet;
 use crate::shell::watches::Watches;
@@ -145,6 +146,14 @@ impl StateMachine for LockApplication {
 }
 
 impl Application for LockApplication {
+    fn needed_revision(&self) -> u32 {
+        self.machine.needed_revision()
+    }
+
+    fn revision_of_command(&self, command: &[u8]) -> u32 {
+        features::revision_of_command(&self.machine, command)
+    }
+
     fn serving(&mut self) {
         self.machine.set_serving(true);
         self.terms += 1;

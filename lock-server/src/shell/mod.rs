@@ -2,6 +2,7 @@
 //! about locks. The crate `rsm-service` has the rest.
 
 pub(crate) mod activity;
+mod address;
 pub(crate) mod admission;
 pub(crate) mod application;
 pub(crate) mod backup;

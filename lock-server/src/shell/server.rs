@@ -4,19 +4,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use lock_protocol::About;
-use rsm::{Handle, Status};
+use rsm::Handle;
 use rsm_service::{Member, MemberSettings, ServeError};
 use tokio::runtime;
 use tokio::sync::{Semaphore, watch};
-use wire::Endpoint;
 
 use crate::core::primary::{Retryer, Revoker};
+use crate::shell::address::warn_if_moved;
 use crate::shell::application::{LockApplication, Outlets, Pulse};
 use crate::shell::backup::Backups;
 use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::duty;
 use crate::shell::edge::access::Access;
+use crate::shell::edge::features::enable_in_new_cluster;
 use crate::shell::edge::seats::Seats;
 use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::metrics::{Counters, LockFamilies};
@@ -71,7 +72,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let Admission { access, max_connections } = admission;
     let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
-    let own = own.map(|(_, endpoint, _)| endpoint.clone());
+    let own = own.map(|(_, endpoint, _)| (endpoint.clone(), settings.listen.clone()));
     let (cluster, has_tls) = (settings.node.cluster.clone(), settings.node.tls.is_some());
     let (pulse_sender, pulse) = watch::channel(Pulse::default());
     let (revoker, revoker_inlet) = outlet();
@@ -108,9 +109,10 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         let duty = RetryerDuty { core: Retryer::default(), callbacks: Arc::clone(&callbacks), outlet: retryer.clone() };
         spawn("retryer", move || duty::run(duty, &retryer_inlet))?;
 
-        if let Some(own) = own {
-            member.spawn(warn_if_moved(handle.clone(), own));
+        if let Some((own, listen)) = own {
+            member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
+        member.spawn(enable_in_new_cluster(handle.clone(), pulse.clone()));
         let ticker = TickerTask { handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
         member.spawn(ticker.run());
         member.spawn(sweep(handle.clone(), pulse.clone()));
@@ -136,22 +138,6 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         })
     };
     Member::start(&PROGRAM, settings, application, families, edge).await
-}
-
-/// Warns if the other members know this one at another address than its configuration.
-async fn warn_if_moved(handle: Handle, configured: Endpoint) {
-    let member = handle.member();
-    let known = |status: &Status| Some(status.view.as_ref()?.slot(member)?.address.clone());
-    let mut changes = handle.status_changes();
-    let Ok(known) = changes.wait_for(|status| known(status).is_some()).await.map(|status| known(&status)) else {
-        return;
-    };
-    if let Some(known) = known.filter(|known| *known != configured.to_string()) {
-        tracing::warn!(
-            "the cluster knows member {member} at {known}, but its configuration says {configured}; run 'lockctl members \
-             replace {member} {configured}' and start the member with an empty data directory"
-        );
-    }
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), ServeError> {

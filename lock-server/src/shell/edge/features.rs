@@ -2,22 +2,56 @@
 //!
 //! A member that does not know an op would stop. The first op of a revision records in the state that
 //! all members have that revision. From then on it does not matter whether a member is connected.
+//! `rsm` excludes a member that later appears with an older revision.
+//!
+//! A cluster whose first members all have this version has no earlier one to go back to, so it
+//! records the revision at once.
 
 use std::time::{Duration, Instant};
 
-use lock_protocol::Refusal;
-use rsm::MemberId;
+use lock_protocol::{PERMIT_REVISION, Refusal, TEAM_REVISION};
+use rsm::{Handle, MemberId};
+use tokio::sync::watch;
 
 use super::Edge;
 use super::service::Service;
+use crate::core::machine::{Machine, Op};
+use crate::shell::application::Pulse;
 
 /// How long the first use waits for a member to connect.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 
+/// Records the revision of a new cluster, so that it outlasts the processes that created the cluster.
+pub(crate) async fn enable_in_new_cluster(handle: Handle, mut pulse: watch::Receiver<Pulse>) {
+    while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.revision < TEAM_REVISION).await.is_ok() {
+        if handle.founding_revision() >= Some(TEAM_REVISION)
+            && handle.submit(Op::EnableTeams.encode(), true).await.is_ok()
+        {
+            return;
+        }
+        if pulse.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// See [`rsm::Application::revision_of_command`].
+pub(crate) fn revision_of_command(machine: &Machine, command: &[u8]) -> u32 {
+    if machine.needed_revision() >= TEAM_REVISION {
+        return TEAM_REVISION;
+    }
+    match Op::decode(command) {
+        Ok(op) if op.needs_teams() => TEAM_REVISION,
+        Ok(op) if op.needs_permits() => PERMIT_REVISION,
+        other => u32::from(matches!(other, Ok(Op::Publish(_)))),
+    }
+}
+
 impl Edge {
-    /// Whether the log has had an op of this revision, so that another one prevents no downgrade.
+    /// Whether the cluster began with this revision or has had an op of it, so that such an op prevents
+    /// no downgrade.
     pub(super) fn uses_revision(&self, revision: u32) -> bool {
-        self.pulse.borrow().revision >= revision
+        self.pulse.borrow().revision >= revision || self.handle.founding_revision() >= Some(revision)
     }
 
     /// Whether an op of this revision may enter the log now.

@@ -2,7 +2,7 @@
 
 pub(crate) mod access;
 mod eviction;
-mod features;
+pub(crate) mod features;
 mod history;
 mod jobs;
 mod listings;

@@ -1,0 +1,32 @@
+//! Compares a member's configured address with the one in the view, which only an operator changes.
+
+use rsm::{Handle, MemberId, Status};
+use wire::Endpoint;
+
+/// Warns if the cluster knows this member at another address than its member list.
+pub(crate) async fn warn_if_moved(handle: Handle, configured: Endpoint, listen: Endpoint) {
+    let member = handle.member();
+    let known = |status: &Status| {
+        let slot = status.view.as_ref()?.slot(member)?;
+        (slot.incarnation == status.identity.incarnation).then(|| slot.address.clone())
+    };
+    let mut changes = handle.status_changes();
+    let known = changes.wait_for(|status| known(status).is_some()).await.ok().and_then(|status| known(&status));
+    if let Some(known) = known.filter(|known| *known != configured.to_string()) {
+        let remedy = remedy(member, &known, &configured, &listen);
+        tracing::warn!(
+            "the cluster knows member {member} at {known}, but its configuration says {configured}; {remedy}"
+        );
+    }
+}
+
+fn remedy(member: MemberId, known: &str, configured: &Endpoint, listen: &Endpoint) -> String {
+    let correct = format!("write {member}={known} into the member list");
+    match listen.to_string() == known {
+        true => correct,
+        false => format!(
+            "if {known} is this member's address, {correct}; otherwise run 'lockctl members replace {member} \
+             {configured}' and start the member with an empty data directory"
+        ),
+    }
+}
