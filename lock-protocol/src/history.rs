@@ -3,9 +3,16 @@
 //! Each member keeps its own history and answers a [`HistoryQuery`] alone, also without a primary.
 //! A client asks all members and merges their pages. Times are in ms since 1970, by the member's clock.
 
+mod json;
+mod selection;
+
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{ClientIdentity, FencingToken, LockName, LockValue, Mode, Resource, SessionId};
+pub use json::RecordJson;
+pub use selection::Selection;
 
 /// Most records in a [`HistoryPage`].
 pub const RECORDS_MAX: usize = 1000;
@@ -68,7 +75,7 @@ pub struct Record {
     pub session: SessionId,
     /// Its client, host and process.
     pub identity: ClientIdentity,
-    /// Fencing token of a hold or run. For a wait, the op at which it began.
+    /// Fencing token of a hold. For a wait or run, the op at which it began.
     pub number: u64,
     /// Mode of a lock. `None` for a permit.
     pub mode: Option<Mode>,
@@ -122,7 +129,7 @@ pub enum Ended {
     Succeeded,
     /// The run failed.
     Failed,
-    /// The run began. Its client reports no outcomes.
+    /// The run has ended, and its client did not say how.
     Started,
 }
 
@@ -164,6 +171,19 @@ pub enum GapCause {
     Dropped,
     /// The query reached its time limit.
     Unread,
+}
+
+impl fmt::Display for GapCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            GapCause::Off => "the history is off",
+            GapCause::NotKept => "the history begins later",
+            GapCause::Down => "no member was recording",
+            GapCause::Disk => "a disk was full, or a file is damaged",
+            GapCause::Dropped => "there were too many records, and some were dropped",
+            GapCause::Unread => "the query timed out; ask for a shorter span or a longer prefix",
+        })
+    }
 }
 
 impl HistoryQuery {

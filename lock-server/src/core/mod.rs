@@ -1,5 +1,6 @@
 //! The parts of the server that decide, without I/O, clocks or threads.
 
+pub(crate) mod history;
 pub mod machine;
 pub(crate) mod prefixes;
 pub mod primary;

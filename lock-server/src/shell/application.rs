@@ -12,9 +12,11 @@ use lock_protocol::{Listed, Listing, LocksPage, ReadLocks, Refusal};
 use rsm::{Application, SnapshotPart, StateMachine};
 use tokio::sync::watch;
 
+use crate::core::history::Standing;
 use crate::core::machine::Machine;
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::edge::features;
+use crate::shell::history::{History, Recording};
 use crate::shell::metrics::Counters;
 use crate::shell::outlet::Outlet;
 use crate::shell::watches::Watches;
@@ -26,6 +28,8 @@ pub struct LockApplication {
     outlets: Outlets,
     /// Number of times that this member began to serve.
     terms: u64,
+    /// `None` if the history is off.
+    recording: Option<Recording>,
 }
 
 /// What the ticker and the edge need to know without a visit to the replica thread.
@@ -66,12 +70,15 @@ pub(crate) struct Outlets {
     pub(crate) retryer: Outlet<RetryerEvent>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) watches: Arc<Watches>,
+    pub(crate) history: Arc<History>,
 }
 
 impl LockApplication {
     /// An empty machine.
     pub(crate) fn new(outlets: Outlets) -> Self {
-        LockApplication { machine: Machine::default(), outlets, terms: 0 }
+        let mut machine = Machine::default();
+        let recording = outlets.history.record(&mut machine);
+        LockApplication { machine, outlets, terms: 0, recording }
     }
 
     /// The lock machine.
@@ -92,6 +99,21 @@ impl LockApplication {
     /// Number of times that this member began to serve as primary.
     pub(crate) fn terms(&self) -> u64 {
         self.terms
+    }
+
+    pub(crate) fn recording(&self) -> Option<&Recording> {
+        self.recording.as_ref()
+    }
+
+    /// Passes the ended uses to the history. `is_following` says whether this member keeps up with a primary.
+    pub(crate) fn sample_history(&mut self, is_following: bool) {
+        let Some(recording) = &mut self.recording else { return };
+        let standing = match is_following {
+            _ if self.outlets.pulse.borrow().serving.is_some() => Standing::Primary,
+            true => Standing::Backup,
+            false => Standing::Behind,
+        };
+        recording.sample(&mut self.machine, standing);
     }
 
     fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
@@ -137,7 +159,11 @@ impl StateMachine for LockApplication {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.machine.restore(snapshot)
+        self.machine.restore(snapshot)?;
+        if let Some(recording) = &mut self.recording {
+            recording.sampler.restored(&mut self.machine);
+        }
+        Ok(())
     }
 
     fn hash(&self) -> u64 {
@@ -166,11 +192,13 @@ impl Application for LockApplication {
             );
         }
         self.beat(|_| Some(serving));
+        self.sample_history(false);
         self.outlets.watches.begin();
         self.outlets.revoker.give(RevokerEvent::Serving);
     }
 
     fn stopped_serving(&mut self) {
+        self.sample_history(false);
         self.machine.set_serving(false);
         tracing::info!("stopped serving");
         self.beat(|_| None);

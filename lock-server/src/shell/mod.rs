@@ -11,6 +11,7 @@ pub(crate) mod callbacks;
 pub(crate) mod clock;
 pub(crate) mod duty;
 pub(crate) mod edge;
+pub(crate) mod history;
 pub(crate) mod mailbox;
 pub(crate) mod metrics;
 pub(crate) mod options;

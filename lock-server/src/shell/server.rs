@@ -20,6 +20,7 @@ use crate::shell::edge::access::Access;
 use crate::shell::edge::features::enable_in_new_cluster;
 use crate::shell::edge::seats::Seats;
 use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
+use crate::shell::history::History;
 use crate::shell::metrics::{Counters, LockFamilies};
 use crate::shell::options::settings::Admission;
 use crate::shell::outlet::outlet;
@@ -69,7 +70,8 @@ impl Server {
 
 /// Starts a lock server.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
-    let Admission { access, max_connections } = admission;
+    let Admission { access, max_connections, history } = admission;
+    let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
     let own = own.map(|(_, endpoint, _)| (endpoint.clone(), settings.listen.clone()));
@@ -85,9 +87,11 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         retryer: retryer.clone(),
         counters: Arc::clone(&counters),
         watches: Arc::clone(&watches),
+        history: Arc::clone(&history),
     });
     let families = LockFamilies {
         counters: Arc::clone(&counters),
+        history: Arc::clone(&history),
         jobs: Default::default(),
         pulse: pulse.clone(),
         seats: Arc::clone(&seats),
@@ -116,7 +120,9 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         let ticker = TickerTask { handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
         member.spawn(ticker.run());
         member.spawn(sweep(handle.clone(), pulse.clone()));
+        member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));
         Ok(Edge {
+            history,
             callbacks,
             about: About { cluster_name: cluster.clone(), version: env!("CARGO_PKG_VERSION").to_owned() },
             backups: Arc::new(Backups::new(handle.clone(), cluster)),

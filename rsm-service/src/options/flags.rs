@@ -162,6 +162,15 @@ settings! {
     #[arg(long, value_name = "MIB", value_parser = log_mib)]
     #[serde(deserialize_with = "log_mib_from_file")]
     log_mib: u64 = log_mib_from_variable,
+    /// Size of the history of holds, waits and runs in MiB, at most 1024. 0 turns the history off
+    /// [default: 64] [env: {variables}_HISTORY_MIB].
+    // Only a program with a history shows this flag and the next one.
+    #[arg(long, value_name = "MIB", hide = true)]
+    history_mib: u64 = input::text,
+    /// Shortest hold or wait that the history records, at most 1h [default: 1s] [env:
+    /// {variables}_HISTORY_THRESHOLD].
+    #[arg(long, value_name = "TIME", hide = true)]
+    history_threshold: String = input::text,
 }
 
 /// Parser of a flag that is a path.

@@ -20,6 +20,7 @@ use lock_protocol::{
 
 use super::Machine;
 use super::changes::Watched;
+use super::history::Recorder;
 use super::lock::{Demand, FullLock, Grant, Lock, LockBefore};
 use super::steps::step;
 use crate::mutant::{self, Mutant};
@@ -126,6 +127,7 @@ pub(super) struct Effects {
     widely_held: BTreeSet<LockName>,
     pub(super) watched: Watched<LockEvent>,
     pub(super) watched_permits: Watched<PermitEvent>,
+    pub(super) history: Recorder,
 }
 
 impl Effects {

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use lock_protocol::{
     FencingToken, ForceRelease, ForcedGrant, LockName, Mode, Notice, PAGE_MAX_ENTRIES, QueryAnswer, RequestNumber,
-    SessionId,
+    Resource, SessionId,
 };
 
 use super::effects::Effect;
@@ -131,6 +131,7 @@ impl Machine {
     /// Frees a retained lock, whatever it waits for.
     pub(super) fn on_force_retained(&mut self, name: &LockName, token: FencingToken) -> Reply {
         let Some(session) = self.retaining_session(name, token) else { return Reply::Forced(Vec::new()) };
+        self.effects.history.force(Resource::Lock(name.clone()), session, token, token.0);
         self.statistics.forced += 1;
         self.release_lock(session, name);
         let is_done = |entry: &Session| entry.is_swept() && entry.held.is_empty();
@@ -153,6 +154,7 @@ impl Machine {
         let blocked_until_us = self.sessions.live(session).map(|entry| self.time.opened_until(entry.lease));
         let forced = Forced { token, mode: grant.mode(), acquire: grant.acquire, blocked_until_us };
         self.statistics.forced += 1;
+        self.effects.history.force(Resource::Lock(name.clone()), session, token, token.0);
         self.sessions.force(self.applied, session, name.clone(), forced);
         self.effects.report(|| Effect::Forced { session, name: name.clone(), token });
     }

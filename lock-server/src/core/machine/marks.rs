@@ -167,7 +167,9 @@ impl Machine {
         let ClientIdentity { client, host, pid } = self.identity(session);
         let mark = Mark { name, period, started_ms, session, client, host, pid, token };
         let run = Run { owner, schedule: schedule.map(Box::new), reports_end, end: None, done };
-        self.marks.insert(StoredMark { mark, number, expires_us, changed: self.applied, run });
+        let stored = StoredMark { mark, number, expires_us, changed: self.applied, run };
+        self.note_run(&stored);
+        self.marks.insert(stored);
     }
 
     pub(super) fn on_delete_mark(&mut self, name: &LockName, token: FencingToken) -> Option<Mark> {

@@ -78,6 +78,7 @@ mod compat;
 mod effects;
 mod eviction;
 mod force;
+mod history;
 mod limits;
 mod listings;
 mod lock;

@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
+use lock_protocol::history::Ended;
 use lock_protocol::{
     ClientIdentity, FencingToken, ForceRelease, ForcedGrant, LockName, NOTICES_MAX, Notice, Outcome, PermitChange,
-    PermitEntry, PermitEvent, PermitSize, RECOVERIES_MAX, RequestNumber, SessionId,
+    PermitEntry, PermitEvent, PermitSize, RECOVERIES_MAX, RequestNumber, Resource, SessionId,
 };
 
 use super::Machine;
@@ -150,6 +151,7 @@ impl Machine {
             && self.lives(session)
             && let Some(waiter) = self.semaphores.remove(token)
         {
+            self.note_permit(token, &waiter, Ended::Granted);
             self.permit_statistics.waits.record(self.time.0.saturating_sub(waiter.since_us));
             let (state, since_us, changed) = (PermitState::Held { slot }, self.time.0, self.applied);
             let permit = Permit { state, since_us, changed, ..waiter };
@@ -165,7 +167,7 @@ impl Machine {
         let held = self.semaphores.permits.get(&token).filter(|permit| permit.name == force.name);
         // Permits of dead sessions do not count, because a sweep frees them.
         let held = held.and_then(|permit| Some((permit, permit.state.slot()?, self.sessions.live(permit.session)?)));
-        let Some((&Permit { session, acquire, state, .. }, slot, holder)) = held else {
+        let Some((&Permit { session, acquire, state, changed, .. }, slot, holder)) = held else {
             return Reply::Forced(Vec::new());
         };
         let until_us = match state {
@@ -178,6 +180,7 @@ impl Machine {
                     "at most {FORCED_PERMITS_MAX} forced permits of a session can wait for its confirmation"
                 ));
             }
+            self.effects.history.force(Resource::Semaphore(force.name.clone()), session, token, changed);
             self.set_permit_state(token, PermitState::Blocked { slot, until_us });
             let notice = Notice::PermitForced { name: force.name.clone(), acquire };
             self.effects.report(|| Effect::Permit { session, notice });
@@ -239,6 +242,12 @@ impl Machine {
     }
 
     fn report_permit(&mut self, change: PermitChange, token: FencingToken, permit: &Permit) {
+        match change {
+            PermitChange::Left => self.note_permit(token, permit, Ended::GaveUp),
+            PermitChange::Released => self.note_permit(token, permit, Ended::Released),
+            PermitChange::Lost => self.note_permit(token, permit, Ended::Lost),
+            _ => {}
+        }
         if self.effects.watched_permits.covers(&permit.name) {
             let event = PermitEvent { op: self.applied, change, permit: self.permit_entry(token, permit) };
             self.effects.watched_permits.events.push(event);

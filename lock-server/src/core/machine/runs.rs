@@ -64,6 +64,7 @@ impl Machine {
 
     /// Returns whether the run has this outcome afterwards.
     pub(super) fn on_end_run(&mut self, end: &EndRun) -> bool {
+        self.note_end_of_run(end);
         let EndRun { session, ref name, number, outcome, ended_ms } = *end;
         let own =
             self.marks.by_name.get(name).filter(|stored| (stored.mark.session, stored.number) == (session, number));

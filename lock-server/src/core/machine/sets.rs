@@ -33,6 +33,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use lock_protocol::history::Ended;
 use lock_protocol::{FencingToken, LockName, LockSet, Mode, RequestNumber, SessionId};
 
 use super::effects::Effect;
@@ -131,6 +132,7 @@ impl Table {
             let lock = lock.full(context.op);
             let waiter = lock.queue.leave(place);
             let waiter = waiter.unwrap_or_else(|| panic!("the lock set at {place} does not wait for '{name}'"));
+            context.note_wait(name, lock, place, &waiter, Ended::Granted);
             let (shared_name, _) = context.remove_waiter(waiter.session, name);
             let token = FencingToken(context.op);
             let grant = Grant::new(waiter.session, waiter.acquire, context.now_us, token, mode);

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
+use lock_protocol::history::Ended;
 use lock_protocol::{FencingToken, LockName, LockSet, Mode, RequestNumber, SessionId};
 
 use super::effects::Effects;
@@ -149,7 +150,7 @@ impl Table {
         let shared_name = entry.key().clone();
         let lock = match entry.get_mut() {
             Lock::Simple(grant) => {
-                context.remove_holder(session, name, grant);
+                context.remove_holder(session, name, grant, None);
                 entry.remove();
                 let (acquire, mode) = requeue?;
                 return Some(self.acquire(context, session, shared_name, acquire, mode));
@@ -160,8 +161,8 @@ impl Table {
         lock.changed = context.op;
         let grant = lock.holders.remove(&session);
         let grant = grant.unwrap_or_else(|| panic!("session {session} releases '{name}' without holding it"));
+        context.remove_holder(session, name, &grant, Some(lock));
         context.remove_value(lock, session);
-        context.remove_holder(session, name, &grant);
         context.effects.withdraw(session, name);
         if let Some((acquire, mode)) = requeue {
             let since_us = context.now_us;
@@ -209,8 +210,9 @@ impl Table {
         let lock = lock.unwrap_or_else(|| panic!("session {session} waits for '{name}', which has no queue"));
         let before = lock.before_change();
         let lock = lock.full(context.op);
-        let left = lock.queue.leave(place);
-        assert!(left.is_some_and(|waiter| waiter.session == session), "place {place} of '{name}' is another session's");
+        let left = lock.queue.leave(place).filter(|waiter| waiter.session == session);
+        let left = left.unwrap_or_else(|| panic!("place {place} of '{name}' is another session's"));
+        context.note_wait(name, lock, place, &left, Ended::GaveUp);
         pass_on(lock, name, context, before, Vec::new());
         self.tidy(name);
     }
@@ -278,6 +280,8 @@ impl Table {
         let is_alone = is_alone && lock.queue().is_none_or(Queue::is_empty);
         is_alone.then(|| {
             context.record_end(&grant);
+            let full = if let Lock::Full(full) = &*lock { Some(&**full) } else { None };
+            context.note_hold(name, full, &grant, false, Ended::Upgraded);
             if let Lock::Full(full) = lock {
                 context.remove_value(full, session);
             }
@@ -326,6 +330,7 @@ pub(super) fn pass_on(
             break;
         }
         lock.queue.leave(place);
+        context.note_wait(name, lock, place, &head, if is_live { Ended::Granted } else { Ended::GaveUp });
         let (shared_name, _) = context.remove_waiter(head.session, name);
         if is_live {
             let grant = Grant::new(head.session, head.acquire, context.now_us, token, head.mode);
@@ -380,13 +385,15 @@ impl OpContext<'_> {
         assert!(session.held.insert(name), "a session holds a lock twice");
     }
 
-    fn remove_holder(&mut self, session: SessionId, name: &LockName, grant: &Grant) {
+    fn remove_holder(&mut self, session: SessionId, name: &LockName, grant: &Grant, lock: Option<&FullLock>) {
         self.record_end(grant);
         self.report_end(name, session, grant.token());
         self.sessions.refund(session, 1);
         let session = self.session(session);
         session.exclusive -= u64::from(grant.mode() == Mode::Exclusive);
         assert!(session.held.remove(name), "'{name}' is released by a session that does not hold it");
+        let is_dead = session.dead;
+        self.note_hold(name, lock, grant, is_dead, Ended::Released);
     }
 
     fn remove_value(&mut self, lock: &mut FullLock, session: SessionId) {

@@ -3,10 +3,13 @@
 use lock_protocol::Refusal;
 use lock_protocol::history::{HistoryPage, HistoryQuery};
 
+use super::access::Action;
 use super::service::Service;
 
 impl Service {
-    pub(super) async fn on_history(&self, _: HistoryQuery) -> Result<HistoryPage, Refusal> {
-        Err(Refusal::Invalid("this member keeps no history".into()))
+    pub(super) async fn on_history(&self, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
+        self.caller.may(Action::List, &query.prefix)?;
+        self.call.large.take().await;
+        self.edge.history.answer(&self.edge.handle, query).await
     }
 }

@@ -35,6 +35,7 @@ use crate::shell::edge::access::{Access, Caller};
 use crate::shell::edge::owners::CertificateNames;
 use crate::shell::edge::seats::{RETURN_TIME, Seat, Seats};
 use crate::shell::edge::service::Service;
+use crate::shell::history::History;
 use crate::shell::mailbox::Mailbox;
 use crate::shell::metrics::Counters;
 use crate::shell::outlet::Outlet;
@@ -51,6 +52,7 @@ pub(crate) struct Edge {
     pub(crate) callbacks: Arc<Callbacks>,
     pub(crate) about: About,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) history: Arc<History>,
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) connections: Arc<ConnectionCounters>,

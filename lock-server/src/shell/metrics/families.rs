@@ -33,4 +33,5 @@ rsm_service::families! {
     REFUSALS: Counter "refusals_total" "Refused requests, by reason.";
     ACQUIRE: Histogram "acquire_seconds" "Time from reading an acquire to answering it with granted or queued.";
     CALLBACKS: Counter "callbacks_total" "Calls to clients with revokes and grants, by result.";
+    HISTORY_RECORDS: Counter "history_records_total" "Records of the history: written, dropped because there were too many, or failed because of the disk.";
 }

@@ -15,6 +15,7 @@ use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitSt
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
 use crate::shell::edge::seats::Seats;
+use crate::shell::history::History;
 
 /// The page leaves out the machine's metrics if the replica thread does not answer within this
 /// time.
@@ -24,6 +25,7 @@ const VISIT_MAX_REVOKES: usize = 1024;
 
 /// The source of the metrics of locks and sessions.
 pub(crate) struct LockFamilies {
+    pub(crate) history: Arc<History>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) jobs: JobCensus,
     pub(crate) pulse: watch::Receiver<Pulse>,
@@ -81,6 +83,7 @@ impl Families for LockFamilies {
         page.labelled(&REFUSALS, "reason", counters.refusals.iter());
         add_durations(page, &ACQUIRE, &counters.acquires());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());
+        page.labelled(&HISTORY_RECORDS, "result", self.history.counts());
     }
 }
 

@@ -1,4 +1,5 @@
 //! The command line and the settings of a lock server.
 
 pub(crate) mod flags;
+pub(crate) mod history;
 pub(crate) mod settings;

@@ -1,4 +1,4 @@
-//! The settings of a lock server: those of a member, its access rules and its limit on connections.
+//! The settings of a lock server: those of a member, its access rules, its limit on connections and its history.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -6,21 +6,27 @@ use std::path::PathBuf;
 use rsm_service::{MemberSettings, ServeFlags};
 
 use crate::shell::edge::access::Access;
+use crate::shell::options::history::HistorySettings;
 use crate::shell::program::PROGRAM;
 
-/// Which clients a lock server admits.
+/// The settings that only a lock server has.
 #[derive(Clone, Default)]
 pub(crate) struct Admission {
     /// Without rules, every client may do everything.
     pub(crate) access: Option<Access>,
     /// Most connections with sessions. Without it, the limit on open files decides.
     pub(crate) max_connections: Option<usize>,
+    pub(crate) history: HistorySettings,
 }
 
 /// Combines flags, variables and the configuration file, in this order of precedence.
 pub(crate) fn resolve(flags: ServeFlags, file: Option<PathBuf>) -> Result<(MemberSettings, Admission), String> {
     let admission = |flags: &ServeFlags| {
-        Ok(Admission { access: access(flags)?, max_connections: flags.max_connections.map(NonZeroUsize::get) })
+        Ok(Admission {
+            access: access(flags)?,
+            max_connections: flags.max_connections.map(NonZeroUsize::get),
+            history: HistorySettings::new(flags)?,
+        })
     };
     PROGRAM.resolve(flags, file, admission)
 }
@@ -36,8 +42,8 @@ fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
 }
 
 /// Describes the member that these settings start.
-pub(crate) fn describe(settings: &MemberSettings, access: Option<&Access>) -> String {
-    let mut text = settings.describe();
+pub(crate) fn describe(settings: &MemberSettings, access: Option<&Access>, history: HistorySettings) -> String {
+    let mut text = format!("{}history     {history}\n", settings.describe());
     if let Some(access) = access {
         text += "access      by rules\n";
         text.extend(access.warnings().iter().map(|warning| format!("warning     access {warning}\n")));
@@ -103,7 +109,7 @@ mod tests {
         let path = dir.path().join("access.toml");
         std::fs::write(&path, "[[rule]]\nclient = \"*.a\"\nmay = [\"list\"]\n").expect("written");
         let settings = with_file(PLAIN.as_bytes()).expect("right");
-        let text = describe(&settings, Some(&Access::read(&path).expect("valid")));
+        let text = describe(&settings, Some(&Access::read(&path).expect("valid")), HistorySettings::default());
         assert!(text.contains("warning     access rule 1: the client '*.a' has '*'"), "{text}");
     }
 

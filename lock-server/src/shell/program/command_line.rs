@@ -54,9 +54,9 @@ async fn serve(flags: ServeFlags, file: Option<PathBuf>) -> ExitCode {
 
 /// Checks a configuration file. Variables take precedence over it, as they do when a member starts.
 fn check_config(flags: ServeFlags, file: PathBuf) -> ExitCode {
-    let description = settings::resolve(flags, Some(file)).and_then(|(settings, Admission { access, .. })| {
+    let description = settings::resolve(flags, Some(file)).and_then(|(settings, Admission { access, history, .. })| {
         access.iter().try_for_each(Access::check_prefixes)?;
-        Ok(settings::describe(&settings, access.as_ref()))
+        Ok(settings::describe(&settings, access.as_ref(), history))
     });
     match description {
         Ok(description) => PROGRAM.print(&description),

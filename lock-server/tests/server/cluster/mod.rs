@@ -265,6 +265,9 @@ pub(crate) fn damage(dir: &Path, bytes: &[u8]) -> usize {
     let mut damaged = 0;
     for entry in std::fs::read_dir(dir).expect("listed") {
         let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            continue;
+        }
         let mut content = std::fs::read(&path).expect("read");
         if let Some(at) = content.windows(bytes.len()).position(|window| window == bytes) {
             content[at] ^= 1;

@@ -1,6 +1,7 @@
 //! Scripts of single situations.
 
 mod formats;
+mod history;
 mod lock_delay;
 mod locks;
 mod permits;

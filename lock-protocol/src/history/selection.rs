@@ -1,0 +1,89 @@
+//! Chooses the records that answer a query. Members and clients use the same rules.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::{Ended, HistoryQuery, Kind, Order, RECORDS_MAX, Record};
+use crate::{Resource, SessionId};
+
+/// The first records in the order of a query, each of them once.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    query: HistoryQuery,
+    records: Vec<Record>,
+    /// Rank of the last record within the limit, once further records have matched.
+    least: Option<u64>,
+}
+
+impl Selection {
+    /// A selection without records.
+    pub fn new(query: HistoryQuery) -> Self {
+        Selection { query, records: Vec::new(), least: None }
+    }
+
+    /// Whether a record with these facts can change the answer, if the query covers its name.
+    pub fn wants(&self, kind: Kind, start_ms: u64, end_ms: u64) -> bool {
+        (self.query.order == Order::Latest || kind == Kind::Wait)
+            && start_ms <= self.query.until_ms
+            && end_ms >= self.query.since_ms
+            && self.least.is_none_or(|least| rank(self.query.order, start_ms, end_ms) >= least)
+    }
+
+    /// Adds records that match the query. Between two calls, at most twice [`RECORDS_MAX`] are kept.
+    pub fn add(&mut self, records: impl IntoIterator<Item = Record>) {
+        self.records.extend(records);
+        if self.records.len() > 2 * RECORDS_MAX {
+            self.trim();
+        }
+    }
+
+    /// The records, and whether further ones match.
+    pub fn finish(mut self) -> (Vec<Record>, bool) {
+        self.trim();
+        (self.records, self.least.is_some())
+    }
+
+    fn trim(&mut self) {
+        self.records.sort_by(|a, b| (identity(a), doubt(a)).cmp(&(identity(b), doubt(b))));
+        self.records.dedup_by(|copy, kept| {
+            let is_copy = identity(copy) == identity(kept);
+            if is_copy && kept.is_start_estimated && !copy.is_start_estimated {
+                (kept.start_ms, kept.is_start_estimated) = (copy.start_ms.min(kept.end_ms), false);
+            }
+            if is_copy && kept.blockers.len() < copy.blockers.len() {
+                kept.blockers = std::mem::take(&mut copy.blockers);
+            }
+            is_copy
+        });
+        let order = self.query.order;
+        let rank_of = |record: &Record| rank(order, record.start_ms, record.end_ms);
+        self.records.sort_by_key(|record| Reverse((rank_of(record), record.number, record.kind)));
+        if order == Order::LongestWaits {
+            let mut seen = BTreeSet::new();
+            self.records.retain(|record| seen.insert(record.resource.clone()));
+        }
+        let limit = RECORDS_MAX.min(self.query.limit as usize);
+        if self.records.len() > limit {
+            self.records.truncate(limit);
+            self.least = Some(self.records.last().map_or(u64::MAX, rank_of));
+        }
+    }
+}
+
+fn rank(order: Order, start_ms: u64, end_ms: u64) -> u64 {
+    match order {
+        Order::Latest => start_ms,
+        Order::LongestWaits => end_ms.saturating_sub(start_ms),
+    }
+}
+
+/// What all members' copies of a record have in common.
+fn identity(record: &Record) -> (u64, SessionId, Kind, &Resource) {
+    (record.number, record.session, record.kind, &record.resource)
+}
+
+/// A copy with an outcome is the best one, and then the newest report of an ongoing use. Among equal
+/// copies, the one that was added first is kept, so that most times come from one clock.
+fn doubt(record: &Record) -> Option<Reverse<u64>> {
+    (record.outcome == Ended::Ongoing).then_some(Reverse(record.end_ms))
+}

@@ -1,0 +1,56 @@
+//! Limits the bytes that records may take, so that a flood does not push last night out of the files.
+//!
+//! All names together may write a quarter of the history's size at once, and half of it a day. Each
+//! group of names may use half of that. Less important records must leave a part of both unused.
+
+use std::collections::BTreeMap;
+
+use lock_protocol::history::{Ended, Kind};
+
+use super::{Use, group_of};
+
+/// Time in which a budget that is used up comes back completely, µs.
+const REFILL_US: u64 = 12 * 3600 * 1_000_000;
+/// Most groups that are remembered. The group that has used least makes room for a new one.
+const GROUPS_MAX: usize = 256;
+/// A hold or wait of this length is more important than a shorter one.
+const VERY_LONG_MS: u64 = 60_000;
+
+/// Each budget is stored as the time at which it is complete again, µs.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    /// Bytes that all names may write at once.
+    burst_bytes: u64,
+    all_us: u64,
+    groups_us: BTreeMap<String, u64>,
+}
+
+impl Budget {
+    pub(crate) fn new(history_bytes: u64) -> Budget {
+        Budget { burst_bytes: (history_bytes / 4).max(1), all_us: 0, groups_us: BTreeMap::new() }
+    }
+
+    /// Calls `write` if there is room for the record, and returns whether there was. `write` returns the
+    /// number of bytes. `now_us` is a monotonic time.
+    pub(crate) fn spend(&mut self, one: Use, now_us: u64, write: impl FnOnce(Use) -> usize) -> bool {
+        let record = &one.record;
+        let is_notable = record.kind == Kind::Run
+            || matches!(record.outcome, Ended::Lost | Ended::Forced)
+            || record.duration_ms() >= VERY_LONG_MS;
+        let quarters = 1 + u64::from(is_notable) + 2 * u64::from(!one.is_minor);
+        let group = group_of(record.resource.name().as_str());
+        let group_us = self.groups_us.get(group).map_or(now_us, |full_us| now_us.max(*full_us));
+        if self.all_us.max(group_us) - now_us >= REFILL_US / 4 * quarters {
+            return false;
+        }
+        let group = group.to_owned();
+        let cost_us = REFILL_US * write(one) as u64 / self.burst_bytes;
+        self.all_us = self.all_us.max(now_us) + cost_us;
+        self.groups_us.insert(group, group_us + 2 * cost_us);
+        if self.groups_us.len() > GROUPS_MAX {
+            let least = self.groups_us.values().min().copied();
+            self.groups_us.retain(|_, full_us| Some(*full_us) != least);
+        }
+        true
+    }
+}

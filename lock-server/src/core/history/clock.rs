@@ -1,0 +1,100 @@
+//! The time of day at which an op was executed.
+//!
+//! Recent ops have the time of the first sample after them. An older op has its service time plus an
+//! offset. Service time stands still in outages, so each outage begins a segment with a new offset.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::Moment;
+
+/// Most samples. They reach back further than the greatest threshold, which is an hour.
+const SAMPLES_MAX: usize = 1 << 16;
+/// Most segments. The start of a use that is older than all of them is estimated.
+const SEGMENTS_MAX: usize = 256;
+/// Greatest error of a segment. Service time advances in steps of up to a second.
+const TOLERANCE_MS: u64 = 1500;
+
+/// Consecutive ops with about the same offset. Members store segments, so the fields do not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    /// The op before the first one.
+    after_op: u64,
+    last_op: u64,
+    /// Time of day minus service time.
+    offset_ms: i64,
+}
+
+/// The ops behind `after_op`, up to `last_op`, were executed shortly before `at_ms`.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    after_op: u64,
+    last_op: u64,
+    at_ms: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Clock {
+    samples: VecDeque<Sample>,
+    pub(super) segments: Vec<Segment>,
+}
+
+/// Time of day minus service time.
+pub(super) fn offset_ms(moment: Moment, now_ms: u64) -> i64 {
+    now_ms.wrapping_sub(moment.service_us / 1000).cast_signed()
+}
+
+impl Clock {
+    /// A clock with the segments of an earlier process.
+    pub(super) fn new(segments: Vec<Segment>) -> Clock {
+        Clock { samples: VecDeque::new(), segments }
+    }
+
+    /// Notes that the ops behind `after_op` have just been executed. There may be none.
+    pub(super) fn advance(&mut self, after_op: u64, now: Moment, now_ms: u64) {
+        // Op numbers go back if the cluster was created again, and time goes back if the clock was set.
+        if self.segments.last().is_some_and(|last| last.last_op > after_op) {
+            self.segments.clear();
+        }
+        if self.samples.back().is_some_and(|last| last.at_ms > now_ms) {
+            self.samples.clear();
+        }
+        if self.segments.last().is_some_and(|last| last.last_op == now.op) {
+            return;
+        }
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(Sample { after_op, last_op: now.op, at_ms: now_ms });
+        let offset_ms = offset_ms(now, now_ms);
+        match self.segments.last_mut() {
+            Some(last) if last.last_op == after_op && last.offset_ms.abs_diff(offset_ms) <= TOLERANCE_MS => {
+                last.last_op = now.op
+            }
+            _ => self.segments.push(Segment { after_op, last_op: now.op, offset_ms }),
+        }
+        if self.segments.len() > SEGMENTS_MAX {
+            self.segments.remove(0);
+        }
+    }
+
+    /// The time of an op, and whether it is estimated. An estimate assumes that service time has not
+    /// stood still between the op and the next segment. `None` for an op after the last sample.
+    pub(super) fn time_of(&self, Moment { op, service_us }: Moment) -> Option<(u64, bool)> {
+        let sample = self.samples.get(self.samples.partition_point(|sample| sample.last_op < op));
+        if let Some(sample) = sample.filter(|sample| sample.after_op < op) {
+            return Some((sample.at_ms, false));
+        }
+        let segment = self.segments.get(self.segments.partition_point(|segment| segment.last_op < op))?;
+        Some(((service_us / 1000).saturating_add_signed(segment.offset_ms), op <= segment.after_op))
+    }
+
+    /// The last op that can have been executed by this time.
+    pub(super) fn last_op_by(&self, time_ms: u64) -> u64 {
+        match self.samples.get(self.samples.partition_point(|sample| sample.at_ms <= time_ms)) {
+            Some(later) => later.after_op,
+            None => self.segments.last().map_or(0, |last| last.last_op),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The decisions of a member's history: the times of records, and which records are kept.
+//!
+//! # Invariants
+//!
+//! - A member records a use only if it executed the op that ended it at about the same time as the
+//!   primary. So replay and catching up record nothing.
+//! - Time for which a member may lack records is never reported as complete.
+
+mod budget;
+mod clock;
+mod sampler;
+
+use std::collections::BTreeSet;
+
+use lock_protocol::history::{HistoryQuery, Record};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use budget::Budget;
+pub(crate) use clock::Segment;
+pub(crate) use sampler::{Batch, SAMPLE_INTERVAL_MS, Sampler, Standing};
+
+/// Most prefixes in [`Dropped`]. With more, all names count as affected.
+const PREFIXES_MAX: usize = 8;
+
+/// An op, and the service time after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Moment {
+    pub(crate) op: u64,
+    pub(crate) service_us: u64,
+}
+
+/// A hold, wait or run. The machine leaves the times of the record at 0, and the sampler sets them.
+#[derive(Clone, Debug)]
+pub(crate) struct Use {
+    pub(crate) record: Record,
+    pub(crate) start: Moment,
+    /// Whether it is a hold that delayed no waiter, for example of a cached lock. These are dropped first.
+    pub(crate) is_minor: bool,
+}
+
+/// Records for which there was no room.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dropped {
+    pub(crate) count: u64,
+    /// The name of each record begins with one of these.
+    prefixes: BTreeSet<String>,
+}
+
+impl Dropped {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub(crate) fn add(&mut self, name: &str) {
+        self.count += 1;
+        self.add_prefix(group_of(name));
+    }
+
+    pub(crate) fn merge(&mut self, other: &Dropped) {
+        self.count += other.count;
+        other.prefixes.iter().for_each(|prefix| self.add_prefix(prefix));
+    }
+
+    fn add_prefix(&mut self, prefix: &str) {
+        let prefix = if self.prefixes.len() < PREFIXES_MAX || self.prefixes.contains(prefix) { prefix } else { "" };
+        if !self.prefixes.contains(prefix) {
+            self.prefixes.insert(prefix.to_owned());
+        }
+    }
+
+    /// Whether the query can ask for one of the records.
+    pub(crate) fn affects(&self, query: &HistoryQuery) -> bool {
+        let overlaps =
+            |prefix: &String| query.prefix.starts_with(prefix) || !query.exact && prefix.starts_with(&query.prefix);
+        self.prefixes.iter().any(overlaps)
+    }
+}
+
+/// A name up to and including its first slash. All names without a slash form one group.
+fn group_of(name: &str) -> &str {
+    name.find('/').map_or("", |slash| &name[..=slash])
+}

@@ -1,0 +1,143 @@
+//! Takes the ended uses from the machine several times a second, and gives them times of day.
+
+use lock_protocol::Resource;
+use lock_protocol::history::{Ended, HistoryQuery, Kind, Selection};
+
+use super::clock::{Clock, Segment, offset_ms};
+use super::{Dropped, Moment, Use};
+use crate::core::machine::Machine;
+
+/// Time between two samples, and so the usual error of a time.
+pub(crate) const SAMPLE_INTERVAL_MS: u64 = 100;
+/// Longest time between two samples that leaves no gap. A normal failover is shorter.
+const PAUSE_MAX_MS: u64 = 5000;
+/// A backup whose service time has gained this much on the time of day executes old ops.
+const GAIN_MAX_MS: i64 = 3000;
+/// Time for which a backup has to keep pace after a gap, before it records again.
+const SETTLE_MS: u64 = 2000;
+
+/// What a member knows about its place in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It serves, so its ops are new.
+    Primary,
+    /// It has caught up since its start, and hears a serving primary.
+    Backup,
+    /// It may lack ops.
+    Behind,
+}
+
+/// The uses that ended in a span of time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) start_ms: u64,
+    pub(crate) end_ms: u64,
+    pub(crate) uses: Vec<Use>,
+    pub(crate) dropped: Dropped,
+    /// What the next process needs for [`Sampler::new`], if it has changed.
+    pub(crate) segments: Option<Vec<Segment>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Previous {
+    op: u64,
+    at_ms: u64,
+    /// Greatest offset between time of day and service time since the last gap.
+    offset_ms: i64,
+    /// Time from which a backup records.
+    settled_ms: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sampler {
+    threshold_ms: u64,
+    clock: Clock,
+    previous: Option<Previous>,
+    /// Whether the machine has installed a snapshot since the previous sample.
+    has_skipped: bool,
+    /// Last time at which the machine was known to be up to date.
+    current_ms: Option<u64>,
+}
+
+impl Sampler {
+    pub(crate) fn new(machine: &mut Machine, threshold_ms: u64, segments: Vec<Segment>) -> Sampler {
+        let mut sampler =
+            Sampler { threshold_ms, clock: Clock::new(segments), previous: None, has_skipped: false, current_ms: None };
+        sampler.restored(machine);
+        sampler
+    }
+
+    /// The machine has installed a snapshot.
+    pub(crate) fn restored(&mut self, machine: &mut Machine) {
+        self.has_skipped = true;
+        // The age of replayed ops is unknown. They give no records, but they name the blockers of waits.
+        machine.record_uses(u64::MAX);
+    }
+
+    /// Returns the uses since the previous sample. Returns an empty span when a gap ends, and `None`
+    /// while the member cannot tell when ops happened.
+    pub(crate) fn sample(&mut self, machine: &mut Machine, standing: Standing, now_ms: u64) -> Option<Batch> {
+        let batch = (standing != Standing::Behind).then(|| self.take(machine, standing, now_ms)).flatten();
+        // The limit applies until the next sample, so it looks one interval ahead.
+        let age_ms = self.threshold_ms.saturating_sub(SAMPLE_INTERVAL_MS);
+        let is_known = self.current_ms.is_some_and(|current_ms| now_ms < current_ms + age_ms);
+        machine.record_uses(if is_known { self.clock.last_op_by(now_ms.saturating_sub(age_ms)) } else { u64::MAX });
+        batch
+    }
+
+    fn take(&mut self, machine: &mut Machine, standing: Standing, now_ms: u64) -> Option<Batch> {
+        let ((uses, dropped), now) = (machine.take_uses(), machine.moment());
+        let (offset_ms, has_skipped) = (offset_ms(now, now_ms), std::mem::take(&mut self.has_skipped));
+        let unbroken = self.previous.filter(|previous| {
+            now_ms.checked_sub(previous.at_ms).is_some_and(|pause_ms| pause_ms <= PAUSE_MAX_MS)
+                && previous.offset_ms.saturating_sub(offset_ms) <= GAIN_MAX_MS
+                && !has_skipped
+        });
+        let settled_ms = match unbroken {
+            _ if standing == Standing::Primary || self.previous.is_none() => 0,
+            Some(previous) => previous.settled_ms,
+            None => now_ms + SETTLE_MS,
+        };
+        let offset_ms = unbroken.map_or(offset_ms, |previous| previous.offset_ms.max(offset_ms));
+        self.previous = Some(Previous { op: now.op, at_ms: now_ms, offset_ms, settled_ms });
+        if now_ms < settled_ms {
+            return None;
+        }
+        self.current_ms = Some(now_ms);
+        let Some(previous) = unbroken.filter(|previous| previous.at_ms >= previous.settled_ms) else {
+            self.clock.advance(now.op, now, now_ms);
+            return Some(Batch { start_ms: now_ms, end_ms: now_ms, ..Batch::default() });
+        };
+        self.clock.advance(previous.op, now, now_ms);
+        let uses = uses.into_iter().filter_map(|ended| self.timed(ended, now_ms)).collect();
+        let segments = (now.op > previous.op).then(|| self.clock.segments.clone());
+        Some(Batch { start_ms: previous.at_ms, end_ms: now_ms, uses, dropped, segments })
+    }
+
+    /// Sets the times. Returns `None` for a short use that needs no record.
+    fn timed(&self, mut one: Use, end_ms: u64) -> Option<Use> {
+        let (start_ms, is_estimated) = self.clock.time_of(one.start)?;
+        let record = &mut one.record;
+        (record.start_ms, record.is_start_estimated, record.end_ms) = (start_ms.min(end_ms), is_estimated, end_ms);
+        let is_loss = record.kind == Kind::Hold && matches!(record.outcome, Ended::Lost | Ended::Forced);
+        let is_long = record.duration_ms() + SAMPLE_INTERVAL_MS / 2 >= self.threshold_ms;
+        (is_long || is_loss || record.kind == Kind::Run).then_some(one)
+    }
+
+    /// One slice of the ongoing uses that the selection wants; see [`Machine::ongoing_uses`]. They end at the
+    /// last time at which this member was up to date.
+    pub(crate) fn ongoing(
+        &self,
+        machine: &Machine,
+        query: &HistoryQuery,
+        after: Option<Resource>,
+        selection: &Selection,
+    ) -> (Vec<Use>, Option<Resource>) {
+        let Some(end_ms) = self.current_ms else { return (Vec::new(), None) };
+        let wants = |kind, start: Moment| {
+            self.clock.time_of(start).is_some_and(|(start_ms, _)| selection.wants(kind, start_ms, end_ms))
+        };
+        let (uses, next) = machine.ongoing_uses(query, after, &wants);
+        (uses.into_iter().filter_map(|one| self.timed(one, end_ms)).collect(), next)
+    }
+}

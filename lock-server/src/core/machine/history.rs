@@ -1,0 +1,132 @@
+//! Collects the holds, waits and runs that the history records.
+//!
+//! Nothing here is part of the state or changes a reply. The machine has no clock, so the member
+//! tells it the last op that is old enough. A use is long if it began at or before that op. So a
+//! short use that ends normally costs only comparisons.
+
+mod blockers;
+mod hooks;
+mod ongoing;
+mod runs;
+
+use std::collections::BTreeMap;
+
+use lock_protocol::history::{Ended, Kind, Record};
+use lock_protocol::{FencingToken, LockName, Resource, SessionId};
+
+use super::Machine;
+use super::sessions::{Ending, Sessions};
+use crate::core::history::{Dropped, Moment, Use};
+use blockers::Blockers;
+use runs::Running;
+
+/// Most uses that wait for [`Machine::take_uses`]. Minor ones may fill only half of the room.
+const USES_MAX: usize = 2048;
+
+/// The uses that have ended since they were last taken.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Recorder {
+    is_on: bool,
+    /// A use that began at or before this op is long. 0 while the recorder is off.
+    long_upto: u64,
+    uses: Vec<Use>,
+    dropped: Dropped,
+    /// Grants that an operator took by force and that have not ended, with the op that began each.
+    /// The state forgets a forced release when the holder confirms it, before the grant ends.
+    forced: BTreeMap<(FencingToken, SessionId, Resource), u64>,
+    /// The runs that have not ended. Each holds its lock.
+    runs: BTreeMap<LockName, Running>,
+    blockers: Blockers,
+}
+
+impl Recorder {
+    /// Whether a use that began at this op is long.
+    fn is_long(&self, op: u64) -> bool {
+        op <= self.long_upto
+    }
+
+    /// Notes that an operator took a grant by force. `began` is the op that made the grant.
+    pub(super) fn force(&mut self, resource: Resource, session: SessionId, token: FencingToken, began: u64) {
+        if self.is_on {
+            self.forced.insert((token, session, resource), began);
+        }
+    }
+
+    /// Whether there is room for one more use. If not, it counts as dropped.
+    fn admits(&mut self, resource: &Resource, is_minor: bool) -> bool {
+        let has_room = self.uses.len() < if is_minor { USES_MAX / 2 } else { USES_MAX };
+        if !has_room {
+            self.dropped.add(resource.name().as_str());
+        }
+        has_room
+    }
+}
+
+impl Machine {
+    /// Collects uses from the next op on. Those that began at or before `long_upto` count as long.
+    /// The installation of a snapshot turns this off.
+    pub(crate) fn record_uses(&mut self, long_upto: u64) {
+        let recorder = &mut self.effects.history;
+        recorder.long_upto = long_upto;
+        if !std::mem::replace(&mut recorder.is_on, true) {
+            for (session, entry) in self.sessions.iter() {
+                for (name, forced) in entry.forced.iter().filter(|(_, forced)| forced.blocked_until_us.is_some()) {
+                    recorder.force(Resource::Lock(name.clone()), session, forced.token, forced.token.0);
+                }
+            }
+            for (name, stored) in self.marks.by_name.iter().filter(|(_, stored)| stored.run.end.is_none()) {
+                let grant = self.table.get(name).and_then(|lock| lock.holder(stored.mark.session));
+                if let Some(grant) = grant.filter(|grant| grant.token() == stored.mark.token) {
+                    recorder.runs.insert(name.clone(), Running::new(stored, grant.since_us));
+                }
+            }
+        }
+    }
+
+    /// The uses that have ended since the last call, and those for which there was no room.
+    pub(crate) fn take_uses(&mut self) -> (Vec<Use>, Dropped) {
+        let recorder = &mut self.effects.history;
+        recorder.blockers.prune(|resource| match resource {
+            Resource::Lock(name) => Some(self.table.get(name)?.queue()?.head()?.0),
+            Resource::Semaphore(name) => Some(self.semaphores.by_name.get(name)?.waiters.first()?.0),
+        });
+        (std::mem::take(&mut recorder.uses), std::mem::take(&mut recorder.dropped))
+    }
+
+    /// The last op executed, and the service time after it.
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { op: self.applied, service_us: self.time.0 }
+    }
+}
+
+impl Sessions {
+    /// The record of an ongoing use, without times.
+    fn ongoing_record(&self, resource: Resource, kind: Kind, session: SessionId, number: u64) -> Record {
+        let identity = self.get(session).map(|entry| entry.identity.clone()).unwrap_or_default();
+        Record {
+            resource,
+            kind,
+            session,
+            identity,
+            number,
+            mode: None,
+            value: None,
+            start_ms: 0,
+            is_start_estimated: false,
+            end_ms: 0,
+            outcome: Ended::Ongoing,
+            status: None,
+            blockers: Vec::new(),
+        }
+    }
+
+    /// How the uses of a session end, if it died without a close or an operator ended it.
+    fn death(&self, session: SessionId) -> Option<Ended> {
+        let entry = self.get(session).filter(|entry| entry.dead || entry.is_evicted)?;
+        match entry.ending {
+            _ if entry.is_evicted => Some(Ended::Forced),
+            Some(Ending::Closed) => None,
+            Some(Ending::Expired | Ending::Abandoned) | None => Some(Ended::Lost),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Reads the holds, waits and runs that have not ended, in slices.
+
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use lock_protocol::history::{HistoryQuery, Kind, RECORDS_MAX, Record};
+use lock_protocol::{LockName, Resource};
+
+use super::blockers::Hold;
+use crate::core::history::{Moment, Use};
+use crate::core::machine::Machine;
+use crate::core::machine::lock::Lock;
+use crate::core::machine::semaphores::Semaphore;
+
+/// A slice ends with the lock or semaphore at which it has looked at this many holders and waiters.
+const SLICE_STEPS: usize = 512;
+/// Most holders, and most waiters, that are read of one lock or semaphore. They overfill a page.
+const PARTIES_MAX: usize = RECORDS_MAX + 1;
+
+struct Slice<'a> {
+    machine: &'a Machine,
+    wants: &'a dyn Fn(Kind, Moment) -> bool,
+    /// The op after the last one, so that all current holders count as blockers.
+    now: Moment,
+    steps: usize,
+    uses: Vec<Use>,
+}
+
+impl Machine {
+    /// The ongoing uses of the query's names that `wants` accepts by their kind and start. Also returns
+    /// `after` for the next slice, or `None` at the end.
+    pub(crate) fn ongoing_uses(
+        &self,
+        query: &HistoryQuery,
+        after: Option<Resource>,
+        wants: &dyn Fn(Kind, Moment) -> bool,
+    ) -> (Vec<Use>, Option<Resource>) {
+        let first: Bound<LockName> = LockName::new(&query.prefix).map_or(Unbounded, Included);
+        let (locks, semaphores) = match after {
+            None => (Some(first.clone()), first),
+            Some(Resource::Lock(name)) => (Some(Excluded(name)), first),
+            Some(Resource::Semaphore(name)) => (None, Excluded(name)),
+        };
+        let now = Moment { op: self.applied + 1, ..self.moment() };
+        let mut slice = Slice { machine: self, wants, now, steps: 0, uses: Vec::new() };
+        let locks = locks.into_iter().flat_map(|start| self.table.from(start));
+        for (name, lock) in locks.take_while(|(name, _)| query.covers(name)) {
+            slice.read_lock(name, lock);
+            if slice.steps >= SLICE_STEPS {
+                return (slice.uses, Some(Resource::Lock(name.clone())));
+            }
+        }
+        let semaphores = self.semaphores.by_name.range((semaphores, Unbounded));
+        for (name, semaphore) in semaphores.take_while(|(name, _)| query.covers(name)) {
+            slice.read_semaphore(name, semaphore);
+            if slice.steps >= SLICE_STEPS {
+                return (slice.uses, Some(Resource::Semaphore(name.clone())));
+            }
+        }
+        (slice.uses, None)
+    }
+}
+
+impl Slice<'_> {
+    fn wants(&mut self, kind: Kind, start: Moment) -> bool {
+        self.steps += 1;
+        (self.wants)(kind, start)
+    }
+
+    fn read_lock(&mut self, name: &LockName, lock: &Lock) {
+        let Machine { sessions, effects, .. } = self.machine;
+        for grant in lock.holders().take(PARTIES_MAX) {
+            let Hold { session, token, start } = grant.into();
+            if self.wants(Kind::Hold, start) {
+                let record = sessions.ongoing_record(Resource::Lock(name.clone()), Kind::Hold, session, token.0);
+                let (mode, value) = (Some(grant.mode()), lock.value(session).map(|value| value.value.clone()));
+                self.uses.push(Use { record: Record { mode, value, ..record }, start, is_minor: false });
+            }
+        }
+        if let Some(run) = effects.history.runs.get(name).filter(|run| self.wants(Kind::Run, run.start)) {
+            self.uses.push(run.ongoing(sessions, name, lock.value(run.session).map(|value| value.value.clone())));
+        }
+        let Lock::Full(lock) = lock else { return };
+        for (place, waiter) in lock.queue.iter().take(PARTIES_MAX) {
+            if self.wants(Kind::Wait, Moment { op: place, service_us: waiter.since_us }) {
+                self.uses.push(effects.history.lock_wait(sessions, name, lock, (place, waiter), self.now));
+            }
+        }
+    }
+
+    fn read_semaphore(&mut self, name: &LockName, semaphore: &Semaphore) {
+        let machine = self.machine;
+        let permit = |&token| Some((token, machine.semaphores.permits.get(&token)?));
+        for (token, permit) in semaphore.holders.iter().take(PARTIES_MAX).filter_map(permit) {
+            let Hold { session, start, .. } = machine.permit_hold(token, permit);
+            if self.wants(Kind::Hold, start) {
+                let record =
+                    machine.sessions.ongoing_record(Resource::Semaphore(name.clone()), Kind::Hold, session, token.0);
+                self.uses.push(Use { record, start, is_minor: false });
+            }
+        }
+        for (token, permit) in semaphore.waiters.iter().take(PARTIES_MAX).filter_map(permit) {
+            if self.wants(Kind::Wait, Moment { op: token.0, service_us: permit.since_us }) {
+                self.uses.push(machine.permit_wait(token, permit, self.now));
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Follows each run from its mark to its reported end, or to the end of its grant.
+
+use lock_protocol::history::{Ended, Kind, Record};
+use lock_protocol::{EndRun, FencingToken, LockName, LockValue, Mode, Resource, RunOutcome, SessionId};
+
+use super::Recorder;
+use crate::core::history::{Moment, Use};
+use crate::core::machine::Machine;
+use crate::core::machine::marks::StoredMark;
+use crate::core::machine::sessions::Sessions;
+
+/// A run that has not ended. The recorder keeps it, because an operator can delete its mark.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Running {
+    pub(super) session: SessionId,
+    token: FencingToken,
+    number: u64,
+    reports_end: bool,
+    pub(super) start: Moment,
+}
+
+impl Running {
+    pub(super) fn new(stored: &StoredMark, service_us: u64) -> Running {
+        let StoredMark { ref mark, number, changed, ref run, .. } = *stored;
+        let start = Moment { op: changed, service_us };
+        Running { session: mark.session, token: mark.token, number, reports_end: run.reports_end, start }
+    }
+
+    pub(super) fn ongoing(self, sessions: &Sessions, name: &LockName, value: Option<LockValue>) -> Use {
+        let record = sessions.ongoing_record(Resource::Lock(name.clone()), Kind::Run, self.session, self.start.op);
+        Use { record: Record { mode: Some(Mode::Exclusive), value, ..record }, start: self.start, is_minor: false }
+    }
+}
+
+impl Recorder {
+    /// Ends the run of this job, if it has one. Without a report, the outcome is `None`.
+    pub(super) fn end_run(
+        &mut self,
+        sessions: &Sessions,
+        name: &LockName,
+        outcome: Option<RunOutcome>,
+        value: Option<LockValue>,
+    ) {
+        let Some(running) = self.runs.remove(name) else { return };
+        let mut run = running.ongoing(sessions, name, value);
+        (run.record.outcome, run.record.status) = match outcome {
+            Some(RunOutcome::Succeeded) => (Ended::Succeeded, None),
+            Some(RunOutcome::Failed { status }) => (Ended::Failed, status),
+            Some(RunOutcome::Lost) => (Ended::Lost, None),
+            None if running.reports_end => (Ended::Lost, None),
+            None | Some(RunOutcome::Running | RunOutcome::Unknown) => (Ended::Started, None),
+        };
+        if self.admits(&run.record.resource, false) {
+            self.uses.push(run);
+        }
+    }
+}
+
+impl Machine {
+    /// A run has begun. An earlier one under the same grant ends with that.
+    pub(in crate::core::machine) fn note_run(&mut self, stored: &StoredMark) {
+        let (recorder, name) = (&mut self.effects.history, &stored.mark.name);
+        if recorder.is_on {
+            recorder.end_run(&self.sessions, name, None, None);
+            recorder.runs.insert(name.clone(), Running::new(stored, self.time.0));
+        }
+    }
+
+    /// A client reports the end of a run.
+    pub(in crate::core::machine) fn note_end_of_run(&mut self, end: &EndRun) {
+        if let Some(running) = self.effects.history.runs.get(&end.name)
+            && (running.session, running.number) == (end.session, end.number)
+            && end.outcome != RunOutcome::Running
+            && self.holds_exclusively(end.session, &end.name, running.token)
+        {
+            let value = self.table.get(&end.name).and_then(|lock| Some(lock.value(end.session)?.value.clone()));
+            self.effects.history.end_run(&self.sessions, &end.name, Some(end.outcome), value);
+        }
+    }
+}

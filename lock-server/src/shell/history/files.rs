@@ -1,0 +1,113 @@
+//! The files of the history: lines of JSON in `START_MS.jsonl`, and the file `clock`.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::core::history::{Dropped, Segment};
+
+/// A new file begins when the newest one has this fraction of the history's size.
+const FILES: u64 = 16;
+/// The history leaves this much of the disk to the store, or a tenth of a small disk.
+const RESERVE_BYTES: u64 = 256 << 20;
+/// Most bytes that are read of the file `clock`.
+const CLOCK_MAX_BYTES: u64 = 1 << 16;
+
+/// A line that says: the lines since the previous such line are all records that ended in this span.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename = "coverage")]
+pub(super) struct Coverage {
+    pub(super) start_ms: u64,
+    pub(super) end_ms: u64,
+    /// The exceptions.
+    #[serde(default, skip_serializing_if = "Dropped::is_empty")]
+    pub(super) dropped: Dropped,
+    /// Whether a write has failed, so that any record can be missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) failed: bool,
+}
+
+impl Coverage {
+    /// A span without length.
+    pub(super) fn at(time_ms: u64) -> Coverage {
+        Coverage { start_ms: time_ms, end_ms: time_ms, ..Coverage::default() }
+    }
+}
+
+/// A file of records.
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub(super) start_ms: u64,
+    pub(super) path: PathBuf,
+    pub(super) bytes: u64,
+}
+
+/// The files of records, oldest first. Files with other names are left alone.
+pub(super) fn list(dir: &Path) -> Vec<Listed> {
+    let listed = |entry: fs::DirEntry| {
+        let start_ms = entry.file_name().to_str()?.strip_suffix(".jsonl")?.parse().ok()?;
+        let bytes = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
+        Some(Listed { start_ms, path: entry.path(), bytes })
+    };
+    let mut files: Vec<Listed> = fs::read_dir(dir).into_iter().flatten().flatten().filter_map(listed).collect();
+    files.sort_by_key(|file| file.start_ms);
+    files
+}
+
+/// The file for the records from `start_ms` on: the newest one, or a new one if that is full.
+pub(super) fn choose(dir: &Path, history_bytes: u64, start_ms: u64) -> PathBuf {
+    match list(dir).pop() {
+        Some(newest) if newest.bytes < history_bytes / FILES => newest.path,
+        newest => {
+            let least_ms = newest.map_or(0, |newest| newest.start_ms.saturating_add(1));
+            dir.join(format!("{:013}.jsonl", start_ms.max(least_ms)))
+        }
+    }
+}
+
+/// Appends whole lines. First removes the oldest files, until the lines fit into the history's size.
+pub(super) fn append(dir: &Path, history_bytes: u64, path: &Path, lines: &[u8]) -> io::Result<()> {
+    fs::create_dir(dir).or_else(|error| if error.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })?;
+    let files = list(dir);
+    let mut total = files.iter().map(|file| file.bytes).sum::<u64>() + lines.len() as u64;
+    for oldest in files.iter().filter(|file| file.path != path) {
+        if total > history_bytes {
+            fs::remove_file(&oldest.path)?;
+            total -= oldest.bytes;
+        }
+    }
+    let disk = rustix::fs::statvfs(dir)?;
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    if free < RESERVE_BYTES.min(size / 10) {
+        return Err(io::Error::new(ErrorKind::StorageFull, "the disk is almost full"));
+    }
+    let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
+    // A crash or a full disk can leave a part of a line.
+    let mut last = [b'\n'];
+    file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
+    if last != [b'\n'] {
+        file.write_all(b"\n")?;
+    }
+    file.write_all(lines)
+}
+
+/// Overwrites the file `clock` in place, because a rename makes some file systems flush.
+pub(super) fn write_clock(dir: &Path, segments: &[Segment]) -> io::Result<()> {
+    let mut bytes = postcard::to_stdvec(segments).map_err(io::Error::other)?;
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    OpenOptions::new().write(true).create(true).truncate(false).open(dir.join("clock"))?.write_all(&bytes)
+}
+
+/// Reads the file `clock`. If it is missing or damaged, the starts of ongoing uses are estimated.
+pub(super) fn read_clock(dir: &Path) -> Vec<Segment> {
+    let read = || {
+        let mut bytes = Vec::new();
+        File::open(dir.join("clock")).ok()?.take(CLOCK_MAX_BYTES).read_to_end(&mut bytes).ok()?;
+        let (segments, rest) = postcard::take_from_bytes(&bytes).ok()?;
+        rest.starts_with(&crc32c::crc32c(&bytes[..bytes.len() - rest.len()]).to_le_bytes()).then_some(segments)
+    };
+    read().unwrap_or_default()
+}

@@ -1,0 +1,137 @@
+//! A member's history of holds, waits and runs. `docs/internals/history.md` explains the design.
+//!
+//! ```text
+//!  machine ──uses──▶ sampler ──batches──▶ writer thread ──▶ files ──▶ query (blocking thread)
+//! ```
+//!
+//! Why it never delays a commit: the replica only puts batches into a bounded queue, and drops them if
+//! the queue is full. No file of the history is flushed.
+
+mod files;
+mod query;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use crossbeam_channel::{Sender, bounded};
+use rsm::{Handle, Kind, SlotState};
+use tokio::sync::Semaphore;
+use tokio::time::MissedTickBehavior;
+
+use crate::core::history::{SAMPLE_INTERVAL_MS, Sampler, Standing};
+use crate::core::machine::Machine;
+use crate::shell::application::LockApplication;
+use crate::shell::options::history::HistorySettings;
+use files::Coverage;
+use writer::{Message, Writer};
+
+/// Most batches that wait for the writer. They span about 6 s.
+const BATCHES_MAX: usize = 64;
+/// Most queries that run at once. Further ones wait.
+const QUERIES_MAX: usize = 2;
+/// Longest wait for the writer, in a query and when the member stops.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the threads of a member share about its history.
+#[derive(Debug)]
+pub(crate) struct History {
+    settings: HistorySettings,
+    dir: PathBuf,
+    writer: Sender<Message>,
+    counts: Arc<Counts>,
+    queries: Arc<Semaphore>,
+}
+
+/// Numbers of records since the start of the process.
+#[derive(Debug, Default)]
+struct Counts {
+    written: AtomicU64,
+    dropped: AtomicU64,
+    failed: AtomicU64,
+}
+
+/// The part of the history that belongs to the replica.
+#[derive(Debug)]
+pub(crate) struct Recording {
+    pub(crate) sampler: Sampler,
+    history: Arc<History>,
+}
+
+impl History {
+    /// Starts the writer. It creates no file before the member has joined a cluster, and it ends with
+    /// the returned value.
+    pub(crate) fn start(data_dir: &Path, settings: HistorySettings) -> std::io::Result<Arc<History>> {
+        let (dir, counts) = (data_dir.join("history"), Arc::default());
+        let (sender, messages) = bounded(BATCHES_MAX);
+        let writer = Writer::new(dir.clone(), settings.bytes, Arc::clone(&counts));
+        std::thread::Builder::new().name("history".into()).spawn(move || writer.run(&messages))?;
+        Ok(Arc::new(History { settings, dir, writer: sender, counts, queries: Arc::new(Semaphore::new(QUERIES_MAX)) }))
+    }
+
+    /// Makes the machine collect uses. `None` if the history is off.
+    pub(crate) fn record(self: &Arc<Self>, machine: &mut Machine) -> Option<Recording> {
+        self.settings.is_on().then(|| Recording {
+            sampler: Sampler::new(machine, self.settings.threshold_ms, files::read_clock(&self.dir)),
+            history: Arc::clone(self),
+        })
+    }
+
+    /// Takes samples until the task is dropped. Then the writer finishes its file.
+    pub(crate) async fn keep_sampling(self: Arc<Self>, handle: Handle) {
+        struct Finish(Arc<History>);
+        impl Drop for Finish {
+            fn drop(&mut self) {
+                self.0.ask_writer(Message::Finish);
+            }
+        }
+        let finish = Finish(self);
+        let mut interval = tokio::time::interval(Duration::from_millis(SAMPLE_INTERVAL_MS));
+        interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        while finish.0.settings.is_on() {
+            interval.tick().await;
+            sample(&handle).await;
+        }
+    }
+
+    /// Numbers of records by their result, for metrics.
+    pub(crate) fn counts(&self) -> [(&'static str, u64); 3] {
+        let Counts { written, dropped, failed } = &*self.counts;
+        [("written", written), ("dropped", dropped), ("failed", failed)]
+            .map(|(label, count)| (label, count.load(Ordering::Relaxed)))
+    }
+
+    /// Waits until the writer has handled all earlier batches. Returns the coverage that is not in a file.
+    fn ask_writer(&self, message: fn(Sender<Option<Coverage>>) -> Message) -> Option<Coverage> {
+        let (reply, answer) = bounded(1);
+        self.writer.try_send(message(reply)).ok()?;
+        answer.recv_timeout(WRITER_TIMEOUT).ok()?
+    }
+}
+
+impl Recording {
+    /// Passes the ended uses to the writer. Never waits.
+    pub(crate) fn sample(&mut self, machine: &mut Machine, standing: Standing) {
+        let Some(batch) = self.sampler.sample(machine, standing, now_ms()) else { return };
+        let records = batch.uses.len() as u64 + batch.dropped.count;
+        if self.history.writer.try_send(Message::Batch(batch)).is_err() {
+            self.history.counts.failed.fetch_add(records, Ordering::Relaxed);
+        }
+    }
+}
+
+async fn sample(handle: &Handle) {
+    let status = handle.status();
+    let slot = status.view.as_ref().and_then(|view| view.slot(handle.member()));
+    let is_in_sync = slot.is_some_and(|slot| slot.kind == Kind::Replica && slot.standing == SlotState::InSync);
+    let is_following = is_in_sync && status.serving && handle.has_caught_up() && status.executed_op >= status.commit_op;
+    handle.visit(move |application: &mut LockApplication| application.sample_history(is_following)).await;
+}
+
+fn now_ms() -> u64 {
+    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}

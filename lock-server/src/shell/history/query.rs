@@ -1,0 +1,189 @@
+//! Answers a query from the ongoing uses and the files, on a thread that may block.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lock_protocol::Refusal;
+use lock_protocol::history::{GAPS_MAX, Gap, GapCause, HistoryPage, HistoryQuery, Kind, Record, RecordJson, Selection};
+use rsm::Handle;
+use serde::Deserialize;
+use serde::de::value::{Error, StrDeserializer};
+use tokio::runtime;
+
+use super::files::{self, Coverage};
+use super::writer::Message;
+use super::{History, now_ms, sample};
+use crate::shell::application::LockApplication;
+
+/// Longest time for reading the ongoing uses.
+const ONGOING_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Longest time for a whole query. A client waits for 5 s.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+/// Pause between two slices of ongoing uses, in which the replica executes ops.
+const SLICE_PAUSE: Duration = Duration::from_micros(100);
+/// A longer line is damaged.
+const LINE_MAX_BYTES: u64 = 1 << 16;
+
+impl History {
+    pub(crate) async fn answer(self: &Arc<Self>, handle: &Handle, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
+        let busy = || Refusal::Busy("this member is overloaded".into());
+        let turn = Arc::clone(&self.queries).acquire_owned().await.map_err(|_| busy())?;
+        let (history, handle) = (Arc::clone(self), handle.clone());
+        let reading = tokio::task::spawn_blocking(move || {
+            // The thread goes on if the client cancels its call, so the turn must end here.
+            let _turn = turn;
+            history.read(&handle, &query)
+        });
+        reading.await.ok().flatten().ok_or_else(busy)
+    }
+
+    /// `None` if the replica does not answer.
+    fn read(&self, handle: &Handle, query: &HistoryQuery) -> Option<HistoryPage> {
+        let (began, now_ms, runtime) = (Instant::now(), now_ms(), runtime::Handle::current());
+        let kind = handle.status().view.as_ref().and_then(|view| view.slot(handle.member())).map(|slot| slot.kind);
+        if !self.settings.is_on() || kind == Some(rsm::Kind::Witness) {
+            let gap = Gap { start_ms: query.since_ms, end_ms: query.until_ms, cause: GapCause::Off };
+            return Some(HistoryPage { gaps: vec![gap], now_ms, ..HistoryPage::default() });
+        }
+        let mut reader = Reader::new(query, began + QUERY_TIMEOUT);
+        runtime.block_on(sample(handle));
+        let mut after = None;
+        loop {
+            let (query, selection) = (query.clone(), reader.selection);
+            let visit = handle.visit(move |application: &mut LockApplication| {
+                let sampler = &application.recording()?.sampler;
+                Some((sampler.ongoing(application.machine(), &query, after, &selection), selection))
+            });
+            let uses;
+            ((uses, after), reader.selection) = runtime.block_on(visit)??;
+            reader.selection.add(uses.into_iter().map(|one| one.record));
+            if after.is_none() || began.elapsed() > ONGOING_TIMEOUT {
+                break;
+            }
+            std::thread::sleep(SLICE_PAUSE);
+        }
+        reader.is_cut_short = after.is_some();
+        // A use that has ended meanwhile must be in the files before they are read.
+        runtime.block_on(sample(handle));
+        let page = reader.finish(&self.dir, self.ask_writer(Message::Ask), now_ms);
+        Some(HistoryPage { threshold_ms: self.settings.threshold_ms, ..page })
+    }
+}
+
+/// The keys by which a line is chosen.
+#[derive(Deserialize)]
+struct Head<'a> {
+    kind: &'a str,
+    #[serde(default, borrow)]
+    name: Cow<'a, str>,
+    start_ms: u64,
+    end_ms: u64,
+}
+
+pub(super) struct Reader<'a> {
+    query: &'a HistoryQuery,
+    deadline: Instant,
+    selection: Selection,
+    /// Start and end of each covered span, and its fault if it has one. The time limit bounds their number.
+    spans: Vec<(u64, u64, Option<GapCause>)>,
+    is_cut_short: bool,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(query: &'a HistoryQuery, deadline: Instant) -> Self {
+        Reader { query, deadline, selection: Selection::new(query.clone()), spans: Vec::new(), is_cut_short: false }
+    }
+
+    /// Reads the files. `open` is the coverage that the writer has not written yet.
+    pub(super) fn finish(mut self, dir: &Path, open: Option<Coverage>, now_ms: u64) -> HistoryPage {
+        open.iter().for_each(|open| self.cover(open));
+        let files = files::list(dir);
+        let first = files.partition_point(|file| file.start_ms < self.query.since_ms).saturating_sub(1);
+        let end = files.partition_point(|file| file.start_ms <= self.query.until_ms).max(first);
+        // Later files have the uses that lasted beyond the span. They matter least if time runs out.
+        for file in files[first..end].iter().rev().chain(&files[end..]) {
+            if let Err(error) = self.read_file(&file.path) {
+                tracing::debug!(%error, "{} cannot be read", file.path.display());
+            }
+        }
+        let gaps = self.gaps(first > 0, self.query.until_ms.min(now_ms));
+        let (records, more) = self.selection.finish();
+        HistoryPage { records, more, gaps, now_ms, threshold_ms: 0 }
+    }
+
+    fn read_file(&mut self, path: &Path) -> io::Result<()> {
+        let (mut file, mut line, mut is_damaged) = (BufReader::new(File::open(path)?), Vec::new(), false);
+        while file.by_ref().take(LINE_MAX_BYTES).read_until(b'\n', &mut line)? > 0 {
+            if Instant::now() >= self.deadline {
+                self.is_cut_short = true;
+                break;
+            }
+            match self.read_line(&line) {
+                Ok(Some(mut coverage)) => {
+                    coverage.failed |= std::mem::take(&mut is_damaged);
+                    self.cover(&coverage);
+                }
+                Ok(None) => {}
+                Err(_) => is_damaged = true,
+            }
+            line.clear();
+        }
+        Ok(())
+    }
+
+    /// Lines of unknown kinds are skipped, because a later version can have written them.
+    fn read_line(&mut self, line: &[u8]) -> serde_json::Result<Option<Coverage>> {
+        let head: Head<'_> = serde_json::from_slice(line)?;
+        if head.kind == "coverage" {
+            return serde_json::from_slice(line).map(Some);
+        }
+        if head.name.starts_with(&self.query.prefix)
+            && let Ok(kind) = Kind::deserialize(StrDeserializer::<Error>::new(head.kind))
+            && self.selection.wants(kind, head.start_ms, head.end_ms)
+        {
+            let record = Record::from(serde_json::from_slice::<RecordJson>(line)?);
+            self.selection.add(self.query.covers(record.resource.name()).then_some(record));
+        }
+        Ok(None)
+    }
+
+    fn cover(&mut self, coverage: &Coverage) {
+        let dropped = coverage.dropped.affects(self.query).then_some(GapCause::Dropped);
+        let fault = coverage.failed.then_some(GapCause::Disk).or(dropped);
+        match self.spans.last_mut() {
+            Some((_, end_ms, last)) if (*end_ms, *last) == (coverage.start_ms, fault) => *end_ms = coverage.end_ms,
+            _ => self.spans.push((coverage.start_ms, coverage.end_ms, fault)),
+        }
+    }
+
+    fn gaps(&mut self, has_older_files: bool, until_ms: u64) -> Vec<Gap> {
+        let (mut gaps, mut at_ms) = (Vec::<Gap>::new(), self.query.since_ms);
+        let mut advance = |to_ms: u64, cause: Option<GapCause>| {
+            let end_ms = to_ms.min(until_ms);
+            if end_ms > at_ms {
+                gaps.extend(cause.map(|cause| Gap { start_ms: at_ms, end_ms, cause }));
+                at_ms = end_ms;
+            }
+        };
+        if self.is_cut_short {
+            advance(until_ms, Some(GapCause::Unread));
+        }
+        self.spans.sort_unstable();
+        let mut uncovered = if has_older_files { GapCause::Down } else { GapCause::NotKept };
+        for &(start_ms, end_ms, fault) in &self.spans {
+            advance(start_ms, Some(uncovered));
+            advance(end_ms, fault);
+            uncovered = GapCause::Down;
+        }
+        advance(until_ms, Some(uncovered));
+        if let Some(excess @ 1..) = gaps.len().checked_sub(GAPS_MAX) {
+            gaps[excess].start_ms = gaps[0].start_ms;
+            gaps.drain(..excess);
+        }
+        gaps
+    }
+}

@@ -1,0 +1,140 @@
+//! The thread that writes the history.
+//!
+//! A coverage line follows its records in the same file. So the loss of a file, or of a file's end, also
+//! removes the statement that the records are complete.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use crossbeam_channel::{Receiver, Sender};
+use lock_protocol::history::RecordJson;
+use serde::Serialize;
+
+use super::Counts;
+use super::files::{self, Coverage};
+use crate::core::history::{Batch, Budget};
+
+/// Longest span of a coverage line. The gap of a crash begins at most this much too early.
+const IDLE_SPAN_MS: u64 = 60_000;
+/// The same for a span in which uses have ended.
+const BUSY_SPAN_MS: u64 = 10_000;
+
+#[derive(Debug)]
+pub(super) enum Message {
+    Batch(Batch),
+    /// Asks for the coverage that is not written yet.
+    Ask(Sender<Option<Coverage>>),
+    /// Writes that coverage, and then answers like `Ask`.
+    Finish(Sender<Option<Coverage>>),
+}
+
+pub(super) struct Writer {
+    dir: PathBuf,
+    history_bytes: u64,
+    counts: Arc<Counts>,
+    budget: Budget,
+    began: Instant,
+    /// The span since the last coverage line.
+    open: Option<Coverage>,
+    /// The file with the records of that span.
+    path: Option<PathBuf>,
+    /// Time at which the next coverage line is due.
+    due_ms: u64,
+    is_failing: bool,
+}
+
+impl Writer {
+    pub(super) fn new(dir: PathBuf, history_bytes: u64, counts: Arc<Counts>) -> Writer {
+        let (budget, began) = (Budget::new(history_bytes), Instant::now());
+        Writer { dir, history_bytes, counts, budget, began, open: None, path: None, due_ms: 0, is_failing: false }
+    }
+
+    pub(super) fn run(mut self, messages: &Receiver<Message>) {
+        for message in messages {
+            match message {
+                Message::Batch(batch) => self.write(batch),
+                Message::Ask(reply) => drop(reply.send(self.open.clone())),
+                Message::Finish(reply) => {
+                    self.close_span();
+                    drop(reply.send(self.open.clone()));
+                }
+            }
+        }
+    }
+
+    pub(super) fn write(&mut self, batch: Batch) {
+        let Batch { start_ms, end_ms, uses, mut dropped, segments } = batch;
+        if self.open.as_ref().is_none_or(|open| open.end_ms != start_ms) {
+            self.close_span();
+            // This line separates the new span from what a crash has left in the file.
+            self.open = Some(Coverage::at(start_ms));
+            self.close_span();
+        }
+        let now_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or_default();
+        let (mut lines, mut records) = (Vec::new(), 0);
+        for one in uses {
+            let name = one.record.resource.name().clone();
+            match self.budget.spend(one, now_us, |one| push_line(&mut lines, &RecordJson::from(one.record))) {
+                true => records += 1,
+                false => dropped.add(name.as_str()),
+            }
+        }
+        if !dropped.is_empty() && self.open.as_ref().is_some_and(|open| open.dropped.is_empty()) {
+            self.close_span();
+        }
+        let has_failed = records > 0 && !self.append(&lines, start_ms);
+        if has_failed { &self.counts.failed } else { &self.counts.written }.fetch_add(records, Relaxed);
+        self.counts.dropped.fetch_add(dropped.count, Relaxed);
+        let open = self.open.get_or_insert_default();
+        open.end_ms = end_ms;
+        open.failed |= has_failed;
+        open.dropped.merge(&dropped);
+        if records + dropped.count > 0 {
+            self.due_ms = self.due_ms.min(open.start_ms + BUSY_SPAN_MS);
+        }
+        if end_ms >= self.due_ms {
+            self.close_span();
+        }
+        if let Some(Err(error)) = segments.map(|segments| files::write_clock(&self.dir, &segments)) {
+            tracing::debug!(%error, "the clock of the history cannot be written");
+        }
+    }
+
+    /// Writes the coverage line. If that fails, the span stays open.
+    pub(super) fn close_span(&mut self) {
+        let Some(mut open) = self.open.take() else { return };
+        // An operator can delete the file.
+        open.failed |= self.path.as_ref().is_some_and(|path| !path.exists());
+        let mut line = Vec::new();
+        push_line(&mut line, &open);
+        self.due_ms = open.end_ms + IDLE_SPAN_MS;
+        if self.append(&line, open.start_ms) {
+            (open, self.path) = (Coverage::at(open.end_ms), None);
+        }
+        self.open = Some(open);
+    }
+
+    /// Returns whether the lines were written.
+    fn append(&mut self, lines: &[u8], start_ms: u64) -> bool {
+        let path = self.path.get_or_insert_with(|| files::choose(&self.dir, self.history_bytes, start_ms));
+        let result = files::append(&self.dir, self.history_bytes, path, lines);
+        match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
+            (false, Err(error)) => {
+                tracing::warn!(%error, "the history drops records until {} can be written", path.display())
+            }
+            (true, Ok(())) => tracing::info!("the history is written again"),
+            _ => {}
+        }
+        !self.is_failing
+    }
+}
+
+/// Returns the length of the line.
+fn push_line(lines: &mut Vec<u8>, value: &impl Serialize) -> usize {
+    let before = lines.len();
+    serde_json::to_writer(&mut *lines, value).expect("plain data can be written to memory");
+    lines.push(b'\n');
+    lines.len() - before
+}

@@ -1,0 +1,78 @@
+//! The settings of the history.
+
+use std::fmt;
+use std::time::Duration;
+
+use rsm_service::ServeFlags;
+
+const MIB_MAX: u64 = 1024;
+const THRESHOLD_MAX_MS: u64 = 3_600_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HistorySettings {
+    /// Size of all files of records. 0 turns the history off.
+    pub(crate) bytes: u64,
+    /// Shortest hold or wait that is recorded.
+    pub(crate) threshold_ms: u64,
+}
+
+impl Default for HistorySettings {
+    fn default() -> Self {
+        HistorySettings { bytes: 64 << 20, threshold_ms: 1000 }
+    }
+}
+
+impl HistorySettings {
+    pub(crate) fn new(flags: &ServeFlags) -> Result<Self, String> {
+        let mut settings = HistorySettings::default();
+        match flags.history_mib {
+            Some(mib @ 0..=MIB_MAX) => settings.bytes = mib << 20,
+            Some(mib) => return Err(format!("history-mib cannot be {mib}; write a number from 0 to {MIB_MAX}")),
+            None => {}
+        }
+        if let Some(text) = &flags.history_threshold {
+            let ms = humantime::parse_duration(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
+            settings.threshold_ms = ms.filter(|ms| *ms <= THRESHOLD_MAX_MS).ok_or_else(|| {
+                format!("history-threshold cannot be {text:?}; write a time of at most 1h with its unit, such as 5s")
+            })?;
+        }
+        Ok(settings)
+    }
+
+    pub(crate) fn is_on(self) -> bool {
+        self.bytes > 0
+    }
+}
+
+impl fmt::Display for HistorySettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let threshold = humantime::format_duration(Duration::from_millis(self.threshold_ms));
+        match self.is_on() {
+            true => write!(f, "{} MiB, with holds and waits of at least {threshold}", self.bytes >> 20),
+            false => f.write_str("off"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_within_their_limits_are_accepted_and_others_name_their_key() {
+        let with = |mib, threshold: &str| {
+            let flags = ServeFlags {
+                history_mib: Some(mib),
+                history_threshold: Some(threshold.into()),
+                ..ServeFlags::default()
+            };
+            HistorySettings::new(&flags).map_or_else(|line| line, |settings| settings.to_string())
+        };
+        assert_eq!(with(1024, "1h"), "1024 MiB, with holds and waits of at least 1h");
+        assert_eq!(with(0, "0"), "off");
+        assert!(with(1025, "1s").starts_with("history-mib cannot be 1025"));
+        for text in ["61m", "5", "", "-1s"] {
+            assert!(with(1, text).starts_with("history-threshold cannot be"), "{text}");
+        }
+    }
+}
