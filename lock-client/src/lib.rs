@@ -178,6 +178,7 @@ pub use crate::api::blocking;
 pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};
 pub use crate::api::connect::Builder;
 pub use crate::api::fenced::{FencedStore, StaleToken};
+pub use crate::api::history;
 pub use crate::api::members::{
     change_members, check_connection, member_about, member_activity, member_kept, member_status,
 };

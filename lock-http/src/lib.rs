@@ -41,6 +41,7 @@ mod server;
 mod service;
 mod sessions;
 mod survey;
+mod time_span;
 
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ use lock_client::{About, LockClient};
 
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Options, Server, Settings, StartError};
+pub use crate::time_span::time_span;
 
 /// How the service reaches the cluster and the operator. The program that starts it provides this.
 pub trait Backend: Clone + Send + Sync + 'static {

@@ -11,8 +11,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::acquire::holder;
 use crate::commands::{
-    bench, completions, deadlocks, force, locks, man, marks, members, semaphores, serve, sessions, snapshot, status,
-    watch, why,
+    bench, completions, deadlocks, force, history, locks, man, marks, members, semaphores, serve, sessions, snapshot,
+    status, watch, why,
 };
 use crate::options::arguments::{Action, Arguments, SnapshotAction};
 use crate::options::usage;
@@ -81,6 +81,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Locks(options) => on_main_thread(locks::list(&options, &common)),
         Action::Inspect { name } => on_main_thread(locks::inspect(&name, &common)),
         Action::Why(options) => on_main_thread(why::why(&options, &common)),
+        Action::History(options) => on_main_thread(history::show(&options, &common)),
         Action::Deadlocks { prefix } => on_main_thread(deadlocks::list(&prefix, &common)),
         Action::Semaphores { prefix } => on_main_thread(semaphores::list(&prefix, &common)),
         Action::Marks { prefix, wide } => on_main_thread(marks::list(&prefix, wide, &common)),

@@ -7,6 +7,7 @@ pub mod blocking;
 pub(crate) mod client;
 pub(crate) mod connect;
 pub(crate) mod fenced;
+pub mod history;
 mod hooks;
 pub(crate) mod members;
 mod nesting;

@@ -23,12 +23,13 @@ use crate::process::on_main_thread;
 /// Longest wait for the names of locks: a person waits for the completion.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Commands that take names, each with the argument for the names and the kinds that it offers.
-const NAMES: [(&str, &str, &[Kind]); 11] = [
+const NAMES: [(&str, &str, &[Kind]); 12] = [
     ("run", "names", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("acquire", "name", &[Kind::Lock, Kind::Semaphore]),
     ("release", "name", &[Kind::Lock, Kind::Semaphore]),
     ("inspect", "name", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("force-release", "name", &[Kind::Lock, Kind::Semaphore]),
+    ("history", "prefix", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("locks", "prefix", &[Kind::Lock]),
     ("semaphores", "prefix", &[Kind::Semaphore]),
     ("marks", "prefix", &[Kind::Mark]),

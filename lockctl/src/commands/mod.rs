@@ -5,6 +5,7 @@ pub(crate) mod completions;
 mod dead_sessions;
 pub(crate) mod deadlocks;
 pub(crate) mod force;
+pub(crate) mod history;
 mod lock_json;
 pub(crate) mod locks;
 pub(crate) mod man;

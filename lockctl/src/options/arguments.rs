@@ -116,6 +116,8 @@ pub(crate) enum Action {
     /// Show why clients wait: who holds a lock, and what that holder waits for
     #[command(after_help = help::WHY)]
     Why(Why),
+    /// Show who held a lock earlier, who waited, and how jobs ended
+    History(super::history::Options),
     /// List cycles of clients that wait for each other
     #[command(after_help = help::DEADLOCKS)]
     Deadlocks {

@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 mod file;
 mod help;
+pub(crate) mod history;
 pub(crate) mod locking;
 mod run_help;
 pub(crate) mod serve;

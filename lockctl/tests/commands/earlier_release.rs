@@ -51,6 +51,14 @@ fn copy(mut from: &UnixStream, mut to: &UnixStream) -> io::Result<()> {
 }
 
 #[test]
+fn the_history_says_that_the_version_is_too_old() {
+    let (mut server, _client) = Server::serving();
+    pose_as_earlier_release(&mut server, lock_protocol::TEAM_REVISION - 1);
+    let (exit, _, stderr) = output(&server.endpoint, &["history"]);
+    assert!(exit == 69 && stderr.contains("its version keeps no history"), "{stderr}");
+}
+
+#[test]
 fn commands_for_locks_work_and_the_others_say_that_the_release_is_too_old() {
     let (mut server, client) = Server::serving();
     pose_as_earlier_release(&mut server, PERMIT_REVISION - 1);

@@ -5,6 +5,7 @@ use test_cluster::fake;
 mod command_line;
 mod completions;
 mod earlier_release;
+mod history;
 mod http;
 mod job;
 mod member;

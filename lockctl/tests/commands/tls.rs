@@ -84,6 +84,17 @@ fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
 }
 
 #[test]
+fn the_history_needs_a_certificate_that_may_list_the_names() {
+    let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nmay = ['list']\nprefix = 'ours/'\n"));
+    for (prefix, expected) in [("ours/", 0), ("ours", 77), ("", 77)] {
+        let (exit, text) = said(&mut configured(cluster.dir.path(), &["history", prefix]));
+        assert_eq!(exit, Some(expected), "{text}");
+    }
+    let (exit, _, stderr) = output(&cluster.endpoints[0].to_string(), &["history"]);
+    assert!(exit == 69 && stderr.contains("set LOCK_TLS_CERT"), "{stderr}");
+}
+
+#[test]
 fn a_connection_error_of_tls_is_short_and_names_the_variables() {
     let cluster = start("");
     let endpoint = cluster.endpoints[0].to_string();

@@ -1,0 +1,148 @@
+//! The history of a cluster: long holds, long waits, losses, forced releases and runs.
+//!
+//! Each member keeps its own. [`read`] asks all members and merges their answers. It needs no session
+//! and no primary.
+
+mod merge;
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+pub use lock_protocol::history::{
+    BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Kind, Order, RECORDS_MAX, Record,
+    RecordJson,
+};
+use lock_protocol::{LockServiceClient, Refusal, TEAM_REVISION};
+use serde::{Serialize, Serializer};
+use wire::{Endpoint, Tls};
+
+use crate::api::members::{answer_of, dial_member};
+use crate::error::QueryError;
+use crate::shell::connection::dial::{Ends, context};
+
+/// Most addresses that are taken from views. A view comes from a member, which may list anything.
+const ADDRESSES_MAX: usize = 64;
+
+/// What the members know about a span of time. It serializes to the JSON of `lockctl history`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct History {
+    /// Start of the span, in ms since 1970.
+    pub since_ms: u64,
+    /// End of the span, or the time of the answer if that is earlier.
+    pub until_ms: u64,
+    /// Greatest threshold of the members. Shorter holds and waits can be missing.
+    pub threshold_ms: u64,
+    /// Whether further records match.
+    pub more: bool,
+    /// The records, in the order of the query.
+    #[serde(serialize_with = "flat")]
+    pub records: Vec<Record>,
+    /// The times that no answering member covers, oldest first.
+    pub gaps: Vec<Gap>,
+    /// Address and reason of each member that gave no history.
+    pub unanswered: Vec<String>,
+}
+
+fn flat<S: Serializer>(records: &[Record], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(records.iter().cloned().map(RecordJson::from))
+}
+
+/// Why no member gave its history.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HistoryError {
+    /// The access rules do not allow the client to list these names.
+    #[error("{0}")]
+    Denied(String),
+    /// The members have an older version, or their history is off.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The members could not be reached, or were too busy.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// Reads the history of the members at these endpoints, and of the other members of their cluster.
+/// Needs a tokio runtime.
+///
+/// # Errors
+/// See [`HistoryError`].
+pub async fn read(endpoints: &[Endpoint], tls: Option<&Tls>, query: &HistoryQuery) -> Result<History, HistoryError> {
+    let (members, mut unanswered) = find_members(endpoints, tls).await;
+    let clusters: BTreeSet<u128> = members.iter().map(|member| member.ends.cluster).filter(|id| *id != 0).collect();
+    if clusters.len() > 1 {
+        return Err(HistoryError::Unavailable("the endpoints belong to different clusters".into()));
+    }
+    let (mut pages, mut denial, mut is_unavailable) = (Vec::new(), None, members.is_empty() || !unanswered.is_empty());
+    for answer in join_all(members.iter().map(|member| member.ask(query))).await {
+        match answer {
+            Ok(page) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
+            Ok(page) => pages.push(page),
+            Err(error) => {
+                unanswered.push(error.to_string());
+                is_unavailable |= matches!(error, HistoryError::Unavailable(_));
+                denial = denial.or(matches!(error, HistoryError::Denied(_)).then_some(error));
+            }
+        }
+    }
+    if !pages.is_empty() {
+        return Ok(History { unanswered, ..merge::merge(query, pages) });
+    }
+    let reasons = format!("no member gave its history ({})", unanswered.join("; "));
+    Err(match denial {
+        Some(denial) => denial,
+        None if is_unavailable => HistoryError::Unavailable(reasons),
+        None if unanswered.is_empty() => {
+            HistoryError::Unsupported("the history is off: the members have history-mib = 0".into())
+        }
+        None => HistoryError::Unsupported(reasons),
+    })
+}
+
+struct Member {
+    id: u64,
+    address: String,
+    service: LockServiceClient,
+    ends: Ends,
+}
+
+impl Member {
+    async fn ask(&self, query: &HistoryQuery) -> Result<HistoryPage, HistoryError> {
+        let address = &self.address;
+        if self.ends.revision < TEAM_REVISION {
+            return Err(HistoryError::Unsupported(format!("{address}: its version keeps no history")));
+        }
+        match answer_of(address, self.service.history(context(), query.clone())).await {
+            Ok(Ok(page)) => Ok(page),
+            Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
+            Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),
+            Err(error) => Err(HistoryError::Unavailable(error.to_string())),
+        }
+    }
+}
+
+/// Connects to the endpoints, and then to the members of the newest view that were not among them.
+/// Returns the members by their ids, and a line for each address that did not answer.
+async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>, Vec<String>) {
+    let connect = |address: String| async move {
+        let (service, ends) = dial_member(&address, tls).await?;
+        let status = answer_of(&address, service.status(context())).await?;
+        Ok::<_, QueryError>((Member { id: status.id, address, service, ends }, status.view))
+    };
+    let given: BTreeSet<String> = endpoints.iter().map(ToString::to_string).collect();
+    let mut answers: Vec<_> = join_all(given.iter().cloned().map(connect)).await;
+    let mut others = Vec::new();
+    if let Some(view) = answers.iter().flatten().filter_map(|(_, view)| view.as_ref()).max_by_key(|view| view.id) {
+        for other in view.members.iter().take(ADDRESSES_MAX) {
+            if !given.contains(&other.address) && answers.iter().flatten().all(|(known, _)| known.id != other.id) {
+                others.push(connect(other.address.clone()));
+            }
+        }
+    }
+    answers.extend(join_all(others).await);
+    let unanswered = answers.iter().filter_map(|answer| answer.as_ref().err()).map(ToString::to_string).collect();
+    let mut members: Vec<Member> = answers.into_iter().flatten().map(|(member, _)| member).collect();
+    members.sort_by_key(|member| member.id);
+    members.dedup_by_key(|member| (member.id, member.ends.cluster));
+    (members, unanswered)
+}

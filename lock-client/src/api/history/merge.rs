@@ -1,0 +1,99 @@
+//! Merges the pages of several members: all their records, and only the gaps that all of them have.
+
+use lock_protocol::history::{Gap, HistoryPage, HistoryQuery, Selection};
+
+use super::History;
+
+pub(super) fn merge(query: &HistoryQuery, pages: Vec<HistoryPage>) -> History {
+    let until_ms = pages.iter().map(|page| page.now_ms).max().unwrap_or(0).min(query.until_ms).max(query.since_ms);
+    let threshold_ms = pages.iter().map(|page| page.threshold_ms).max().unwrap_or(0);
+    let gaps = pages.iter().map(|page| page.gaps.clone()).reduce(|a, b| common(&a, &b)).unwrap_or_default();
+    let has_more = pages.iter().any(|page| page.more);
+    let mut selection = Selection::new(query.clone());
+    selection.add(pages.into_iter().flat_map(|page| page.records));
+    let (records, more) = selection.finish();
+    History {
+        since_ms: query.since_ms,
+        until_ms,
+        threshold_ms,
+        more: more || has_more,
+        records,
+        gaps,
+        unanswered: Vec::new(),
+    }
+}
+
+/// The times that are in both lists. Each has the cause of the member that came closer to recording.
+fn common(first: &[Gap], second: &[Gap]) -> Vec<Gap> {
+    let mut gaps: Vec<Gap> = Vec::new();
+    for (a, b) in first.iter().flat_map(|a| second.iter().map(move |b| (a, b))) {
+        let gap =
+            Gap { start_ms: a.start_ms.max(b.start_ms), end_ms: a.end_ms.min(b.end_ms), cause: a.cause.max(b.cause) };
+        match gaps.last_mut() {
+            _ if gap.start_ms >= gap.end_ms => {}
+            Some(last) if (last.end_ms, last.cause) == (gap.start_ms, gap.cause) => last.end_ms = gap.end_ms,
+            _ => gaps.push(gap),
+        }
+    }
+    gaps
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_protocol::history::{Ended, GapCause, Kind, Order, Record};
+    use lock_protocol::{LockName, Resource, SessionId};
+
+    use super::*;
+
+    fn query(order: Order, limit: u32) -> HistoryQuery {
+        HistoryQuery { prefix: String::new(), exact: false, since_ms: 0, until_ms: 100, order, limit }
+    }
+
+    fn wait(name: &str, number: u64, start_ms: u64, end_ms: u64) -> Record {
+        Record {
+            resource: Resource::Lock(LockName::new(name).expect("a name")),
+            kind: Kind::Wait,
+            session: SessionId(1),
+            identity: Default::default(),
+            number,
+            mode: None,
+            value: None,
+            start_ms,
+            is_start_estimated: false,
+            end_ms,
+            outcome: Ended::Granted,
+            status: None,
+            blockers: Vec::new(),
+        }
+    }
+
+    fn page(records: Vec<Record>) -> HistoryPage {
+        HistoryPage { records, ..HistoryPage::default() }
+    }
+
+    #[test]
+    fn copies_become_one_record_with_the_start_and_the_end_that_a_member_saw() {
+        let cut_off = Record { outcome: Ended::Ongoing, ..wait("a", 7, 10, 30) };
+        let joined_late = Record { is_start_estimated: true, ..wait("a", 7, 25, 60) };
+        let history = merge(&query(Order::Latest, 1), vec![page(vec![cut_off]), page(vec![joined_late])]);
+        assert_eq!((history.records, history.more), (vec![wait("a", 7, 10, 60)], false));
+    }
+
+    #[test]
+    fn the_limit_keeps_the_latest_records_or_the_longest_wait_of_each_name() {
+        let pages = vec![page(vec![wait("a", 1, 0, 50), wait("b", 3, 20, 25)]), page(vec![wait("a", 2, 10, 50)])];
+        for (order, numbers, more) in [(Order::Latest, vec![3, 2], true), (Order::LongestWaits, vec![1, 3], false)] {
+            let history = merge(&query(order, 2), pages.clone());
+            assert_eq!((history.records.iter().map(|record| record.number).collect(), history.more), (numbers, more));
+        }
+    }
+
+    #[test]
+    fn a_gap_remains_only_where_no_member_covers_it() {
+        let gap = |start_ms, end_ms, cause| Gap { start_ms, end_ms, cause };
+        let old = vec![gap(10, 30, GapCause::Down), gap(70, 80, GapCause::Disk)];
+        let new = vec![gap(0, 20, GapCause::NotKept), gap(20, 25, GapCause::Down), gap(60, 70, GapCause::Down)];
+        let pages = [old, new].map(|gaps| HistoryPage { gaps, ..HistoryPage::default() });
+        assert_eq!(merge(&query(Order::Latest, 1), pages.into()).gaps, [gap(10, 25, GapCause::Down)]);
+    }
+}

@@ -1,0 +1,180 @@
+//! Reads a span of time as people type it.
+
+use jiff::civil::{Date, DateTime, Time};
+use jiff::tz::TimeZone;
+use jiff::{Span, Timestamp, ZonedDateTime};
+
+/// Length of a span without a start.
+const DEFAULT_MS: u64 = 24 * 3600 * 1000;
+/// End of a span without one: the end of the year 9000. The members' clocks may be ahead of the client's.
+const OPEN_END_MS: u64 = 221_876_928_000_000;
+
+enum Typed {
+    Instant(Timestamp),
+    Local(DateTime),
+    TimeOfDay(Time),
+}
+
+/// Returns the start and the end of a span in ms since 1970. `now` gives the time zone.
+///
+/// A time is `02:00`, `3am`, `now`, `today`, `yesterday 23:00`, `2026-03-01`, `2026-03-01 02:00`, RFC 3339,
+/// or an age such as `2h` or `3 days ago`. A day alone means its start.
+///
+/// As `since`, a time of day is the last such time before the end. As `until`, it is the first such time
+/// after `since`, or without `since` the last such time. In a repeated hour, the span includes both
+/// readings. Without `since`, the span has 24 hours. Without `until`, it ends far in the future.
+///
+/// # Errors
+/// One line, if a text is not a time, or the span begins in the future or after its end.
+pub fn time_span(since: Option<&str>, until: Option<&str>, now: &ZonedDateTime) -> Result<(u64, u64), String> {
+    let read = |text: &str| {
+        parse(text, now).ok_or_else(|| {
+            format!("{text:?} is not a time; write it like 02:00, yesterday, 2h, 2026-03-01, '2026-03-01 02:00' or 2026-03-01T02:00:00Z")
+        })
+    };
+    let (since, until) = (since.map(read).transpose()?, until.map(read).transpose()?);
+    let (start, end) = resolve(since, until, now).map_err(|error| format!("the time is out of range: {error}"))?;
+    let shown = |time: Timestamp| time.to_zoned_datetime(now.time_zone().clone()).strftime("%F %T %Z").to_string();
+    let ms = |time: Timestamp| u64::try_from(time.as_millisecond()).unwrap_or(0);
+    let last = end.map_or(now.timestamp(), |end| end.min(now.timestamp()));
+    match (start, end) {
+        (Some(start), _) if start > now.timestamp() => Err(format!("the start {} is in the future", shown(start))),
+        (Some(start), Some(end)) if end < start => {
+            Err(format!("the end {} is before the start {}", shown(end), shown(start)))
+        }
+        _ => Ok((start.map_or(ms(last).saturating_sub(DEFAULT_MS), ms), end.map_or(OPEN_END_MS, ms))),
+    }
+}
+
+fn resolve(
+    since: Option<Typed>,
+    until: Option<Typed>,
+    now: &ZonedDateTime,
+) -> Result<(Option<Timestamp>, Option<Timestamp>), jiff::Error> {
+    let zone = now.time_zone();
+    let last_by = |typed: &Typed, limit: Timestamp, is_end: bool| match *typed {
+        Typed::Instant(instant) => Ok(instant),
+        Typed::Local(local) => instant(zone, local, is_end),
+        Typed::TimeOfDay(time) => {
+            let local = zone.to_datetime(limit).date().to_datetime(time);
+            instant(zone, if instant(zone, local, false)? <= limit { local } else { local.yesterday()? }, is_end)
+        }
+    };
+    if let (Some(since), Some(Typed::TimeOfDay(time))) = (&since, &until) {
+        let start = last_by(since, now.timestamp(), false)?;
+        let local = zone.to_datetime(start).date().to_datetime(*time);
+        let local = if instant(zone, local, true)? >= start { local } else { local.tomorrow()? };
+        return Ok((Some(start), Some(instant(zone, local, true)?)));
+    }
+    let end = until.map(|until| last_by(&until, now.timestamp(), true)).transpose()?;
+    let limit = end.map_or(now.timestamp(), |end| end.min(now.timestamp()));
+    Ok((since.map(|since| last_by(&since, limit, false)).transpose()?, end))
+}
+
+/// A local time that is skipped or repeated has two readings. The one that widens the span is used.
+fn instant(zone: &TimeZone, local: DateTime, is_end: bool) -> Result<Timestamp, jiff::Error> {
+    let readings = zone.to_ambiguous_timestamp(local);
+    if is_end { readings.later() } else { readings.earlier() }
+}
+
+fn parse(text: &str, now: &ZonedDateTime) -> Option<Typed> {
+    if let Ok(instant) = text.trim().parse() {
+        return Some(Typed::Instant(instant));
+    }
+    let text = text.trim().to_lowercase();
+    if text == "now" {
+        return Some(Typed::Instant(now.timestamp()));
+    }
+    if let Some(time) = time_of_day(&text) {
+        return Some(Typed::TimeOfDay(time));
+    }
+    let is_date = text.starts_with(|first: char| first.is_ascii_digit());
+    let (day, time) = text.split_once(|c: char| c.is_whitespace() || is_date && c == 't').unwrap_or((&text, "0:00"));
+    let date = match day {
+        "today" => Some(now.date()),
+        "yesterday" => now.date().yesterday().ok(),
+        // A year of two digits could also be a day.
+        _ => Date::strptime("%Y-%m-%d", day).ok().filter(|date| date.year() >= 1000),
+    };
+    if let Some(date) = date {
+        return Some(Typed::Local(date.to_datetime(time_of_day(time)?)));
+    }
+    // The library would read "25:00:00" as an age, and "+2h" points to the future.
+    let age: Span = text.parse().ok().filter(|_| !text.contains([':', '+']))?;
+    Some(Typed::Instant(now.checked_sub(age.abs()).ok()?.timestamp()))
+}
+
+fn time_of_day(text: &str) -> Option<Time> {
+    ["%H:%M", "%H:%M:%S%.f", "%I %p", "%I:%M %p"].iter().find_map(|format| Time::strptime(format, text.trim()).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    /// 09:00 in London on the day on which the hour from 01:00 is repeated.
+    fn now() -> ZonedDateTime {
+        let zone = TimeZone::posix("GMT0BST,M3.5.0/1,M10.5.0").expect("a zone");
+        "2026-10-25T09:00:00Z".parse::<Timestamp>().expect("a time").to_zoned_datetime(zone)
+    }
+
+    /// Days and times in UTC, or the error.
+    fn shown(since: &str, until: &str) -> String {
+        let [since, until] = [since, until].map(|text| (text != "-").then_some(text));
+        let utc = |ms: u64| match ms {
+            OPEN_END_MS => "-".into(),
+            _ => Timestamp::from_millisecond(ms.cast_signed()).expect("a time").strftime("%d %R").to_string(),
+        };
+        time_span(since, until, &now()).map_or_else(|line| line, |(start, end)| format!("{} {}", utc(start), utc(end)))
+    }
+
+    #[test]
+    fn times_are_read_as_people_type_them() {
+        for (since, until, expected) in [
+            ("-", "-", "24 09:00 -"),
+            ("02:00", "04:00", "25 02:00 25 04:00"),
+            ("3:00", "03:00:00", "25 03:00 25 03:00"),
+            ("11 PM", "3am", "24 22:00 25 03:00"),
+            ("08:00", "10:00", "25 08:00 25 10:00"),
+            ("01:15", "01:30", "25 00:15 25 01:30"),
+            ("-", "10:00", "23 09:00 24 09:00"),
+            (" Yesterday ", "today", "23 23:00 24 23:00"),
+            ("yesterday 02:00", "04:00", "24 01:00 24 03:00"),
+            ("02:00", "2026-10-20 04:00", "20 01:00 20 03:00"),
+            ("2h", "now", "25 07:00 25 09:00"),
+            ("2 days ago", "-1h30m", "23 08:00 25 07:30"),
+            ("90 minutes", "-", "25 07:30 -"),
+            ("2026-10-01", "2026-10-02T06:00", "30 23:00 02 05:00"),
+            ("2026-10-01T02:00:00Z", "2026-10-01 09:00:00+05:30", "01 02:00 01 03:30"),
+            ("2026-10-26", "-", "the start 2026-10-26 00:00:00 GMT is in the future"),
+            ("1h", "2h", "the end 2026-10-25 07:00:00 GMT is before the start 2026-10-25 08:00:00 GMT"),
+        ] {
+            assert_eq!(shown(since, until), expected, "{since} {until}");
+        }
+        for text in ["", "2", "0200", "25:00:00", "+2h", "01-02-03", "3/4/2026", "2026-02-30", "today x", "02:00 EST"] {
+            assert!(shown(text, "-").contains("is not a time"), "{text}");
+        }
+    }
+
+    #[test]
+    fn random_texts_give_an_ordered_span_or_an_error() {
+        let parts =
+            ["9999-12-31", "1000-01-01", "23:59", "1:30", " ", "t", "z", "-", "9999", "y", "h", "today", "İ", "pm"];
+        let mut random = StdRng::seed_from_u64(1);
+        let mut text = || -> String {
+            (0..random.random_range(1..4)).map(|_| parts[random.random_range(0..parts.len())]).collect()
+        };
+        for _ in 0..3000 {
+            let (since, until) = (text(), text());
+            for (since, until) in [(Some(&*since), Some(&*until)), (Some(&*since), None), (None, Some(&*until))] {
+                assert!(
+                    time_span(since, until, &now()).ok().is_none_or(|(start, end)| start <= end),
+                    "{since:?} {until:?}"
+                );
+            }
+        }
+    }
+}

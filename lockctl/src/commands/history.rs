@@ -1,0 +1,173 @@
+//! `lockctl history`: who held a lock, who waited for it, and how jobs ended.
+
+use std::time::Instant;
+
+use clap::builder::styling::Style;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use lock_client::history::{self, Ended, History, HistoryError, HistoryQuery, Kind, Order, Record};
+use lock_client::{ClientIdentity, Mode};
+
+use crate::cluster::observer::gather;
+use crate::cluster::unreachable::no_cluster;
+use crate::options::arguments::Common;
+use crate::options::history::Options;
+use crate::options::usage::wildcard_hint_for;
+use crate::output::failure::{Failure, exit};
+use crate::output::table::{Align, BAD, Layout, Table, WARNING};
+use crate::output::text::{age, client_on_host, lock_name, one_line, process, quoted};
+use crate::output::{layout, print, print_json, say};
+
+/// `lockctl history`.
+pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failure> {
+    let zone = TimeZone::system();
+    let now = Timestamp::now().to_zoned_datetime(zone.clone());
+    let (since_ms, until_ms) =
+        lock_http::time_span(options.since.as_deref(), options.until.as_deref(), &now).map_err(Failure::usage)?;
+    let order = if options.longest_waits { Order::LongestWaits } else { Order::Latest };
+    let (prefix, exact, limit) = (options.prefix.clone(), options.exact, options.limit);
+    let query = HistoryQuery { prefix, exact, since_ms, until_ms, order, limit };
+    let history = match history::read(&common.endpoints, common.tls.as_ref(), &query).await {
+        Ok(history) => history,
+        Err(HistoryError::Denied(line)) => return Err(Failure::new(exit::DENIED, line)),
+        Err(HistoryError::Unsupported(line)) => return Err(Failure::new(exit::UNAVAILABLE, line)),
+        Err(HistoryError::Unavailable(line)) => return Err(unavailable(&line, common).await),
+    };
+    history.unanswered.iter().for_each(|line| say(&one_line(&format!("records can be missing from {line}"))));
+    wildcard_hint_for("lock", &options.prefix).filter(|_| history.records.is_empty()).iter().for_each(|hint| say(hint));
+    match common.json {
+        true => print_json(&history)?,
+        false => print(&Report { history: &history, options, zone }.render(layout(options.wide)))?,
+    }
+    Ok(exit::OK)
+}
+
+/// If no member answers at all, the message has the same remedy as that of other commands.
+async fn unavailable(line: &str, common: &Common) -> Failure {
+    let (began, cluster) = (Instant::now(), gather(common).await);
+    match cluster.is_answered() {
+        true => Failure::new(exit::UNAVAILABLE, line),
+        false => no_cluster("no member answered", began.elapsed(), &cluster.silent_addresses(), common).await,
+    }
+}
+
+struct Report<'a> {
+    history: &'a History,
+    options: &'a Options,
+    zone: TimeZone,
+}
+
+impl Report<'_> {
+    fn time(&self, ms: u64, format: &str) -> String {
+        let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
+        time.to_zoned_datetime(self.zone.clone()).strftime(format).to_string()
+    }
+
+    fn span(&self, start_ms: u64, end_ms: u64) -> String {
+        let [start, end] = [start_ms, end_ms].map(|ms| self.time(ms, "%F"));
+        let end = self.time(end_ms, if start == end { "%T %Z" } else { "%F %T %Z" });
+        format!("from {} to {end}", self.time(start_ms, "%F %T"))
+    }
+
+    fn render(&self, layout: Layout) -> String {
+        let History { since_ms, until_ms, threshold_ms, more, ref records, ref gaps, .. } = *self.history;
+        let mut text = layout.wrap(&format!("history {}", self.span(since_ms, until_ms)));
+        text += &match records.is_empty() {
+            true => layout.wrap(&format!("no records; holds and waits below {} leave none", age(threshold_ms))),
+            false => self.table().render(layout),
+        };
+        if more {
+            let which = if self.options.longest_waits { "longest" } else { "latest" };
+            text += &layout.wrap(&format!(
+                "these are only the {which} {}; narrow the span or the prefix, or raise --limit",
+                records.len()
+            ));
+        }
+        for gap in gaps {
+            text += &layout.wrap(&format!("gap {}: {}", self.span(gap.start_ms, gap.end_ms), gap.cause));
+        }
+        text
+    }
+
+    fn table(&self) -> Table {
+        use Align::{Left, Right};
+        let (records, is_wide) = (&self.history.records, self.options.wide);
+        // The name and the day are left out if they are obvious, so that the clients fit on a terminal.
+        let has_names = is_wide || records.iter().any(|record| record.resource.name().as_str() != self.options.prefix);
+        let last_day = self.time(self.history.until_ms, "%F");
+        let has_days = is_wide || records.iter().any(|record| self.time(record.start_ms, "%F") != last_day);
+        let columns = [
+            ("START", Right, true),
+            ("FOR", Right, true),
+            ("NAME", Left, has_names),
+            ("WHAT", Left, true),
+            ("BY", Left, true),
+            ("BLOCKED-BY", Left, true),
+            ("SESSION", Right, is_wide),
+            ("TOKEN", Right, is_wide),
+            ("VALUE", Left, is_wide),
+        ];
+        let shown: Vec<_> =
+            columns.iter().filter_map(|&(title, align, is_shown)| is_shown.then_some((title, align))).collect();
+        let mut table = Table::new(&shown);
+        let who = |ClientIdentity { client, host, pid }: &ClientIdentity| {
+            if is_wide { process(client, host, *pid) } else { client_on_host(client, host) }
+        };
+        let mut records: Vec<&Record> = records.iter().collect();
+        if !self.options.longest_waits {
+            records.reverse();
+        }
+        for record in records {
+            let start = self.time(record.start_ms, if has_days { "%F %T" } else { "%T" });
+            let blockers = record.blockers.iter().take(if is_wide { usize::MAX } else { 1 });
+            let cells = [
+                if record.is_start_estimated { format!("~{start}") } else { start },
+                age(record.duration_ms()),
+                lock_name(record.resource.name().as_str()),
+                what(record),
+                who(&record.identity),
+                blockers.map(|blocker| who(&blocker.identity)).collect::<Vec<_>>().join(", "),
+                record.session.to_string(),
+                if record.kind == Kind::Hold { record.number.to_string() } else { String::new() },
+                record.value.as_ref().map(|value| quoted(value.as_str())).unwrap_or_default(),
+            ];
+            let style = match (record.kind, record.outcome) {
+                (_, Ended::Lost | Ended::Forced | Ended::Failed) => BAD,
+                (Kind::Wait, _) => WARNING,
+                _ => Style::new(),
+            };
+            table.styled_row(
+                style,
+                cells.into_iter().zip(columns).filter_map(|(cell, (.., is_shown))| is_shown.then_some(cell)),
+            );
+        }
+        table
+    }
+}
+
+/// "held", "waited, gave up", "ran, failed (3)".
+fn what(record: &Record) -> String {
+    let verb = match (record.kind, record.outcome) {
+        (Kind::Wait, Ended::Ongoing) => "still waits",
+        (Kind::Hold, Ended::Ongoing) => "still holds",
+        (Kind::Run, Ended::Ongoing) => "still runs",
+        (Kind::Wait, _) => "waited",
+        (Kind::Hold, _) => "held",
+        (Kind::Run, _) => "ran",
+    };
+    let share = match record.mode {
+        Some(Mode::Exclusive) => "",
+        Some(Mode::Shared) => " (shared)",
+        None => " (permit)",
+    };
+    let end = match record.outcome {
+        Ended::Ongoing | Ended::Released | Ended::Granted | Ended::Started => "",
+        Ended::Upgraded => ", upgraded",
+        Ended::Lost => ", lost",
+        Ended::Forced => ", forced",
+        Ended::GaveUp => ", gave up",
+        Ended::Succeeded => ", succeeded",
+        Ended::Failed => ", failed",
+    };
+    format!("{verb}{share}{end}{}", record.status.map(|status| format!(" ({status})")).unwrap_or_default())
+}
