@@ -33,7 +33,7 @@ pub fn between(start_s: f64, end_s: f64) -> Result<Period, Error> {
 
 /// Whether the caller runs a job.
 pub enum Turn {
-    /// The caller must run the job, call [`Held::succeeded`] after a success, and release the lock.
+    /// The caller must run the job, call [`Held::succeeded`] or [`Held::failed`], and release the lock.
     Run(Held),
     /// The caller must not run the job.
     Skip {

@@ -183,11 +183,18 @@ class Client {
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
     const run = new Run(this.#client, turn.grant);
     return await this.#callbacks.run([run], undefined, async () => {
-      const value = await job(run);
-      if (retry) {
-        run.check();
-        await wait(() => this.#client.succeeded(turn.grant.key));
+      let value;
+      try {
+        value = await job(run);
+      } catch (error) {
+        await wait(() => this.#client.failed(turn.grant.key)).catch(() => {});
+        throw error;
       }
+      if (retry) run.check();
+      await wait(() => this.#client.succeeded(turn.grant.key)).catch((error) => {
+        // Without retry, the period is marked already.
+        if (retry) throw error;
+      });
       return { status: turn.status, value };
     });
   }

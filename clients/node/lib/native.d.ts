@@ -84,6 +84,7 @@ export class Client {
     retry: boolean,
     maxHold: number | undefined,
   ): Operation<{ status: 'ran'; grant: Grant & Period } | { status: 'done' | 'active'; by: Party | null }>;
+  failed(key: number): Operation<void>;
   succeeded(key: number): Operation<void>;
   tokenWasRead(key: number): void;
   loss(key: number): Loss | null;

@@ -132,6 +132,11 @@ impl Client {
     }
 
     #[napi]
+    pub fn failed(&self, key: Key) -> napi::Result<Key, Code> {
+        self.try_start(|| self.with_held(key, |held| Ok(held.failed().map(Ok))))
+    }
+
+    #[napi]
     pub fn succeeded(&self, key: Key) -> napi::Result<Key, Code> {
         self.try_start(|| self.with_held(key, |held| Ok(held.succeeded())))
     }

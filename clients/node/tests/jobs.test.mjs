@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LockLostError } from 'plumeria';
-import { ONCE, YEAR, force, never, test, until } from './support.mjs';
+import { ONCE, YEAR, force, lockctl, never, test, until } from './support.mjs';
 
 test('a semaphore admits its limit, each permit with a slot of its own', async ({ locks, other, name }) => {
   const slots = new Set();
@@ -87,6 +87,14 @@ test('a failed or lost job runs again only with retry', async ({ locks, name }) 
   await assert.rejects(lost, LockLostError);
   assert.equal((await locks.runOnce(name, options, () => {})).status, 'ran');
   assert.equal((await locks.runOnce(name, options, never)).status, 'done');
+});
+
+test('the cluster records the outcome of each run', async ({ locks, name }) => {
+  const fail = () => Promise.reject(new RangeError());
+  await assert.rejects(locks.runOnce(`${name}/1`, ONCE, fail), RangeError);
+  await locks.runOnce(`${name}/2`, ONCE, () => {});
+  const [first, second] = JSON.parse(lockctl('marks', '--json', name));
+  assert.deepEqual([first.job.outcome, second.job.outcome], ['failed', 'succeeded']);
 });
 
 test('a wrong limit, weight or period is named', async ({ locks, name }) => {

@@ -100,7 +100,11 @@ class AsyncClient(BaseClient):
             status, by = await wait_async(turn)
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
-            value = has_run(job, await job(run))
+            try:
+                value = has_run(job, await job(run))
+            except Exception:
+                await wait_async(run._failed())
+                raise
             await wait_async(run._succeeded())
         except BaseException as error:
             await finish(lock._undo_run(run, error), error)

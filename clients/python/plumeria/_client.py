@@ -156,7 +156,11 @@ class Client(BaseClient):
             )
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
-            value = has_run(job, job(run))
+            try:
+                value = has_run(job, job(run))
+            except Exception:
+                wait(run._failed())
+                raise
             wait(run._succeeded())
         except BaseException as error:
             lock._undo_run(run, error).wait()

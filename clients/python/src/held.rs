@@ -95,6 +95,14 @@ impl Held {
         Ok(Operation::new(self.get()?.succeeded()))
     }
 
+    fn _failed(&self) -> PyResult<Operation> {
+        let failed = self.get()?.failed();
+        Ok(Operation::new(async move {
+            failed.await;
+            Ok(())
+        }))
+    }
+
     fn _lost(&self) -> PyResult<Operation> {
         let lost = self.get()?.lost();
         Ok(Operation::new(async move {

@@ -2,11 +2,12 @@
 
 import asyncio
 import contextlib
+import json
 import os
 import time
 
 import pytest
-from support import PATIENCE, force, in_thread, until
+from support import PATIENCE, force, in_thread, lockctl, until
 
 import plumeria
 
@@ -110,6 +111,23 @@ def test_a_failed_or_lost_job_runs_again_only_with_retry(client, name):
     with pytest.raises(plumeria.LockLost):
         call(lambda run: force(name) or run.wait_lost())
     assert [call(lambda run: None), call(never)] == ["ran", "done"]
+
+
+def test_the_cluster_records_the_outcome_of_each_run(client, name):
+    async def fail(run):
+        raise ZeroDivisionError
+
+    async def main(tasks):
+        with pytest.raises(ZeroDivisionError):
+            await tasks.run_once(name + "/1", fail, **ONCE)
+        await tasks.close()
+
+    asyncio.run(main(plumeria.AsyncClient()))
+    with pytest.raises(ZeroDivisionError):
+        client.run_once(name + "/2", lambda run: 1 / 0, **ONCE)
+    client.run_once(name + "/3", repr, **ONCE)
+    jobs = [mark["job"] for mark in json.loads(lockctl("marks", "--json", name))]
+    assert [job["outcome"] for job in jobs] == ["failed", "failed", "succeeded"]
 
 
 def test_tasks_share_a_semaphore_and_a_cancelled_job_runs_again(name):

@@ -94,8 +94,9 @@ impl Client {
             Ok(guard) => guard,
             Err(skipped) => return Ok(skipped),
         };
-        let value = work(&guard)?;
-        block_on(guard.succeeded())?;
+        let result = work(&guard);
+        block_on(guard.end_run(result.is_ok()))?;
+        let value = result?;
         guard.release()?;
         Ok(Outcome::Ran(value))
     }

@@ -149,9 +149,13 @@ impl<F: Form> Guard<F> {
         published.map_err(|error| self.explained(error))
     }
 
-    /// Records the success of a run.
-    pub(crate) async fn succeeded(&self) -> Result<(), Error> {
+    /// Records the outcome of a run.
+    pub(crate) async fn end_run(&self, has_succeeded: bool) -> Result<(), Error> {
         let Use::Held(held) = self.using() else { return Ok(()) };
+        if !has_succeeded {
+            held.failed().await;
+            return Ok(());
+        }
         held.succeeded().await.map_err(|error| self.explained(error))
     }
 

@@ -83,7 +83,8 @@ pub enum Outcome<T> {
 
 impl Client {
     /// Runs a job unless it has run in this period, on any host. It does not wait for another run. The job
-    /// is a block, as in [`Client::with_lock`].
+    /// is a block, as in [`Client::with_lock`]. The cluster records whether it returns `Ok` or `Err`. A job
+    /// that panics, is cancelled or exceeds its maximum hold counts as lost.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -107,7 +108,7 @@ impl Client {
             Err(skipped) => return Ok(skipped),
         };
         let result = work(&guard).await;
-        let recorded = if result.is_ok() { guard.succeeded().await } else { Ok(()) };
+        let recorded = guard.end_run(result.is_ok()).await;
         let released = guard.release().await;
         let value = result?;
         recorded.and(released)?;

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::{LockGuard, Permit, Releasing, Run};
+use lock_client::{LockGuard, Permit, Releasing, Run, RunOutcome};
 
 use super::Error;
 
@@ -50,6 +50,11 @@ impl Guard {
 
     pub(crate) async fn publish(&self, value: String) -> Result<(), Error> {
         Ok(self.lock().ok_or_else(|| Error::invalid("a permit has no value"))?.publish(value).await?)
+    }
+
+    pub(crate) async fn failed(&self) -> Result<(), Error> {
+        let Guard::Run(run) = self else { return Ok(()) };
+        Ok(run.end(RunOutcome::Failed { status: None }).await?)
     }
 
     pub(crate) async fn succeeded(&self) -> Result<(), Error> {

@@ -212,6 +212,12 @@ impl Held {
         self.call(|guard| async move { guard.succeeded().await }.boxed())
     }
 
+    /// Reports that the job has failed. The caller has the job's error to return, so this has none. If
+    /// the report does not arrive, the run counts as lost.
+    pub fn failed(&self) -> impl Future<Output = ()> + use<> {
+        self.call(|guard| async move { guard.failed().await }.boxed()).map(drop)
+    }
+
     /// Resolves when the lock is invalid or released.
     pub fn lost(&self) -> impl Future<Output = ()> + use<> {
         let timer = self.state.get().and_then(|state| state.lock().timer.clone());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::{Holder, LockName, Mark, Once, OnceError, Period, Retry};
+use lock_client::{Holder, LockName, Mark, Once, OnceError, Period, Retry, RunRequest};
 
 use super::guard::Guard;
 use super::session::Session;
@@ -24,7 +24,7 @@ pub struct Job {
 
 /// Whether the caller runs a job.
 pub enum Turn {
-    /// The caller must run the job, call [`Held::succeeded`] after a success, and release the lock.
+    /// The caller must run the job, call [`Held::succeeded`] or [`Held::failed`], and release the lock.
     Run(Held),
     /// The period has had its run.
     Done(Mark),
@@ -40,7 +40,8 @@ impl Sessions {
     pub async fn run_once(&self, job: &Job) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let attempt = |session: Arc<Session>| async move {
-            let once = match session.caching(Some(false)).run_once(job.name.as_str(), job.period, retry).await {
+            let request = RunRequest::new(job.period, retry).reporting_end();
+            let once = match session.caching(Some(false)).run_once_with(job.name.as_str(), request).await {
                 Err(OnceError::Acquire(error)) => return Err(Wait::Try.error(error)),
                 once => once,
             };

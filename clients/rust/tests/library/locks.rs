@@ -159,6 +159,26 @@ async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
     assert!(matches!(run(&once), Outcome::Done(mark) if mark.client == "first"));
     assert_eq!(run(&retried), Outcome::Ran(7));
     assert!(matches!(run(&retried), Outcome::Done(_)));
+
+    blocking::Client::from(first.clone())
+        .run_once(&job("blocking"), |_| Err::<(), Failure>("no disk".into()))
+        .expect_err("its own error");
+    first.run_once(&job("good"), async |_| Ok::<_, Error>(())).await.expect("it runs");
+    let slow = job("slow").max_hold(Duration::from_millis(10));
+    let hang = async |guard: &plumeria::Guard| {
+        guard.lost().await;
+        Ok::<_, Error>(())
+    };
+    first.run_once(&slow, hang).await.expect_err("it is lost");
+    let observer = lock_client::LockClient::builder(cluster.endpoints()).connect().await.expect("a session");
+    for (name, outcome) in
+        [("once", "failed"), ("blocking", "failed"), ("good", "succeeded"), ("retried", "succeeded"), ("slow", "lost")]
+    {
+        until(name, async || {
+            observer.latest_run(name).await.expect("an answer").expect("a run").outcome.label() == outcome
+        })
+        .await;
+    }
 }
 
 async fn a_follower_sees_each_value_of_exactly_its_lock() {
