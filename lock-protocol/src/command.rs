@@ -73,7 +73,7 @@ pub enum Command {
     },
     /// Acquires a permit of a semaphore or joins the end of its queue (L33). The number of this
     /// request identifies the permit. A client sends it only after `enable_permits` has succeeded,
-    /// and repeats it while it is queued (L11).
+    /// and may repeat it while it is queued (L11).
     AcquirePermit {
         /// The semaphore.
         name: LockName,

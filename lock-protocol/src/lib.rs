@@ -12,7 +12,7 @@
 //! The server answers [`Command::Acquire`] at once, with [`Outcome::Granted`] or
 //! [`Outcome::Queued`]. When a queued acquire is granted, the server sends a [`Notice::Granted`] on
 //! the connection that has attached the session ([`SessionProof`]). A notice can get lost, so the
-//! client also repeats the acquire from time to time, under the same number. A session keeps a granted
+//! client also checks its waits with each renewal ([`SessionWaits`]). A session keeps a granted
 //! lock until the server sends a [`Notice::Revoke`] or the client gives the lock back.
 //!
 //! [`Command::AcquireAll`] acquires a **lock set** in one step. The set holds none of its locks
@@ -61,8 +61,9 @@
 //! - **L10, suspension.** A guard becomes invalid for good when the lease runs out, and a session that
 //!   requires recovery closes only if it reports its locks as flushed.
 //!   (`lock-client/src/core/session_events.rs`)
-//! - **L11, repeated acquire.** The client repeats its queued acquires every 3 s and on each new
-//!   connection, so a lost notice does no harm. (`lock-client/src/core/exchange.rs`)
+//! - **L11, checked waits.** The client lists its waits on each new connection and when a renewal reports
+//!   a new version of them. It repeats the queued acquires that the list lacks, so a lost notice does no
+//!   harm. (`lock-client/src/core/wait_check.rs`)
 //! - **L12, unwanted grant.** A cancel that arrives after the grant ends the grant, and the client
 //!   releases a revoked grant that it does not know.
 //!   (`lock-server/src/core/machine/requests.rs`)

@@ -12,8 +12,8 @@ use crate::{
     FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LocksPage, Mark,
     Marked, MemberChange, MemberStatus, Nesting, Notice, Open, OpenWith, Opened, Outcome, OwnedSession, Page,
     PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits,
-    Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark, Submission,
-    Usage,
+    Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark,
+    Submission, Usage,
 };
 
 /// Why a server refused a request. Some variants say that nothing was executed. After any other
@@ -119,7 +119,7 @@ pub trait LockService {
     /// Waits for notices to the sessions of this connection. The list is empty after
     /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once.
     async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
-    /// Like `renew`, and checks the waits of the sessions. This call and the calls below need
+    /// Like `renew`, with the version of each session's waits. This call and the calls below need
     /// [`crate::TEAM_REVISION`].
     async fn renew_waits(renew: RenewWaits) -> Result<RenewedWaits, Refusal>;
     /// Like `set_mark`, for a run with an outcome. Returns `None` and does nothing while a member may not
@@ -147,6 +147,8 @@ pub trait LockService {
     async fn usage(after: Option<String>) -> Result<Usage, Refusal>;
     /// Reads this member's own history, whatever its role.
     async fn history(query: HistoryQuery) -> Result<HistoryPage, Refusal>;
+    /// Lists the queued acquires of a session, without an op (L11).
+    async fn list_waits(session: SessionId) -> Result<SessionWaits, Refusal>;
 }
 
 /// The service of a client on a callback connection, which it needs if one side lacks

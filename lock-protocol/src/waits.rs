@@ -1,8 +1,53 @@
-//! Renewals that also check the waits of their sessions (L11).
+//! How a client checks its queued acquires without an op (L11).
+//!
+//! ```text
+//! client                          primary
+//!   renew_waits(keep-alives) ──▶  renews the leases, and reports a version for each session
+//!   list_waits(session)      ──▶  only if the session waits, and the client has not checked that version
+//!   submit(old acquires)     ──▶  only those that the list lacks
+//! ```
+//!
+//! An idle session keeps its version, so neither side looks at its waiters.
 
-use crate::{KeepAlive, RenewedSessions};
+use serde::{Deserialize, Serialize};
+
+use crate::{KeepAlive, RenewedSessions, RequestNumber};
+
+/// First [`wire::REVISION`] whose members know the calls `renew_waits` and `list_waits`.
+pub const WAITS_REVISION: u32 = 6;
 
 /// The request of `renew_waits`.
 pub type RenewWaits = Vec<KeepAlive>;
+
 /// The answer to [`RenewWaits`].
-pub type RenewedWaits = RenewedSessions;
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewedWaits {
+    /// The answer that `renew` would give.
+    pub renewed: RenewedSessions,
+    /// The version of each session in [`RenewedSessions::answers`], in the same order. `None` if the
+    /// session was not renewed, or the member was too busy to read it.
+    pub versions: Vec<Option<WaitsVersion>>,
+}
+
+/// Changes whenever the [`SessionWaits`] of a session change. Versions have no order, and only those
+/// of one connection can be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitsVersion(pub u64);
+
+/// The answer to `list_waits`: the queued acquires of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionWaits {
+    /// The version before the member began to read the list.
+    pub version: WaitsVersion,
+    /// The list says nothing about requests from this number on.
+    pub below: RequestNumber,
+    /// Numbers of the acquires that wait and that the access rules allow, in ascending order.
+    pub waiting: Vec<RequestNumber>,
+}
+
+impl SessionWaits {
+    /// Whether the client has to repeat this queued acquire to learn what happened to it.
+    pub fn lacks(&self, acquire: RequestNumber) -> bool {
+        acquire < self.below && self.waiting.binary_search(&acquire).is_err()
+    }
+}

@@ -40,7 +40,7 @@ pub(crate) struct Callbacks {
 #[derive(Clone, Debug)]
 enum Way {
     /// The connection that has attached the session.
-    Mailbox(Weak<Mailbox>),
+    Mailbox { mailbox: Weak<Mailbox>, renews_rarely: bool },
     /// The callback connection of a client of an earlier version, and its number.
     Callback(u64, LockCallbackClient),
 }
@@ -52,8 +52,8 @@ impl Callbacks {
     }
 
     /// Sends the session's notices to this mailbox from now on.
-    pub(crate) fn attach(&self, session: SessionId, mailbox: Weak<Mailbox>) {
-        self.ways.lock().insert(session, Way::Mailbox(mailbox));
+    pub(crate) fn attach(&self, session: SessionId, mailbox: Weak<Mailbox>, renews_rarely: bool) {
+        self.ways.lock().insert(session, Way::Mailbox { mailbox, renews_rarely });
     }
 
     /// See [`Bindings::tidy`].
@@ -79,8 +79,17 @@ impl Callbacks {
 
     /// Closes all callback connections and wakes all calls that wait for notices, so that the clients
     /// look for the new primary.
+    ///
+    /// If this member stays the primary, the clients stay too, but notices of grants may be lost. An empty
+    /// list of notices makes a session check its waits before its next renewal (L11).
     pub(crate) fn close_all(&self) {
-        self.ways.lock().retain(|_, way| matches!(way, Way::Mailbox(_)));
+        self.ways.lock().retain(|&session, way| {
+            let Way::Mailbox { mailbox, renews_rarely } = way else { return false };
+            if *renews_rarely && let Some(mailbox) = mailbox.upgrade() {
+                mailbox.post(SessionNotices { session, notices: Vec::new() }, Box::new(drop));
+            }
+            true
+        });
         self.stops.send_replace(());
     }
 
@@ -105,7 +114,7 @@ impl Callbacks {
         let way = self.ways.lock().get(&session).cloned();
         match way {
             Some(Way::Callback(_, client)) => self.call(client, session, notices, ended),
-            Some(Way::Mailbox(mailbox)) if let Some(mailbox) = mailbox.upgrade() => {
+            Some(Way::Mailbox { mailbox, .. }) if let Some(mailbox) = mailbox.upgrade() => {
                 mailbox.post(SessionNotices { session, notices }, Box::new(ended));
             }
             _ => {

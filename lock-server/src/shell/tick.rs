@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lock_protocol::{KeepAlive, Refusal};
+use lock_protocol::{KeepAlive, Refusal, SessionId, WaitsVersion};
 use parking_lot::Mutex;
 use rsm::Handle;
 use tokio::sync::{Notify, oneshot, watch};
@@ -27,8 +27,11 @@ const TURNS: std::ops::RangeInclusive<u32> = 3..=16;
 /// connection, and thousands of them would delay the messages of members.
 const ANSWERS_AT_ONCE: usize = 64;
 
-/// Sends the answer to a keep-alive.
-type Sender = oneshot::Sender<Result<Renewal, Refusal>>;
+/// The answer to a keep-alive, with the version of its session's waits.
+pub(crate) type Answer = Result<(Renewal, Option<WaitsVersion>), Refusal>;
+
+/// Sends the answer to a keep-alive of this session.
+type Sender = (SessionId, oneshot::Sender<Answer>);
 
 /// Passes keep-alives from the handlers of requests to the ticker's task.
 #[derive(Debug, Default)]
@@ -46,9 +49,9 @@ impl KeepAlives {
     }
 
     /// Adds a keep-alive to the next tick.
-    pub(crate) fn take(&self, keep_alive: KeepAlive) -> oneshot::Receiver<Result<Renewal, Refusal>> {
+    pub(crate) fn take(&self, keep_alive: KeepAlive) -> oneshot::Receiver<Answer> {
         let (reply, answer) = oneshot::channel();
-        self.core.lock().take_in(keep_alive, reply);
+        self.core.lock().take_in(keep_alive, (keep_alive.session, reply));
         self.arrived.notify_one();
         answer
     }
@@ -141,14 +144,25 @@ impl TickerTask {
     /// take several visits to the replica thread, which does other work between them.
     async fn renewed(&self, renewals: Renewals<Sender>) {
         let sessions: Arc<[_]> = renewals.sessions().into();
-        let mut notices = Vec::new();
+        let (mut notices, mut versions) = (Vec::new(), Vec::new());
         while notices.len() < sessions.len() {
             let (sessions, first) = (Arc::clone(&sessions), notices.len());
-            let look = move |application: &mut LockApplication| notices_of(application.machine(), &sessions[first..]);
+            let look = move |application: &mut LockApplication| {
+                let (machine, sessions) = (application.machine(), &sessions[first..]);
+                let versions = sessions.iter().map(|&session| machine.waits_version(session));
+                notices_of(machine, sessions).into_iter().zip(versions).collect::<Vec<_>>()
+            };
             let Some(found) = self.handle.visit(look).await else { break };
-            notices.extend(found);
+            for (some, version) in found {
+                notices.push(some);
+                versions.push(version);
+            }
         }
-        let mut answers = renewals.shared_answers(notices).into_iter();
+        let version = |session| *versions.get(sessions.binary_search(&session).ok()?)?;
+        let mut answers = renewals
+            .shared_answers(notices)
+            .into_iter()
+            .map(|((session, reply), answer)| ((session, reply), answer.map(|renewal| (renewal, version(session)))));
         answer(answers.by_ref().take(ANSWERS_AT_ONCE));
         while answers.len() > 0 {
             tokio::task::yield_now().await;
@@ -178,8 +192,8 @@ async fn sleep_until(start: Instant, due: Option<Duration>) {
     }
 }
 
-fn answer(answers: impl IntoIterator<Item = (Sender, Result<Renewal, Refusal>)>) {
-    for (who, answer) in answers {
-        drop(who.send(answer));
+fn answer(answers: impl IntoIterator<Item = (Sender, Answer)>) {
+    for ((_, reply), answer) in answers {
+        drop(reply.send(answer));
     }
 }

@@ -20,3 +20,4 @@ mod service;
 mod session_owner;
 mod sharing;
 mod standby;
+mod waits;

@@ -13,7 +13,7 @@ use lock_protocol::{
     LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened,
     Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer,
     RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, Role, SessionEnd, SessionId,
-    SessionNotices, SessionProof, SetMark, Submission, Usage, ViewMember, ViewSummary, WatchedLock,
+    SessionNotices, SessionProof, SessionWaits, SetMark, Submission, Usage, ViewMember, ViewSummary, WatchedLock,
 };
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -237,7 +237,11 @@ impl LockService for Member {
     }
 
     async fn renew_waits(self, context: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
-        self.renew(context, renew).await
+        Ok(RenewedWaits { versions: vec![None; renew.len()], renewed: self.renew(context, renew).await? })
+    }
+
+    async fn list_waits(self, _: Context, _: SessionId) -> Result<SessionWaits, Refusal> {
+        Err(Refusal::Invalid("this server has no queues".into()))
     }
 
     async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Begun>, Refusal> {

@@ -105,6 +105,7 @@ mod table;
 mod time;
 mod values;
 mod versioned;
+mod waits;
 mod window;
 
 #[cfg(test)]
@@ -123,3 +124,5 @@ pub use retained::RetainedCounts;
 pub(crate) use semaphores::PermitCounts;
 pub use statistics::{DURATION_BOUNDS_US, Durations, Statistics};
 pub use sweep::SWEEP_MAX_STEPS;
+pub use waits::WaitsReader;
+pub(crate) use waits::version_of;

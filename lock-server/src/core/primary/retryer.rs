@@ -1,7 +1,7 @@
 //! The retryer: tells clients that a queued acquire was granted.
 //!
 //! Why it is right: a grant is part of the state, whether or not its client knows of it. The client
-//! asks again for the locks that it waits for, every few seconds and when it connects (L11). So a
+//! checks the acquires that it waits for, with each renewal and when it connects (L11). So a
 //! notice only saves time. The retryer repeats it until the client acknowledges it, for a limited
 //! time. It drops notices that are too old or too many, and all notices when this member stops
 //! serving. The name is from the yfs labs, in which the server told a client to retry.
@@ -17,7 +17,7 @@ use super::{CALL_LOST, Call};
 /// Time until a failed call is repeated. It begins with the shorter time and doubles up to the
 /// longer one.
 const REPEAT: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
-/// Lifetime of a notice. When it ends, the client has already asked for the lock several times.
+/// Lifetime of a notice. After that, the client learns of the grant through its next renewal.
 const NOTICE_MAX_AGE: Duration = Duration::from_secs(15);
 /// Most notices that wait to be acknowledged, over all sessions. Further ones are dropped.
 const WAITING_MAX: usize = 100_000;

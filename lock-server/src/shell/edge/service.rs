@@ -14,8 +14,8 @@ use lock_protocol::{
     FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LockService,
     LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession, Page,
     PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal,
-    RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SetMark,
-    Submission, Usage,
+    RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof,
+    SessionWaits, SetMark, Submission, Usage,
 };
 use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::{Call, TurnedAway};
@@ -217,6 +217,10 @@ impl LockService for Service {
 
     async fn renew_waits(self, _: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
         self.count(Request::KeepAlive, self.on_renew_waits(renew)).await
+    }
+
+    async fn list_waits(self, _: Context, session: SessionId) -> Result<SessionWaits, Refusal> {
+        self.count(Request::Query, self.waits_of(session)).await
     }
 
     async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Begun>, Refusal> {

@@ -1,21 +1,28 @@
-//! The sessions of one connection: it attaches them, renews them together, and fetches their notices.
+//! The sessions of one connection: it attaches them, renews them together, lists their waits, and
+//! fetches their notices.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
-    KeepAlive, Load, NOTICE_WAIT_MAX_MS, Query, Refusal, RenewWaits, RenewedSessions, RenewedWaits,
-    SESSIONS_IN_CALL_MAX, SessionId, SessionNotices, SessionProof,
+    KeepAlive, Load, LockName, NOTICE_WAIT_MAX_MS, Query, Refusal, RenewedSessions, RenewedWaits, SESSIONS_IN_CALL_MAX,
+    SessionId, SessionNotices, SessionProof, SessionWaits, WaitsVersion,
 };
 
+use super::access::Action;
 use super::service::Service;
-use crate::core::machine::Op;
+use crate::core::machine::{Op, WaitsReader, version_of};
 use crate::core::primary::{FEW_NOTICES, Renewal, RetryerEvent, RevokerEvent, answers, within_one_answer};
 use crate::shell::application::LockApplication;
 
-/// Most requests to attach sessions that wait for the replica thread. When all clients reconnect, a
-/// larger number would delay the messages of members.
+/// Most requests to attach sessions or list waits that wait for the replica thread. When all clients
+/// reconnect, a larger number would delay the messages of members.
 pub(crate) const ATTACHES_MAX: usize = 16;
+
+/// A session with a longer lease renews less often than every 3 s, so it is told when notices get lost.
+const LONG_LEASE: Duration = Duration::from_secs(15);
+
+type Renewals = Vec<(SessionId, Result<Renewal, Refusal>)>;
 
 /// What the primary knows about a session that a client wants to attach.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,10 +69,7 @@ impl Service {
     /// Attaches the sessions on the replica thread. So each notice either exists before, or is sent to
     /// this connection.
     async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<Vec<Found>, Refusal> {
-        let edge = &self.edge;
-        let _permit = edge.attaches.acquire().await;
-        edge.refusal_now().map_or(Ok(()), Err)?;
-        let (proofs, callbacks) = (Arc::clone(proofs), Arc::clone(&edge.callbacks));
+        let (proofs, callbacks) = (Arc::clone(proofs), Arc::clone(&self.edge.callbacks));
         let mailbox = Arc::downgrade(&self.visitor.mailbox);
         let look = move |application: &mut LockApplication| {
             let machine = application.machine();
@@ -73,19 +77,33 @@ impl Service {
                 if !machine.is_opened_by(session, nonce) {
                     return if session.0 > machine.applied() { Found::Later } else { Found::Gone };
                 }
-                callbacks.attach(session, mailbox.clone());
+                callbacks.attach(session, mailbox.clone(), machine.has_longer_lease(session, LONG_LEASE));
                 Found::Attached { has_notices: !machine.revokes_of(session, 1).0.is_empty() }
             };
             proofs.iter().map(find).collect()
         };
+        self.visit_in_turn(look).await
+    }
+
+    async fn visit_in_turn<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut LockApplication) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let edge = &self.edge;
+        let _permit = edge.attaches.acquire().await;
+        edge.refusal_now().map_or(Ok(()), Err)?;
         edge.handle.visit(look).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
     }
 
     /// Adds the keep-alives to the next tick, and waits for it.
-    pub(super) async fn renewals(
+    pub(super) async fn renewals(&self, keep_alives: Vec<KeepAlive>) -> Result<Renewals, Refusal> {
+        Ok(self.versioned_renewals(keep_alives).await?.0)
+    }
+
+    async fn versioned_renewals(
         &self,
         keep_alives: Vec<KeepAlive>,
-    ) -> Result<Vec<(SessionId, Result<Renewal, Refusal>)>, Refusal> {
+    ) -> Result<(Renewals, Vec<Option<WaitsVersion>>), Refusal> {
         let edge = &self.edge;
         check_count(keep_alives.len())?;
         edge.keep_alives.hear();
@@ -96,26 +114,64 @@ impl Service {
             let is_owner = self.check_owner(keep_alive.session).await;
             ticks.push((keep_alive.session, is_owner.map(|()| edge.keep_alives.take(keep_alive))));
         }
-        let mut renewals = Vec::with_capacity(ticks.len());
+        let (mut renewals, mut versions) = (Vec::with_capacity(ticks.len()), Vec::with_capacity(ticks.len()));
         for (session, tick) in ticks {
-            let renewal = async { tick?.await.unwrap_or(Err(Refusal::ViewChanging)) };
-            renewals.push((session, renewal.await));
+            let renewal = async { tick?.await.unwrap_or(Err(Refusal::ViewChanging)) }.await;
+            let version = renewal.as_ref().ok().and_then(|(_, version)| *version);
+            versions.push(version.map(|version| version_of((version.0, edge.rules_generation()))));
+            renewals.push((session, renewal.map(|(renewal, _)| renewal)));
         }
         if Renewal::are_large(renewals.iter().flat_map(|(_, renewal)| renewal)) {
             self.call.large.take().await;
         }
-        Ok(renewals)
+        Ok((renewals, versions))
     }
 
     pub(super) async fn renew_sessions(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
-        let answers = within_one_answer(self.renewals(keep_alives).await?);
-        let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
-        let load = Load { spread_ms, is_crowded: self.edge.pulse.borrow().is_crowded };
-        Ok(RenewedSessions { answers, load })
+        Ok(self.on_renew_waits(keep_alives).await?.renewed)
     }
 
-    pub(super) async fn on_renew_waits(&self, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
-        self.renew_sessions(renew).await
+    pub(super) async fn on_renew_waits(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedWaits, Refusal> {
+        let (renewals, versions) = self.versioned_renewals(keep_alives).await?;
+        let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
+        let load = Load { spread_ms, is_crowded: self.edge.pulse.borrow().is_crowded };
+        Ok(RenewedWaits { renewed: RenewedSessions { answers: within_one_answer(renewals), load }, versions })
+    }
+
+    /// Lists the queued acquires that the access rules allow. The replica thread does other work between
+    /// two pages.
+    pub(super) async fn waits_of(&self, session: SessionId) -> Result<SessionWaits, Refusal> {
+        self.edge.wait_for_primary().await;
+        self.check_owner(session).await?;
+        // If the rules change after this, the next renewal reports another version.
+        let rules = self.edge.rules_generation();
+        let (mut reader, mut has_more) = self.read_waits(session, None).await?;
+        if has_more {
+            self.call.large.take().await;
+        }
+        while has_more {
+            (reader, has_more) = self.read_waits(session, Some(reader)).await?;
+        }
+        let waits = reader.finish();
+        Ok(SessionWaits { version: version_of((waits.version.0, rules)), ..waits })
+    }
+
+    async fn read_waits(
+        &self,
+        session: SessionId,
+        reader: Option<WaitsReader>,
+    ) -> Result<(WaitsReader, bool), Refusal> {
+        let caller = self.caller.clone();
+        let look = move |application: &mut LockApplication| {
+            let machine = application.machine();
+            // A replaced primary lacks the newest sessions.
+            let missing = if machine.has_ended(session) { Refusal::SessionGone } else { Refusal::ViewChanging };
+            let mut reader = reader.or_else(|| WaitsReader::new(machine, session)).ok_or(missing)?;
+            let is_allowed = |name: &LockName| caller.may(Action::Acquire, name.as_str()).is_ok();
+            let has_more = reader.read_page(machine, is_allowed);
+            Ok((reader, has_more))
+        };
+        self.visit_in_turn(look).await?
     }
 
     /// Waits for notices while this member serves. A view change that keeps the primary does not end the

@@ -10,9 +10,9 @@ use lock_protocol::{
     FencingToken, FetchChanges, ForceRelease, ForcedGrant, Holder, Job, KeepAlive, Listed, Listing, Load, LockEntry,
     LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, NOTICES_MAX, Nesting, Notice, Open,
     OpenWith, Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
-    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, Role, SessionEnd,
-    SessionId, SessionNotices, SessionProof, SetMark, Submission, Usage, ViewMember, ViewSummary, Waiter,
-    WatchPosition, WatchedLock,
+    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, RequestNumber, Role,
+    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark, Submission, Usage, ViewMember,
+    ViewSummary, Waiter, WaitsVersion, WatchPosition, WatchedLock,
 };
 use tarpc::context::Context;
 use tokio::sync::Notify;
@@ -114,7 +114,18 @@ impl LockService for Server {
     }
 
     async fn renew_waits(self, context: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
-        self.renew(context, renew).await
+        let versions = vec![Some(WaitsVersion(1)); renew.len()];
+        Ok(RenewedWaits { renewed: self.renew(context, renew).await?, versions })
+    }
+
+    /// The list has no permits, and its version is never that of a renewal.
+    async fn list_waits(self, _: Context, session: SessionId) -> Result<SessionWaits, Refusal> {
+        self.check_primary()?;
+        let table = self.control.table.lock();
+        let places = table.locks.values().flat_map(|entry| &entry.queue);
+        let mut waiting: Vec<_> = places.filter(|place| place.0 == session).map(|place| place.1).collect();
+        waiting.sort_unstable();
+        Ok(SessionWaits { version: WaitsVersion(0), below: RequestNumber(u64::MAX), waiting })
     }
 
     async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Begun>, Refusal> {
