@@ -79,10 +79,7 @@ mod tests {
         (Mutant::IgnoresUnknownGrant, lock::l12_a_revoke_of_an_unknown_grant_is_answered_with_a_release),
         (Mutant::AcquireDuringRelease, lock::l13_a_user_that_arrives_during_a_release_waits_for_its_answer),
         (Mutant::ResumeRevivesGuards, session::l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_renewed),
-        (
-            Mutant::NeverAsksAgain,
-            session::l11_a_queued_acquire_is_asked_again_after_three_seconds_and_on_a_new_connection,
-        ),
+        (Mutant::NeverAsksAgain, session::waits::l11_an_acquire_that_the_list_lacks_is_repeated_until_it_has_an_answer),
         (Mutant::ReusesNumbers, session::request_numbers_continue_after_a_broken_connection),
         (Mutant::KeepsCancelledGrant, lock::l12_an_acquire_without_a_waiter_is_cancelled_and_its_grant_is_not_used),
         (

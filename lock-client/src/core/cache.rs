@@ -66,6 +66,7 @@ use std::collections::VecDeque;
 
 use lock_protocol::{Command, FencingToken, LockName, Mode, RequestNumber};
 
+use crate::core::queued::QueuedAcquires;
 use crate::mutant::{self, Mutant};
 pub use effect::GuardKey;
 pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
@@ -319,6 +320,8 @@ impl<W> CachedLock<W> {
                     self.state = State::Unknown;
                     return self.ask(step);
                 }
+                // This step may also have queued and repeated the acquire.
+                step.outbox.queued.remove(acquire, &self.name);
                 let cancel = step.outbox.send(Command::Cancel { name: self.name.clone(), acquire });
                 self.state = State::Cancelling { acquire: (!queued).then_some(acquire), cancel: Some(cancel) };
             }
@@ -420,12 +423,24 @@ impl<W> CachedLock<W> {
         Yielding { starts_left: 0, ..self.yielding(None, 0, false) }
     }
 
-    /// The number and mode of a queued acquire. The client repeats it on a new connection and from
-    /// time to time.
+    /// The number and mode of a queued acquire.
     pub fn queued(&self) -> Option<(RequestNumber, Mode)> {
         match self.state {
             State::Asking { number, mode, queued: true } => Some((number, mode)),
             _ => None,
+        }
+    }
+
+    /// Updates the session's queued acquires after a step. `before` is [`CachedLock::queued`] before it.
+    pub(crate) fn report_queued(&self, before: Option<(RequestNumber, Mode)>, all: &mut QueuedAcquires) {
+        if self.queued() == before {
+            return;
+        }
+        if let Some((number, _)) = before {
+            all.remove(number, &self.name);
+        }
+        if let Some((number, mode)) = self.queued() {
+            all.insert(number, Command::Acquire { name: self.name.clone(), mode });
         }
     }
 

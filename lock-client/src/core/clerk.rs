@@ -21,12 +21,12 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{Refusal, RenewedSessions, SessionId, SessionNotices, SessionProof, ViewSummary};
+use lock_protocol::{Refusal, RenewedSessions, RenewedWaits, SessionId, SessionNotices, SessionProof, ViewSummary};
 use wire::Endpoint;
 use wire::route::Route;
 
 use crate::core::clock::Clocks;
-use crate::core::connection::{CallKey, Connection};
+use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange, SUBMIT_TIMEOUT};
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Stage};
@@ -49,6 +49,8 @@ const SPREAD_PART: u32 = 5;
 pub(crate) struct Clerk<L> {
     route: Route,
     endpoint: Endpoint,
+    /// Revision of the server. The shell sets it before that server attaches sessions.
+    pub(crate) revision: u32,
     /// The last view that a server has reported.
     view: Option<ViewSummary>,
     /// Last measured round trip to a server.
@@ -70,6 +72,7 @@ impl<L: SharedSession> Clerk<L> {
         Clerk {
             route,
             endpoint,
+            revision: wire::REVISION,
             view: None,
             round_trip: Duration::ZERO,
             spread: Duration::ZERO,
@@ -138,7 +141,12 @@ impl<L: SharedSession> Clerk<L> {
                 answer.map_err(Departure::from).and_then(|live| self.on_attached(now, live))
             }
             ClerkEvent::Notices(answer) => answer.map(|notices| self.on_notices(notices)).map_err(Departure::from),
-            ClerkEvent::Renewed(answer) => self.on_renewed(now, answer),
+            ClerkEvent::Renewed(answer) => {
+                self.on_renewed(now, answer.map(|renewed| RenewedWaits { renewed, versions: Vec::new() }))
+            }
+            ClerkEvent::RenewedWaits(answer) => self.on_renewed(now, answer),
+            ClerkEvent::Waits(session, answer) => self
+                .on_answer(now, session, CallKey::Waits, |exchange, locks| exchange.on_listed(locks, now_ns, answer)),
             ClerkEvent::Submitted { session, batch, answer } => {
                 if answer.is_ok() {
                     self.route.on_success();
@@ -167,11 +175,11 @@ impl<L: SharedSession> Clerk<L> {
     pub(crate) fn act(&mut self, now: Clocks, mut visited: impl FnMut(&L)) -> Vec<ClerkEffect> {
         let mut due = std::mem::take(&mut self.due);
         self.sessions.take_due(now, &mut due);
-        while let Some(session) = self.connection.as_mut().and_then(Connection::unblock) {
-            self.visit(now, session, true, &mut visited);
+        while let Some((session, priority)) = self.connection.as_mut().and_then(Connection::unblock) {
+            self.visit(now, session, Some(priority), &mut visited);
         }
         for session in due.drain(..) {
-            self.visit(now, session, false, &mut visited);
+            self.visit(now, session, None, &mut visited);
         }
         self.due = due;
         self.act_on_connection(now.boot_ns);
@@ -184,7 +192,7 @@ impl<L: SharedSession> Clerk<L> {
         self.sessions.next_ns().into_iter().chain(self.connection.as_ref().and_then(Connection::next_ns)).min()
     }
 
-    fn visit(&mut self, now: Clocks, session: SessionId, is_turn: bool, visited: &mut impl FnMut(&L)) {
+    fn visit(&mut self, now: Clocks, session: SessionId, turn: Option<Priority>, visited: &mut impl FnMut(&L)) {
         let spread = self.spread();
         let Some(Entry { locks, exchange, .. }) = self.sessions.get(session) else { return };
         let locks = &**locks;
@@ -198,7 +206,7 @@ impl<L: SharedSession> Clerk<L> {
         if let (Some(exchange), Some(connection)) = (exchange, &mut self.connection) {
             result = exchange.on_time(locks, now, connection, spread);
             if result.is_ok() {
-                exchange.send(locks, now.boot_ns, (connection, is_turn), &mut self.effects);
+                exchange.send(locks, now.boot_ns, (connection, turn), &mut self.effects);
                 exchange_ns = Some(exchange.next_ns(locks, now.boot_ns, connection, spread));
             }
         }
@@ -273,7 +281,7 @@ impl<L: SharedSession> Clerk<L> {
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
             if is_live {
-                exchange.get_or_insert_with(|| Exchange::new(&**locks, now.boot_ns, connection));
+                exchange.get_or_insert_with(|| Exchange::new(&**locks, now.boot_ns, connection, self.revision));
             } else {
                 locks.end(Stage::Lost);
             }
@@ -285,15 +293,20 @@ impl<L: SharedSession> Clerk<L> {
     fn on_notices(&mut self, all: Vec<SessionNotices>) {
         for SessionNotices { session, notices } in all {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
-            exchange.iter_mut().for_each(Exchange::on_notified);
+            if let Some(exchange) = exchange {
+                exchange.on_notified();
+                if notices.is_empty() {
+                    exchange.wait_check.on_notices_lost(&mut locks.outbox().queued);
+                }
+            }
             session_events::on_notices(&**locks, notices);
         }
     }
 
     /// Takes in all answers, also if one of them makes the client leave the server.
-    fn on_renewed(&mut self, now: Clocks, answer: Result<RenewedSessions, Refusal>) -> Result<(), Departure> {
+    fn on_renewed(&mut self, now: Clocks, answer: Result<RenewedWaits, Refusal>) -> Result<(), Departure> {
         self.connection.iter_mut().for_each(Connection::on_renewed);
-        let RenewedSessions { mut answers, load } = match answer {
+        let RenewedWaits { renewed: RenewedSessions { mut answers, load }, versions } = match answer {
             Ok(renewed) => renewed,
             Err(Refusal::Busy(_)) => return Ok(()),
             Err(refusal) => return Err(refusal.into()),
@@ -305,12 +318,15 @@ impl<L: SharedSession> Clerk<L> {
             answers = self.sessions.ids().map(|session| (session, first.clone())).collect();
         }
         let mut result = Ok(());
-        for (session, answer) in answers {
+        for (index, (session, answer)) in answers.into_iter().enumerate() {
             let Some(Entry { locks, exchange: Some(exchange), .. }) = self.sessions.wake(session) else { continue };
             match answer {
                 Ok(renewed) => {
                     self.route.on_success();
                     exchange.on_renewed(&**locks, now, renewed);
+                    if let Some(&Some(version)) = versions.get(index) {
+                        exchange.wait_check.on_version(version, &locks.outbox().queued);
+                    }
                     if load.is_crowded {
                         locks.on_crowded();
                     }

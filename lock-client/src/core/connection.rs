@@ -1,8 +1,9 @@
 //! One connection to one server: what its sessions share.
 //!
 //! The number of calls under way is limited for the whole connection, because a server accepts only
-//! 256 of them. Sessions that find no room wait in the order of their arrival. Keep-alives have room
-//! of their own, so requests never delay a renewal.
+//! 256 of them. Sessions that find no room wait in the order of their arrival. Those that free something
+//! have a queue of their own, which gets every second turn. Keep-alives have room of their own, so
+//! requests never delay a renewal.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::core::outbox::BatchId;
 use crate::core::session::nanoseconds;
 use crate::core::view_check::{LONG_PATIENCE, ViewCheck, ViewQuestion};
 
-/// Most submissions, reports and requests to end a session that are under way.
+/// Most submissions, lists of waits, reports and requests to end a session that are under way.
 const CALLS_MAX: usize = 32;
 /// Most messages with keep-alives that are under way. Further keep-alives wait for the next answer,
 /// which comes with the server's next tick, and then share one message.
@@ -25,13 +26,22 @@ const ASK_MEMBERS: Duration = Duration::from_secs(60);
 /// they do it together.
 const EARLY_PART: u64 = 4;
 
-/// A call that needs a commit, among those of its session.
+/// A call that needs room, among those of its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CallKey {
     Submission(BatchId),
     /// A report on the recovery of this dead session.
     Report(SessionId),
     Close,
+    Waits,
+}
+
+/// A queue of sessions that wait for room among the calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    Normal,
+    /// The session frees something.
+    Urgent,
 }
 
 /// The request of [`ClerkEffect::Attach`](crate::core::clerk::ClerkEffect::Attach) that is under way.
@@ -56,8 +66,9 @@ pub(crate) struct Connection {
     is_serving: bool,
     /// Boot time at which each call under way was sent, ns.
     calls: BTreeMap<(SessionId, CallKey), u64>,
-    /// Sessions that wait for room among the calls.
-    blocked: VecDeque<SessionId>,
+    /// Sessions that wait for room among the calls, by [`Priority`].
+    blocked: [VecDeque<SessionId>; 2],
+    last_turn: Priority,
     /// Keep-alives that are not sent yet, each with the boot time from which its answer is late, ns.
     /// A session adds at most ten before it leaves the server.
     unsent: VecDeque<(KeepAlive, u64)>,
@@ -98,7 +109,8 @@ impl Connection {
             is_primary: false,
             is_serving: false,
             calls: BTreeMap::new(),
-            blocked: VecDeque::new(),
+            blocked: Default::default(),
+            last_turn: Priority::Normal,
             unsent: VecDeque::new(),
             renewals: VecDeque::new(),
             ask_members_ns: quiet_until_ns,
@@ -161,7 +173,7 @@ impl Connection {
 
     /// Whether a session that has not waited may send a call.
     pub(crate) fn has_spare_room(&self) -> bool {
-        self.has_room() && self.blocked.is_empty()
+        self.has_room() && self.blocked.iter().all(VecDeque::is_empty)
     }
 
     pub(crate) fn on_sent(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
@@ -176,13 +188,20 @@ impl Connection {
     }
 
     /// The session has calls to send, and waits for its turn.
-    pub(crate) fn block(&mut self, session: SessionId) {
-        self.blocked.push_back(session);
+    pub(crate) fn block(&mut self, session: SessionId, priority: Priority) {
+        self.blocked[priority as usize].push_back(session);
     }
 
-    /// The session whose turn it is.
-    pub(crate) fn unblock(&mut self) -> Option<SessionId> {
-        if self.has_room() { self.blocked.pop_front() } else { None }
+    /// The session whose turn it is, and the queue in which it has waited.
+    pub(crate) fn unblock(&mut self) -> Option<(SessionId, Priority)> {
+        let order = match self.last_turn {
+            _ if !self.has_room() => return None,
+            Priority::Normal => [Priority::Urgent, Priority::Normal],
+            Priority::Urgent => [Priority::Normal, Priority::Urgent],
+        };
+        let turn = order.into_iter().find_map(|queue| Some((self.blocked[queue as usize].pop_front()?, queue)))?;
+        self.last_turn = turn.1;
+        Some(turn)
     }
 
     /// Plans to send a keep-alive of a session with this lease.

@@ -2,8 +2,8 @@
 //!
 //! A change of the primary is harmless: unanswered requests go back to the outbox, and the next
 //! connection sends them again under the same numbers. The servers execute each number once,
-//! because they replicate the session table. The client repeats queued acquires on each new
-//! connection and every [`ASK_AGAIN`], so a lost notice is harmless, too (L11).
+//! because they replicate the session table. A lost notice is harmless, too, see
+//! [`wait_check`](crate::core::wait_check).
 //!
 //! It is also harmless if the server sends the session's notices to a connection that is dead:
 //! revokes also come with the answers to keep-alives. If such a revoke is new to the client and no
@@ -12,19 +12,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, Submission};
+use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, SessionWaits, Submission};
 
 use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
-use crate::core::connection::{CallKey, Connection};
+use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::outbox::BatchId;
 use crate::core::session::{Session, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::SharedSession;
+use crate::core::wait_check::{ROUND_INTERVAL, WaitCheck};
 use crate::mutant::{self, Mutant};
 
-/// Interval at which queued acquires are repeated: the longest delay that a lost notice can cause.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(3);
 /// Most submissions of a session in flight. More than one hides the round trip, and a small number
 /// lets batches grow under load.
 pub(crate) const SUBMISSIONS_IN_FLIGHT: usize = 4;
@@ -71,8 +70,8 @@ pub(crate) struct Exchange {
     session: SessionId,
     /// Each unanswered submission, with the boot time at which it was sent, ns.
     submissions: BTreeMap<BatchId, (u64, Vec<Request>)>,
+    pub(crate) wait_check: WaitCheck,
     /// Boot times, ns.
-    ask_again_ns: u64,
     sweep_ns: u64,
     swept_ns: u64,
     /// Boot time before which no submission is sent, ns.
@@ -82,27 +81,28 @@ pub(crate) struct Exchange {
     /// Boot time from which the server may be asked to end the session, ns. `None` while such a
     /// request is unanswered.
     close_ns: Option<u64>,
-    /// The session waits for room on the connection.
-    is_blocked: bool,
+    /// Whether the session waits for room on the connection, by [`Priority`].
+    is_blocked: [bool; 2],
 }
 
 impl Exchange {
-    /// The server has attached the session at this boot time, ns.
-    pub(crate) fn new(locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> Self {
+    /// A server with this revision has attached the session at this boot time, ns.
+    pub(crate) fn new(locks: &impl SharedSession, now_ns: u64, connection: &Connection, revision: u32) -> Self {
         let session = locks.session().id();
         locks.session().on_connected();
         locks.recoveries().on_connected();
-        locks.ask_queued_again();
+        let round_ns = next_turn_ns(connection, now_ns, ROUND_INTERVAL);
+        let wait_check = WaitCheck::new(revision, round_ns, &mut locks.outbox().queued);
         Exchange {
             session,
             submissions: BTreeMap::new(),
-            ask_again_ns: next_turn_ns(connection, now_ns, ASK_AGAIN),
+            wait_check,
             sweep_ns: next_turn_ns(connection, now_ns, locks.sweep_interval()),
             swept_ns: now_ns,
             hold_until_ns: 0,
             attach_ns: None,
             close_ns: Some(now_ns),
-            is_blocked: false,
+            is_blocked: [false; 2],
         }
     }
 
@@ -119,9 +119,9 @@ impl Exchange {
     ) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         self.check_timeouts(&locks.session(), now_ns.saturating_sub(nanoseconds(spread)))?;
-        if now_ns >= self.ask_again_ns {
-            self.ask_again_ns = next_turn_ns(connection, now_ns, ASK_AGAIN);
-            locks.ask_queued_again();
+        if self.wait_check.round_ns.is_some_and(|round_ns| now_ns >= round_ns) {
+            self.wait_check.round_ns = Some(next_turn_ns(connection, now_ns, ROUND_INTERVAL));
+            locks.outbox().queued.repeat_some();
         }
         let is_sweep_due = now_ns >= self.next_sweep_ns(locks);
         if is_sweep_due {
@@ -152,25 +152,29 @@ impl Exchange {
         Err(Departure { is_silence: true, ..Departure::elsewhere(answer) })
     }
 
-    /// Sends the calls that are due, as far as the connection has room. `is_turn` says that the
+    /// Sends the calls that are due, as far as the connection has room. `turn` is the queue in which the
     /// session has waited for that.
     pub(crate) fn send(
         &mut self,
         locks: &impl SharedSession,
         now_ns: u64,
-        (connection, is_turn): (&mut Connection, bool),
+        (connection, turn): (&mut Connection, Option<Priority>),
         effects: &mut Vec<ClerkEffect>,
     ) {
-        let mut has_room = is_turn || connection.has_spare_room();
-        self.is_blocked &= !is_turn;
+        let mut has_room = turn.is_some() || connection.has_spare_room();
+        if let Some(priority) = turn {
+            self.is_blocked[priority as usize] = false;
+        }
         while has_room {
             let Some((key, effect)) = self.next_call(locks, now_ns) else { return };
             connection.on_sent(self.session, key, now_ns);
             effects.push(effect);
             has_room = connection.has_spare_room();
         }
-        if !std::mem::replace(&mut self.is_blocked, true) {
-            connection.block(self.session);
+        let is_urgent = locks.stage() == Stage::Leaving || locks.outbox().is_urgent();
+        let priority = if is_urgent { Priority::Urgent } else { Priority::Normal };
+        if !std::mem::replace(&mut self.is_blocked[priority as usize], true) {
+            connection.block(self.session, priority);
         }
     }
 
@@ -178,6 +182,9 @@ impl Exchange {
         let session = self.session;
         if let Some(report) = locks.recoveries().report(now_ns, session) {
             return Some((CallKey::Report(report.dead), ClerkEffect::Report(report)));
+        }
+        if now_ns >= self.hold_until_ns && self.wait_check.asks() {
+            return Some((CallKey::Waits, ClerkEffect::ListWaits(session)));
         }
         if self.submissions.len() < SUBMISSIONS_IN_FLIGHT
             && now_ns >= self.hold_until_ns
@@ -205,7 +212,7 @@ impl Exchange {
         let Some((_, requests)) = self.submissions.remove(&batch) else { return Ok(()) };
         match answer {
             Ok(outcomes) if outcomes.len() == requests.len() => {
-                locks.outbox().on_answered(batch);
+                let (requests, outcomes) = locks.outbox().on_outcomes(batch, requests, outcomes);
                 session_events::on_outcomes(locks, requests, outcomes);
                 Ok(())
             }
@@ -215,6 +222,22 @@ impl Exchange {
                 self.on_refusal(locks, now_ns, refusal)
             }
         }
+    }
+
+    /// The answer to the request for the list of waits.
+    ///
+    /// # Errors
+    /// The client must leave the server.
+    pub(crate) fn on_listed(
+        &mut self,
+        locks: &impl SharedSession,
+        now_ns: u64,
+        answer: Result<SessionWaits, Refusal>,
+    ) -> Result<(), Departure> {
+        answer.map(|waits| self.wait_check.on_listed(&waits, &mut locks.outbox().queued)).or_else(|refusal| {
+            self.wait_check.on_refused();
+            self.on_refusal(locks, now_ns, refusal)
+        })
     }
 
     /// A keep-alive was answered.
@@ -280,14 +303,17 @@ impl Exchange {
     ) -> u64 {
         let hold = (self.hold_until_ns > now_ns).then_some(self.hold_until_ns);
         let close = self.close_ns.filter(|_| locks.stage() == Stage::Leaving);
-        let calls = [hold, close, locks.recoveries().next_ns()].into_iter().flatten().filter(|_| !self.is_blocked);
+        let calls = [hold, close, locks.recoveries().next_ns()]
+            .into_iter()
+            .flatten()
+            .filter(|_| !self.is_blocked.contains(&true));
         let session = locks.session();
         // A keep-alive is overdue only after its time, not at it.
         let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
         let timeouts = [overdue, self.submit_timeout_ns(&session)].into_iter().flatten();
         let timeouts = timeouts.map(|timeout_ns| timeout_ns.saturating_add(nanoseconds(spread)));
-        let always = self.ask_again_ns.min(self.next_sweep_ns(locks)).min(keep_alive_ns(&session, connection));
-        calls.chain(timeouts).chain(self.attach_ns).fold(always, u64::min)
+        let always = self.next_sweep_ns(locks).min(keep_alive_ns(&session, connection));
+        calls.chain(timeouts).chain(self.attach_ns).chain(self.wait_check.round_ns).fold(always, u64::min)
     }
 
     fn next_sweep_ns(&self, locks: &impl SharedSession) -> u64 {

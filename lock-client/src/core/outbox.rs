@@ -14,12 +14,27 @@
 //! At most one acquire, release, downgrade or upgrade and one cancel of a lock are unanswered.
 //! Releases of grants that the client does not use can be added. So the outbox has few requests for
 //! each lock.
+//!
+//! **A request that frees something does not wait behind acquires.** Requests are sent in the order of
+//! their numbers, because the server accepts only numbers near the floor. So the acquires of a backlog
+//! take only the multiples of [`SPACING`], and a later release takes the first gap that is still ahead.
+//! Under any load, acquires keep their share of the numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lock_protocol::{Command, LockName, Mode, REQUEST_WINDOW, Request, RequestNumber, SUBMISSION_MAX_REQUESTS};
+use lock_protocol::{
+    Command, LockName, Mode, Outcome, REQUEST_WINDOW, Request, RequestNumber, SUBMISSION_MAX_REQUESTS,
+};
 
+use crate::core::queued::QueuedAcquires;
 use crate::mutant::{self, Mutant};
+
+/// Number of unsent requests from which acquires leave gaps.
+const BACKLOG: usize = 32;
+/// Distance between the numbers of such acquires. The window still holds four full batches of them.
+const SPACING: u64 = 4;
+/// Most repeated acquires in a batch.
+const REPEATS_MAX: usize = 48;
 
 /// Identifies a batch, for its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +55,8 @@ pub struct Batch {
 #[derive(Debug)]
 pub struct Outbox {
     next_number: u64,
+    /// From this number on, no request was sent, and only multiples of [`SPACING`] are taken.
+    gaps_from: u64,
     next_batch: u64,
     /// By number. The lowest is the floor.
     unanswered: BTreeMap<RequestNumber, Command>,
@@ -53,8 +70,8 @@ pub struct Outbox {
     is_stalled: bool,
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
     names_in_flight: BTreeSet<LockName>,
-    /// Queued acquires to repeat. Their numbers may be below the floor.
-    again: BTreeMap<RequestNumber, Command>,
+    /// Queued acquires. Their numbers may be below the floor.
+    pub(crate) queued: QueuedAcquires,
 }
 
 impl Default for Outbox {
@@ -68,6 +85,7 @@ impl Outbox {
     pub fn new() -> Self {
         Outbox {
             next_number: 1,
+            gaps_from: 1,
             next_batch: 1,
             unanswered: BTreeMap::new(),
             unsent: BTreeSet::new(),
@@ -76,7 +94,7 @@ impl Outbox {
             is_stalled: false,
             batches: BTreeMap::new(),
             names_in_flight: BTreeSet::new(),
-            again: BTreeMap::new(),
+            queued: QueuedAcquires::default(),
         }
     }
 
@@ -85,10 +103,29 @@ impl Outbox {
         while mutant::is(Mutant::ReusesNumbers) && self.unanswered.contains_key(&RequestNumber(self.next_number)) {
             self.next_number += 1;
         }
-        let number = RequestNumber(self.next_number);
-        self.next_number += 1;
+        let number = RequestNumber(self.choose_number(&command));
+        self.next_number = self.next_number.max(number.0 + 1);
+        debug_assert!(
+            number >= self.floor() || self.unanswered.is_empty() || mutant::is_any(),
+            "the floor never falls"
+        );
         self.unanswered.insert(number, command);
         self.unsent.insert(number);
+        number
+    }
+
+    fn choose_number(&mut self, command: &Command) -> u64 {
+        // The cancel of a set can follow an acquire that is still in the backlog.
+        let follows = matches!(command, Command::Cancel { acquire, .. } if acquire.0 >= self.gaps_from);
+        let number = if self.unsent.len() < BACKLOG {
+            self.next_number
+        } else if frees(command) && !follows {
+            let first = self.gaps_from.max(self.floor().0);
+            first + u64::from(first.is_multiple_of(SPACING))
+        } else {
+            return self.next_number.next_multiple_of(SPACING);
+        };
+        self.gaps_from = number + 1;
         number
     }
 
@@ -104,14 +141,7 @@ impl Outbox {
 
     /// Repeats a queued acquire. The server does not execute it again, but reports its state.
     pub fn ask_again(&mut self, number: RequestNumber, name: LockName, mode: Mode) {
-        self.repeat(number, Command::Acquire { name, mode });
-    }
-
-    /// Like [`Outbox::ask_again`], for any acquire.
-    pub fn repeat(&mut self, number: RequestNumber, acquire: Command) {
-        if !mutant::is(Mutant::NeverAsksAgain) {
-            self.again.insert(number, acquire);
-        }
+        self.queued.repeat(number, Command::Acquire { name, mode });
     }
 
     /// The floor: every request below it is answered, and the server never executes it again.
@@ -121,19 +151,19 @@ impl Outbox {
 
     /// Whether there may be something for [`Outbox::take`].
     pub fn has_unsent(&self) -> bool {
-        !self.unsent.is_empty() || !self.again.is_empty()
+        !self.unsent.is_empty() || self.queued.has_due()
+    }
+
+    /// Whether the next batch probably frees something.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.unsent.iter().take(2 * BACKLOG).filter_map(|number| self.unanswered.get(number)).any(frees)
     }
 
     /// The next batch. It leaves out requests about locks that occur in an unanswered batch, and
     /// requests beyond the window.
     pub fn take(&mut self) -> Option<Batch> {
         let floor = self.floor();
-        let mut requests = Vec::new();
-        while requests.len() < SUBMISSION_MAX_REQUESTS
-            && let Some((number, command)) = self.again.pop_first()
-        {
-            requests.push(Request { number, command });
-        }
+        let mut requests: Vec<_> = std::iter::from_fn(|| self.queued.next_due()).take(REPEATS_MAX).collect();
         let mut numbers = Vec::new();
         let mut names = BTreeSet::new();
         for number in &self.unsent {
@@ -155,6 +185,7 @@ impl Outbox {
         for number in &numbers {
             self.unsent.remove(number);
             self.doubtful.remove(number);
+            self.gaps_from = self.gaps_from.max(number.0 + 1);
         }
         self.names_in_flight.append(&mut names);
         debug_assert!(numbers.iter().all(|number| (floor.0..floor.0 + REQUEST_WINDOW).contains(&number.0)), "L20");
@@ -195,6 +226,30 @@ impl Outbox {
         }
     }
 
+    /// Like [`Outbox::on_answered`], and returns the requests whose outcome is final.
+    ///
+    /// A full cluster has a small window, and does not execute a request beyond it. A request that only
+    /// frees something is sent again under its number. It holds the floor, so the window reaches it.
+    pub(crate) fn on_outcomes(
+        &mut self,
+        id: BatchId,
+        requests: Vec<Request>,
+        outcomes: Vec<Outcome>,
+    ) -> (Vec<Request>, Vec<Outcome>) {
+        self.on_answered(id);
+        let is_final = |(Request { number, command }, outcome): &(Request, Outcome)| {
+            let only_frees = frees(command) && !matches!(command, Command::Release { requeue: Some(_), .. });
+            let is_early = only_frees && matches!(outcome, Outcome::LimitReached { .. });
+            if is_early {
+                self.unanswered.insert(*number, command.clone());
+                self.unsent.insert(*number);
+                self.doubtful.insert(*number);
+            }
+            !is_early
+        };
+        requests.into_iter().zip(outcomes).filter(is_final).unzip()
+    }
+
     /// The server may have executed the batch or not. Its requests are sent again under the same
     /// numbers.
     pub fn on_unanswered(&mut self, id: BatchId) {
@@ -219,6 +274,14 @@ impl Outbox {
             self.next_number = self.next_number.saturating_sub(8).max(1);
         }
     }
+}
+
+/// Whether other sessions may wait for this command.
+fn frees(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Release { .. } | Command::ReleasePermit { .. } | Command::Cancel { .. } | Command::Downgrade { .. }
+    )
 }
 
 #[cfg(test)]
@@ -280,7 +343,7 @@ mod tests {
     #[test]
     fn requests_beyond_the_window_wait_until_the_floor_rises() {
         let mut outbox = Outbox::new();
-        for i in 0..REQUEST_WINDOW + 10 {
+        for i in 0..REQUEST_WINDOW {
             outbox.send(acquire(&format!("lock-{i}")));
         }
         let mut taken = Vec::new();
@@ -291,7 +354,49 @@ mod tests {
         let greatest = taken.iter().flat_map(numbers).max().expect("some were taken");
         assert_eq!(greatest, REQUEST_WINDOW);
         outbox.on_answered(taken[0].id);
-        assert_eq!(numbers(&outbox.take().expect("there is something to send")).len(), 10);
+        assert_eq!(numbers(&outbox.take().expect("there is something to send"))[0], REQUEST_WINDOW + SPACING);
+    }
+
+    fn cancel(name: &str, acquire: RequestNumber) -> Command {
+        Command::Cancel { name: LockName::new(name).expect("a name"), acquire }
+    }
+
+    #[test]
+    fn a_request_that_frees_is_in_the_next_batch_despite_20_000_new_and_20_000_repeated_acquires() {
+        let (mut outbox, mut sent) = (Outbox::new(), BTreeSet::new());
+        for i in 0..20_000 {
+            outbox.send(acquire(&format!("new-{i}")));
+            outbox.queued.repeat(RequestNumber(0), acquire(&format!("old-{i}")));
+        }
+        while !outbox.unsent.is_empty() {
+            let floor = outbox.floor();
+            let urgent = [(); 100].map(|()| outbox.send(cancel("a", RequestNumber(0))).0);
+            assert!(outbox.is_urgent());
+            let batch = outbox.take().expect("there is something to send");
+            let numbers = numbers(&batch);
+            assert!(batch.floor >= floor && urgent.iter().all(|number| numbers.contains(number)));
+            assert!(numbers.into_iter().all(|number| number == 0 || sent.insert(number)), "L20");
+            outbox.on_answered(batch.id);
+        }
+    }
+
+    #[test]
+    fn a_cancel_does_not_overtake_its_acquire() {
+        let mut outbox = Outbox::new();
+        let acquires = [(); 2 * BACKLOG].map(|()| outbox.send(acquire("a")));
+        assert!(acquires.into_iter().rev().all(|number| outbox.send(cancel("a", number)) > number));
+    }
+
+    #[test]
+    fn a_cancel_beyond_the_window_of_a_full_cluster_holds_the_floor_and_is_sent_again() {
+        let mut outbox = Outbox::new();
+        outbox.send(acquire("a"));
+        let number = outbox.send(cancel("b", RequestNumber(0)));
+        let batch = outbox.take().expect("there is something to send");
+        let refused = vec![Outcome::LimitReached { limit: "window".into() }; 2];
+        assert_eq!(outbox.on_outcomes(batch.id, batch.requests, refused).0.len(), 1);
+        let again = outbox.take().expect("there is something to send");
+        assert_eq!((numbers(&again), again.floor), (vec![number.0], number));
     }
 
     #[test]

@@ -39,7 +39,6 @@ pub(crate) enum PermitState {
 #[derive(Debug)]
 struct Wanted<W> {
     name: LockName,
-    size: PermitSize,
     state: PermitState,
     waker: Option<W>,
     /// Boot time until which the user may rely on the permit, ns.
@@ -74,7 +73,7 @@ impl<W> Permits<W> {
         outbox: &mut Outbox,
     ) -> RequestNumber {
         let acquire = outbox.send(Command::AcquirePermit { name: name.clone(), size, wait });
-        let wanted = Wanted { name: name.clone(), size, state: PermitState::Asked, waker: None, promised_ns: 0 };
+        let wanted = Wanted { name: name.clone(), state: PermitState::Asked, waker: None, promised_ns: 0 };
         self.wanted.insert(acquire, wanted);
         acquire
     }
@@ -82,6 +81,7 @@ impl<W> Permits<W> {
     /// The user has dropped the permit or stopped waiting. Returns the release, if one is needed.
     pub(crate) fn end(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Release> {
         let Wanted { name, state, .. } = self.wanted.remove(&acquire)?;
+        outbox.queued.remove(acquire, &name);
         let is_forgotten = state == PermitState::Queued && mutant::is(Mutant::ForgetsQueuedPermit);
         if state == PermitState::Full || outbox.withdraw(acquire) || is_forgotten {
             return None;
@@ -112,10 +112,8 @@ impl<W> Permits<W> {
     /// The answer to a request, or to a queued acquire that was repeated.
     pub(crate) fn on_outcome(&mut self, request: Request, outcome: Outcome, outbox: &mut Outbox) -> Option<W> {
         if let Command::ReleasePermit { acquire, .. } = request.command {
-            match outcome {
-                // The server's window is smaller than usual, and it has not executed the release.
-                Outcome::LimitReached { .. } => drop(outbox.send(request.command)),
-                _ => drop(self.releases.remove(&acquire).map(|release| self.releases_by_name.remove(&release))),
+            if let Some(release) = self.releases.remove(&acquire) {
+                self.releases_by_name.remove(&release);
             }
             return None;
         }
@@ -128,14 +126,21 @@ impl<W> Permits<W> {
             // The server does not have the permit. Only an operator can have ended it.
             _ => PermitState::Forced,
         };
-        self.on_answer(request.number, state)
+        let waker = self.on_answer(request.number, state, outbox);
+        if self.state(request.number) == Some(&PermitState::Queued) {
+            outbox.queued.insert(request.number, request.command);
+        }
+        waker
     }
 
     /// Takes in what the server says of an acquire. A late answer changes nothing.
-    pub(crate) fn on_answer(&mut self, acquire: RequestNumber, state: PermitState) -> Option<W> {
+    pub(crate) fn on_answer(&mut self, acquire: RequestNumber, state: PermitState, outbox: &mut Outbox) -> Option<W> {
         let wanted = self.wanted.get_mut(&acquire)?;
         if !matches!(wanted.state, PermitState::Asked | PermitState::Queued) {
             return None;
+        }
+        if state != PermitState::Queued {
+            outbox.queued.remove(acquire, &wanted.name);
         }
         wanted.state = state;
         wanted.waker.take_if(|_| wanted.state != PermitState::Queued)
@@ -143,17 +148,11 @@ impl<W> Permits<W> {
 
     /// An operator took the permit. Returns `None` if the client knew that or has released the
     /// permit, and otherwise the waker of its user, if the user waits.
-    pub(crate) fn on_forced(&mut self, acquire: RequestNumber) -> Option<Option<W>> {
+    pub(crate) fn on_forced(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Option<W>> {
         let wanted = self.wanted.get_mut(&acquire).filter(|_| !mutant::is(Mutant::IgnoresForcedPermit))?;
+        outbox.queued.remove(acquire, &wanted.name);
         let before = std::mem::replace(&mut wanted.state, PermitState::Forced);
         (before != PermitState::Forced).then(|| wanted.waker.take())
-    }
-
-    /// Repeats all queued acquires (L11).
-    pub(crate) fn ask_again(&self, outbox: &mut Outbox) {
-        for (&number, wanted) in self.wanted.iter().filter(|(_, wanted)| wanted.state == PermitState::Queued) {
-            outbox.repeat(number, Command::AcquirePermit { name: wanted.name.clone(), size: wanted.size, wait: true });
-        }
     }
 
     /// Promises the user that the client keeps the session until this boot time, ns.
@@ -215,10 +214,11 @@ pub(crate) mod tests {
         /// Answers all requests with this outcome. Returns them, and the users that were woken.
         fn answer(&mut self, outcome: &Outcome) -> (Vec<Command>, String) {
             let Some(batch) = self.outbox.take() else { return Default::default() };
-            self.outbox.on_answered(batch.id);
             let commands = batch.requests.iter().map(|request| request.command.clone()).collect();
+            let outcomes = vec![outcome.clone(); batch.requests.len()];
+            let (answered, _) = self.outbox.on_outcomes(batch.id, batch.requests, outcomes);
             let answer = |request| self.permits.on_outcome(request, outcome.clone(), &mut self.outbox);
-            (commands, batch.requests.into_iter().filter_map(answer).collect())
+            (commands, answered.into_iter().filter_map(answer).collect())
         }
 
         fn end(&mut self, acquire: RequestNumber) -> Option<Release> {
@@ -238,7 +238,7 @@ pub(crate) mod tests {
         let acquire = script.acquire(true);
         script.answer(&Outcome::Queued);
         script.end(acquire).expect("a release");
-        assert_eq!(script.permits.on_answer(acquire, GRANTED), None);
+        assert_eq!(script.permits.on_answer(acquire, GRANTED, &mut script.outbox), None);
         assert_eq!(script.answer(&Outcome::Cancelled).0, [Command::ReleasePermit { name: name(), acquire }]);
         assert!(script.permits.wanted.is_empty() && script.permits.releases.is_empty());
     }
@@ -250,11 +250,13 @@ pub(crate) mod tests {
         script.permits.wait(acquire, 'a');
         let (asked, woken) = script.answer(&Outcome::Queued);
         assert_eq!(woken, "");
-        script.permits.ask_again(&mut script.outbox);
-        assert_eq!(script.permits.on_answer(acquire, GRANTED), Some('a'));
-        assert_eq!(script.answer(&Outcome::Queued).0, asked);
+        script.outbox.queued.repeat_if(|_| true);
+        let repeated = script.outbox.queued.next_due().expect("it is repeated");
+        assert_eq!(repeated.command, asked[0]);
+        assert_eq!(script.permits.on_answer(acquire, GRANTED, &mut script.outbox), Some('a'));
+        script.permits.on_outcome(repeated, Outcome::Queued, &mut script.outbox);
         assert_eq!(script.permits.state(acquire), Some(&GRANTED));
-        script.permits.ask_again(&mut script.outbox);
+        script.outbox.queued.repeat_if(|_| true);
         assert!(!script.outbox.has_unsent());
     }
 
@@ -262,7 +264,7 @@ pub(crate) mod tests {
     pub(crate) fn l23_a_forced_permit_stays_forced_when_its_grant_arrives_later() {
         let mut script = Script::default();
         let acquire = script.acquire(true);
-        script.permits.on_forced(acquire);
+        script.permits.on_forced(acquire, &mut script.outbox);
         script.answer(&Outcome::PermitGranted { token: FencingToken(9), slot: 1 });
         assert_eq!(script.permits.state(acquire), Some(&PermitState::Forced));
         assert!(!script.outbox.has_unsent(), "only the drop confirms");

@@ -58,9 +58,6 @@ pub(crate) trait LockTable {
 
     /// Earliest boot time at which a lock's promise to its stale users ends, ns.
     fn promise_end_ns(&self) -> Option<u64>;
-
-    /// Asks the server again about every queued acquire.
-    fn ask_queued_again(&self);
 }
 
 /// The release of cached locks that no other client has asked for.

@@ -190,6 +190,11 @@ impl SimulatedClient {
         self.clerk.on_event(now, event);
     }
 
+    /// Sets the revision of the servers that attach sessions from now on. The default is the current one.
+    pub fn set_revision(&mut self, revision: u32) {
+        self.clerk.revision = revision;
+    }
+
     /// The hook for a dead session has ended.
     pub fn on_recovery_hook_ended(&self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
         self.shared.recoverer.core.lock().on_hook_ended(dead, token, is_recovered);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rsm::{Message, Record};
 
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 124] = [
+pub const MUST_BE_REACHED: [&str; 126] = [
     "acquires given up",
     "acquires that came after their cancel",
     "answers ok",
@@ -57,6 +57,8 @@ pub const MUST_BE_REACHED: [&str; 124] = [
     "leases resumed",
     "leases suspended",
     "limits reached",
+    "lists of waits",
+    "lost notices of grants",
     "locks had from the cache",
     "locks retained for a lock delay",
     "locks retained for a recovery",

@@ -12,4 +12,5 @@ mod ring;
 mod rolling_upgrade;
 mod security;
 mod semaphores;
+mod waiters;
 mod watches;

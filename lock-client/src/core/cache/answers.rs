@@ -81,16 +81,18 @@ impl<W> CachedLock<W> {
             Outcome::AlreadyHeld { token, .. } => {
                 self.release(token, self.wanted_mode(), step);
             }
-            Outcome::LimitReached { limit } => {
-                self.refuse(&AcquireRefusal::Limit(limit), step);
-                self.state = State::Unknown;
-            }
-            Outcome::Denied { reason } => {
-                self.refuse(&AcquireRefusal::Denied(reason), step);
-                self.state = State::Unknown;
-            }
+            Outcome::LimitReached { limit } => self.on_refused(&AcquireRefusal::Limit(limit), step),
+            Outcome::Denied { reason } => self.on_refused(&AcquireRefusal::Denied(reason), step),
             // The place in the queue is gone. Settling asks for a new one.
             _ => self.state = State::Unknown,
+        }
+    }
+
+    fn on_refused(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
+        self.refuse(refusal, step);
+        // A repeated acquire may still have its place or a grant. Settling cancels it.
+        if self.queued().is_none() {
+            self.state = State::Unknown;
         }
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, RequestNumber, SessionEnd, SessionId,
-    SessionNotices, SessionProof, Submission, ViewSummary,
+    KeepAlive, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, RenewedWaits, RequestNumber,
+    SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, Submission, ViewSummary,
 };
 use wire::Endpoint;
 
@@ -69,6 +69,10 @@ pub enum ClerkEvent {
     },
     /// The answer to [`ClerkEffect::Renew`].
     Renewed(Result<RenewedSessions, Refusal>),
+    /// Like `Renewed`, from a server that can list waits.
+    RenewedWaits(Result<RenewedWaits, Refusal>),
+    /// The answer to [`ClerkEffect::ListWaits`].
+    Waits(SessionId, Result<SessionWaits, Refusal>),
     /// The answer to a report about a recovery.
     Reported {
         /// The report of the [`ClerkEffect::Report`].
@@ -122,6 +126,8 @@ pub enum ClerkEffect {
     },
     /// Send these keep-alives in one message.
     Renew(Vec<KeepAlive>),
+    /// Ask for the queued acquires of this session.
+    ListWaits(SessionId),
     /// Send this report.
     Report(RecoveryReport),
     /// Ask the server to end the session. With a message, send the request `end`, which also says

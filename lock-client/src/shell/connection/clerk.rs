@@ -177,6 +177,7 @@ async fn run(
     let mut opens = FuturesUnordered::new();
     let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
     loop {
+        core.revision = connection.revision();
         context.inbox.take(|session| core.on_work(session));
         let now = Clocks::now();
         let mut ended = Vec::new();

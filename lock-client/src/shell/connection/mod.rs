@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt, TryFutureExt, pending};
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof};
+use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof, WAITS_REVISION};
 use tarpc::client::RpcError;
 use tokio::sync::mpsc::UnboundedReceiver;
 use wire::{DialError, Endpoint};
@@ -126,6 +126,11 @@ impl Connection {
         }
     }
 
+    /// Revision of the server, or 0 without a server.
+    pub(crate) fn revision(&self) -> u32 {
+        self.server.as_ref().map_or(0, |server| server.revision)
+    }
+
     /// The session is over.
     pub(crate) fn forget(&mut self, session: SessionId) {
         self.callbacks.iter_mut().for_each(|callbacks| callbacks.close(session));
@@ -159,9 +164,15 @@ impl Connection {
                 let (member, program) = ((self.endpoint.clone(), Arc::clone(&self.cluster)), Arc::clone(&self.program));
                 self.run(|service| released_member::renew(service, member, program, keep_alives).map_ok(Done::Event));
             }
-            ClerkEffect::Renew(keep_alives) => {
+            ClerkEffect::Renew(keep_alives) if self.revision() < WAITS_REVISION => {
                 self.call(async move |service| service.renew(context(), keep_alives).await.map(ClerkEvent::Renewed));
             }
+            ClerkEffect::Renew(keep_alives) => self.call(async move |service| {
+                service.renew_waits(context(), keep_alives).await.map(ClerkEvent::RenewedWaits)
+            }),
+            ClerkEffect::ListWaits(session) => self.call(async move |service| {
+                Ok(ClerkEvent::Waits(session, service.list_waits(context(), session).await?))
+            }),
             ClerkEffect::Report(report) => self.call(async move |service| {
                 Ok(ClerkEvent::Reported { report, answer: service.report_recovery(context(), report).await? })
             }),

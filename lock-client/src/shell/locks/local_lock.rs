@@ -57,7 +57,6 @@ pub(crate) struct Decided {
     forced: bool,
     unsent: bool,
     wanted: bool,
-    queued: bool,
     stale_until_ns: Option<u64>,
     trial: Option<bool>,
 }
@@ -336,15 +335,17 @@ impl LocalLock {
         let mut effects = Vec::new();
         let live = self.lease.live_term().is_some_and(|(term, _)| term == cache.term());
         let now_ns = self.lease.clock.boot_ns();
+        let was_queued = cache.queued();
         let result = decide(cache, &mut Step { now_ns, live, outbox, effects: &mut effects });
+        cache.report_queued(was_queued, &mut outbox.queued);
         // Guards must see the forced end before the client can send the release that confirms it.
         let forced = cache.forced().0 > self.forced.load(Ordering::Relaxed);
         if forced {
             self.forced.store(cache.forced().0, Ordering::Release);
         }
-        let (unsent, wanted, queued) = (outbox.has_unsent(), cache.is_wanted(), cache.queued().is_some());
+        let (unsent, wanted) = (outbox.has_unsent(), cache.is_wanted());
         let (stale_until_ns, trial) = (cache.stale_until_ns(), cache.take_trial_result());
-        (result, Decided { effects, forced, unsent, wanted, queued, stale_until_ns, trial })
+        (result, Decided { effects, forced, unsent, wanted, stale_until_ns, trial })
     }
 
     /// Carries out a decision. The caller holds no mutex.
@@ -354,9 +355,6 @@ impl LocalLock {
         }
         if done.forced {
             self.lease.changed.notify_waiters();
-        }
-        if done.queued {
-            shared.on_queued(&self.name);
         }
         if let Some(until_ns) = done.stale_until_ns {
             shared.on_stale(until_ns);

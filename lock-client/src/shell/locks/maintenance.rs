@@ -1,7 +1,6 @@
 //! What the clerk does to the locks of its session: it passes events to them, and does their
 //! periodic work in small parts.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lock_protocol::LockName;
@@ -11,7 +10,6 @@ use crate::core::session_events::CacheLimits;
 use crate::core::shared_session::{Eviction, LockTable};
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::shared::Shared;
-use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// After this many locks, the clerk looks at the lease before it settles others.
@@ -27,9 +25,6 @@ const CROWDED_IDLE_NS: u64 = 1_000_000_000;
 #[derive(Debug)]
 pub(crate) struct Maintenance {
     limits: CacheLimits,
-    /// Names of all locks whose acquire is queued at the server, and of some locks whose acquire
-    /// was queued before.
-    queued: Mutex<BTreeSet<LockName>>,
     /// Whether the last sweep ended at its limit and should continue.
     is_sweeping: AtomicBool,
     /// Whether the current sweep uses [`CROWDED_IDLE_NS`].
@@ -45,7 +40,6 @@ impl Maintenance {
     pub(crate) fn new(limits: CacheLimits) -> Self {
         Maintenance {
             limits,
-            queued: Mutex::new(BTreeSet::new()),
             is_sweeping: AtomicBool::new(false),
             is_crowded: AtomicBool::new(false),
             next_shard: AtomicUsize::new(usize::MAX),
@@ -55,11 +49,6 @@ impl Maintenance {
 }
 
 impl Shared {
-    /// The acquire of this lock is queued at the server.
-    pub(crate) fn on_queued(&self, name: &LockName) {
-        self.maintenance.queued.lock().insert(name.clone());
-    }
-
     /// A lock has stale users until this boot time, ns. The clerk lets it settle then.
     pub(crate) fn on_stale(&self, until_ns: u64) {
         if self.maintenance.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
@@ -114,19 +103,6 @@ impl LockTable for Shared {
 
     fn promise_end_ns(&self) -> Option<u64> {
         Some(self.maintenance.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
-    }
-
-    fn ask_queued_again(&self) {
-        let mut names = std::mem::take(&mut *self.maintenance.queued.lock());
-        names.retain(|name| {
-            let queued = self.table.find(name.as_str()).and_then(|local| local.look(CachedLock::queued));
-            if let Some((number, mode)) = queued {
-                self.outbox.lock().ask_again(number, name.clone(), mode);
-            }
-            queued.is_some()
-        });
-        self.maintenance.queued.lock().append(&mut names);
-        self.ask_permits_again();
     }
 }
 

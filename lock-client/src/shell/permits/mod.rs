@@ -48,22 +48,19 @@ impl PermitEvents for Shared {
     }
 
     fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
-        let waker = self.permits.core.lock().on_answer(acquire, PermitState::Granted { token, slot });
+        let waker =
+            self.permits.core.lock().on_answer(acquire, PermitState::Granted { token, slot }, &mut self.outbox.lock());
         waker.into_iter().for_each(Waker::wake);
     }
 
     fn on_permit_forced(&self, acquire: RequestNumber) {
-        let Some(waker) = self.permits.core.lock().on_forced(acquire) else { return };
+        let Some(waker) = self.permits.core.lock().on_forced(acquire, &mut self.outbox.lock()) else { return };
         waker.into_iter().for_each(Waker::wake);
         self.lease.changed.notify_waiters();
     }
 }
 
 impl Shared {
-    pub(super) fn ask_permits_again(&self) {
-        self.permits.core.lock().ask_again(&mut self.outbox.lock());
-    }
-
     /// The lease is in force again, a promise has ended, or the session ends.
     pub(super) fn wake_permits(&self) {
         let wakers = self.permits.core.lock().wake_all();

@@ -12,7 +12,7 @@ use super::users::Bench;
 use super::{LEASE_MS, name};
 use crate::core::cache::tests::interleavings::{Notice as Told, Server};
 use crate::core::session_events::{Stage, on_notices, on_outcomes, on_renewed, on_time};
-use crate::core::shared_session::{Eviction, LockTable};
+use crate::core::shared_session::Eviction;
 use crate::shell::clock::Clocks;
 
 /// Numbers of the two clients in the model of the server.
@@ -66,7 +66,7 @@ impl Clerk {
             13 => self.bench.shared.sweep(),
             14 => self.force(),
             _ if self.bench.server_ends() => self.server_ends(),
-            _ => self.bench.shared.ask_queued_again(),
+            _ => self.bench.shared.outbox.lock().queued.repeat_if(|_| true),
         }
     }
 
@@ -84,7 +84,7 @@ impl Clerk {
         if self.bench.server_ends() {
             self.server_ends();
         }
-        self.bench.shared.ask_queued_again();
+        self.bench.shared.outbox.lock().queued.repeat_if(|_| true);
         loop {
             self.other_releases();
             let news = self.server(|server| server.notices().into_iter().any(|(client, _)| client == OURS));
@@ -119,7 +119,7 @@ impl Clerk {
         let outcomes = self.server(|server| batch.requests.iter().map(|one| server.execute(OURS, one)).collect());
         if lose {
             shared.outbox.lock().on_disconnected();
-            shared.ask_queued_again();
+            shared.outbox.lock().queued.repeat_if(|_| true);
         } else {
             shared.outbox.lock().on_answered(batch.id);
             on_outcomes(&*shared, batch.requests, outcomes);

@@ -5,6 +5,7 @@ mod hot;
 pub(crate) mod promises;
 pub(crate) mod sharing;
 mod slow;
+pub(crate) mod waits;
 
 use std::collections::BTreeMap;
 
@@ -411,30 +412,6 @@ pub(crate) fn request_numbers_continue_after_a_broken_connection() {
         script.drop_guards('a');
         script.flush();
         assert_eq!(script.submitted()[0].1, [(2, "release 5".to_owned())], "1 was the acquire");
-    });
-}
-
-#[test]
-pub(crate) fn l11_a_queued_acquire_is_asked_again_after_three_seconds_and_on_a_new_connection() {
-    script(|mut script| {
-        script.acquire(Exclusive, 'a');
-        let (batch, requests) = script.submitted().remove(0);
-        script.answer(batch, Outcome::Queued);
-        for _ in 0..4 {
-            script.run(900);
-            for stamp in script.stamps() {
-                script.renew(stamp, Vec::new());
-            }
-        }
-        assert!(!script.has_left_server());
-        let asked = script.submitted();
-        assert_eq!((asked.len(), &asked[0].1), (1, &requests), "once, under the old number");
-        script.disconnect();
-        script.connect();
-        let (batch, again) = script.submitted().remove(0);
-        assert_eq!(again, requests);
-        script.answer(batch, granted(5));
-        assert!(script.has('a'));
     });
 }
 

@@ -179,6 +179,23 @@ fn sessions_take_turns_when_the_connection_has_no_room_for_their_requests() {
 }
 
 #[test]
+fn a_release_gets_the_next_turn_while_other_sessions_wait_for_room_for_their_acquires() {
+    script(|mut script| {
+        script.use_lock(5);
+        let companions = script.companions(100);
+        let mut acquires: Vec<_> = companions.iter().map(|companion| companion.acquire(&name(), Shared)).collect();
+        acquires.iter_mut().for_each(|acquire| assert!(acquire.now_or_never().is_none()));
+        script.settle();
+        script.notices(revoke(5));
+        script.drop_guards('a');
+        script.flush();
+        let batch = script.submitted()[0].0;
+        script.event(ClerkEvent::Submitted { session: SessionId(100), batch, answer: Ok(vec![Outcome::Queued]) });
+        assert_eq!(script.submitted()[0].1, [(2, "release 5".to_owned())]);
+    });
+}
+
+#[test]
 pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient() {
     script(|mut script| {
         let stamp = script.stamps()[0];

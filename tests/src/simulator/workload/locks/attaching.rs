@@ -1,8 +1,9 @@
-//! How a member takes connections, attaches their sessions and renews them.
+//! How a member takes connections, attaches their sessions, renews them and lists their waits.
 
 use std::collections::BTreeMap;
 
-use lock_protocol::{KeepAlive, Load, Refusal, RenewedSessions, SessionId, SessionProof};
+use lock_protocol::{KeepAlive, Load, Refusal, RenewedSessions, RenewedWaits, SessionId, SessionProof};
+use lock_server::machine::WaitsReader;
 use lock_server::primary::{Renewal, RetryerEvent, RevokerEvent, within_one_answer};
 
 use super::{LineId, LockEvent, Packet};
@@ -87,6 +88,19 @@ impl World {
         self.edge_goes_on(index);
     }
 
+    pub(super) fn on_list_waits(&mut self, id: LineId, (index, run): (usize, Run), session: SessionId) {
+        let refusal = self.not_serving(index);
+        let Some(process) = self.process(index, run) else { return };
+        let answer =
+            process.replica.machine().locks().filter(|_| process.edge.serving).ok_or(refusal).and_then(|machine| {
+                let mut reader = WaitsReader::new(machine, session).ok_or(Refusal::SessionGone)?;
+                while reader.read_page(machine, |_| true) {}
+                Ok(reader.finish())
+            });
+        self.invariants.counters.hit("lists of waits");
+        self.send_on(id, false, Packet::Waits(session, answer));
+    }
+
     /// Answers the message of this keep-alive if all its keep-alives have an answer.
     pub(super) fn on_renewal(&mut self, index: usize, (message, session): Renewer, answer: Result<Renewal, Refusal>) {
         let spread_us = if self.plan.locks.has_storm { 2 * TAKE_OVER_US } else { self.plan.locks.others.spread_us };
@@ -98,8 +112,10 @@ impl World {
             && let Some((line, _, answers)) = messages.remove(&message)
         {
             let load = Load { spread_ms: (spread_us / 1000) as u32, is_crowded: false };
+            let machine = process.replica.machine().locks();
+            let versions = answers.iter().map(|(session, _)| machine?.waits_version(*session)).collect();
             let renewed = RenewedSessions { answers: within_one_answer(answers), load };
-            self.send_on(line, false, Packet::Renewed(Ok(renewed)));
+            self.send_on(line, false, Packet::Renewed(Ok(RenewedWaits { renewed, versions })));
         }
     }
 }

@@ -21,6 +21,9 @@ use crate::simulator::invariants::{Check, Run};
 use crate::simulator::member::Process;
 use crate::simulator::world::{Event, World};
 
+/// Chance per million that notices of grants are dropped while faults happen, as by a full queue.
+const GRANT_NOTICE_LOST: u64 = 10_000;
+
 /// The edge of one process.
 #[derive(Debug, Default)]
 pub(crate) struct Edge {
@@ -280,7 +283,13 @@ impl World {
         let Some(process) = self.members[index].process.as_mut() else { return false };
         let local = process.local(now);
         let Some(call) = process.edge.retryer.next_call(local) else { return false };
-        self.call_client(index, true, call);
+        if self.unsafe_now && self.lock_dice.chance(GRANT_NOTICE_LOST) {
+            let ended = RetryerEvent::Ended { session: call.session, number: call.number, acknowledged: true };
+            process.edge.retryer.on_event(local, ended);
+            self.invariants.counters.hit("lost notices of grants");
+        } else {
+            self.call_client(index, true, call);
+        }
         true
     }
 

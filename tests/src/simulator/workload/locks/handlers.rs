@@ -91,6 +91,7 @@ impl World {
             }
             Packet::Hello => self.send_on(id, false, Packet::Welcome),
             Packet::Attach(proofs) => self.on_attach(id, (index, run), &proofs),
+            Packet::ListWaits(session) => self.on_list_waits(id, (index, run), session),
             Packet::Renew(keep_alives) => self.on_renew(id, (index, run), keep_alives),
             _ => {}
         }

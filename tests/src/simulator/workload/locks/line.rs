@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use lock_client::cores::BatchId;
 use lock_protocol::{
-    KeepAlive, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedSessions, SessionEnd,
-    SessionId, SessionNotices, SessionProof, Submission,
+    KeepAlive, OpenWith, Opened, Outcome, RecoveryAnswer, RecoveryReport, Refusal, RenewedWaits, SessionEnd, SessionId,
+    SessionNotices, SessionProof, SessionWaits, Submission,
 };
 
 use super::LockEvent;
@@ -32,7 +32,9 @@ pub(crate) enum Packet {
     Attach(Vec<SessionProof>),
     Attached(Result<Vec<bool>, Refusal>),
     Renew(Vec<KeepAlive>),
-    Renewed(Result<RenewedSessions, Refusal>),
+    Renewed(Result<RenewedWaits, Refusal>),
+    ListWaits(SessionId),
+    Waits(SessionId, Result<SessionWaits, Refusal>),
     /// The client asks to end its session, see `ClerkEffect::Close`.
     Close(SessionId, Option<SessionEnd>),
     Closed(SessionId, Result<(), Refusal>),

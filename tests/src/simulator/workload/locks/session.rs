@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use lock_client::cores::{ClerkEffect, ClerkEvent, ClientEffect, Failure, HookCall, SessionEvent, Stage};
-use lock_protocol::{Refusal, RenewedSessions, SessionNotices};
+use lock_protocol::{Refusal, RenewedWaits, SessionNotices};
 use wire::Endpoint;
 
 use super::client::{Connection, Opened, State};
@@ -60,6 +60,7 @@ impl World {
             }
             Packet::Reported(report, answer) => ClerkEvent::Reported { report, answer },
             Packet::Closed(session, answer) => ClerkEvent::Closed(session, answer),
+            Packet::Waits(session, answer) => ClerkEvent::Waits(session, answer),
             Packet::Renewed(answer) => return self.on_renewed(client, id, answer),
             Packet::Notices(Ok(ref notices)) => {
                 self.repeat_notice(id, &packet);
@@ -74,12 +75,12 @@ impl World {
         self.client_goes_on(client)
     }
 
-    fn on_renewed(&mut self, client: usize, line: LineId, answer: Result<RenewedSessions, Refusal>) -> Check {
+    fn on_renewed(&mut self, client: usize, line: LineId, answer: Result<RenewedWaits, Refusal>) -> Check {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(Opened { session, conduct, .. }) = it.opened_mut() else { return Ok(()) };
-        let answers = answer.iter().flat_map(|renewed| &renewed.answers);
+        let answers = answer.iter().flat_map(|answer| &answer.renewed.answers);
         let renewed: Vec<_> = answers.filter_map(|(of, answer)| Some((*of, answer.as_ref().ok()?))).collect();
         let own = renewed.iter().filter(|(of, _)| *of == session.id());
         let notices: Vec<_> = own.flat_map(|(_, renewed)| renewed.notices.clone()).collect();
@@ -87,7 +88,7 @@ impl World {
         let is_renewed = renewed.contains(&session.id());
         self.answers_ok += u64::from(is_renewed);
         let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
-        session.on_event(clocks, ClerkEvent::Renewed(answer));
+        session.on_event(clocks, ClerkEvent::RenewedWaits(answer));
         is_paid(session, conduct, owed, Some(clocks.boot_ns))?;
         if is_renewed {
             self.check_lease_of(client)?;
@@ -262,6 +263,7 @@ impl World {
             }
             ClerkEffect::Serve => {}
             ClerkEffect::Renew(keep_alives) => self.send_up(service, Packet::Renew(keep_alives)),
+            ClerkEffect::ListWaits(session) => self.send_up(service, Packet::ListWaits(session)),
             ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),
             ClerkEffect::Close(session, end) => self.send_up(service, Packet::Close(session, end)),
             ClerkEffect::Dial { endpoint, pause, timeout } => {

@@ -1,0 +1,65 @@
+//! When a session compares its queued acquires with those of the server (L11).
+//!
+//! Invariant: a version counts as checked only if its list had every acquire that the client regarded
+//! as queued. So if a repeated acquire or its answer is lost, the next renewal starts another check.
+
+use std::time::Duration;
+
+use lock_protocol::{SessionWaits, WAITS_REVISION, WaitsVersion};
+
+use crate::core::queued::QueuedAcquires;
+
+/// Interval of the rounds of repeated acquires, if the server cannot list waits.
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The checks of one session on one connection.
+#[derive(Debug, Default)]
+pub(crate) struct WaitCheck {
+    checked: Option<WaitsVersion>,
+    is_due: bool,
+    /// A request for the list is unanswered.
+    is_asked: bool,
+    /// Boot time of the next round, ns. `None` if the server can list waits.
+    pub(crate) round_ns: Option<u64>,
+}
+
+impl WaitCheck {
+    /// Begins with a check, because notices get lost with a connection. `round_ns` is the boot time of
+    /// the first round, if a server with this revision needs rounds.
+    pub(crate) fn new(revision: u32, round_ns: u64, queued: &mut QueuedAcquires) -> Self {
+        let mut check = WaitCheck { round_ns: (revision < WAITS_REVISION).then_some(round_ns), ..WaitCheck::default() };
+        check.on_notices_lost(queued);
+        check
+    }
+
+    /// Notices may have been lost.
+    pub(crate) fn on_notices_lost(&mut self, queued: &mut QueuedAcquires) {
+        match self.round_ns {
+            Some(_) => queued.repeat_if(|_| true),
+            None => self.is_due = !queued.is_empty(),
+        }
+    }
+
+    /// A renewal has reported this version.
+    pub(crate) fn on_version(&mut self, version: WaitsVersion, queued: &QueuedAcquires) {
+        self.is_due |= self.checked != Some(version) && !self.is_asked && !queued.is_empty();
+    }
+
+    /// Whether to ask for the list now.
+    pub(crate) fn asks(&mut self) -> bool {
+        let asks = !self.is_asked && std::mem::take(&mut self.is_due);
+        self.is_asked |= asks;
+        asks
+    }
+
+    /// Repeats the acquires that the list lacks.
+    pub(crate) fn on_listed(&mut self, waits: &SessionWaits, queued: &mut QueuedAcquires) {
+        queued.repeat_if(|number| waits.lacks(number));
+        (self.is_asked, self.checked) = (false, (!queued.has_due()).then_some(waits.version));
+    }
+
+    /// The server has refused the request for the list.
+    pub(crate) fn on_refused(&mut self) {
+        (self.is_asked, self.is_due) = (false, true);
+    }
+}

@@ -1,0 +1,123 @@
+//! Scripts of a user whose acquire is queued.
+
+use lock_protocol::{RenewedWaits, SessionWaits, WAITS_REVISION, WaitsVersion};
+
+use super::*;
+
+impl Script {
+    /// User `a` waits with the request 1.
+    fn queue(&mut self) {
+        self.acquire(Exclusive, 'a');
+        let batch = self.submitted()[0].0;
+        self.answer(batch, Outcome::Queued);
+    }
+
+    /// Answers one keep-alive with this version, and waits for the next one.
+    fn renew_at(&mut self, version: u64) {
+        let stamp = self.stamps().pop().expect("one was sent");
+        let answers = vec![(SESSION, Ok(Renewed { stamp, notices: Vec::new(), more: false }))];
+        let renewed = RenewedSessions { answers, load: Load::default() };
+        self.event(ClerkEvent::RenewedWaits(Ok(RenewedWaits { renewed, versions: vec![Some(WaitsVersion(version))] })));
+        self.run(2000);
+    }
+
+    /// Number of requests for the list since the last look.
+    fn lists(&mut self) -> usize {
+        self.effects.extract_if(.., |effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::ListWaits(_)))).count()
+    }
+
+    fn list(&mut self, version: u64, waiting: &[u64]) {
+        assert_eq!(self.lists(), 1);
+        let waiting = waiting.iter().copied().map(RequestNumber).collect();
+        let waits = SessionWaits { version: WaitsVersion(version), below: RequestNumber(9), waiting };
+        self.event(ClerkEvent::Waits(SESSION, Ok(waits)));
+    }
+
+    fn repeated(&mut self) -> BatchId {
+        let [(batch, requests)] = &self.submitted()[..] else { panic!("the client has not sent one submission") };
+        assert_eq!(*requests, [(1, "acquire exclusive".to_owned())]);
+        *batch
+    }
+}
+
+#[test]
+fn l11_an_idle_waiter_causes_no_request_and_a_failover_causes_one_list() {
+    script(|mut script| {
+        script.renew_at(1);
+        assert_eq!(script.lists(), 0, "no user waits");
+        script.queue();
+        script.renew_at(2);
+        script.list(2, &[1]);
+        (0..10).for_each(|_| script.renew_at(2));
+        assert_eq!(script.lists(), 0);
+        script.disconnect();
+        script.connect();
+        script.list(2, &[1]);
+        assert!(script.submitted().is_empty());
+    });
+}
+
+#[test]
+pub(crate) fn l11_an_acquire_that_the_list_lacks_is_repeated_until_it_has_an_answer() {
+    script(|mut script| {
+        script.queue();
+        script.renew_at(1);
+        script.list(1, &[1]);
+        script.renew_at(2);
+        script.list(2, &[2]);
+        let batch = script.repeated();
+        script.event(ClerkEvent::Submitted { session: SESSION, batch, answer: Err(Refusal::Busy(String::new())) });
+        script.renew_at(2);
+        script.list(2, &[2]);
+        let batch = script.repeated();
+        script.answer(batch, granted(5));
+        script.renew_at(3);
+        assert!(script.has('a') && script.lists() == 0);
+    });
+}
+
+#[test]
+fn l11_empty_notices_start_a_check_and_a_busy_server_is_asked_again_after_a_pause() {
+    script(|mut script| {
+        script.queue();
+        script.notices(Vec::new());
+        script.event(ClerkEvent::Waits(SESSION, Err(Refusal::Busy(String::new()))));
+        assert_eq!(script.lists(), 1);
+        script.run(50);
+        assert_eq!(script.lists(), 1);
+    });
+}
+
+#[test]
+fn a_refused_repetition_ends_the_wait_with_its_text_and_cancels_the_acquire() {
+    for outcome in [Outcome::Denied { reason: "the text".into() }, Outcome::LimitReached { limit: "the text".into() }] {
+        script(move |mut script| {
+            script.queue();
+            script.renew_at(1);
+            script.list(1, &[]);
+            let batch = script.repeated();
+            script.answer(batch, outcome.clone());
+            assert!(script.errors[&'a'].to_string().contains("the text"));
+            assert_eq!(script.submitted()[0].1, [(2, "cancel 1".to_owned())]);
+        });
+    }
+}
+
+#[test]
+fn l11_an_older_member_is_asked_again_on_a_new_connection_and_after_three_seconds() {
+    script(|mut script| {
+        script.queue();
+        script.disconnect();
+        script.client.set_revision(WAITS_REVISION - 1);
+        script.connect();
+        let batch = script.repeated();
+        script.answer(batch, Outcome::Queued);
+        for _ in 0..2 {
+            script.renew_newest(Vec::new());
+            script.run(2000);
+        }
+        let batch = script.repeated();
+        script.answer(batch, granted(5));
+        assert!(script.has('a') && script.lists() == 0);
+    });
+}

@@ -1,0 +1,118 @@
+//! Very many waiters: they cost nothing while they are idle, and they delay no release.
+
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use lock_client::{LockClient, Mode};
+use plumeria_tests::lab::{Blow, Checked, Cluster, Hosts, run_test};
+use test_cluster::DEADLINE;
+use test_size::short_or_long;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+fn server() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"))
+}
+
+/// Number of a member's requests whose kind begins with this text.
+fn requests(cluster: &Cluster, member: u64, kind: &str) -> Checked<u64> {
+    let (page, sample) = (cluster.metrics(member)?, format!("_requests_total{{kind=\"{kind}"));
+    let lines = page.lines().filter(|line| line.contains(&sample));
+    Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum())
+}
+
+async fn until_requests(cluster: &Cluster, member: u64, kind: &str, count: u64) -> Checked<()> {
+    let began = Instant::now();
+    while requests(cluster, member, kind)? < count {
+        assert!(began.elapsed() < DEADLINE, "fewer than {count} requests of the kind {kind}");
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+/// The long variant measures the rate of 60,000 waiters.
+#[test]
+fn l11_idle_waiters_cause_no_requests_and_are_not_repeated_after_a_failover() {
+    for &clients in short_or_long(&[2][..], &[1, 100]) {
+        run_test(idle_waiters(clients, short_or_long(2400, 60_000)));
+    }
+}
+
+/// Half of the waiters want a lock each, and the others a permit of one semaphore.
+async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
+    let mut cluster = Cluster::start(server(), 3)?;
+    cluster.agree_on_any_view().await?;
+    let holder = LockClient::builder(cluster.endpoints()).connect().await?;
+    let slots = |client: &LockClient| client.semaphore("slots", 1).expect("a semaphore");
+    let permit = slots(&holder).acquire().await.expect("it is free");
+    let locks = (0..count / 2).map(|lock| holder.acquire(lock.to_string(), Mode::Exclusive));
+    let guards: Vec<_> = locks.collect::<FuturesUnordered<_>>().collect().await;
+    let (mut waiters, mut all) = (JoinSet::new(), Vec::new());
+    for first in 0..clients {
+        let client = LockClient::builder(cluster.endpoints()).connect().await?;
+        for lock in (first..count / 2).step_by(clients as usize) {
+            let (client, slots) = (client.clone(), slots(&client));
+            waiters.spawn(async move { client.acquire(lock.to_string(), Mode::Exclusive).await.is_ok() });
+            waiters.spawn(async move { slots.acquire().await.is_ok() });
+        }
+        all.push(client);
+    }
+    let began = Instant::now();
+    while holder.sessions().await?.iter().map(|session| session.waits).sum::<u64>() < count {
+        assert!(began.elapsed() < DEADLINE, "the waiters are not queued");
+        sleep(Duration::from_millis(50)).await;
+    }
+    // A client has the answers to its acquires when it has that to a later request.
+    for client in &all {
+        assert!(matches!(slots(client).try_acquire().await, Ok(None)));
+    }
+
+    let old = cluster.agree_on_any_view().await?.primary;
+    cluster.stop(old, Blow::Kill).await?;
+    let primary = cluster.agree_on_any_view().await?.primary;
+    until_requests(&cluster, primary, "query", clients).await?;
+    let (began, before) = (Instant::now(), requests(&cluster, primary, "")?);
+    let renewals = requests(&cluster, primary, "keep_alive")?;
+    until_requests(&cluster, primary, "keep_alive", renewals + (clients + 1) * short_or_long(2, 8)).await?;
+    let rate = (requests(&cluster, primary, "")? - before) as f64 / began.elapsed().as_secs_f64();
+    let (acquires, lists) = (requests(&cluster, primary, "acquire")?, requests(&cluster, primary, "query")?);
+    writeln!(
+        std::io::stderr(),
+        "{count} idle waiters of {clients} clients: {rate:.1} requests/s with renewals; \
+         since the failover {acquires} acquires and {lists} lists"
+    )?;
+    // The first renewal can raise the floor, which changes the version.
+    assert!(rate < 100.0 && acquires == 0 && lists <= 3 * clients);
+
+    drop(permit);
+    assert!(matches!(waiters.join_next().await, Some(Ok(true))));
+    holder.abandon();
+    drop(guards);
+    Ok(())
+}
+
+#[test]
+fn with_flushes_of_200_ms_a_release_overtakes_20_000_acquires_of_its_client() {
+    run_test(async {
+        let (hosts, mut cluster) = (Hosts::new()?, Cluster::new(server(), Cluster::loopback(1)?)?);
+        cluster.set_through(1, hosts.entrance(1)?);
+        cluster.launch(1)?;
+        cluster.agree_on_any_view().await?;
+        let client = LockClient::builder(cluster.endpoints()).connect().await?;
+        let slots = client.semaphore("slots", 1).expect("a semaphore");
+        let permit = slots.acquire().await.expect("it is free");
+        hosts.delay_flushes(1, Duration::from_millis(200))?;
+
+        let mut waiters: Vec<_> = (0..20_000).map(|_| Box::pin(tokio::task::unconstrained(slots.acquire()))).collect();
+        for waiter in &mut waiters {
+            assert!(futures::poll!(waiter).is_pending());
+        }
+        permit.release().await?;
+        let sent = requests(&cluster, 1, "acquire_permit")?;
+        assert!((2..20_000).contains(&sent), "the release has followed {sent} acquires");
+        assert!(waiters.remove(0).await.is_ok());
+        Ok(())
+    });
+}
