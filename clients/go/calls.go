@@ -12,7 +12,7 @@ import (
 const callPause = 50 * time.Millisecond
 
 // call asks the primary until it answers, or until ctx or the session ends. The call must be safe to
-// repeat.
+// repeat. The answer is the zero value if the primary does not know the call.
 func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 	return callWith(ctx, s, false, func(bool) wire.Call[T] { return c })
 }
@@ -51,6 +51,8 @@ func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(i
 			case <-s.context.Done():
 			}
 			continue
+		case !build(false).IsKnownTo(k.conn.Welcome):
+			return nothing, nil
 		}
 		answer, err := callOnce(ctx, k, isFetch, build)
 		var refusal *wire.Refusal

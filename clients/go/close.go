@@ -171,7 +171,7 @@ func (s *session) releaseUnused() {
 	}
 	s.spend(grants)
 	s.waitUntil(s.now.mono+s.timeout(answerWait), func() bool {
-		return s.outbox.due.Len() == 0 && s.outbox.floor() > s.outbox.last
+		return !s.outbox.hasDue() && s.outbox.floor() > s.outbox.last
 	})
 }
 

@@ -9,8 +9,6 @@ import (
 )
 
 const (
-	// Interval at which queued acquires are repeated: the longest delay that a lost notice causes.
-	askAgainInterval = 3 * time.Second
 	// Interval at which the client asks for the list of members.
 	membersInterval = time.Minute
 	// If a renewal brings a new revoke, a notice must follow within this time (L16).
@@ -40,9 +38,10 @@ type link struct {
 	// A wait for the write of a release has expired, and no submission was answered since. No release waits
 	// in that time, so an outage delays the users only once (C2).
 	isStalled bool
+	waits     waitCheck
 
 	// Monotonic times.
-	busyUntil, nextAskAgain, nextMembers, nextProbe time.Duration
+	busyUntil, nextMembers, nextProbe time.Duration
 	// Monotonic time by which a notice must arrive, or 0.
 	noticeDue time.Duration
 	// Whether the client attaches the session again, or asks another member for its view.
@@ -115,6 +114,8 @@ func (s *session) attach(conn *wire.Conn) *link {
 	if s.ended == nil {
 		// Many clients arrive together after a failover, and their questions can wait.
 		k.nextMembers = s.now.mono + s.pace.spread
+		// Notices get lost with a connection.
+		k.waits.isDue = true
 		s.link = k
 		close(s.linked)
 		conn.BeforeWrite(k.submit)
@@ -170,6 +171,8 @@ func (k *link) fetchNotices() {
 		for _, some := range all {
 			if some.Session == s.id {
 				k.noticeDue = 0
+				// An empty list says that notices may be lost.
+				k.waits.isDue = k.waits.isDue || len(some.Notices) == 0
 				s.onNotices(some.Notices)
 			}
 		}
@@ -205,10 +208,7 @@ func (k *link) onTime() {
 	if len(k.keepAlives) < keepAlivesMax && (s.pace.lastKeepAlive == 0 || now >= s.pace.lastKeepAlive+interval) {
 		k.keepAlive()
 	}
-	if now >= k.nextAskAgain {
-		k.nextAskAgain = now + askAgainInterval
-		s.askAgain()
-	}
+	k.checkWaits()
 	if now >= k.nextMembers {
 		k.nextMembers = now + membersInterval
 		send(k, wire.GetStatus(), func(status wire.Status, _ *wire.Refusal) {
@@ -240,7 +240,11 @@ func (k *link) keepAlive() {
 	s.pace.lastKeepAlive = sent.mono
 	k.keepAlives = append(k.keepAlives, &sent)
 	stamp := s.pace.stamp
-	send(k, wire.Renew(s.id, stamp, s.outbox.floor()), func(renewed wire.Renewed, refusal *wire.Refusal) {
+	call := wire.RenewWaits(s.id, stamp, s.outbox.floor())
+	if !call.IsKnownTo(k.conn.Welcome) {
+		call = wire.Renew(s.id, stamp, s.outbox.floor())
+	}
+	send(k, call, func(renewed wire.Renewed, refusal *wire.Refusal) {
 		k.keepAlives = without(k.keepAlives, &sent)
 		if refusal == nil {
 			refusal = renewed.Refusal
@@ -257,6 +261,7 @@ func (k *link) keepAlive() {
 		if renewed.Session == s.id && renewed.Stamp == stamp {
 			s.renew(sent)
 		}
+		k.onWaitsVersion(renewed.WaitsVersion)
 		k.hasServed, s.pace.silences = true, 0
 		s.pace.answerTime = longer(s.now.mono-sent.mono, s.pace.answerTime/4*3)
 		s.pace.spread = shorter(longer(renewed.Spread, s.pace.spread/4*3), s.lease.length/5)

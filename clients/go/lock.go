@@ -146,7 +146,8 @@ func (l *lock) settle() {
 	if l.grant == nil {
 		s.cache.remove(l)
 	}
-	s.outbox.setDue(&l.ticket, l.nextStep() != nil)
+	_, due := l.nextStep()
+	s.outbox.setDue(&l.ticket, due)
 	if l.isBlank() && l.waiters.Len() == 0 && !l.isFlushing && s.locks[l.name] == l {
 		delete(s.locks, l.name)
 	}

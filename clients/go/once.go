@@ -75,6 +75,7 @@ type Mark struct {
 // all callers in one period, at most one starts the job. Skipping is not an error.
 //
 // The job runs under the exclusive lock with this name. Its context and the error are as in [Client.Do].
+// Operators see the run as failed if job returns an error or panics, and as lost if its lock ends first.
 func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 	job func(context.Context, Run) error) (Once, error) {
 	period, err := schedule.PeriodAt(time.Unix(0, int64(c.config.clock().wall)))
@@ -115,16 +116,17 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			err = withLoss(ctx, err, loss)
 		}
 	}()
-	if once.Done, err = guard.mark(ctx, job.Period, started, job.RetryAfterFailure); err != nil || once.Done != nil {
+	record := runRecord{guard: guard, job: job, started: started}
+	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
 		return once, err
 	}
 	once.Ran = true
-	err = guard.run(ctx, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) })
-	if err == nil && job.RetryAfterFailure {
-		// A success counts even if ctx has ended meanwhile.
-		_, err = guard.mark(context.Background(), job.Period, started, false)
+	// This also reports a panic as a failure.
+	defer record.report(false)
+	if err = guard.run(ctx, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) }); err != nil {
+		return once, err
 	}
-	return once, err
+	return once, record.succeed()
 }
 
 const periodMax = 366 * 24 * time.Hour
@@ -154,18 +156,69 @@ func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	return Period{time.UnixMilli(start), time.UnixMilli(start + length)}, nil
 }
 
-// mark returns the mark of another run, or nil if the period belongs to this one (L35).
-func (g *Guard) mark(ctx context.Context, period Period, started time.Time, onlyChecks bool) (*Mark, error) {
-	write, err := g.beginWrite()
-	if err != nil {
+// runRecord stores a run in the cluster. While a member has an older version, a run has a mark but no outcome.
+type runRecord struct {
+	guard   *Guard
+	job     Job
+	started time.Time
+	write   wire.Write
+	// Whether the cluster waits for the outcome.
+	isOpen bool
+}
+
+// begin returns the mark of another run, or nil if the period belongs to this one (L35).
+func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
+	if r.write, err = r.guard.beginWrite(); err != nil {
 		return nil, err
 	}
-	answer, err := ask(ctx, &g.hold, wire.SetMark(write, period.Start, period.End, started, onlyChecks))
+	period, retries := r.job.Period, r.job.RetryAfterFailure
+	answer, err := ask(ctx, &r.guard.hold, wire.BeginRun(r.write, period.Start, period.End, r.started, retries))
+	if r.isOpen = answer != nil; err == nil && !r.isOpen {
+		answer, err = r.mark(ctx, retries)
+	}
 	if err != nil {
 		return nil, err
 	}
 	if taken := answer.Taken; taken != nil {
 		return &Mark{Process(taken.Process), Period{taken.From, taken.Until}, taken.Started, taken.Token}, nil
 	}
-	return nil, g.writeError(answer)
+	return nil, r.guard.writeError(*answer)
+}
+
+// succeed fails only if the period still needs its mark. A success counts even if the caller's context has ended.
+func (r *runRecord) succeed() (err error) {
+	if r.report(true) || !r.job.RetryAfterFailure {
+		return nil
+	}
+	if r.write, err = r.guard.beginWrite(); err != nil {
+		return err
+	}
+	answer, err := r.mark(context.Background(), false)
+	if err != nil {
+		return err
+	}
+	return r.guard.writeError(*answer)
+}
+
+// report sends the first outcome, and returns whether the cluster has stored it. Without one, the run is lost.
+func (r *runRecord) report(hasSucceeded bool) bool {
+	if !r.isOpen {
+		return false
+	}
+	r.isOpen = false
+	ctx, cancel := context.WithTimeout(context.Background(), answerWait)
+	defer cancel()
+	if hasSucceeded && r.job.RetryAfterFailure {
+		// This outcome marks the period, so it is worth a wait until the guard ends.
+		ctx = context.Background()
+	}
+	ended := time.Unix(0, int64(r.guard.session.config.clock().wall))
+	isStored, err := ask(ctx, &r.guard.hold, wire.EndRun(r.write, hasSucceeded, ended))
+	return err == nil && isStored
+}
+
+func (r *runRecord) mark(ctx context.Context, onlyChecks bool) (*wire.Written, error) {
+	period := r.job.Period
+	answer, err := ask(ctx, &r.guard.hold, wire.SetMark(r.write, period.Start, period.End, r.started, onlyChecks))
+	return &answer, err
 }

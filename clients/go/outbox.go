@@ -19,6 +19,23 @@ const (
 	busyPause = 20 * time.Millisecond
 )
 
+// priority is the kind of request that is due.
+type priority uint8
+
+const (
+	notDue priority = iota
+	// A release, cancel or downgrade.
+	freeing
+	repeating
+	asking
+)
+
+// A submission is filled in this order. Each kind has a share, so that none starves under load.
+var shares = [...]struct {
+	priority priority
+	most     int
+}{{freeing, 192}, {repeating, 48}, {asking, wire.SubmissionMax}, {freeing, wire.SubmissionMax}}
+
 // requester is a lock or a permit.
 type requester interface {
 	// nextRequest returns nil if no request is needed any more.
@@ -29,7 +46,8 @@ type requester interface {
 type ticket struct {
 	owner requester
 	// Nil unless a request is due.
-	entry *list.Element
+	entry    *list.Element
+	priority priority
 	// Closed when the next request is written. Nil if no user waits for that.
 	written chan struct{}
 }
@@ -52,8 +70,8 @@ type request struct {
 // outbox has the requests of a session. The session's mutex guards it.
 type outbox struct {
 	session *session
-	// The values are of type *ticket.
-	due list.List
+	// By priority. The values are of type *ticket.
+	due [asking + 1]list.List
 	// Requests whose submission was refused or whose connection has ended.
 	again []*request
 	// Numbered requests from the floor on, in the order of their numbers.
@@ -64,14 +82,21 @@ type outbox struct {
 }
 
 // setDue adds a requester, or removes one whose users have given up (C7).
-func (o *outbox) setDue(t *ticket, isDue bool) {
-	if isDue && t.entry == nil {
-		t.entry = o.due.PushBack(t)
-		o.session.wake()
-	} else if !isDue && t.entry != nil {
-		o.due.Remove(t.entry)
-		t.entry = nil
+func (o *outbox) setDue(t *ticket, due priority) {
+	if t.priority == due {
+		return
 	}
+	if t.entry != nil {
+		o.due[t.priority].Remove(t.entry)
+	}
+	if t.priority, t.entry = due, nil; due != notDue {
+		t.entry = o.due[due].PushBack(t)
+		o.session.wake()
+	}
+}
+
+func (o *outbox) hasDue() bool {
+	return o.due[freeing].Len()+o.due[repeating].Len()+o.due[asking].Len() > 0
 }
 
 // awaitWrites unlocks the session. It returns when these requests have left the process, the connection
@@ -113,17 +138,23 @@ func (o *outbox) floor() uint64 {
 }
 
 // take returns the requests of the next submission.
-func (o *outbox) take() []*request {
+func (o *outbox) take(onlyFrees bool) []*request {
 	var batch []*request
 	for len(batch) < wire.SubmissionMax && len(o.again) > 0 {
 		batch, o.again = append(batch, o.again[0]), o.again[1:]
 	}
-	for len(batch) < wire.SubmissionMax && o.due.Len() > 0 && o.last+1 < o.floor()+wire.RequestWindow {
-		next := o.due.Front().Value.(*ticket)
-		o.setDue(next, false)
-		if r := next.owner.nextRequest(); r != nil {
-			r.written, next.written = next.written, nil
-			batch = append(batch, r)
+	hasRoom := func() bool { return len(batch) < wire.SubmissionMax && o.last+1 < o.floor()+wire.RequestWindow }
+	for _, share := range shares {
+		if onlyFrees && share.priority != freeing {
+			continue
+		}
+		for due, left := &o.due[share.priority], share.most; left > 0 && due.Len() > 0 && hasRoom(); left-- {
+			next := due.Front().Value.(*ticket)
+			o.setDue(next, notDue)
+			if r := next.owner.nextRequest(); r != nil {
+				r.written, next.written = next.written, nil
+				batch = append(batch, r)
+			}
 		}
 	}
 	return batch
@@ -139,7 +170,9 @@ func (k *link) submit() (written []chan struct{}) {
 		limit = urgentSubmissionsMax
 	}
 	for s.link == k && len(k.submissions) < limit && s.now.mono >= k.busyUntil {
-		sent := &submission{requests: s.outbox.take(), sent: s.now.mono}
+		// Acquires leave most of the window to releases.
+		onlyFrees := k.requestsInFlight() >= submissionsMax*wire.SubmissionMax
+		sent := &submission{requests: s.outbox.take(onlyFrees), sent: s.now.mono}
 		if len(sent.requests) == 0 {
 			break
 		}
@@ -156,6 +189,13 @@ func (k *link) submit() (written []chan struct{}) {
 		})
 	}
 	return written
+}
+
+func (k *link) requestsInFlight() (count int) {
+	for _, sent := range k.submissions {
+		count += len(sent.requests)
+	}
+	return count
 }
 
 // submission is a batch of requests in flight.
@@ -184,10 +224,15 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 			s.end(errSessionGone)
 			return
 		}
+		if outcomes[i].Kind == wire.LimitReached && r.Command.OnlyFrees() {
+			// A full cluster has a small window. The request holds the floor, so the window reaches it.
+			s.outbox.again = append(s.outbox.again, r)
+			continue
+		}
 		r.isAnswered = true
 		r.answered(r.Number, outcomes[i])
 	}
-	if s.outbox.due.Len() > 0 || len(s.outbox.again) > 0 {
+	if s.outbox.hasDue() || len(s.outbox.again) > 0 {
 		s.wake()
 	}
 }

@@ -93,24 +93,25 @@ func (p *permit) settle() {
 		}
 		p.triesBehind = nil
 	}
-	s.outbox.setDue(&p.ticket, p.nextStep() != nil)
+	_, due := p.nextStep()
+	s.outbox.setDue(&p.ticket, due)
 }
 
-func (p *permit) nextStep() func(*permit) *request {
+func (p *permit) nextStep() (func(*permit) *request, priority) {
 	switch {
 	case p.isPending:
 	case p.number == 0 && !p.isOver && len(p.releasesAhead) == 0:
-		return (*permit).ask
+		return (*permit).ask, asking
 	case p.number != 0 && p.mustRelease:
-		return (*permit).release
+		return (*permit).release, freeing
 	case p.number != 0 && p.token == 0 && p.isStale:
-		return (*permit).ask
+		return (*permit).ask, repeating
 	}
-	return nil
+	return nil, notDue
 }
 
 func (p *permit) nextRequest() *request {
-	step := p.nextStep()
+	step, _ := p.nextStep()
 	if step == nil {
 		return nil
 	}
@@ -153,11 +154,9 @@ func (p *permit) onAcquire(_ uint64, outcome wire.Outcome) {
 
 func (p *permit) release() *request {
 	command := wire.Command{Kind: wire.ReleasePermit, Name: p.name, Acquire: p.number}
-	return p.session.outbox.number(command, func(_ uint64, outcome wire.Outcome) {
+	return p.session.outbox.number(command, func(uint64, wire.Outcome) {
 		p.isPending = false
-		if outcome.Kind != wire.LimitReached {
-			p.forget()
-		}
+		p.forget()
 		p.settle()
 	})
 }

@@ -6,7 +6,7 @@ import "example.org/plumeria/clients/go/internal/wire"
 // acquire of a local waiter become one request, and a waiter that gives up early
 // costs nothing.
 func (l *lock) nextRequest() *request {
-	step := l.nextStep()
+	step, _ := l.nextStep()
 	if step == nil {
 		return nil
 	}
@@ -15,29 +15,29 @@ func (l *lock) nextRequest() *request {
 }
 
 // nextStep returns the method that makes the next request, or nil if none is needed.
-func (l *lock) nextStep() func(*lock) *request {
+func (l *lock) nextStep() (func(*lock) *request, priority) {
 	switch w := l.front(); {
 	case l.isPending:
 	case l.toRelease != 0:
-		return (*lock).release
+		return (*lock).release, freeing
 	case l.grant != nil:
 		if l.grant.mustDowngrade && l.grant.token > l.forced {
-			return (*lock).downgrade
+			return (*lock).downgrade, freeing
 		}
 	case l.place.number != 0:
 		if !l.isPlaceUseful() {
-			return (*lock).cancel
+			return (*lock).cancel, freeing
 		}
 		if l.place.isStale {
-			return (*lock).repeat
+			return (*lock).repeat, repeating
 		}
 	case w == nil:
 	case !w.isSet():
-		return (*lock).acquire
+		return (*lock).acquire, asking
 	case w.isGathered():
-		return (*lock).acquireAll
+		return (*lock).acquireAll, asking
 	}
-	return nil
+	return nil, notDue
 }
 
 // isPlaceUseful reports whether the first waiter needs the queued acquire. An exclusive grant is not
@@ -100,8 +100,8 @@ func (l *lock) repeat() *request {
 	command := wire.Command{Kind: wire.Acquire, Name: l.name, Mode: asked.mode.wire()}
 	answered := func(_ uint64, outcome wire.Outcome) {
 		l.isPending = false
-		// The access rules have changed. The place remains until a cancel removes it.
-		if outcome.Kind != wire.Denied {
+		// After a refusal, the acquire may still have its place or a grant. A cancel ends both.
+		if refusalIn(l.name, outcome) == nil {
 			l.onAcquire(asked, outcome)
 		}
 		l.refuseWaiters(outcome)
@@ -138,11 +138,7 @@ func (l *lock) refuseWaiters(outcome wire.Outcome) {
 func (l *lock) cancel() *request {
 	asked := l.place
 	l.place = place{}
-	return l.ask(wire.Command{Kind: wire.Cancel, Acquire: asked.number}, func(_ uint64, outcome wire.Outcome) {
-		if outcome.Kind == wire.LimitReached {
-			l.place = asked
-		}
-	})
+	return l.ask(wire.Command{Kind: wire.Cancel, Acquire: asked.number}, func(uint64, wire.Outcome) {})
 }
 
 // release joins the queue again in the same request if a local user waits.
@@ -179,7 +175,6 @@ func (l *lock) downgrade() *request {
 			if g.demand == demandShare {
 				g.demand = demandNothing
 			}
-		case wire.LimitReached:
 		default:
 			// The server does not know the grant, so an operator has ended it.
 			l.onForced(g.token)

@@ -181,21 +181,6 @@ func (s *session) renew(sent instant) {
 	s.settle()
 }
 
-// askAgain repeats all queued acquires, so that a lost notice does no harm (L11).
-func (s *session) askAgain() {
-	for _, l := range s.locks {
-		if l.place.number != 0 {
-			l.place.isStale = true
-			s.touch(l)
-		}
-	}
-	for p := range s.permits.all {
-		p.isStale = true
-		p.settle()
-	}
-	s.settle()
-}
-
 // keepTime does what depends only on time, until the session ends.
 func (s *session) keepTime() {
 	// Timers stand still while the machine sleeps, so the clocks are read regularly.

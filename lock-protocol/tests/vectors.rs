@@ -11,6 +11,8 @@ use lock_protocol::{LockServiceRequest as Call, LockServiceResponse as Answer, *
 use tarpc::{ClientMessage, Response, ServerError};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/go/internal/wire/testdata/vectors.txt");
+/// Calls that the libraries for Go and Java do not make.
+const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operator-vectors.txt");
 const HEADER: &str = "\
 # Frames of the client protocol, written by lock-protocol/tests/vectors.rs.
 # Each line has a name and a whole frame in hexadecimal. The comment above it shows the message.
@@ -229,16 +231,155 @@ fn watches(vectors: &mut Vectors) {
     vectors.answer("fetch_changes/lost", Answer::FetchChanges(Ok(Changes::Lost)));
 }
 
+fn waits(vectors: &mut Vectors) {
+    let (session, version) = (SESSION, WaitsVersion(u64::MAX));
+    vectors.call(
+        "renew_waits",
+        Call::RenewWaits { renew: vec![KeepAlive { session, stamp: 9, floor: RequestNumber(128) }] },
+    );
+    let renewed = |answer, version| {
+        let renewed = RenewedSessions { answers: vec![(session, answer)], load: Load::default() };
+        Answer::RenewWaits(Ok(RenewedWaits { renewed, versions: vec![version] }))
+    };
+    vectors.answer("renew_waits", renewed(Ok(Renewed { stamp: 9, notices: Vec::new(), more: false }), Some(version)));
+    vectors.answer("renew_waits/ended", renewed(Err(Refusal::SessionGone), None));
+    vectors.call("list_waits", Call::ListWaits { session });
+    let waits =
+        SessionWaits { version, below: RequestNumber(130), waiting: vec![RequestNumber(5), RequestNumber(128)] };
+    vectors.answer("list_waits", Answer::ListWaits(Ok(waits)));
+    vectors
+        .answer("fetch_notices/lost", Answer::FetchNotices(Ok(vec![SessionNotices { session, notices: Vec::new() }])));
+}
+
+fn failed_job() -> Job {
+    let ClientIdentity { client, host, pid } = identity();
+    let period = Period::new(1_800_000_000_000, 1_800_003_600_000).expect("a period");
+    let run = Mark {
+        name: name("a"),
+        period,
+        started_ms: 1_800_000_000_123,
+        session: SESSION,
+        client,
+        host,
+        pid,
+        token: TOKEN,
+    };
+    let schedule =
+        Schedule { expression: "0 * * * *".into(), time_zone: "UTC".into(), next_start_ms: period.until_ms() };
+    let outcome = RunOutcome::Failed { status: Some(-2) };
+    Job { run, is_marked: true, outcome, ended_ms: Some(1_800_000_001_000), schedule: Some(schedule) }
+}
+
+fn runs(vectors: &mut Vectors) {
+    let Mark { session, token, period, started_ms, .. } = failed_job().run;
+    let mark = SetMark { session, name: name("a"), token, number: 3, period, started_ms, only_check: false };
+    vectors.call(
+        "begin_run",
+        Call::BeginRun { run: BeginRun { marks_on_success: true, reports_end: true, ..mark.into() } },
+    );
+    let begun = |marked, latest| Answer::BeginRun(Ok(Some(Begun { marked, latest })));
+    let running = Job { outcome: RunOutcome::Running, ended_ms: None, schedule: None, ..failed_job() };
+    vectors.answer("begin_run", begun(Marked::Yours, None));
+    vectors.answer("begin_run/taken", begun(Marked::Taken(failed_job().run), Some(failed_job())));
+    vectors.answer("begin_run/not_held", begun(Marked::NotHeld, Some(running)));
+    vectors.answer("begin_run/older_member", Answer::BeginRun(Ok(None)));
+    let end = |outcome| EndRun { session, name: name("a"), number: 3, outcome, ended_ms: period.until_ms() };
+    vectors.call("end_run", Call::EndRun { end: end(RunOutcome::Succeeded) });
+    vectors.call("end_run/failed", Call::EndRun { end: end(RunOutcome::Failed { status: None }) });
+    vectors.answer("end_run", Answer::EndRun(Ok(true)));
+}
+
+fn page<T>(entry: T) -> Page<T> {
+    Page { entries: vec![entry], more: true }
+}
+
+fn jobs(vectors: &mut Vectors) {
+    vectors.call("jobs", Call::Jobs { prefix: "a".into(), after: None });
+    let outcomes = [RunOutcome::Succeeded, failed_job().outcome, RunOutcome::Lost, RunOutcome::Unknown];
+    let entries = outcomes.map(|outcome| Job { outcome, ..failed_job() }).into();
+    vectors.answer("jobs", Answer::Jobs(Ok(Page { entries, more: false })));
+    vectors.call("delete_marks", Call::DeleteMarks { prefix: "a".into(), after: Some(name("a/1")) });
+    vectors.answer("delete_marks", Answer::DeleteMarks(Ok(DeletedMarks { count: 1000, next: Some(name("a/2")) })));
+    let nesting = Nesting { session: SESSION, parent: SessionId(3) };
+    vectors.call("set_parent", Call::SetParent { nesting });
+    vectors.answer("set_parent", Answer::SetParent(Ok(true)));
+    vectors.call("nestings", Call::Nestings { prefix: "a".into(), after: Some(SessionId(3)) });
+    vectors.answer("nestings", Answer::Nestings(Ok(page(nesting))));
+}
+
+fn owners(vectors: &mut Vectors) {
+    let ClientIdentity { client, host, pid } = identity();
+    let entry = SessionEntry {
+        session: SESSION,
+        client,
+        host,
+        pid,
+        lease_ms: 15_000,
+        lease_left_ms: Some(9000),
+        locks: 2,
+        permits: 3,
+        waits: 4,
+    };
+    let owned = OwnedSession { entry, identity: "shop".into(), lock_entries: 130, is_evicted: true };
+    vectors.call("owned_sessions", Call::OwnedSessions { after: Some(SessionId(3)) });
+    vectors.answer("owned_sessions", Answer::OwnedSessions(Ok(page(owned))));
+    vectors.call("end_session", Call::EndSession { session: SESSION, now: false });
+    vectors.answer("end_session", Answer::EndSession(Ok(Evicted::Ending { lease_left_ms: 9000 })));
+    vectors.answer("end_session/ended", Answer::EndSession(Ok(Evicted::Ended)));
+    vectors.answer("end_session/not_found", Answer::EndSession(Ok(Evicted::NotFound)));
+    let used = Amounts { sessions: 1, lock_entries: 130, watches: 2, marks: 3 };
+    let shop = IdentityUse { identity: "shop".into(), used, quota: Quota { marks: Some(200), ..Quota::default() } };
+    let resources = vec![ResourceUse { resource: "sessions".into(), used: 1, limit: 100_000 }];
+    vectors.call("usage", Call::Usage { after: Some("mail".into()) });
+    vectors.answer("usage", Answer::Usage(Ok(Usage { resources, identities: page(shop) })));
+}
+
+fn records(vectors: &mut Vectors) {
+    use history::{Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Kind, Order, Record};
+
+    let (start_ms, end_ms) = (1_800_000_000_000, 1_800_003_600_000);
+    let query = HistoryQuery {
+        prefix: "a".into(),
+        exact: true,
+        since_ms: start_ms,
+        until_ms: end_ms,
+        order: Order::Latest,
+        limit: 1000,
+    };
+    vectors.call("history", Call::History { query });
+    let record = Record {
+        resource: Resource::Lock(name("a")),
+        kind: Kind::Wait,
+        session: SESSION,
+        identity: identity(),
+        number: 200,
+        mode: Some(Mode::Exclusive),
+        value: None,
+        start_ms,
+        is_start_estimated: false,
+        end_ms,
+        outcome: Ended::Granted,
+        status: None,
+        blockers: vec![Blocker { session: SessionId(3), identity: identity(), token: TOKEN }],
+    };
+    let gaps = vec![Gap { start_ms, end_ms: start_ms + 1000, cause: GapCause::Down }];
+    let page = HistoryPage { records: vec![record], more: false, gaps, now_ms: end_ms, threshold_ms: 1000 };
+    vectors.answer("history", Answer::History(Ok(page)));
+}
+
 #[test]
 fn the_published_vectors_have_the_bytes_of_the_messages() {
+    check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs]);
+    check(OPERATOR_FILE, &[jobs, owners, records]);
+}
+
+fn check(file: &str, parts: &[fn(&mut Vectors)]) {
     let mut vectors = Vectors(HEADER.to_owned());
-    for add in [sessions, status, commands, values_and_marks, watches] {
-        add(&mut vectors);
-    }
+    parts.iter().for_each(|add| add(&mut vectors));
     if env::var_os("PLUMERIA_WRITE_VECTORS").is_some() {
-        fs::write(FILE, &vectors.0).expect("the vectors are written");
+        fs::write(file, &vectors.0).expect("the vectors are written");
     }
     // Comments may differ, because they show the names of fields.
     let frames = |text: &str| text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(frames(&fs::read_to_string(FILE).expect("the file of vectors exists")), frames(&vectors.0));
+    assert_eq!(frames(&fs::read_to_string(file).expect("the file of vectors exists")), frames(&vectors.0));
 }

@@ -54,6 +54,11 @@ type Command struct {
 	Waits         bool
 }
 
+// OnlyFrees reports whether the command asks for nothing, so that no limit but the window applies.
+func (c Command) OnlyFrees() bool {
+	return c.Kind == Cancel || c.Kind == Downgrade || c.Kind == ReleasePermit || c.Kind == Release && !c.Requeues
+}
+
 // Wanted is one lock of a set.
 type Wanted struct {
 	Name string

@@ -35,8 +35,9 @@ func (c Cluster) String() string { return fmt.Sprintf("%016x%016x", c.high, c.lo
 
 // Welcome says which member has answered.
 type Welcome struct {
-	Cluster Cluster
-	Member  uint64
+	Cluster  Cluster
+	Member   uint64
+	Revision uint32
 }
 
 // Unwelcome is the error of a member that has named its cluster, but does not serve this client.
@@ -150,5 +151,5 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it has revision %d of the protocol, and the Go library needs %d: %w",
 			revision, revisionMin, ErrTooOld)}
 	}
-	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:])}, nil
+	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:]), revision}, nil
 }

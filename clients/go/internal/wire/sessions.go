@@ -19,7 +19,19 @@ const (
 	methodAttach        = 24
 	methodRenew         = 25
 	methodFetchNotices  = 26
+	methodRenewWaits    = 27
+	methodBeginRun      = 28
+	methodEndRun        = 29
+	methodListWaits     = 38
 )
+
+// RevisionTeams is the first revision with the calls from RenewWaits on.
+const RevisionTeams = 6
+
+// IsKnownTo reports whether the member knows the call. If not, it would close the connection.
+func (c Call[T]) IsKnownTo(member Welcome) bool {
+	return c.method < methodRenewWaits || member.Revision >= RevisionTeams
+}
 
 // RefusalKind is the variant of a Refusal.
 type RefusalKind uint8
@@ -147,6 +159,8 @@ type Renewed struct {
 	Notices   []Notice
 	Spread    time.Duration
 	IsCrowded bool
+	// Changes with the answer to ListWaits. It can be nil.
+	WaitsVersion *uint64
 }
 
 // Renew sends a keep-alive.

@@ -19,6 +19,7 @@ var (
 	holder   = Party{Process: process, Mode: Exclusive, Token: token}
 	waiter   = Party{Process: process, Mode: Shared}
 	position = Position{math.MaxUint64, 128}
+	waits    = Waits{math.MaxUint64, 130, []uint64{5, 128}}
 	write    = Write{session, "a", token, 3}
 
 	from, until, started = time.UnixMilli(1_800_000_000_000), time.UnixMilli(1_800_003_600_000),
@@ -66,6 +67,11 @@ var calls = map[string]anyCall{
 	"fetch_notices":    erased(FetchNotices()),
 	"publish":          erased(Publish(write, "10.0.0.7:80")),
 	"set_mark":         erased(SetMark(write, from, until, started, true)),
+	"renew_waits":      erased(RenewWaits(session, 9, 128)),
+	"list_waits":       erased(ListWaits(session)),
+	"begin_run":        erased(BeginRun(write, from, until, started, true)),
+	"end_run":          erased(EndRun(write, true, until)),
+	"end_run/failed":   erased(EndRun(write, false, until)),
 	"read_locks":       erased(ReadLocks("a", "a/1", 1000, true)),
 	"read_locks/first": erased(ReadLocks("", "", 1, false)),
 	"fetch_changes":    erased(FetchChanges("a", position, 5*time.Second)),
@@ -127,7 +133,16 @@ var answers = map[string]any{
 		{201, "a", ChangeWaiting, waiter},
 		{201, "a", ChangeLeft, Party{Process: Process{Session: session}}},
 	}, &position},
-	"fetch_changes/lost": Changes{},
+	"fetch_changes/lost":     Changes{},
+	"renew_waits":            Renewed{Session: session, Stamp: 9, WaitsVersion: &waits.Version},
+	"renew_waits/ended":      Renewed{Session: session, Refusal: &Refusal{Kind: RefusedSessionGone}},
+	"list_waits":             waits,
+	"fetch_notices/lost":     []SessionNotices{{Session: session}},
+	"begin_run":              &Written{},
+	"begin_run/taken":        &Written{Taken: &Mark{process, from, until, started, token}},
+	"begin_run/not_held":     &Written{IsNotHeld: true},
+	"begin_run/older_member": (*Written)(nil),
+	"end_run":                true,
 }
 
 type vector struct {

@@ -71,9 +71,7 @@ func SetMark(w Write, from, until, started time.Time, onlyChecks bool) Call[Writ
 	decode := func(d *decoder) Written {
 		switch d.variant("Marked", 4) {
 		case 1:
-			d.string()
-			mark := Mark{From: d.time(), Until: d.time(), Started: d.time(), Process: readProcess(d), Token: d.uint()}
-			return Written{Taken: &mark}
+			return Written{Taken: readMark(d)}
 		case 2:
 			return Written{IsNotHeld: true}
 		case 3:
@@ -82,6 +80,67 @@ func SetMark(w Write, from, until, started time.Time, onlyChecks bool) Call[Writ
 		return Written{}
 	}
 	return Call[Written]{method: methodSetMark, encode: encode, decode: decode}
+}
+
+func readMark(d *decoder) *Mark {
+	d.string()
+	return &Mark{From: d.time(), Until: d.time(), Started: d.time(), Process: readProcess(d), Token: d.uint()}
+}
+
+// BeginRun is like SetMark, for a run that ends with EndRun. The answer is nil if the cluster cannot store
+// outcomes yet.
+func BeginRun(w Write, from, until, started time.Time, marksOnSuccess bool) Call[*Written] {
+	mark := SetMark(w, from, until, started, false)
+	encode := func(e *encoder) {
+		mark.encode(e)
+		e.bool(false) // It has no schedule.
+		e.bool(marksOnSuccess)
+		e.bool(true) // It reports its end.
+	}
+	decode := func(d *decoder) *Written {
+		if !d.bool() {
+			return nil
+		}
+		written := mark.decode(d)
+		if d.bool() {
+			skipJob(d)
+		}
+		return &written
+	}
+	return Call[*Written]{method: methodBeginRun, encode: encode, decode: decode}
+}
+
+// Variants of the outcome of a run, and their number.
+const runSucceeded, runFailed, runOutcomeCount = 1, 2, 5
+
+func skipJob(d *decoder) {
+	_, _ = readMark(d), d.bool()
+	if d.variant("RunOutcome", runOutcomeCount) == runFailed && d.bool() {
+		d.uint32()
+	}
+	if d.bool() {
+		d.time()
+	}
+	if d.bool() {
+		_, _, _ = d.string(), d.string(), d.time()
+	}
+}
+
+// EndRun reports the outcome of the run that began with this write. The answer says whether it is stored.
+func EndRun(w Write, hasSucceeded bool, ended time.Time) Call[bool] {
+	encode := func(e *encoder) {
+		e.uint(w.Session)
+		e.string(w.Name)
+		e.uint(w.Number)
+		if hasSucceeded {
+			e.uint(runSucceeded)
+		} else {
+			e.uint(runFailed)
+			e.bool(false) // It has no exit status.
+		}
+		e.uint(uint64(ended.UnixMilli()))
+	}
+	return Call[bool]{method: methodEndRun, encode: encode, decode: (*decoder).bool}
 }
 
 func (d *decoder) time() time.Time { return time.UnixMilli(int64(d.uint())) }

@@ -1,0 +1,38 @@
+package wire
+
+import "sort"
+
+// RenewWaits is like Renew, and its answer has a version.
+func RenewWaits(session, stamp, floor uint64) Call[Renewed] {
+	renew := Renew(session, stamp, floor)
+	decode := func(d *decoder) Renewed {
+		r := renew.decode(d)
+		if d.one(); d.bool() {
+			version := d.uint()
+			r.WaitsVersion = &version
+		}
+		return r
+	}
+	return Call[Renewed]{method: methodRenewWaits, encode: renew.encode, decode: decode}
+}
+
+// Waits are the queued acquires of a session.
+type Waits struct {
+	Version uint64
+	// The list says nothing about requests from this number on.
+	Below uint64
+	// Numbers of the acquires that wait and are allowed, in ascending order.
+	Waiting []uint64
+}
+
+// Lacks reports whether the client must repeat this queued acquire.
+func (w Waits) Lacks(acquire uint64) bool {
+	i := sort.Search(len(w.Waiting), func(i int) bool { return w.Waiting[i] >= acquire })
+	return acquire < w.Below && (i == len(w.Waiting) || w.Waiting[i] != acquire)
+}
+
+// ListWaits asks for the queued acquires of a session.
+func ListWaits(session uint64) Call[Waits] {
+	decode := func(d *decoder) Waits { return Waits{d.uint(), d.uint(), list(d, (*decoder).uint)} }
+	return Call[Waits]{method: methodListWaits, encode: func(e *encoder) { e.uint(session) }, decode: decode}
+}

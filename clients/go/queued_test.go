@@ -1,0 +1,147 @@
+package plumeria
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// counted counts the answers to each call.
+func counted(n *network) *[waitsCall + 1]atomic.Int64 {
+	var counts [waitsCall + 1]atomic.Int64
+	n.setFilter(func(method byte, answer []byte) []byte {
+		counts[method].Add(1)
+		return answer
+	})
+	return &counts
+}
+
+func waitForPermits(t *testing.T, client *Client, name string, count int) (last *future[*Permit]) {
+	ctx := limited(t)
+	for i := 0; i < count; i++ {
+		last = start(func() (*Permit, error) { return client.Semaphore(name, 1).Acquire(ctx) })
+	}
+	return last
+}
+
+func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), new(network)
+	client := c.connect(t, Config{Dial: n.dial, Lease: 5 * time.Second})
+	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
+	waitForPermits(t, client, name, 600)
+	untilQueuedPermits(t, client, 600)
+	counts := counted(n)
+	n.reset(false)
+	eventually(t, "two renewals without a list", func() bool {
+		lists, renewals := counts[waitsCall].Load(), counts[renewCall].Load()
+		eventually(t, "two renewals", func() bool { return counts[renewCall].Load() >= renewals+2 })
+		return lists > 0 && counts[waitsCall].Load() == lists
+	})
+	equal(t, counts[submitCall].Load(), 0)
+}
+
+func TestL11WithAnOlderMemberALostNoticeDoesNoHarmAndJobsRunOnce(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	n := network{revision: 5, filter: func(method byte, answer []byte) []byte {
+		if method > noticesCall {
+			t.Errorf("the member does not know call %d", method)
+		}
+		return withoutNotices(method, answer)
+	}}
+	client := c.connect(t, Config{Dial: n.dial})
+	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
+	first := waitForPermits(t, client, name, 1)
+	untilQueuedPermits(t, client, 1)
+	waitForPermits(t, client, name, 2*roundMax)
+	untilQueuedPermits(t, client, 2*roundMax+1)
+	check(t, permit.Release())
+	must(first.get())(t)
+
+	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}, RetryAfterFailure: true}
+	for _, runs := range []bool{true, false} {
+		equal(t, must(client.RunJob(limited(t), job, func(context.Context, Run) error { return nil }))(t).Ran, runs)
+	}
+}
+
+func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), new(network)
+	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Minute}), 5000
+	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
+	guard := must(client.Acquire(limited(t), name))(t)
+	// No acquire gets an answer, so the floor stays.
+	var answers sync.WaitGroup
+	answers.Add(1)
+	defer answers.Done()
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == submitCall {
+			answers.Wait()
+		}
+		return answer
+	})
+	waitForPermits(t, client, name, count)
+	until(t, "all waiters", client, func(s *session) bool { return len(s.permits.all) > count })
+	check(t, permit.Release())
+	check(t, guard.Release())
+	use(t, c.connect(t, Config{}), name)
+}
+
+func TestARunHasAnOutcome(t *testing.T) {
+	c := commonCluster(t)
+	client := c.connect(t, Config{})
+	const jobsCall, succeeded, failed = 30, 1, 2
+	for i, test := range []struct {
+		work    func() error
+		outcome byte
+	}{{func() error { return nil }, succeeded}, {func() error { return errors.New("no") }, failed}, {nil, failed}} {
+		name, token := fmt.Sprint(t.Name(), i), uint64(0)
+		func() {
+			defer func() { equal(t, recover() != nil, test.work == nil) }()
+			client.RunOnce(limited(t), name, Schedule{Period: periodMax}, func(_ context.Context, run Run) error {
+				token = run.Guard.Token()
+				return test.work()
+			})
+		}()
+		jobs := rawCall(t, c.endpoints[0], append(append([]byte{jobsCall, byte(len(name))}, name...), 0))
+		equal(t, bytes.Contains(jobs, append(appendVarints(nil, uint64(os.Getpid()), token), 1, test.outcome)), true)
+	}
+}
+
+func TestAQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(t *testing.T) {
+	files := t.TempDir()
+	check(t, exec.Command(serverProgram(), "certs", files, "--member=1", "--client=app").Run())
+	allow := func(prefix string) {
+		rule := "[[rule]]\nclient = 'app'\nprefix = '" + prefix + "'\nmay = ['acquire', 'list']\n" +
+			"quota = { sessions = 2, lock-entries = 16, watches = 0, marks = 0 }\n"
+		check(t, os.WriteFile(files+"/rules", []byte(rule), 0o600))
+	}
+	allow("a")
+	c := ownCluster(t, 1, func(int) []string {
+		return []string{"--tls-cert", files + "/member-1.crt", "--tls-key", files + "/member-1.key",
+			"--tls-ca", files + "/ca.crt", "--access-rules", files + "/rules"}
+	})
+	config := Config{Endpoints: c.endpoints, TLSCert: files + "/app.crt", TLSKey: files + "/app.key", TLSCA: files + "/ca.crt"}
+	holder, client, ctx := c.connect(t, config), c.connect(t, config), limited(t)
+	expect(t, errorOf(Connect(ctx, config)), ErrDenied, "quota")
+	expect(t, errorOf(client.Watch("a").Next(ctx)), ErrInvalid, "quota")
+	expect(t, errorOf(client.RunOnce(ctx, "a", Schedule{Period: time.Hour}, nil)), ErrLimit, "quota")
+
+	must(holder.Acquire(ctx, "a"))(t)
+	must(holder.Semaphore("a", 1).Acquire(ctx))(t)
+	lock, permit := acquiring(t, client, "a"), waitForPermits(t, client, "a", 1)
+	until(t, "checked waits", client, func(s *session) bool {
+		return len(s.queued()) == 2 && s.link != nil && s.link.waits.checked != nil
+	})
+	expect(t, errorOf(holder.Semaphore("a", 1).Acquire(ctx)), ErrLimit, "quota")
+	allow("b")
+	c.signal(0, syscall.SIGHUP)
+	expect(t, errorOf(lock.get()), ErrDenied, "no access rule")
+	expect(t, errorOf(permit.get()), ErrDenied, "no access rule")
+}
