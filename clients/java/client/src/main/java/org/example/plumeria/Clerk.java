@@ -343,15 +343,13 @@ final class Clerk {
         }
     }
 
-    /** Returns whether the requester is in the outbox. Without a session it is not, and the next one settles it. */
-    boolean setDue(Outbox.Requester requester, boolean wasDue, boolean isDue) {
-        if (session != null && isDue && !wasDue) {
-            session.outbox.due.add(requester);
+    /** Returns the requester's place in the outbox. Without a session it has none, and the next one settles it. */
+    Outbox.Due setDue(Outbox.Requester requester, Outbox.Due before, Outbox.Due due) {
+        if (session != null && due != before) {
+            session.outbox.move(requester, before, due);
             wakeWriter();
-        } else if (session != null && wasDue && !isDue) {
-            session.outbox.due.remove(requester);
         }
-        return session != null && isDue;
+        return session == null ? Outbox.Due.NONE : due;
     }
 
     void wakeWriter() {
@@ -426,11 +424,6 @@ final class Clerk {
         return isNews;
     }
 
-    /** Repeats all queued acquires, so that a lost notice does no harm (L11). */
-    void askAgain() {
-        List.copyOf(waiters).forEach(Waiter::askAgain);
-    }
-
     /** Counts the lease from the time at which an answered request was sent (L2). */
     void onRenewed(Lease renewed) {
         Session current = openSession();
@@ -481,7 +474,7 @@ final class Clerk {
         isClosing = isStopped = true;
         failWaiters(ClosedException::new);
         endSession("the client is closed");
-        queries.failAll();
+        queries.failAll(ClosedException::new);
         keeper.stop();
         timer.shutdown();
         progress.signalAll();

@@ -2,7 +2,6 @@ package org.example.plumeria;
 
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.Function;
 import org.example.plumeria.wire.Answers.Written;
 import org.example.plumeria.wire.Call;
 
@@ -27,40 +26,51 @@ public final class Guard extends Hold implements AutoCloseable {
         if (locks.size() > 1) {
             throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + locks.size());
         }
-        write(write -> Call.publish(write, value));
+        checked(ask(Call.publish(nextWrite(), value)));
     }
 
-    /** Writes a value or mark. It waits as long as the guard is valid. */
-    Written write(Function<Call.Write, Call<Written>> call) throws InterruptedException {
-        CompletableFuture<Written> answer = clerk.get(() -> {
+    /** Numbers a value or mark. */
+    Call.Write nextWrite() {
+        return clerk.get(() -> {
             check();
             locks.get(0).endAfterUse();
             Session session = clerk.openSession();
-            return clerk.queries.start(
-                    name(), call.apply(new Call.Write(session.id, name(), unreadToken(), ++session.writes)), false);
+            return new Call.Write(session.id, name(), unreadToken(), ++session.writes);
+        });
+    }
+
+    /** Makes a call about the grant. It waits as long as the guard is valid. */
+    <T> T ask(Call<T> call) throws InterruptedException {
+        CompletableFuture<T> answer = clerk.get(() -> {
+            check();
+            return clerk.queries.start(name(), call, false);
         });
         try {
             Waits.awaitAny(answer, ended());
             if (!answer.isDone()) {
                 check();
             }
-            Written written = Waits.await(answer);
-            if (!written.isHeld()) {
-                // Unless the guard has ended meanwhile, the notice of a forced release is on its way.
-                clerk.step(() -> {
-                    if (loss == null) {
-                        locks.get(0).onForced(unreadToken());
-                    }
-                });
-                check();
-            }
-            if (written.limit() != null) {
-                throw new RefusedException(name(), written.limit());
-            }
-            return written;
+            return Waits.await(answer);
         } finally {
             answer.cancel(false);
         }
+    }
+
+    /** Throws if the write has met a loss or a limit. */
+    Written checked(Written written) {
+        if (!written.isHeld()) {
+            // Unless the guard has ended meanwhile, the notice of a forced release is on its way.
+            clerk.step(() -> {
+                if (loss == null) {
+                    locks.get(0).onForced(unreadToken());
+                }
+            });
+            check();
+        }
+        if (written.limit() != null) {
+            throw new RefusedException(name(), written.limit());
+        }
+        return written;
     }
 
     /**

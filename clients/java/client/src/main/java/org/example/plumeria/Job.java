@@ -5,9 +5,7 @@ import java.time.Instant;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
-import java.util.function.Function;
 import org.example.plumeria.wire.Answers;
-import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
 /** A job in one period. At most one of all callers starts it, and runs never overlap. A job is immutable. */
@@ -148,7 +146,12 @@ public final class Job {
     private static <E extends Exception> Turn run(Turn turn, Work<E> work) throws E, InterruptedException {
         try (turn) {
             if (turn.status() == Turn.Status.RUNS) {
-                work.run(turn.guard());
+                try {
+                    work.run(turn.guard());
+                } catch (Throwable e) {
+                    turn.failed();
+                    throw e;
+                }
                 turn.succeeded();
             }
             return turn;
@@ -165,25 +168,21 @@ public final class Job {
     public Turn begin() throws InterruptedException {
         Guard guard = lock.tryAcquire().orElse(null);
         if (guard == null) {
-            return new Turn(Turn.Status.ACTIVE, activeRun(), null, null);
+            return new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }
         boolean runs = false;
         try {
-            long startedMs = client.clerk.settings.timeOfDayMs().getAsLong();
-            Answers.Party other = guard.write(mark(startedMs, retries)).takenBy();
+            Run run = new Run(guard, start, end, retries);
+            Answers.Party other = run.begin();
             runs = other == null;
             return other == null
-                    ? new Turn(Turn.Status.RUNS, null, guard, retries ? mark(startedMs, false) : null)
-                    : new Turn(Turn.Status.DONE, Party.of(other), null, null);
+                    ? new Turn(Turn.Status.RUNS, null, run)
+                    : new Turn(Turn.Status.DONE, Party.of(other), null);
         } finally {
             if (!runs) {
                 guard.release(true);
             }
         }
-    }
-
-    private Function<Call.Write, Call<Answers.Written>> mark(long startedMs, boolean onlyChecks) {
-        return write -> Call.setMark(write, start.toEpochMilli(), end.toEpochMilli(), startedMs, onlyChecks);
     }
 
     private @Nullable Party activeRun() throws InterruptedException {

@@ -121,6 +121,7 @@ final class Keeper {
     private void refuseWithoutSession(String reason) {
         if (clerk.session == null) {
             clerk.failWaiters(name -> new RefusedException(name, reason));
+            clerk.queries.failAll(name -> new RefusedException(name, reason));
         }
     }
 

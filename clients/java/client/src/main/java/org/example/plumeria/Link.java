@@ -28,9 +28,6 @@ final class Link {
     private static final int KEEP_ALIVES_MAX = 8;
 
     private static final long BUSY_PAUSE = 20 * Clerk.MS;
-    /** The longest delay that a lost notice causes. */
-    private static final long ASK_AGAIN_INTERVAL = 3 * Clerk.SECOND;
-
     private static final long MEMBERS_INTERVAL = 60 * Clerk.SECOND;
     /** If a renewal brings a new revoke, a notice must follow within this time (L16). */
     private static final long NOTICE_GRACE = 200 * Clerk.MS;
@@ -52,6 +49,7 @@ final class Link {
     private final Clerk clerk;
     private final Session session;
     private final Connection connection;
+    private final WaitCheck waits;
     private @Nullable Thread writer;
     private volatile boolean hasWork;
     private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
@@ -75,7 +73,6 @@ final class Link {
     // Monotonic times.
     private long lastKeepAlive = Long.MIN_VALUE;
     private long busyUntil;
-    private long nextAskAgain;
     private long nextMembers;
     private long nextProbe;
     private long noticeDue = Long.MAX_VALUE;
@@ -84,6 +81,7 @@ final class Link {
         this.clerk = clerk;
         this.session = session;
         this.connection = connection;
+        waits = new WaitCheck(clerk, this);
         // Many clients arrive together after a failover, and this question can wait.
         nextMembers = clerk.now + clerk.pace.spread;
     }
@@ -193,6 +191,10 @@ final class Link {
         return connection.close(why);
     }
 
+    boolean knows(Call<?> call) {
+        return connection.knows(call);
+    }
+
     <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
         long id = connection.nextId();
         pending.put(id, new Pending<>(call, onAnswer, onRefusal));
@@ -264,9 +266,9 @@ final class Link {
             isStalled = false;
             clerk.progress.signalAll();
             for (int i = 0; i < batch.size(); i++) {
-                batch.get(i).onOutcome(outcomes.get(i));
+                session.outbox.onOutcome(batch.get(i), outcomes.get(i));
             }
-            if (!session.outbox.due.isEmpty() || !session.outbox.again.isEmpty()) {
+            if (session.outbox.hasDue() || !session.outbox.again.isEmpty()) {
                 wake();
             }
         }
@@ -278,7 +280,10 @@ final class Link {
                 false,
                 notices -> {
                     noticeDue = notices.isEmpty() ? noticeDue : Long.MAX_VALUE;
-                    clerk.onNotices(notices);
+                    notices.forEach(clerk::onNotices);
+                    if (notices.contains(List.of())) {
+                        waits.onNoticesLost();
+                    }
                     fetchNotices();
                 },
                 this::end);
@@ -319,10 +324,7 @@ final class Link {
         if (keepAlives.size() < KEEP_ALIVES_MAX && now >= lastKeepAlive + length / (isUrgent ? 10 : 5)) {
             keepAlive();
         }
-        if (now >= nextAskAgain) {
-            nextAskAgain = now + ASK_AGAIN_INTERVAL;
-            clerk.askAgain();
-        }
+        waits.onTick();
         if (now >= nextMembers) {
             nextMembers = now + MEMBERS_INTERVAL;
             send(
@@ -352,7 +354,10 @@ final class Link {
     private void keepAlive() {
         Lease renewed = new Lease(session.lease.length(), clerk.now, clerk.wall);
         lastKeepAlive = clerk.now;
-        Call<Renewed> call = Call.renew(session.id, ++session.stamp, session.outbox.floor());
+        Call<Renewed> call = Call.renewWaits(session.id, ++session.stamp, session.outbox.floor());
+        if (!knows(call)) {
+            call = Call.renew(session.id, session.stamp, session.outbox.floor());
+        }
         keepAlives.put(send(call, false, answer -> onRenewed(renewed, answer), this::onRefusal), clerk.now);
     }
 
@@ -367,6 +372,7 @@ final class Link {
             noticeDue = Math.min(noticeDue, clerk.now + NOTICE_GRACE);
         }
         clerk.onRenewed(renewed);
+        waits.onVersion(answer.waitsVersion());
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
         if (answer.isCrowded()) {

@@ -4,6 +4,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
+import org.example.plumeria.Outbox.Due;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Notice;
@@ -17,17 +18,23 @@ import org.jspecify.annotations.Nullable;
  * unanswered request (L13), and notices take effect only while it has none. So the order in which answers and
  * notices arrive does not matter. Only a forced release ends the guards at once (L23).
  */
-final class LocalLock implements Outbox.Requester {
+final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** An acquire that waits in the primary's queue. */
     record Place(long number, Mode mode, boolean isSet) {}
 
     private enum Step {
-        NONE,
-        RELEASE,
-        CANCEL,
-        REPEAT,
-        ACQUIRE,
-        ACQUIRE_SET
+        NONE(Due.NONE),
+        RELEASE(Due.FREEING),
+        CANCEL(Due.FREEING),
+        REPEAT(Due.REPEATING),
+        ACQUIRE(Due.ASKING),
+        ACQUIRE_SET(Due.ASKING);
+
+        final Due due;
+
+        Step(Due due) {
+            this.due = due;
+        }
     }
 
     final String name;
@@ -54,7 +61,7 @@ final class LocalLock implements Outbox.Requester {
     /** The client must repeat the queued acquire to learn its state (L11). */
     private boolean isPlaceStale;
 
-    private boolean isDue;
+    private Due due = Due.NONE;
     /** Token of a grant that must be released, or 0. */
     private long toRelease;
     /** Greatest tokens that the primary has confirmed as released, and that an operator has ended. */
@@ -87,7 +94,7 @@ final class LocalLock implements Outbox.Requester {
     }
 
     boolean isReleaseDue() {
-        return isDue && toRelease != 0;
+        return due == Due.FREEING && toRelease != 0;
     }
 
     boolean isUsedAgainst(Mode mode) {
@@ -137,7 +144,13 @@ final class LocalLock implements Outbox.Requester {
         }
     }
 
-    void askAgain() {
+    @Override
+    public long queuedNumber() {
+        return place == null ? 0 : place.number();
+    }
+
+    @Override
+    public void askAgain() {
         isPlaceStale = place != null;
         clerk.touch(this);
     }
@@ -149,7 +162,8 @@ final class LocalLock implements Outbox.Requester {
         place = null;
         granted = revoked = null;
         toRelease = released = forced = unconfirmed = 0;
-        isPending = isDue = false;
+        isPending = false;
+        due = Due.NONE;
         clerk.touch(this);
     }
 
@@ -201,7 +215,7 @@ final class LocalLock implements Outbox.Requester {
             uninformed.forEach(Waiter::onInUse);
             uninformed.clear();
         }
-        isDue = clerk.setDue(this, isDue, nextStep() != Step.NONE);
+        due = clerk.setDue(this, due, nextStep().due);
         if (isBlank() && waiters.isEmpty() && !isInHook) {
             clerk.locks.remove(name, this);
         }
@@ -322,7 +336,7 @@ final class LocalLock implements Outbox.Requester {
     /** The request is made when it is sent. So a release and the next acquire can become one request. */
     @Override
     public Outbox.@Nullable Entry nextRequest(Outbox outbox) {
-        isDue = false;
+        due = Due.NONE;
         Step step = nextStep();
         isPending |= step != Step.NONE;
         return switch (step) {
@@ -346,8 +360,8 @@ final class LocalLock implements Outbox.Requester {
         return new Outbox.Entry(
                 new Call.Request(asked.number(), Command.acquire(name, asked.mode() == Mode.EXCLUSIVE)),
                 then((number, outcome) -> {
-                    // After a change of the access rules, the place remains until a cancel removes it.
-                    if (outcome.kind() != Outcome.Kind.DENIED) {
+                    // After a refusal, the acquire may still have its place or a grant. A cancel ends both.
+                    if (!outcome.isRefusal()) {
                         onAcquire(asked, outcome);
                     }
                 }));
@@ -356,9 +370,7 @@ final class LocalLock implements Outbox.Requester {
     /** A cancel also ends the grant if the primary has made it meanwhile (L12). */
     private Outbox.Entry askCancel(Outbox outbox, Place asked) {
         place = null;
-        return outbox.number(
-                Command.cancel(name, asked.number()),
-                then((number, outcome) -> place = outcome.isRefusal() ? asked : null));
+        return outbox.number(Command.cancel(name, asked.number()), then((number, outcome) -> {}));
     }
 
     private Outbox.Entry askRelease(Outbox outbox) {

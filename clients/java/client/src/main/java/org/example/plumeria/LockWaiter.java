@@ -106,8 +106,8 @@ final class LockWaiter extends Waiter<Guard> {
     }
 
     @Override
-    void askAgain() {
-        locks.forEach(LocalLock::askAgain);
+    List<LocalLock> acquires() {
+        return locks;
     }
 
     /** One lock has lost its place or grant. The others give back theirs, and the set asks again. */

@@ -2,8 +2,10 @@ package org.example.plumeria;
 
 import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.EnumMap;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
 import org.example.plumeria.wire.Call;
@@ -16,6 +18,20 @@ final class Outbox {
     private static final int SUBMISSION_MAX = 256;
     /** Numbers must be below the floor plus this. */
     private static final int WINDOW = 4096;
+
+    /** Shares of a submission, so that no kind of request starves under load. */
+    private static final int FREEING_SHARE = 192;
+
+    private static final int REPEATING_SHARE = 48;
+
+    /** The kind of request that is due. */
+    enum Due {
+        NONE,
+        /** A release or cancel. It goes first. */
+        FREEING,
+        REPEATING,
+        ASKING
+    }
 
     /** A lock or a permit. */
     interface Requester {
@@ -37,20 +53,42 @@ final class Outbox {
             this.request = request;
             this.handler = handler;
         }
-
-        void onOutcome(Outcome outcome) {
-            isAnswered = true;
-            handler.onOutcome(request.number(), outcome);
-        }
     }
 
-    final Set<Requester> due = new LinkedHashSet<>();
+    private final Map<Due, Set<Requester>> due = new EnumMap<>(Due.class);
     /** Requests whose submission was refused, or whose connection has ended. */
     final Queue<Entry> again = new ArrayDeque<>();
     /** Numbered requests from the floor on. */
     private final Queue<Entry> window = new ArrayDeque<>();
 
     private long last;
+
+    void move(Requester requester, Due from, Due to) {
+        requesters(from).remove(requester);
+        if (to != Due.NONE) {
+            requesters(to).add(requester);
+        }
+    }
+
+    private Set<Requester> requesters(Due kind) {
+        return due.computeIfAbsent(kind, unused -> new LinkedHashSet<>());
+    }
+
+    boolean hasDue() {
+        return !requesters(Due.FREEING).isEmpty()
+                || !requesters(Due.REPEATING).isEmpty()
+                || !requesters(Due.ASKING).isEmpty();
+    }
+
+    void onOutcome(Entry entry, Outcome outcome) {
+        if (outcome.kind() == Outcome.Kind.LIMIT_REACHED && entry.request.command().onlyFrees) {
+            // A full cluster has a small window. The request holds the floor, so the window reaches it.
+            again.add(entry);
+        } else {
+            entry.isAnswered = true;
+            entry.handler.onOutcome(entry.request.number(), outcome);
+        }
+    }
 
     Entry number(Command command, Handler handler) {
         Entry entry = new Entry(new Call.Request(++last, command), handler);
@@ -72,14 +110,22 @@ final class Outbox {
         while (batch.size() < SUBMISSION_MAX && !again.isEmpty()) {
             batch.add(again.remove());
         }
-        while (batch.size() < SUBMISSION_MAX && !due.isEmpty() && last + 1 < floor() + WINDOW) {
-            Requester first = due.iterator().next();
-            due.remove(first);
+        fill(batch, requesters(Due.FREEING), FREEING_SHARE);
+        fill(batch, requesters(Due.REPEATING), REPEATING_SHARE);
+        fill(batch, requesters(Due.ASKING), SUBMISSION_MAX);
+        fill(batch, requesters(Due.FREEING), SUBMISSION_MAX);
+        return batch;
+    }
+
+    private void fill(List<Entry> batch, Set<Requester> from, int most) {
+        int end = Math.min(batch.size() + most, SUBMISSION_MAX);
+        while (batch.size() < end && !from.isEmpty() && last + 1 < floor() + WINDOW) {
+            Requester first = from.iterator().next();
+            from.remove(first);
             Entry entry = first.nextRequest(this);
             if (entry != null) {
                 batch.add(entry);
             }
         }
-        return batch;
     }
 }

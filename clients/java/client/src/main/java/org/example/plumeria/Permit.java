@@ -35,6 +35,6 @@ public final class Permit extends Hold implements AutoCloseable {
 
     @Override
     boolean isReleaseDue() {
-        return request.isDue;
+        return request.due == Outbox.Due.FREEING;
     }
 }

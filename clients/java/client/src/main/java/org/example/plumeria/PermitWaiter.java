@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import org.example.plumeria.Outbox.Due;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Notice;
@@ -11,7 +12,7 @@ import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
 /** One permit, from the wait until the primary has confirmed its release. It has at most one unanswered request. */
-final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
+final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, WaitCheck.Acquire {
     private final Semaphore semaphore;
     /** Tries that wait for this permit's release. A try must not fail because of the client's own release. */
     private final List<PermitWaiter> triesBehind = new ArrayList<>();
@@ -28,7 +29,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
 
     private boolean isPending;
     private @Nullable CompletableFuture<Boolean> enabling;
-    boolean isDue;
+    Due due = Due.NONE;
 
     PermitWaiter(Semaphore semaphore, @Nullable Duration maxHold) {
         super(semaphore.clerk, semaphore.name, maxHold);
@@ -61,14 +62,25 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
     }
 
     @Override
-    void askAgain() {
+    List<PermitWaiter> acquires() {
+        return List.of(this);
+    }
+
+    @Override
+    public long queuedNumber() {
+        return isKnownInUse && token == 0 && !mustRelease ? number : 0;
+    }
+
+    @Override
+    public void askAgain() {
         isStale = true;
         settle();
     }
 
     void onSessionEnded() {
         number = token = 0;
-        isPending = isDue = mustRelease = false;
+        isPending = mustRelease = false;
+        due = Due.NONE;
         settle();
     }
 
@@ -103,7 +115,8 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
         } else if (session != null && !session.hasPermits) {
             enable(session);
         }
-        isDue = clerk.setDue(this, isDue, session != null && session.hasPermits && needsRequest());
+        Due kind = number == 0 ? Due.ASKING : mustRelease ? Due.FREEING : Due.REPEATING;
+        due = clerk.setDue(this, due, session != null && session.hasPermits && needsRequest() ? kind : Due.NONE);
     }
 
     /** The first permit of a session waits until the primary has checked that all members know semaphores. */
@@ -131,7 +144,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
 
     @Override
     public Outbox.@Nullable Entry nextRequest(Outbox outbox) {
-        isDue = false;
+        due = Due.NONE;
         if (!needsRequest()) {
             return null;
         }
@@ -171,9 +184,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester {
 
     private void onReleased(long asked, Outcome outcome) {
         isPending = false;
-        if (outcome.kind() != Outcome.Kind.LIMIT_REACHED) {
-            forget();
-        }
+        forget();
         settle();
     }
 

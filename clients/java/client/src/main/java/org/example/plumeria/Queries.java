@@ -1,10 +1,12 @@
 package org.example.plumeria;
 
+import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Function;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Refusal;
 
@@ -40,13 +42,17 @@ final class Queries {
     }
 
     void send(Link link) {
+        List<Query<?>> unknown = new ArrayList<>();
         for (Iterator<Query<?>> queries = unsent.iterator(); queries.hasNext() && sent.size() - fetches < SENT_MAX; ) {
             Query<?> query = queries.next();
-            if (!query.isFetch || fetches < FETCHES_MAX) {
+            if (!link.knows(query.call)) {
+                unknown.add(query);
+            } else if (!query.isFetch || fetches < FETCHES_MAX) {
                 queries.remove();
                 query.send(link);
             }
         }
+        unknown.forEach(Query::fallBack);
     }
 
     void onLinkEnded() {
@@ -55,9 +61,9 @@ final class Queries {
         fetches = 0;
     }
 
-    void failAll() {
+    void failAll(Function<String, RuntimeException> failure) {
         onLinkEnded();
-        List.copyOf(unsent).forEach(query -> query.answer.completeExceptionally(new ClosedException(query.name)));
+        List.copyOf(unsent).forEach(query -> query.answer.completeExceptionally(failure.apply(query.name)));
     }
 
     private final class Query<T> {
@@ -77,6 +83,10 @@ final class Queries {
             sent.add(this);
             fetches += isFetch ? 1 : 0;
             id = link.send(call, !isFetch, answer::complete, refusal -> onRefusal(link, refusal));
+        }
+
+        void fallBack() {
+            answer.complete(call.fallback());
         }
 
         private void onRefusal(Link link, Refusal refusal) {

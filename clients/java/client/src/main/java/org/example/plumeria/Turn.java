@@ -1,9 +1,7 @@
 package org.example.plumeria;
 
 import java.util.Optional;
-import java.util.function.Function;
-import org.example.plumeria.wire.Answers.Written;
-import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Call.RunOutcome;
 import org.jspecify.annotations.Nullable;
 
 /** One call of a {@link Job}: its run, or the reason to skip it. Any thread may close it. */
@@ -20,15 +18,12 @@ public final class Turn implements AutoCloseable {
 
     private final Status status;
     private final @Nullable Party by;
-    private final @Nullable Guard guard;
-    /** Sets the mark, if that waits for the success. */
-    private final @Nullable Function<Call.Write, Call<Written>> mark;
+    private final @Nullable Run run;
 
-    Turn(Status status, @Nullable Party by, @Nullable Guard guard, @Nullable Function<Call.Write, Call<Written>> mark) {
+    Turn(Status status, @Nullable Party by, @Nullable Run run) {
         this.status = status;
         this.by = by;
-        this.guard = guard;
-        this.mark = mark;
+        this.run = run;
     }
 
     /** {@return whether this call runs the job} */
@@ -48,29 +43,37 @@ public final class Turn implements AutoCloseable {
      * @throws IllegalStateException if this call skips the job
      */
     public Guard guard() {
-        if (guard == null) {
+        if (run == null) {
             throw new IllegalStateException("this call skips the job");
         }
-        return guard;
+        return run.guard;
     }
 
     /**
-     * Marks the period as done. Only a job with {@link Job#retryAfterFailure} needs this call.
+     * Records that the run has succeeded. For a job with {@link Job#retryAfterFailure}, this marks the period as done.
      *
-     * @throws LockLostException if the job's lock is lost
+     * @throws LockLostException if the job's lock is lost before the period is marked
      * @throws InterruptedException if the thread is interrupted
      */
     public void succeeded() throws InterruptedException {
-        if (mark != null) {
-            guard().write(mark);
+        if (run != null) {
+            run.succeed();
         }
     }
 
-    /** Ends the run, like {@link Guard#close}. */
+    /** Records that the run has failed, unless it has an outcome. */
+    public void failed() {
+        if (run != null) {
+            run.report(RunOutcome.FAILED);
+        }
+    }
+
+    /** Ends the run, like {@link Guard#close}. Without a recorded outcome, operators see it as unknown. */
     @Override
     public void close() {
-        if (guard != null) {
-            guard.close();
+        if (run != null) {
+            run.report(RunOutcome.UNKNOWN);
+            run.guard.close();
         }
     }
 }

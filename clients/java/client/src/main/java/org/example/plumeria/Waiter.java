@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -48,8 +49,8 @@ abstract class Waiter<T extends Hold> {
     /** Leaves them without a grant. */
     abstract void leave();
 
-    /** Repeats the acquire if the primary has queued it. */
-    abstract void askAgain();
+    /** The locks or the permit that the waiter needs. */
+    abstract List<? extends WaitCheck.Acquire> acquires();
 
     void begin(@Nullable Duration timeout) {
         clerk.admitUser(name);

@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
 import static org.example.plumeria.Support.lockctl;
 import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
@@ -16,6 +17,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
@@ -84,21 +87,8 @@ class ClusterTest {
             run("lock-server", "certs", folder.toString(), "--member=1", "--client=me");
         }
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nprefix = 'mine/'\nmay = ['acquire']\n");
-        String address = "127.0." + new Random().nextInt(1, 255) + "." + new Random().nextInt(2, 255) + ":9102";
-        Process member = new ProcessBuilder(
-                        "lock-server",
-                        "--id=1",
-                        "--cluster=1=" + address,
-                        "--data-dir=data",
-                        "--allow-volatile",
-                        "--log-mib=4",
-                        "--tls-cert=tls/member-1.crt",
-                        "--tls-key=tls/member-1.key",
-                        "--tls-ca=tls/ca.crt",
-                        "--access-rules=rules")
-                .directory(dir.toFile())
-                .redirectError(dir.resolve("log").toFile())
-                .start();
+        String address = anyAddress();
+        Process member = startWithRules(dir, address);
         try {
             Builder builder = Plumeria.builder().endpoints(address).connectTimeout(DEADLINE);
             assertTrue(assertThrows(RefusedException.class, builder::connect)
@@ -126,6 +116,72 @@ class ClusterTest {
             assertTrue(assertThrows(IllegalArgumentException.class, () -> builder.tls(wrong, wrong, wrong))
                     .getMessage()
                     .contains("PKCS #8"));
+        } finally {
+            member.destroyForcibly().waitFor();
+        }
+    }
+
+    private static String anyAddress() {
+        return "127.0." + new Random().nextInt(1, 255) + "." + new Random().nextInt(2, 255) + ":9102";
+    }
+
+    private static Process startWithRules(Path dir, String address) throws Exception {
+        return new ProcessBuilder(
+                        "lock-server",
+                        "--id=1",
+                        "--cluster=1=" + address,
+                        "--data-dir=data",
+                        "--allow-volatile",
+                        "--log-mib=4",
+                        "--tls-cert=tls/member-1.crt",
+                        "--tls-key=tls/member-1.key",
+                        "--tls-ca=tls/ca.crt",
+                        "--access-rules=rules")
+                .directory(dir.toFile())
+                .redirectError(dir.resolve("log").toFile())
+                .start();
+    }
+
+    private static void assertRefused(String text, Future<?> call) {
+        Throwable failure =
+                assertThrows(ExecutionException.class, () -> get(call)).getCause();
+        assertTrue(failure instanceof RefusedException && failure.getMessage().contains(text), failure::toString);
+    }
+
+    @Test
+    void aQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(@TempDir Path dir) throws Exception {
+        Path tls = dir.resolve("tls");
+        run("lock-server", "certs", tls.toString(), "--member=1", "--client=me");
+        String rule = "[[rule]]\nclient = 'me'\nmay = ['acquire', 'list']\n"
+                + "quota = { sessions = 2, lock-entries = 16, watches = 0, marks = 0 }\n";
+        Files.writeString(dir.resolve("rules"), rule);
+        String address = anyAddress();
+        Builder builder = Plumeria.builder()
+                .endpoints(address)
+                .connectTimeout(DEADLINE)
+                .tls(tls.resolve("me.crt"), tls.resolve("me.key"), tls.resolve("ca.crt"));
+        Process member = startWithRules(dir, address);
+        try (Plumeria holder = builder.connect();
+                Plumeria client = builder.connect();
+                Plumeria third = builder.build();
+                Guard guard = holder.acquire("a");
+                Permit permit = holder.semaphore("a", 1).acquire()) {
+            assertRefused("quota", inThread(() -> third.acquire("b")));
+            assertRefused("quota", third.watch("a").nextAsync());
+            assertRefused("quota", client.watch("a").nextAsync());
+            assertRefused("quota", client.job("job", DEADLINE, Duration.ZERO).runOnceAsync(held -> {}));
+
+            List<Future<?>> waits = List.of(
+                    inThread(() -> client.acquire("a")),
+                    inThread(() -> client.semaphore("a", 1).acquire()));
+            waitUntil(() -> client.clerk.get(() -> client.clerk.waiters.stream()
+                            .filter(waiter -> waiter.isKnownInUse)
+                            .count()
+                    == 2));
+            assertRefused("quota", inThread(() -> holder.semaphore("a", 1).acquire()));
+            Files.writeString(dir.resolve("rules"), rule + "prefix = 'b'\n");
+            waits.forEach(wait -> assertRefused("no access rule", wait));
+            assertTrue(guard.isValid() && permit.isValid());
         } finally {
             member.destroyForcibly().waitFor();
         }

@@ -370,9 +370,7 @@ class LocksTest {
                 assertTrue(client.request("outage").acquireAsync().cancel(false));
                 assertTrue(client.semaphore("outage", 1).acquireAsync().cancel(false));
             }
-            assertEquals(
-                    0,
-                    client.clerk.get(() -> client.clerk.openSession().outbox.due.size()));
+            assertFalse(client.clerk.get(() -> client.clerk.openSession().outbox.hasDue()));
         } finally {
             cluster.startMember(1);
         }

@@ -273,4 +273,26 @@ class WaitsTest {
         assertTrue(running.cancel(true) && guard.isValid() && end.complete(true));
         waitUntil(() -> get(job.runOnceAsync(fails)).status() == Turn.Status.DONE);
     }
+
+    @Test
+    void aRunHasAnOutcome(Plumeria client) throws Exception {
+        Duration day = Duration.ofDays(1);
+        client.job("outcome/0", day, Duration.ZERO).runOnce(guard -> {});
+        failureOf(client.job("outcome/1", day, Duration.ZERO).runOnceAsync(guard -> {
+            throw new IllegalStateException();
+        }));
+        client.job("outcome/2", day, Duration.ZERO).begin().close();
+        String jobs = lockctl(cluster.endpoints(), "marks", "--json", "outcome/");
+        assertTrue(jobs.matches("(?s).*\"succeeded\".*\"failed\".*\"unknown\".*"), jobs);
+    }
+
+    @Test
+    void aClosedWatchCancelsItsFetch(Plumeria client) throws Exception {
+        try (Watch watch = client.watch("quiet")) {
+            watch.next();
+            assertEquals(Optional.empty(), watch.poll(SHORTEST));
+            assertEquals(1, client.clerk.get(client.clerk.queries::size));
+        }
+        assertEquals(0, client.clerk.get(client.clerk.queries::size));
+    }
 }

@@ -1,6 +1,7 @@
 package org.example.plumeria.wire;
 
 import java.net.ProtocolException;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
@@ -13,8 +14,13 @@ public final class Answers {
     public record Opened(long session, long leaseMs) {}
 
     /** The answer to one keep-alive. */
-    public record Renewed(@Nullable Refusal refusal, List<Notice> notices, long spreadMs, boolean isCrowded) {
-        static Renewed read(Decoder in) throws ProtocolException {
+    public record Renewed(
+            @Nullable Refusal refusal,
+            List<Notice> notices,
+            long spreadMs,
+            boolean isCrowded,
+            @Nullable Long waitsVersion) {
+        static Renewed read(Decoder in, boolean hasVersion) throws ProtocolException {
             Decoder.require(in.number() == 1, "it renews another number of sessions");
             in.number();
             Refusal refusal = in.optional(Refusal::read);
@@ -24,7 +30,18 @@ public final class Answers {
                 notices = in.list(Notice::read);
                 in.flag();
             }
-            return new Renewed(refusal, notices, in.number(), in.flag());
+            long spreadMs = in.number();
+            boolean isCrowded = in.flag();
+            Decoder.require(!hasVersion || in.number() == 1, "it has another number of versions");
+            return new Renewed(refusal, notices, spreadMs, isCrowded, hasVersion ? in.optional(Decoder::number) : null);
+        }
+    }
+
+    /** The allowed acquires of a session that wait and have a number below {@code below}, in ascending order. */
+    public record SessionWaits(long version, long below, List<Long> waiting) {
+        /** Whether the client must repeat this queued acquire. */
+        public boolean lacks(long acquire) {
+            return acquire < below && Collections.binarySearch(waiting, acquire) < 0;
         }
     }
 
@@ -74,12 +91,37 @@ public final class Answers {
             if (variant != 1) {
                 return new Written(variant != 2, variant == 3 ? in.text() : null, null);
             }
+            return new Written(true, null, readMark(in));
+        }
+
+        static Written readBegun(Decoder in) throws ProtocolException {
+            Written marked = readMarked(in);
+            if (in.flag()) {
+                skipJob(in);
+            }
+            return marked;
+        }
+
+        private static void skipJob(Decoder in) throws ProtocolException {
+            readMark(in);
+            in.flag();
+            if (in.variant(5) == Call.RunOutcome.FAILED.variant) {
+                in.optional(Decoder::number);
+            }
+            in.optional(Decoder::number);
+            if (in.flag()) {
+                in.text();
+                in.text();
+                in.number();
+            }
+        }
+
+        private static Party readMark(Decoder in) throws ProtocolException {
             in.text();
             for (int time = 0; time < 3; time++) {
                 in.number();
             }
-            return new Written(
-                    true, null, new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), null));
+            return new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), null);
         }
     }
 

@@ -3,12 +3,15 @@ package org.example.plumeria.wire;
 import java.math.BigInteger;
 import java.net.ProtocolException;
 import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
 import java.util.function.Consumer;
 import org.example.plumeria.wire.Answers.Changes;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Answers.Position;
 import org.example.plumeria.wire.Answers.Renewed;
+import org.example.plumeria.wire.Answers.SessionWaits;
 import org.example.plumeria.wire.Answers.Status;
 import org.example.plumeria.wire.Answers.Written;
 import org.jspecify.annotations.Nullable;
@@ -25,7 +28,24 @@ public final class Call<T> {
         }
     }
 
+    /** How a run has ended. */
+    public enum RunOutcome {
+        SUCCEEDED(1),
+        FAILED(2),
+        UNKNOWN(4);
+
+        final int variant;
+
+        RunOutcome(int variant) {
+            this.variant = variant;
+        }
+    }
+
     private static final int STATUS = 5;
+    /** This call and all later ones need {@link #TEAM_REVISION}. */
+    private static final int RENEW_WAITS = 27;
+
+    private static final int TEAM_REVISION = 6;
     private static final int DEADLINE_S = 3600;
     /** The id of the trace and that of the span. */
     private static final int TRACE_BYTES = 17;
@@ -33,11 +53,26 @@ public final class Call<T> {
     private final int number;
     private final Consumer<Encoder> arguments;
     private final Decoder.Reader<T> reader;
+    private final @Nullable T fallback;
 
     private Call(int number, Consumer<Encoder> arguments, Decoder.Reader<T> reader) {
+        this(number, arguments, reader, null);
+    }
+
+    private Call(int number, Consumer<Encoder> arguments, Decoder.Reader<T> reader, @Nullable T fallback) {
+        this.fallback = fallback;
         this.number = number;
         this.arguments = arguments;
         this.reader = reader;
+    }
+
+    boolean isKnownIn(int revision) {
+        return number < RENEW_WAITS || revision >= TEAM_REVISION;
+    }
+
+    /** Takes the place of the answer if the member does not know this call about a run. */
+    public T fallback() {
+        return Objects.requireNonNull(fallback);
     }
 
     public byte[] frame(long id) {
@@ -96,19 +131,28 @@ public final class Call<T> {
     }
 
     public static Call<Renewed> renew(long session, long stamp, long floor) {
-        return new Call<>(25, out -> out.number(1).number(session).number(stamp).number(floor), Renewed::read);
+        return new Call<>(
+                25, out -> out.number(1).number(session).number(stamp).number(floor), in -> Renewed.read(in, false));
     }
 
-    /** A connection carries one session, so the answer has only its notices. */
-    public static Call<List<Notice>> fetchNotices() {
+    public static Call<Renewed> renewWaits(long session, long stamp, long floor) {
+        return new Call<>(RENEW_WAITS, renew(session, stamp, floor).arguments, in -> Renewed.read(in, true));
+    }
+
+    public static Call<SessionWaits> listWaits(long session) {
+        return new Call<>(
+                38,
+                out -> out.number(session),
+                in -> new SessionWaits(in.number(), in.number(), in.list(Decoder::number)));
+    }
+
+    /** A connection carries one session, so the answer has only its notices. An empty group reports lost ones. */
+    public static Call<List<List<Notice>>> fetchNotices() {
         Decoder.Reader<List<Notice>> ofSession = in -> {
             in.number();
             return in.list(Notice::read);
         };
-        return new Call<>(
-                26,
-                out -> {},
-                in -> in.list(ofSession).stream().flatMap(List::stream).toList());
+        return new Call<>(26, out -> {}, in -> in.list(ofSession));
     }
 
     public static Call<List<Outcome>> submit(long session, long floor, List<Request> requests) {
@@ -146,6 +190,32 @@ public final class Call<T> {
                         .number(startedMs)
                         .flag(onlyChecks),
                 Written::readMarked);
+    }
+
+    /** Begins a run without a schedule that reports its end. There is no answer if the cluster cannot store that. */
+    public static Call<Optional<Written>> beginRun(
+            Write write, long fromMs, long untilMs, long startedMs, boolean marksOnSuccess) {
+        Consumer<Encoder> mark = setMark(write, fromMs, untilMs, startedMs, false).arguments;
+        return new Call<>(
+                28,
+                mark.andThen(out -> out.flag(false).flag(marksOnSuccess).flag(true)),
+                in -> Optional.ofNullable(in.optional(Written::readBegun)),
+                Optional.empty());
+    }
+
+    /** Ends the run that began with this write. The answer says whether the outcome is stored. */
+    public static Call<Boolean> endRun(Write write, RunOutcome outcome, long endedMs) {
+        Consumer<Encoder> arguments = out -> {
+            out.number(write.session())
+                    .text(write.name())
+                    .number(write.number())
+                    .number(outcome.variant);
+            if (outcome == RunOutcome.FAILED) {
+                out.flag(false); // It has no exit status.
+            }
+            out.number(endedMs);
+        };
+        return new Call<>(29, arguments, Decoder::flag, false);
     }
 
     public static Call<Page> readLocks(String prefix, @Nullable String after, int limit, boolean watches) {

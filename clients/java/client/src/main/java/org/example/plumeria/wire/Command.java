@@ -9,8 +9,15 @@ public final class Command {
     public record Wanted(String name, boolean isExclusive) {}
 
     final Consumer<Encoder> writer;
+    /** Whether the command asks for nothing, so that no limit but the window applies. */
+    public final boolean onlyFrees;
 
     Command(Consumer<Encoder> writer) {
+        this(false, writer);
+    }
+
+    private Command(boolean onlyFrees, Consumer<Encoder> writer) {
+        this.onlyFrees = onlyFrees;
         this.writer = writer;
     }
 
@@ -19,11 +26,11 @@ public final class Command {
     }
 
     public static Command cancel(String name, long acquire) {
-        return new Command(out -> out.number(1).text(name).number(acquire));
+        return new Command(true, out -> out.number(1).text(name).number(acquire));
     }
 
     public static Command release(String name, long token) {
-        return new Command(out -> out.number(2).text(name).number(token).flag(false));
+        return new Command(true, out -> out.number(2).text(name).number(token).flag(false));
     }
 
     public static Command releaseAndRequeue(String name, long token, boolean isExclusive) {
@@ -45,6 +52,6 @@ public final class Command {
     }
 
     public static Command releasePermit(String name, long acquire) {
-        return new Command(out -> out.number(7).text(name).number(acquire));
+        return new Command(true, out -> out.number(7).text(name).number(acquire));
     }
 }

@@ -44,6 +44,7 @@ public final class Connection {
     private OutputStream out = OutputStream.nullOutputStream();
     private UUID cluster = NO_CLUSTER;
     private long member;
+    private int revision;
     private long lastId;
     private volatile @Nullable IOException closedBecause;
 
@@ -88,12 +89,19 @@ public final class Connection {
         if (welcome.get(10) != 0) {
             throw new ProtocolException(new String(rest, UTF_8));
         }
-        if (rest.length < Integer.BYTES
-                || ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt() < REVISION) {
+        if (rest.length >= Integer.BYTES) {
+            revision = ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt();
+        }
+        if (revision < REVISION) {
             throw new ProtocolException("it runs a version before 0.1.2: upgrade the members");
         }
         cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
         member = welcome.getLong(27);
+    }
+
+    /** A member closes the connection at a call that it does not know. */
+    public boolean knows(Call<?> call) {
+        return call.isKnownIn(revision);
     }
 
     public UUID cluster() {

@@ -20,6 +20,7 @@ import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Random;
 import java.util.Set;
 import java.util.TreeMap;
@@ -48,6 +49,11 @@ class VectorsTest {
             Map.entry("open_with", Call.open(NONCE, 15000, "indexer", "höst", 70000, 200)),
             Map.entry("attach", Call.attach(7, NONCE)),
             Map.entry("renew", Call.renew(7, 9, 128)),
+            Map.entry("renew_waits", Call.renewWaits(7, 9, 128)),
+            Map.entry("list_waits", Call.listWaits(7)),
+            Map.entry("begin_run", Call.beginRun(WRITE, 1800000000000L, 1800003600000L, 1800000000123L, true)),
+            Map.entry("end_run", Call.endRun(WRITE, Call.RunOutcome.SUCCEEDED, 1800003600000L)),
+            Map.entry("end_run/failed", Call.endRun(WRITE, Call.RunOutcome.FAILED, 1800003600000L)),
             Map.entry("close", Call.close(7)),
             Map.entry("status", Call.status()),
             Map.entry("submit", submission()),
@@ -122,7 +128,7 @@ class VectorsTest {
                 List.of(true, false, true, true),
                 List.of(answer("attach"), answer("attach/ended"), answer("close"), answer("enable_permits")));
         Notice forced = new Notice(Notice.Kind.FORCED, "a", 0, TOKEN, false, 0);
-        assertEquals(new Renewed(null, List.of(forced), 1500, true), answer("renew"));
+        assertEquals(new Renewed(null, List.of(forced), 1500, true, null), answer("renew"));
         assertEquals(Refusal.Kind.SESSION_GONE, ((Renewed) answer("renew/ended")).refusal().kind);
         assertRefused("close/not_primary", Refusal.Kind.NOT_PRIMARY, "10.0.0.2:7101");
         assertRefused("close/no_hint", Refusal.Kind.NOT_PRIMARY, "");
@@ -162,7 +168,8 @@ class VectorsTest {
                         new Notice(Notice.Kind.RECOVER, "", 0, 0, false, 0),
                         new Notice(Notice.Kind.PERMIT_GRANTED, "", 127, TOKEN, false, 130),
                         new Notice(Notice.Kind.PERMIT_FORCED, "a", 127, 0, false, 0)),
-                answer("fetch_notices"));
+                ((List<?>) answer("fetch_notices")).get(0));
+        assertEquals(List.of(List.of()), answer("fetch_notices/lost"));
         assertEquals(List.of(), answer("fetch_notices/none"));
 
         for (String call : List.of("publish", "set_mark")) {
@@ -182,6 +189,15 @@ class VectorsTest {
                 .forEach(kind -> changes.add(new Change(201, "a", kind, parties.get(changes.size()))));
         assertEquals(new Changes(changes, POSITION), answer("fetch_changes"));
         assertEquals(new Changes(List.of(), null), answer("fetch_changes/lost"));
+
+        assertEquals(new Renewed(null, List.of(), 0, false, -1L), answer("renew_waits"));
+        assertEquals(Refusal.Kind.SESSION_GONE, ((Renewed) answer("renew_waits/ended")).refusal().kind);
+        assertEquals(new Answers.SessionWaits(-1, 130, List.of(5L, 128L)), answer("list_waits"));
+        assertEquals(Optional.of(new Written(true, null, null)), answer("begin_run"));
+        assertEquals(Optional.of(new Written(true, null, HOLDER)), answer("begin_run/taken"));
+        assertEquals(Optional.of(new Written(false, null, null)), answer("begin_run/not_held"));
+        assertEquals(Optional.empty(), answer("begin_run/older_member"));
+        assertEquals(true, answer("end_run"));
         assertEquals(Set.of(), vectors.keySet());
     }
 

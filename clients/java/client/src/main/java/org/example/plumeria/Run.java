@@ -1,0 +1,80 @@
+package org.example.plumeria;
+
+import java.time.Instant;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.example.plumeria.wire.Answers;
+import org.example.plumeria.wire.Answers.Written;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Call.RunOutcome;
+import org.jspecify.annotations.Nullable;
+
+/** Records a job's run in the cluster. While a member has an older version, a run has a mark but no outcome. */
+final class Run {
+    final Guard guard;
+    private final Clerk clerk;
+    private final Call.Write write;
+    private final long fromMs;
+    private final long untilMs;
+    private final long startedMs;
+    private final boolean marksOnSuccess;
+    /** Whether the cluster waits for the outcome. */
+    private final AtomicBoolean isOpen = new AtomicBoolean();
+
+    private volatile boolean isMarked;
+
+    Run(Guard guard, Instant start, Instant end, boolean marksOnSuccess) {
+        this.guard = guard;
+        this.marksOnSuccess = marksOnSuccess;
+        clerk = guard.clerk;
+        write = guard.nextWrite();
+        fromMs = start.toEpochMilli();
+        untilMs = end.toEpochMilli();
+        startedMs = clerk.settings.timeOfDayMs().getAsLong();
+    }
+
+    /** Returns the run that has marked the period, or null if the period belongs to this one (L35). */
+    Answers.@Nullable Party begin() throws InterruptedException {
+        Optional<Written> begun = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess));
+        isOpen.set(begun.isPresent());
+        Written written = begun.isPresent() ? begun.get() : mark(write, marksOnSuccess);
+        return guard.checked(written).takenBy();
+    }
+
+    void succeed() throws InterruptedException {
+        if (!marksOnSuccess) {
+            report(RunOutcome.SUCCEEDED);
+        } else if (!isMarked) {
+            if (!isOpen.getAndSet(false) || !guard.ask(end(RunOutcome.SUCCEEDED))) {
+                guard.checked(mark(guard.nextWrite(), false));
+            }
+            isMarked = true;
+        }
+    }
+
+    /** The first report counts. It only informs operators, so an outage or a refusal is no error. */
+    void report(RunOutcome outcome) {
+        CompletableFuture<?> done = clerk.get(() -> {
+            if (!isOpen.getAndSet(false) || !guard.isValid()) {
+                return CompletableFuture.completedFuture(false);
+            }
+            CompletableFuture<Boolean> answer = clerk.queries.start(guard.name(), end(outcome), false);
+            Future<?> timeout = clerk.after(clerk.answerTimeout(), () -> answer.cancel(false));
+            return CompletableFuture.anyOf(answer, guard.ended()).handle((result, failure) -> {
+                timeout.cancel(false);
+                return answer.cancel(false);
+            });
+        });
+        done.join();
+    }
+
+    private Call<Boolean> end(RunOutcome outcome) {
+        return Call.endRun(write, outcome, clerk.settings.timeOfDayMs().getAsLong());
+    }
+
+    private Written mark(Call.Write numbered, boolean onlyChecks) throws InterruptedException {
+        return guard.ask(Call.setMark(numbered, fromMs, untilMs, startedMs, onlyChecks));
+    }
+}
