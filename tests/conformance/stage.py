@@ -10,6 +10,7 @@ from pathlib import Path
 
 from cluster import Cluster
 from driver import Driver
+from relay import Relay
 
 # It outlasts each wait of a scenario. So a lock that becomes free was released.
 LONG_LEASE_MS = 120_000
@@ -30,6 +31,11 @@ class Stage:
         cluster = Cluster(self.folder)
         self._stack.callback(cluster.kill)
         return cluster
+
+    def relay(self, revision: int | None = None) -> Relay:
+        relay = Relay(self.cluster.address, revision)
+        self._stack.callback(relay.close)
+        return relay
 
     def client(
         self,

@@ -1,0 +1,58 @@
+"""A relay between one client and its member, which counts calls and loses notices."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import threading
+from collections import Counter
+
+# Numbers of calls.
+SUBMIT, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS = 1, 26, 27, 38
+# Length of a welcome that accepts. It ends with the revision.
+WELCOME_BYTES = 41
+
+
+class Relay:
+    """With a `revision`, the client takes the member for one of that revision."""
+
+    def __init__(self, member: str, revision: int | None = None) -> None:
+        host, port = member.split(":")
+        self._member = (host, int(port))
+        self._revision = revision
+        self._listener = socket.create_server((host, 0))
+        self.address = f"{host}:{self._listener.getsockname()[1]}"
+        self.answers: Counter[int] = Counter()
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def close(self) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                client, _ = self._listener.accept()
+                ends = client, socket.create_connection(self._member)
+                for work in (self._pass_calls, self._pass_answers):
+                    threading.Thread(target=work, args=ends, daemon=True).start()
+
+    def _pass_calls(self, client: socket.socket, member: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := client.recv(1 << 16):
+                member.sendall(data)
+            member.shutdown(socket.SHUT_RDWR)
+
+    def _pass_answers(self, client: socket.socket, member: socket.socket) -> None:
+        with contextlib.suppress(OSError), client, member, member.makefile("rb") as got:
+            welcome = got.read(WELCOME_BYTES)
+            if self._revision:
+                welcome = welcome[:-4] + self._revision.to_bytes(4, "little")
+            client.sendall(welcome)
+            while body := got.read(int.from_bytes(got.read(4), "big")):
+                # The number of the call follows the id and one further byte.
+                at = next(i for i, byte in enumerate(body) if byte < 0x80) + 2
+                self.answers[body[at]] += 1
+                if body[at] == FETCH_NOTICES:
+                    body = body[: at + 1] + b"\0\0"
+                client.sendall(len(body).to_bytes(4, "big") + body)
