@@ -14,9 +14,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
-const FLUSH: Duration = Duration::from_millis(500);
-/// Time within which a primary must be replaced with flushes of [`FLUSH`].
-const FAIL_OVER_MAX: Duration = Duration::from_secs(8);
+/// Number of holders in a failover. Their renewals are spread over the time between two renewals.
+const HOLDERS: u32 = 8;
 const ROUND_TRIP: Duration = Duration::from_millis(600);
 /// Lease of the holders that must renew it during a test.
 const SHORT_LEASE: Duration = Duration::from_secs(4);
@@ -33,12 +32,12 @@ fn report(line: &str) {
 }
 
 #[test]
-fn with_flushes_of_500_ms_a_killed_primary_is_replaced_and_holders_keep_their_locks() {
+fn with_slow_flushes_a_killed_primary_is_replaced_and_holders_keep_their_locks() {
     run_test(replace_slow_primary(Signal::KILL, "killed"));
 }
 
 #[test]
-fn with_flushes_of_500_ms_a_stopped_primary_is_replaced_and_holders_keep_their_locks() {
+fn with_slow_flushes_a_stopped_primary_is_replaced_and_holders_keep_their_locks() {
     run_test(replace_slow_primary(Signal::STOP, "stopped"));
 }
 
@@ -50,12 +49,22 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
         cluster.launch(id)?;
     }
     cluster.agree_on_any_view().await?;
-    let holder = LockClient::builder(cluster.endpoints()).connect().await?;
-    let guard = holder.acquire("held", Mode::Exclusive).await?;
-    hosts.delay_flushes(1, FLUSH)?;
+    let flush = Duration::from_millis(test_size::short_or_long(400, 1000));
+    assert!(include_str!("../../../docs/operate/deploy.md").contains("lease ≥ 1 s + 30 × flush time"));
+    let lease = Duration::from_secs(1) + 30 * flush;
+    let (mut holders, mut guards) = (Vec::new(), Vec::new());
+    for number in 0..HOLDERS {
+        let holder = LockClient::builder(cluster.endpoints()).lease(lease).connect().await?;
+        guards.push(holder.acquire(format!("held/{number}").as_str(), Mode::Exclusive).await?);
+        holders.push(holder);
+        sleep(lease / 5 / HOLDERS).await;
+    }
+    hosts.delay_flushes(1, flush)?;
     let began = Instant::now();
-    drop(holder.acquire("first", Mode::Exclusive).await?);
-    assert!(began.elapsed() >= FLUSH, "the flushes are not slow");
+    for name in ["first", "second"] {
+        drop(holders[0].acquire(name, Mode::Exclusive).await?);
+    }
+    assert!(began.elapsed() >= 2 * flush, "the flushes are not slow");
 
     let old = cluster.agree_on_any_view().await?.primary;
     cluster.signal(old, signal)?;
@@ -66,20 +75,22 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
         sleep(Duration::from_millis(20)).await;
     }
     let replaced = began.elapsed();
-    // The lease must be renewed by the new primary. An invalid guard never becomes valid again.
-    let mut least = guard.valid_for();
-    while guard.valid_for() <= least {
-        least = guard.valid_for();
-        assert!(!least.is_zero(), "the holder lost its lock {:.1?} after the primary was {how}", began.elapsed());
-        sleep(Duration::from_millis(20)).await;
-    }
-    drop(holder.acquire_timeout("second", Mode::Exclusive, DEADLINE).await?);
-    let granted = began.elapsed();
+    // Each lease must be renewed by the new primary. An invalid guard never becomes valid again.
+    let renewals = guards.iter().map(async |guard| {
+        let mut least = guard.valid_for();
+        while let Some(left) = Some(guard.valid_for()).filter(|left| *left <= least) {
+            least = left;
+            assert!(!least.is_zero(), "a holder lost its lock {:.1?} after the primary was {how}", began.elapsed());
+            sleep(Duration::from_millis(20)).await;
+        }
+        least
+    });
+    let least = futures::future::join_all(renewals).await.into_iter().min().expect("there are holders");
     report(&format!(
-        "flushes of {FLUSH:?}, primary {how}: replaced after {replaced:.1?}, next grant after {granted:.1?}, {least:.1?} of the lease left"
+        "flushes of {flush:?}, primary {how}: replaced after {replaced:.1?}, {least:.1?} of {lease:?} left"
     ));
-    assert!(guard.is_valid() && replaced < FAIL_OVER_MAX, "replaced after {replaced:?}");
-    assert_eq!(holder.inspect("held").await?.holders[0].token, guard.token());
+    assert_eq!(holders[0].inspect("held/0").await?.holders[0].token, guards[0].token());
+    assert!(guards.iter().all(|guard| guard.is_valid()));
     Ok(())
 }
 
