@@ -12,5 +12,6 @@ mod ring;
 mod rolling_upgrade;
 mod security;
 mod semaphores;
+mod versions;
 mod waiters;
 mod watches;

@@ -215,31 +215,6 @@ fn a_blocking_client_takes_permits_and_runs_a_job_again_until_it_has_succeeded()
 }
 
 #[test]
-fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_release() {
-    on_a_cluster(async |cluster| {
-        let backup = cluster.agree_on_any_view().await.expect("a view").primary % 3 + 1;
-        cluster.stop(backup, Blow::Kill).await.expect("it runs");
-        let client = connect(cluster, "client").await;
-        let encode = client.semaphore("encode", 2).expect("a semaphore");
-        let (permit, once) =
-            tokio::join!(encode.acquire(), client.run_once("report", hour_at(SystemTime::now()), Retry::Never));
-        let member = format!("member {backup} has an older version, or is not connected");
-        assert!(matches!(&permit, Err(PermitError::Unsupported(why)) if why.contains(&member)), "{permit:?}");
-        assert!(once.as_ref().is_err_and(|error| error.to_string().contains(&member)), "{once:?}");
-        assert_eq!(client.semaphores("").await, Ok(Vec::new()), "listings need only the primary");
-        assert_eq!(client.marks("").await, Ok(Vec::new()), "the refused run has left no mark");
-
-        cluster.launch(backup).expect("a process");
-        until(async || encode.acquire().await.is_ok()).await;
-        cluster.stop(backup, Blow::Kill).await.expect("it runs");
-        let late = connect(cluster, "late").await;
-        drop(late.semaphore("encode", 2).expect("a semaphore").acquire().await.expect("all members knew permits"));
-        let once = late.run_once("report", hour_at(SystemTime::now()), Retry::Never).await;
-        assert!(matches!(once, Ok(Once::Run(_))), "all members knew marks: {once:?}");
-    });
-}
-
-#[test]
 fn the_wait_graph_shows_a_deadlock_through_a_lock_and_a_semaphore() {
     on_a_cluster(async |cluster| {
         let (one, other) = (connect(cluster, "one").await, connect(cluster, "other").await);

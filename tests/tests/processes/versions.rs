@@ -1,0 +1,182 @@
+//! Features in new and upgraded clusters, and members that are too old for them.
+//!
+//! A relay in front of each member reports a chosen revision to the other members.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, SystemTime};
+
+use lock_client::{LockClient, MemberChange, MemberStatus, Mode, Once, Period, PermitError, Retry, change_members};
+use lock_protocol::PERMIT_REVISION;
+use plumeria_tests::lab::{Blow, Checked, Cluster, run_test};
+use test_cluster::DEADLINE;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+const OLD: u32 = PERMIT_REVISION - 1;
+const NEW: u32 = wire::REVISION;
+
+struct Versions {
+    cluster: Cluster,
+    revisions: Vec<Arc<AtomicU32>>,
+}
+
+impl Versions {
+    /// Creates a cluster of three members with this revision. Member 4 can be added.
+    async fn start(revision: u32) -> Checked<Versions> {
+        let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), Cluster::loopback(4)?)?;
+        cluster.list(1..=3);
+        let mut revisions = Vec::new();
+        for id in 1..=4 {
+            let real = format!("{}:{}", cluster.places()[&id].host, 7000 + id);
+            cluster.set_through(id, vec!["env".into(), format!("LOCK_SERVER_LISTEN={real}")]);
+            let (listener, shown) =
+                (TcpListener::bind(cluster.endpoint(id)).await?, Arc::new(AtomicU32::new(revision)));
+            revisions.push(Arc::clone(&shown));
+            tokio::spawn(async move {
+                while let Ok((caller, _)) = listener.accept().await {
+                    tokio::spawn(relay(caller, real.clone(), shown.load(Ordering::SeqCst)));
+                }
+            });
+        }
+        (1..=3).try_for_each(|id| cluster.launch(id))?;
+        cluster.agree_on_any_view().await?;
+        Ok(Versions { cluster, revisions })
+    }
+
+    async fn restart(&mut self, id: u64, revision: u32) -> Checked<()> {
+        if self.cluster.live().contains(&id) {
+            self.cluster.stop(id, Blow::Kill).await?;
+        }
+        self.revisions[id as usize - 1].store(revision, Ordering::SeqCst);
+        self.cluster.launch(id)
+    }
+
+    async fn connect(&self) -> Checked<LockClient> {
+        Ok(LockClient::builder(self.cluster.endpoints()).connect_timeout(DEADLINE).connect().await?)
+    }
+
+    /// Waits until a primary that serves has such a status.
+    async fn primary_with(&self, holds: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
+        let is_it =
+            |status: &MemberStatus| status.serving && status.role == lock_client::Role::Primary && holds(status);
+        until(async || self.cluster.statuses().await.into_values().find(is_it)).await
+    }
+
+    /// Checks that the member does not count, gets no ops, and that both sides report the reason.
+    async fn expect_excluded(&self, id: u64) -> Checked<()> {
+        let reason = format!("member {id} does not count, because its version lacks features");
+        let primary =
+            self.primary_with(|status| status.waits_for.as_ref().is_some_and(|why| why.contains(&reason))).await;
+        assert!(!primary.view.expect("a view").in_sync.contains(&id));
+        let guard = self.connect().await?.acquire(format!("without/{id}").as_str(), Mode::Exclusive).await?;
+        until(async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason)).await;
+        let status = until(async || self.cluster.status(id).await).await;
+        assert!(!status.serving && status.last_op < guard.token().0, "{status:?}");
+        Ok(())
+    }
+}
+
+/// Replaces the revision in a welcome that accepts a member. `wire/src/hello.rs` has the layout.
+async fn relay(mut caller: TcpStream, real: String, revision: u32) -> std::io::Result<()> {
+    let mut member = TcpStream::connect(real).await?;
+    caller.set_nodelay(true).and(member.set_nodelay(true))?;
+    let (mut hello, mut welcome) = ([0; 51], [0; 41]);
+    caller.read_exact(&mut hello).await?;
+    member.write_all(&hello).await?;
+    member.read_exact(&mut welcome).await?;
+    if (hello[10], welcome[10]) == (wire::Role::Peer as u8, 0) {
+        welcome[37..].copy_from_slice(&revision.to_le_bytes());
+    }
+    caller.write_all(&welcome).await?;
+    tokio::io::copy_bidirectional(&mut caller, &mut member).await.map(drop)
+}
+
+async fn until<T>(look: impl AsyncFn() -> Option<T>) -> T {
+    let found = async {
+        loop {
+            match look().await {
+                Some(found) => return found,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(DEADLINE, found).await.expect("the condition holds in time")
+}
+
+fn this_hour() -> Period {
+    Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period")
+}
+
+#[test]
+fn l36_a_new_cluster_grants_its_first_permit_and_job_after_a_restart_without_its_first_primary() {
+    run_test(async {
+        let mut versions = Versions::start(NEW).await?;
+        // Each view has at most one barrier, so another op is committed.
+        let first = versions
+            .primary_with(|status| status.view.as_ref().is_some_and(|view| status.commit_op > view.id))
+            .await
+            .id;
+        versions.cluster.stop(first, Blow::Kill).await?;
+        for id in versions.cluster.live() {
+            versions.restart(id, NEW).await?;
+        }
+        let client = versions.connect().await?;
+        drop(client.semaphore("encode", 2).expect("a semaphore").acquire().await.expect("a permit"));
+        let once = client.run_once("report", this_hour(), Retry::Never).await;
+        assert!(matches!(once, Ok(Once::Run(_))), "{once:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn l36_the_first_permit_or_mark_is_refused_while_a_member_has_not_shown_its_release() {
+    run_test(async {
+        let mut versions = Versions::start(OLD).await?;
+        for id in 1..=3 {
+            versions.restart(id, NEW).await?;
+        }
+        let client = versions.connect().await?;
+        drop(client.acquire("plain", Mode::Exclusive).await?);
+        let backup = versions.cluster.agree_on_any_view().await?.primary % 3 + 1;
+        versions.restart(backup, OLD).await?;
+        // No feature was used, so the downgrade works.
+        until(async || versions.cluster.status(backup).await.filter(|status| status.serving)).await;
+
+        versions.cluster.stop(backup, Blow::Kill).await?;
+        let encode = client.semaphore("encode", 2).expect("a semaphore");
+        let (permit, once) = tokio::join!(encode.acquire(), client.run_once("report", this_hour(), Retry::Never));
+        let member = format!("member {backup} has an older version, or is not connected");
+        assert!(matches!(&permit, Err(PermitError::Unsupported(why)) if why.contains(&member)), "{permit:?}");
+        assert!(once.as_ref().is_err_and(|error| error.to_string().contains(&member)), "{once:?}");
+        assert_eq!(client.marks("").await, Ok(Vec::new()), "the refused run has left no mark");
+
+        versions.restart(backup, NEW).await?;
+        drop(until(async || encode.acquire().await.ok()).await);
+        versions.restart(backup, OLD).await?;
+        versions.expect_excluded(backup).await?;
+        let once = versions.connect().await?.run_once("report", this_hour(), Retry::Never).await;
+        assert!(matches!(once, Ok(Once::Run(_))), "all members knew marks: {once:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn l36_an_older_member_that_is_added_gets_no_ops_and_counts_only_after_its_upgrade() {
+    run_test(async {
+        let mut versions = Versions::start(NEW).await?;
+        let add = MemberChange::Add { member: 4, address: versions.cluster.endpoint(4), witness: false };
+        until(async || {
+            let primary = versions.primary_with(|_| true).await;
+            drop(change_members(&versions.cluster.endpoint(primary.id), None, add.clone()).await);
+            primary.view.filter(|view| view.members.len() == 4)
+        })
+        .await;
+        versions.restart(4, OLD).await?;
+        versions.expect_excluded(4).await?;
+        versions.restart(4, NEW).await?;
+        versions.primary_with(|status| status.view.as_ref().is_some_and(|view| view.in_sync.contains(&4))).await;
+        Ok(())
+    });
+}
