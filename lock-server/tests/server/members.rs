@@ -134,3 +134,30 @@ fn a_member_restarted_at_another_address_logs_one_line_that_names_members_replac
         assert!(matches!(lines[..], [line] if line.contains(&format!("members replace {moved} {new}"))), "{lines:?}");
     });
 }
+
+#[test]
+fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_stops_when_it_returns() {
+    run(async {
+        // The fourth process is the successor of member 3.
+        let mut cluster = Cluster::stopped(4);
+        cluster.spares.insert(4);
+        (1..=3).for_each(|id| cluster.spawn(id));
+        status_with(&cluster, 3, |status| status.applied_op > 0).await;
+        cluster.kill(3);
+        let new = cluster.endpoints[3].to_string();
+        let replace = MemberChange::Replace { member: 3, address: new.clone() };
+        // On a busy machine, the primary may not have heard the other member recently.
+        while change(&cluster, replace.clone()).await.is_err_and(|why| why.to_string().contains("no majority")) {}
+        let [old_dir, new_dir] = [3, 4].map(|id| cluster.data_dir(id).display().to_string());
+        let arguments = cluster.arguments(3).into_iter().map(|argument| argument.replace(&old_dir, &new_dir));
+        cluster.spawn_with(4, &arguments.chain([format!("--listen={new}")]).collect::<Vec<_>>());
+        let view = status_with(&cluster, 4, in_sync(&[1, 2, 3])).await.view.expect("a view");
+        assert_eq!(view.members[2].address, new);
+
+        cluster.spawn(3);
+        assert_eq!(ended(&mut cluster, 3).await.code(), Some(2));
+        assert!(cluster.logged(3).contains("it was replaced"));
+        let log = cluster.logged(4);
+        assert!(log.contains(&format!("write 3={new} into")) && !log.contains("members replace"), "{log}");
+    });
+}
