@@ -11,8 +11,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::acquire::holder;
 use crate::commands::{
-    bench, completions, deadlocks, force, history, locks, man, marks, members, semaphores, serve, sessions, snapshot,
-    status, watch, why,
+    bench, completions, deadlocks, delete_mark, end_session, force, history, locks, man, marks, members, resources,
+    semaphores, serve, sessions, snapshot, status, watch, why,
 };
 use crate::options::arguments::{Action, Arguments, SnapshotAction};
 use crate::options::usage;
@@ -84,12 +84,14 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::History(options) => on_main_thread(history::show(&options, &common)),
         Action::Deadlocks { prefix } => on_main_thread(deadlocks::list(&prefix, &common)),
         Action::Semaphores { prefix } => on_main_thread(semaphores::list(&prefix, &common)),
-        Action::Marks { prefix, wide } => on_main_thread(marks::list(&prefix, wide, &common)),
-        Action::DeleteMark { name } => on_main_thread(marks::delete(&name, &common)),
+        Action::Marks(options) => on_main_thread(marks::list(&options, &common)),
+        Action::DeleteMark(options) => on_main_thread(delete_mark::delete(&options, &common)),
         Action::Watch(options) => on_main_thread(watch::watch(&options, &common)),
         Action::Sessions { all } => on_main_thread(sessions::list(all, &common)),
         Action::Serve(options) => on_main_thread(serve::run(options, common)),
         Action::ForceRelease(options) => on_main_thread(force::release(&options, &common)),
+        Action::EndSession(options) => on_main_thread(end_session::end(&options, &common)),
+        Action::Usage => on_main_thread(resources::show(&common)),
         Action::Status(options) => on_main_thread(status::show(&options, &common)),
         Action::Members { change: None } => on_main_thread(status::members(&common)),
         Action::Members { change: Some(change) } => on_main_thread(members::change(&change, &common)),

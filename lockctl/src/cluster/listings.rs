@@ -1,6 +1,13 @@
-//! Questions about semaphores and marks that take one page.
+//! Questions about locks, semaphores and marks that take one page.
 
-use lock_client::{Listed, Listing, LockClient, LockName, Mark, Operator, PermitEntry, QueryError};
+use lock_client::{Listed, Listing, LockClient, LockName, Mark, Operator, PermitEntry, QueryError, WatchedLock};
+
+/// One lock with the values of its holders.
+pub(crate) async fn lock_with_values(client: &Operator, name: &LockName) -> Result<WatchedLock, QueryError> {
+    // A name comes before all longer names that start with it.
+    let (page, _) = client.values_page(name.as_str(), None, 1).await?;
+    Ok(page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone())))
+}
 
 /// The first permits of the semaphores that start with `prefix`, and whether there are more.
 pub(crate) async fn first_permits(client: &Operator, prefix: &str) -> Result<(Vec<PermitEntry>, bool), QueryError> {
@@ -10,18 +17,10 @@ pub(crate) async fn first_permits(client: &Operator, prefix: &str) -> Result<(Ve
     }
 }
 
-/// The first marks that start with `prefix`.
-pub(crate) async fn first_marks(client: &Operator, prefix: &str) -> Result<Vec<Mark>, QueryError> {
-    match client.list(Listing::Marks { prefix: prefix.to_owned(), after: None }).await? {
-        Listed::Marks { marks, .. } => Ok(marks),
-        _ => Err(wrong_answer()),
-    }
-}
-
 /// The mark of one job.
 pub(crate) async fn mark(client: &LockClient, name: &LockName) -> Result<Option<Mark>, QueryError> {
     // A name comes before all longer names that start with it.
-    Ok(first_marks(&client.operator(), name.as_str()).await?.into_iter().find(|mark| mark.name == *name))
+    Ok(client.operator().marks_page(name.as_str(), None).await?.entries.into_iter().find(|mark| mark.name == *name))
 }
 
 /// Returns `None` for the refusal of a primary whose release has no semaphores and marks. Commands

@@ -3,15 +3,17 @@
 use std::io::stderr;
 use std::time::{Duration, Instant};
 
-use lock_client::{Holder, LockClient, LockEntry, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT};
+use lock_client::{
+    LockClient, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT, WatchedHolder, WatchedLock,
+};
 use rustix::termios::isatty;
 
-use crate::cluster::listings::first_permits;
+use crate::cluster::listings::{first_permits, lock_with_values};
 use crate::cluster::lock_pages::WAITERS_MAX;
 use crate::cluster::lock_request::LockRequest;
 use crate::output::failure::{Failure, exit, seconds};
 use crate::output::messages;
-use crate::output::text::{age, cut, one_line, process};
+use crate::output::text::{age, cut, one_line, process, with_value};
 use crate::output::{columns, say};
 
 /// Time until the first report of a wait, and between two reports at a terminal.
@@ -124,7 +126,7 @@ impl<'a> Waiting<'a> {
                 Some(size) => first_permits(&client.operator(), name.as_str())
                     .await
                     .map(|page| queued_permit(name, size, &page, own)),
-                None => client.inspect(name.as_str()).await.map(|entry| queued(&entry, own)),
+                None => lock_with_values(&client.operator(), name).await.map(|entry| queued(&entry, own)),
             };
             let queued = match answer {
                 Ok(queued) => queued,
@@ -174,11 +176,13 @@ fn list(names: &[LockName]) -> String {
 }
 
 /// How `entry` describes the request of session `own`.
-fn queued(entry: &LockEntry, own: SessionId) -> Queued {
+fn queued(entry: &WatchedLock, own: SessionId) -> Queued {
     let place = entry.waiters.iter().position(|waiter| waiter.session == own);
     let before = place.unwrap_or(entry.waiters.len());
-    let others = entry.holders.iter().filter(|holder| holder.session != own);
-    let holders = held_by(others.map(|Holder { client, host, pid, since_ms, .. }| (client, host, *pid, *since_ms)));
+    let others = entry.holders.iter().filter(|held| held.holder.session != own);
+    let holders = held_by(others.map(|WatchedHolder { holder: it, value }| {
+        holding(&it.client, &it.host, it.pid, it.since_ms) + &with_value(value.as_ref())
+    }));
     Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by: blocked_by(holders, before) }
 }
 
@@ -193,16 +197,19 @@ fn queued_permit(name: &LockName, size: PermitSize, page: &(Vec<PermitEntry>, bo
     }
     let place = waiters.iter().position(|waiter| waiter.session == own);
     let used: u64 = holders.iter().map(|holder| u64::from(holder.size.weight())).sum();
-    let held = held_by(holders.iter().map(|it| (&it.client, &it.host, it.pid, it.since_ms)));
+    let held = held_by(holders.iter().map(|it| holding(&it.client, &it.host, it.pid, it.since_ms)));
     let at_least = if is_cut && place.is_none() { "at least " } else { "" };
     let held = held.map(|held| format!("{at_least}{used} of {} in use, {held}", size.limit()));
     Queued { is_queued: place.is_some() || is_cut, blocked_by: blocked_by(held, place.unwrap_or(waiters.len())) }
 }
 
-/// Names the first of the holders, which come with client, host, process id and time in ms.
-fn held_by<'a>(mut holders: impl Iterator<Item = (&'a String, &'a String, u32, u64)>) -> Option<String> {
-    let (client, host, pid, since_ms) = holders.next()?;
-    let first = format!("held by {} for {}", process(client, host, pid), age(since_ms));
+fn holding(client: &str, host: &str, pid: u32, since_ms: u64) -> String {
+    format!("{} for {}", process(client, host, pid), age(since_ms))
+}
+
+/// Names the first of the holders, and counts the others.
+fn held_by(mut holders: impl Iterator<Item = String>) -> Option<String> {
+    let first = format!("held by {}", holders.next()?);
     Some(match holders.count() {
         0 => first,
         more => format!("{first} and {more} more"),
@@ -221,6 +228,8 @@ fn blocked_by(holders: Option<String>, waiters_before: usize) -> Option<String> 
 
 #[cfg(test)]
 mod tests {
+    use lock_client::Holder;
+
     use super::*;
     use crate::cluster::lock_pages::examples::{entry, holder, permit, waiter};
 
@@ -230,9 +239,11 @@ mod tests {
         let first = Holder { client: "indexer-7\u{1b}[31m".into(), since_ms: 3200, ..holder(3) };
         let who = Some("held by indexer-7 [31m (host db1, pid 42) for 3.2 s".to_owned());
         let held = entry("a", std::slice::from_ref(&first), &[]);
-        assert_eq!(queued(&held, own), Queued { is_queued: false, blocked_by: who });
+        assert_eq!(queued(&held.into(), own), Queued { is_queued: false, blocked_by: who });
         let held = entry("a", &[first, holder(4)], &[5, 6, 7].map(waiter));
-        let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held, own) else { panic!("in the queue") };
+        let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held.into(), own) else {
+            panic!("in the queue")
+        };
         assert!(who.ends_with("for 3.2 s and 1 more; 2 clients wait before this one"), "{who}");
     }
 
@@ -253,6 +264,6 @@ mod tests {
 
     #[test]
     fn a_lock_that_is_free_or_just_granted_is_not_blocked() {
-        assert_eq!(queued(&entry("a", &[holder(7)], &[]), SessionId(7)), Queued::default());
+        assert_eq!(queued(&entry("a", &[holder(7)], &[]).into(), SessionId(7)), Queued::default());
     }
 }

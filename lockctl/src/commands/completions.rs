@@ -10,9 +10,9 @@ use std::time::Duration;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use clap_complete::Shell;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, complete as candidates};
-use lock_client::{Listed, Listing, LockName, Operator, QueryError};
+use lock_client::{Listed, Listing, Operator, QueryError};
 
-use crate::cluster::listings::{first_marks, first_permits};
+use crate::cluster::listings::first_permits;
 use crate::cluster::session::ask;
 use crate::options::arguments::{Arguments, Common};
 use crate::options::variables;
@@ -23,7 +23,7 @@ use crate::process::on_main_thread;
 /// Longest wait for the names of locks: a person waits for the completion.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Commands that take names, each with the argument for the names and the kinds that it offers.
-const NAMES: [(&str, &str, &[Kind]); 12] = [
+const NAMES: &[(&str, &str, &[Kind])] = &[
     ("run", "names", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("acquire", "name", &[Kind::Lock, Kind::Semaphore]),
     ("release", "name", &[Kind::Lock, Kind::Semaphore]),
@@ -34,6 +34,9 @@ const NAMES: [(&str, &str, &[Kind]); 12] = [
     ("semaphores", "prefix", &[Kind::Semaphore]),
     ("marks", "prefix", &[Kind::Mark]),
     ("delete-mark", "name", &[Kind::Mark]),
+    ("delete-mark", "prefix", &[Kind::Mark]),
+    ("end-session", "sessions", &[Kind::Session]),
+    ("end-session", "identity", &[Kind::Identity]),
     ("why", "name", &[Kind::WaitedFor]),
     ("deadlocks", "prefix", &[Kind::WaitedFor]),
 ];
@@ -46,17 +49,30 @@ enum Kind {
     Mark,
     /// A lock or semaphore that has waiters.
     WaitedFor,
+    Session,
+    Identity,
 }
 
 impl Kind {
     /// The names on the first page.
-    async fn names(self, client: &Operator, prefix: &str) -> Result<Vec<LockName>, QueryError> {
+    async fn names(self, client: &Operator, prefix: &str) -> Result<Vec<String>, QueryError> {
         Ok(match self {
-            Kind::Lock => client.locks_page(prefix, None, usize::MAX).await?.0.into_iter().map(|it| it.name).collect(),
-            Kind::Semaphore => first_permits(client, prefix).await?.0.into_iter().map(|it| it.name).collect(),
-            Kind::Mark => first_marks(client, prefix).await?.into_iter().map(|it| it.name).collect(),
+            Kind::Lock => {
+                client.locks_page(prefix, None, usize::MAX).await?.0.into_iter().map(|it| it.name.to_string()).collect()
+            }
+            Kind::Semaphore => {
+                first_permits(client, prefix).await?.0.into_iter().map(|it| it.name.to_string()).collect()
+            }
+            Kind::Mark => {
+                client.jobs_page(prefix, None).await?.entries.into_iter().map(|it| it.run.name.to_string()).collect()
+            }
+            Kind::Session => match client.list(Listing::Sessions { after: None }).await? {
+                Listed::Sessions { sessions, .. } => sessions.iter().map(|it| it.session.to_string()).collect(),
+                _ => Vec::new(),
+            },
+            Kind::Identity => client.usage().await?.identities.entries.into_iter().map(|it| it.identity).collect(),
             Kind::WaitedFor => match client.list(Listing::Waits { prefix: prefix.to_owned(), after: None }).await? {
-                Listed::Waits { queues, .. } => queues.iter().map(|it| it.resource.name().clone()).collect(),
+                Listed::Waits { queues, .. } => queues.iter().map(|it| it.resource.name().to_string()).collect(),
                 _ => Vec::new(),
             },
         })
@@ -122,6 +138,7 @@ fn names(words: &[OsString], prefix: &OsStr, kinds: &[Kind]) -> Vec<CompletionCa
     });
     // The names that have arrived before an error are offered.
     on_main_thread(async { tokio::time::timeout(NAMES_TIMEOUT, asked).await.unwrap_or(Ok(())) }).ok();
+    names.retain(|name| !name.is_empty() && name.starts_with(prefix) && !name.contains(char::is_control));
     names.iter().map(|name| CompletionCandidate::new(name.as_str())).collect()
 }
 

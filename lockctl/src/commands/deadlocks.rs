@@ -1,6 +1,6 @@
 //! `lockctl deadlocks`: cycles of sessions that wait for each other.
 
-use lock_client::{Deadlock, WaitLink};
+use lock_client::{Deadlock, SessionId, WaitLink};
 use serde::Serialize;
 
 use crate::cluster::session::ask;
@@ -28,13 +28,16 @@ struct LinkJson<'a> {
     blocker: PartyJson<'a>,
     /// False if the blocker is an earlier waiter.
     blocker_holds: bool,
+    /// The next waiter, if it is a run inside the blocker's run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inner_session: Option<SessionId>,
 }
 
-impl<'a> From<&'a WaitLink> for LinkJson<'a> {
-    fn from(link: &'a WaitLink) -> Self {
+impl<'a> From<(&'a WaitLink, Option<SessionId>)> for LinkJson<'a> {
+    fn from((link, inner_session): (&'a WaitLink, Option<SessionId>)) -> Self {
         let &WaitLink { ref resource, ref waiter, ref blocker, blocker_holds } = link;
         let blocker = if blocker_holds { PartyJson::holder(blocker) } else { PartyJson::waiter(blocker) };
-        LinkJson { resource: resource.into(), waiter: PartyJson::waiter(waiter), blocker, blocker_holds }
+        LinkJson { resource: resource.into(), waiter: PartyJson::waiter(waiter), blocker, blocker_holds, inner_session }
     }
 }
 
@@ -42,12 +45,18 @@ impl<'a> From<&'a WaitLink> for LinkJson<'a> {
 pub(crate) async fn list(prefix: &str, common: &Common) -> Result<u8, Failure> {
     let cycles = ask(common, async |client| client.deadlocks(prefix).await).await?;
     if common.json {
-        let json = cycles.iter().map(|cycle| DeadlockJson { links: cycle.links.iter().map(LinkJson::from).collect() });
+        let json = cycles.iter().map(|cycle| DeadlockJson { links: links(cycle).map(LinkJson::from).collect() });
         print_json(&json.collect::<Vec<_>>())?;
     } else {
         print(&text(&cycles, layout(false)))?;
     }
     Ok(exit::OK)
+}
+
+/// Each link, with the next waiter if that is not the blocker itself but its inner run.
+fn links(cycle: &Deadlock) -> impl Iterator<Item = (&WaitLink, Option<SessionId>)> {
+    let next = cycle.links.iter().cycle().skip(1).map(|next| next.waiter.session);
+    cycle.links.iter().zip(next).map(|(link, next)| (link, Some(next).filter(|next| *next != link.blocker.session)))
 }
 
 fn text(cycles: &[Deadlock], layout: Layout) -> String {
@@ -57,7 +66,7 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
     let mut text = String::new();
     for (cycle, number) in cycles.iter().zip(1..) {
         text += &format!("possible deadlock {number} of {}:\n", cycles.len());
-        for link in &cycle.links {
+        for (link, inner) in links(cycle) {
             let (blocker, since) = (who(&link.blocker), age(link.blocker.since_ms));
             text += &layout.wrap_indented(2, &wait(&link.waiter, &link.resource));
             text += &layout.wrap_indented(
@@ -67,6 +76,9 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
                     false => format!("behind {blocker}, which has waited {since}"),
                 },
             );
+            if let Some(inner) = inner {
+                text += &layout.wrap_indented(6, &format!("which waits for its inner run, session {inner}"));
+            }
         }
         text.push('\n');
     }
@@ -87,8 +99,7 @@ mod tests {
             blocker_holds,
         };
         let cycle = Deadlock { links: vec![link("a", 1, 2, true), link("b c", 2, 1, false)] };
-        let json =
-            serde_json::to_value(cycle.links.iter().map(LinkJson::from).collect::<Vec<_>>()).expect("plain data");
+        let json = serde_json::to_value(links(&cycle).map(LinkJson::from).collect::<Vec<_>>()).expect("plain data");
         assert!(json[0]["blocker"]["token"] == 12 && json[1]["blocker"].get("token").is_none(), "{json}");
         let text = text(&[cycle], Layout::default());
         assert_eq!(

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 
 use lock_client::{
-    ForcedGrant, LockName, Mark, Mode, Operator, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId,
-    WatchedHolder, WatchedLock,
+    ForcedGrant, LockName, Mode, Operator, Query, QueryAnswer, RetainedLocks, SemaphoreEntry, SessionId, WatchedHolder,
+    WatchedLock,
 };
 use serde::Serialize;
 
-use crate::cluster::listings::{first_permits, if_supported};
+use crate::cluster::listings::{first_permits, if_supported, lock_with_values};
 use crate::cluster::lock_pages::{LockPages, WAITERS_MAX};
 use crate::cluster::session::{ask, operator};
 use crate::commands::dead_sessions;
 use crate::commands::lock_json::LockJson;
-use crate::commands::marks::{self, MarkJson};
+use crate::commands::marks::{JobJson, JobState, MarkJson};
 use crate::commands::screen;
 use crate::commands::semaphores::{self, SemaphoreJson};
 use crate::options::arguments::{Common, Locks};
@@ -170,14 +170,12 @@ pub(super) struct Named {
     forced: Vec<ForcedGrant>,
     dead: Vec<RetainedLocks>,
     semaphore: Option<SemaphoreEntry>,
-    mark: Option<Mark>,
+    job: Option<JobState>,
 }
 
 impl Named {
     pub(super) async fn read(name: &LockName, client: &Operator) -> Result<Self, Failure> {
-        // Names are sorted, so the name itself comes before all longer names that start with it.
-        let (page, _) = client.values_page(name.as_str(), None, 1).await?;
-        let lock = page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone()));
+        let lock = lock_with_values(client, name).await?;
         let QueryAnswer::Forced(forced) = client.query(Query::Forced { name: name.clone() }).await? else {
             return Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind"));
         };
@@ -185,8 +183,9 @@ impl Named {
         let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
         let semaphore = if_supported(client.inspect_semaphore(name.as_str()).await)?;
         let semaphore = semaphore.filter(|entry| !entry.holders.is_empty() || !entry.waiters.is_empty());
-        let mark = if_supported(client.job(name.as_str()).await)?.flatten().map(|job| job.run);
-        Ok(Named { lock, forced, dead, semaphore, mark })
+        let jobs = if_supported(JobState::page(client, name.as_str(), None).await)?;
+        let job = jobs.and_then(|page| page.entries.into_iter().find(|state| state.job.run.name == *name));
+        Ok(Named { lock, forced, dead, semaphore, job })
     }
 
     fn has_lock(&self) -> bool {
@@ -194,7 +193,7 @@ impl Named {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        !self.has_lock() && self.semaphore.is_none() && self.mark.is_none()
+        !self.has_lock() && self.semaphore.is_none() && self.job.is_none()
     }
 
     pub(super) fn text(&self, layout: Layout) -> String {
@@ -202,7 +201,7 @@ impl Named {
             details(&self.lock, layout) + &blocked(&self.forced, layout) + &dead_sessions::text(&self.dead, layout)
         });
         let semaphore = self.semaphore.as_ref().map(|entry| semaphores::details(entry, layout));
-        let mark = self.mark.as_ref().map(|mark| layout.wrap(&marks::describe(mark)));
+        let mark = self.job.as_ref().map(|job| job.text(layout));
         [lock, semaphore, mark].into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 
@@ -212,7 +211,8 @@ impl Named {
             forced: &self.forced,
             kept: &self.dead,
             semaphore: self.semaphore.as_ref().map(SemaphoreJson::from),
-            mark: self.mark.as_ref().map(MarkJson::from),
+            mark: self.job.as_ref().and_then(|state| state.mark.as_ref()).map(MarkJson::from),
+            job: self.job.as_ref().map(JobState::json),
         }
     }
 }
@@ -230,6 +230,8 @@ struct Inspected<'a> {
     semaphore: Option<SemaphoreJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mark: Option<MarkJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<JobJson<'a>>,
 }
 
 /// A line for each former holder that lost the lock by force and has not confirmed it. The lock is
@@ -352,6 +354,7 @@ mod tests {
                 kept: &[],
                 semaphore: None,
                 mark: None,
+                job: None,
             })
             .expect("plain data")
         };

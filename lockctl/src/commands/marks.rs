@@ -1,15 +1,34 @@
-//! `lockctl marks` and `lockctl delete-mark`: the latest runs of the jobs of `run --once-per`.
+//! `lockctl marks`: the scheduled jobs with their latest runs.
 
-use lock_client::{FencingToken, LockName, Mark, SessionId};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::builder::styling::Style;
+use lock_client::{FencingToken, Job, LockName, Mark, Operator, Page, QueryError, RunOutcome, Schedule, SessionId};
 use serde::Serialize;
 
-use crate::cluster::session::ask;
+use crate::cluster::session::operator;
 use crate::options::arguments::Common;
+use crate::options::operating::Marks;
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
-use crate::output::table::{Align, Table};
-use crate::output::text::{client_on_host, lock_name, process, quoted, utc};
-use crate::output::{layout, print, print_json, say};
+use crate::output::table::{Align, BAD, Layout, Table};
+use crate::output::text::{age, client_on_host, lock_name, one_line, process, utc};
+use crate::output::{json, layout, print, say};
+
+const COLUMNS: [(&str, Align); 10] = [
+    ("NAME", Align::Left),
+    ("STARTED", Align::Right),
+    ("DONE-UNTIL", Align::Right),
+    ("BY", Align::Left),
+    ("PID", Align::Right),
+    ("SESSION", Align::Right),
+    ("TOKEN", Align::Right),
+    ("TOOK", Align::Right),
+    ("OUTCOME", Align::Left),
+    ("SCHEDULE", Align::Left),
+];
+/// The columns that need `--wide`.
+const WIDE: std::ops::Range<usize> = 4..8;
 
 /// A mark in JSON output. The keys are promised to programs.
 #[derive(Debug, Serialize)]
@@ -33,57 +52,148 @@ impl<'a> From<&'a Mark> for MarkJson<'a> {
     }
 }
 
-/// `lockctl marks`.
-pub(crate) async fn list(prefix: &str, is_wide: bool, common: &Common) -> Result<u8, Failure> {
-    let marks = ask(common, async |client| client.marks(prefix).await).await?;
-    wildcard_hint_for("mark", prefix).filter(|_| marks.is_empty()).iter().for_each(|hint| say(hint));
-    match common.json {
-        true => print_json(&marks.iter().map(MarkJson::from).collect::<Vec<_>>())?,
-        false => print(&table(&marks, is_wide).render(layout(is_wide)))?,
+/// The latest run of a job in JSON output. The keys are promised to programs.
+#[derive(Debug, Serialize)]
+pub(super) struct JobJson<'a> {
+    #[serde(flatten)]
+    run: MarkJson<'a>,
+    outcome: &'static str,
+    /// Exit status of a failed run.
+    status: Option<i32>,
+    ended_ms: Option<u64>,
+    schedule: Option<&'a Schedule>,
+    /// Whether the run's period counts as done.
+    marked: bool,
+    hung: bool,
+    overdue: bool,
+}
+
+/// A job at one time.
+pub(super) struct JobState {
+    pub(super) job: Job,
+    /// With `--retry-failed`, it is missing or belongs to an earlier run until the latest one succeeds.
+    pub(super) mark: Option<Mark>,
+    now_ms: u64,
+}
+
+/// `lockctl marks`. It prints each page as it comes, so a list of any length takes little memory.
+pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure> {
+    // No column is cut, because a part of an outcome or schedule would mislead.
+    let (client, layout) = (operator(common).await?, layout(true));
+    let mut table = Table::new(&shown(COLUMNS, options.wide));
+    let (mut after, mut before) = (None, "[");
+    loop {
+        let Page { entries, more } = JobState::page(&client, &options.prefix, after.clone()).await?;
+        let mut text = String::new();
+        if common.json {
+            for state in &entries {
+                let object = match &state.mark {
+                    _ if options.jobs => json(&state.json())?,
+                    Some(mark) => json(&MarkJson::from(mark))?,
+                    None => continue,
+                };
+                text += std::mem::replace(&mut before, ",");
+                text += &object;
+            }
+        } else {
+            entries.iter().for_each(|state| table.styled_row(state.style(), shown(state.cells(), options.wide)));
+            text.extend(after.is_none().then(|| table.header(layout)));
+            text += &table.take_rows(layout);
+        }
+        print(&text)?;
+        let Some(last) = entries.last() else { break };
+        after = Some(last.job.run.name.clone());
+        if !more {
+            break;
+        }
+    }
+    wildcard_hint_for("mark", &options.prefix).filter(|_| after.is_none()).iter().for_each(|hint| say(hint));
+    if common.json {
+        print(if before == "[" { "[]\n" } else { "]\n" })?;
     }
     Ok(exit::OK)
 }
 
-fn table(marks: &[Mark], is_wide: bool) -> Table {
-    use Align::{Left, Right};
-    // Columns that are aligned to the right are never cut.
-    let all = [
-        ("NAME", Left),
-        ("STARTED", Right),
-        ("DONE-UNTIL", Right),
-        ("BY", Left),
-        ("PID", Right),
-        ("SESSION", Right),
-        ("TOKEN", Right),
-    ];
-    let columns = if is_wide { &all[..] } else { &all[..4] };
-    let mut table = Table::new(columns);
-    for mark in marks {
-        let cells = [
-            lock_name(mark.name.as_str()),
-            utc(mark.started_ms),
-            utc(mark.period.until_ms()),
-            client_on_host(&mark.client, &mark.host),
-            mark.pid.to_string(),
-            mark.session.to_string(),
-            mark.token.to_string(),
-        ];
-        table.row(cells.into_iter().take(columns.len()));
-    }
-    table
+fn shown<T>(columns: [T; COLUMNS.len()], is_wide: bool) -> Vec<T> {
+    (0..).zip(columns).filter(|(at, _)| is_wide || !WIDE.contains(at)).map(|(_, column)| column).collect()
 }
 
-/// `lockctl delete-mark`.
-pub(crate) async fn delete(name: &LockName, common: &Common) -> Result<u8, Failure> {
-    let Some(mark) = ask(common, async |client| client.delete_mark(name.as_str()).await).await? else {
-        let line = format!("{} has no mark; 'lockctl marks' lists all marks", quoted(name.as_str()));
-        return Err(Failure::new(exit::NOT_HELD, line));
-    };
-    match common.json {
-        true => print_json(&MarkJson::from(&mark))?,
-        false => print(&layout(false).wrap(&format!("deleted the {}", describe(&mark))))?,
+impl JobState {
+    pub(super) async fn page(
+        client: &Operator,
+        prefix: &str,
+        after: Option<LockName>,
+    ) -> Result<Page<Self>, QueryError> {
+        let Page { entries, more } = client.jobs_page(prefix, after.clone()).await?;
+        // Each mark has a job, so one page of marks covers the page of jobs.
+        let marks = match entries.iter().all(|job| job.is_marked) {
+            true => Vec::new(),
+            false => client.marks_page(prefix, after).await?.entries,
+        };
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let state = |job: Job| {
+            let earlier = marks.binary_search_by(|mark| mark.name.cmp(&job.run.name)).ok().map(|at| &marks[at]);
+            let mark = if job.is_marked { Some(&job.run) } else { earlier }.cloned();
+            JobState { job, mark, now_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX) }
+        };
+        Ok(Page { entries: entries.into_iter().map(state).collect(), more })
     }
-    Ok(exit::OK)
+
+    pub(super) fn json(&self) -> JobJson<'_> {
+        let JobState { job, now_ms, .. } = self;
+        JobJson {
+            run: (&job.run).into(),
+            outcome: job.outcome.label(),
+            status: if let RunOutcome::Failed { status } = job.outcome { status } else { None },
+            ended_ms: job.ended_ms,
+            schedule: job.schedule.as_ref(),
+            marked: job.is_marked,
+            hung: job.is_hung(*now_ms),
+            overdue: job.is_overdue(*now_ms),
+        }
+    }
+
+    /// The lines of `lockctl inspect`.
+    pub(super) fn text(&self, layout: Layout) -> String {
+        let Mark { started_ms, client, host, pid, .. } = &self.job.run;
+        let start = format!("started at {} by {}", utc(*started_ms), process(client, host, *pid));
+        let schedule = self.schedule().map(|schedule| format!("schedule {schedule}"));
+        let parts = [Some(self.outcome()), (!self.job.is_marked).then_some(start), schedule];
+        let run = format!("latest run: {}", parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
+        self.mark.iter().map(describe).chain([run]).map(|line| layout.wrap(&line)).collect()
+    }
+
+    fn cells(&self) -> [String; COLUMNS.len()] {
+        let run = &self.job.run;
+        [
+            lock_name(run.name.as_str()),
+            utc(run.started_ms),
+            self.mark.as_ref().map(|mark| utc(mark.period.until_ms())).unwrap_or_default(),
+            client_on_host(&run.client, &run.host),
+            run.pid.to_string(),
+            run.session.to_string(),
+            run.token.to_string(),
+            self.job.ended_ms.map(|ended_ms| age(ended_ms.saturating_sub(run.started_ms))).unwrap_or_default(),
+            self.outcome(),
+            self.schedule().unwrap_or_default(),
+        ]
+    }
+
+    /// "succeeded", or "failed (3), overdue".
+    fn outcome(&self) -> String {
+        let JobJson { outcome, status, hung, overdue, .. } = self.json();
+        let status = status.map(|status| format!(" ({status})")).unwrap_or_default();
+        format!("{}{status}{}", if hung { "hung" } else { outcome }, if overdue { ", overdue" } else { "" })
+    }
+
+    fn schedule(&self) -> Option<String> {
+        self.job.schedule.as_ref().map(|it| one_line(&format!("{} {}", it.expression, it.time_zone)))
+    }
+
+    fn style(&self) -> Style {
+        let has_failed = matches!(self.job.outcome, RunOutcome::Failed { .. } | RunOutcome::Lost);
+        if has_failed || self.job.is_hung(self.now_ms) || self.job.is_overdue(self.now_ms) { BAD } else { Style::new() }
+    }
 }
 
 /// "mark of report: started at ... by ..., done until ...".
@@ -96,12 +206,26 @@ pub(super) fn describe(mark: &Mark) -> String {
 mod tests {
     use super::*;
     use crate::cluster::lock_pages::examples::mark;
-    use crate::output::table::Layout;
+
+    fn state(outcome: RunOutcome, now_ms: u64) -> JobState {
+        let schedule =
+            Schedule { expression: "0 * * * *".into(), time_zone: "UTC\u{1b}".into(), next_start_ms: 7_200_000 };
+        let job = Job { run: mark("a b"), is_marked: true, outcome, ended_ms: None, schedule: Some(schedule) };
+        JobState { mark: Some(job.run.clone()), job, now_ms }
+    }
+
+    #[test]
+    fn a_failed_a_hung_and_a_good_run_look_different() {
+        let outcomes = [RunOutcome::Running, RunOutcome::Succeeded, RunOutcome::Failed { status: Some(3) }];
+        let at = |now_ms| outcomes.map(|outcome| state(outcome, now_ms).outcome());
+        assert_eq!(at(7_200_000), ["running", "succeeded", "failed (3)"]);
+        assert_eq!(at(7_260_000), ["hung, overdue", "succeeded, overdue", "failed (3), overdue"]);
+    }
 
     #[test]
     fn a_mark_is_one_line_or_one_object_with_the_promised_keys() {
-        let text = table(&[mark("a b")], false).render(Layout::default());
-        assert_eq!(text.lines().nth(1), Some("'a b'  1970-01-01T01:00:02Z  1970-01-01T02:00:00Z  cron on db1"));
+        let line = shown(state(RunOutcome::Lost, 0).cells(), false).join("  ");
+        assert_eq!(line, "'a b'  1970-01-01T01:00:02Z  1970-01-01T02:00:00Z  cron on db1  lost  0 * * * * UTC");
         assert_eq!(
             serde_json::to_string(&MarkJson::from(&mark("a"))).expect("plain data"),
             concat!(

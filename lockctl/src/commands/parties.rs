@@ -1,6 +1,6 @@
 //! Holders and waiters in the output of `lockctl why` and `lockctl deadlocks`.
 
-use lock_client::{LockName, Mode, Party, Resource, SessionId, Share};
+use lock_client::{LockName, LockValue, Mode, Party, Resource, SessionId, Share, WaitGraph};
 use serde::Serialize;
 
 use crate::output::text::{age, lock_name, one_line};
@@ -34,6 +34,11 @@ pub(super) struct PartyJson<'a> {
     lease_left_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     blocked_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a LockValue>,
+    /// Sessions of the runs that enclose a waiter, the nearest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    inside: Vec<SessionId>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,7 +62,27 @@ impl<'a> PartyJson<'a> {
             Share::Lock(mode) => ShareJson::Lock { mode },
             Share::Permit { size, slot } => ShareJson::Permit { limit: size.limit(), weight: size.weight(), slot },
         };
-        PartyJson { session, client, host, pid, share, token: None, since_ms, lease_left_ms, blocked_ms }
+        PartyJson {
+            session,
+            client,
+            host,
+            pid,
+            share,
+            token: None,
+            since_ms,
+            lease_left_ms,
+            blocked_ms,
+            value: None,
+            inside: Vec::new(),
+        }
+    }
+
+    pub(super) fn with_value(self, value: Option<&'a LockValue>) -> Self {
+        PartyJson { value, ..self }
+    }
+
+    pub(super) fn with_outer_runs(self, graph: &WaitGraph) -> Self {
+        PartyJson { inside: graph.outer_sessions(self.session).collect(), ..self }
     }
 
     pub(super) fn holder(party: &'a Party) -> Self {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lock_client::{Operator, SessionEntry, SessionId, WatchedLock};
+use lock_client::{Operator, OwnedSession, SessionEntry, SessionId, WatchedLock};
 use serde::Serialize;
 
 use crate::cluster::listings::if_supported;
@@ -32,6 +32,18 @@ struct Session {
     /// Missing if the server does not list sessions.
     #[serde(flatten)]
     listed: Option<Listed>,
+    /// Missing if the server does not know owners.
+    #[serde(flatten)]
+    owned: Option<Owned>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct Owned {
+    /// Empty without TLS.
+    identity: String,
+    lock_entries: u64,
+    /// An operator has ended the session, which waits for the end of its lease.
+    ending: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -46,7 +58,13 @@ impl From<SessionEntry> for Session {
     fn from(entry: SessionEntry) -> Self {
         let SessionEntry { session, client, host, pid, lease_ms, lease_left_ms, locks, permits, waits } = entry;
         let listed = Some(Listed { permits, lease_ms, lease_left_ms });
-        Session { session, client, host, pid, held: locks, waiting: waits, listed }
+        Session { session, client, host, pid, held: locks, waiting: waits, listed, owned: None }
+    }
+}
+
+impl From<OwnedSession> for Session {
+    fn from(OwnedSession { entry, identity, lock_entries, is_evicted }: OwnedSession) -> Self {
+        Session { owned: Some(Owned { identity, lock_entries, ending: is_evicted }), ..entry.into() }
     }
 }
 
@@ -72,6 +90,7 @@ impl Sessions {
             held: 0,
             waiting: 0,
             listed: None,
+            owned: None,
         };
         self.0.entry(session).or_insert_with(new)
     }
@@ -87,13 +106,21 @@ impl Sessions {
             ("WAITING", Right),
             ("PERMITS", Right),
             ("LEASE-LEFT", Right),
+            ("ENTRIES", Right),
+            ("IDENTITY", Left),
         ];
-        let mut table = Table::new(&columns);
-        for Session { session, client, host, pid, held, waiting, listed } in self.0.values() {
+        let has_identities = self.0.values().flat_map(|it| &it.owned).any(|it| !it.identity.is_empty());
+        let columns = &columns[..columns.len() - usize::from(!has_identities)];
+        let mut table = Table::new(columns);
+        for Session { session, client, host, pid, held, waiting, listed, owned } in self.0.values() {
             let permits = listed.map(|it| it.permits.to_string()).unwrap_or_default();
-            let lease = listed.map(|it| it.lease_left_ms.map_or("dead".to_owned(), age)).unwrap_or_default();
+            let left =
+                |ms| if owned.as_ref().is_some_and(|it| it.ending) { format!("ends {}", age(ms)) } else { age(ms) };
+            let lease = listed.map(|it| it.lease_left_ms.map_or("dead".to_owned(), left)).unwrap_or_default();
             let numbers = [pid.to_string(), held.to_string(), waiting.to_string(), permits, lease];
-            table.row([session.to_string(), client.clone(), host.clone()].into_iter().chain(numbers));
+            let owned = owned.as_ref().map(|it| [it.lock_entries.to_string(), it.identity.clone()]).unwrap_or_default();
+            let names = [session.to_string(), client.clone(), host.clone()];
+            table.row(names.into_iter().chain(numbers).chain(owned).take(columns.len()));
         }
         table
     }
@@ -114,13 +141,15 @@ pub(crate) async fn list(with_idle: bool, common: &Common) -> Result<u8, Failure
 }
 
 async fn read(client: &Operator, with_idle: bool) -> Result<Sessions, Failure> {
-    let entries = match client.sessions().await {
-        answer if with_idle => Some(answer?),
-        answer => if_supported(answer)?,
+    let all: Vec<Session> = match if_supported(client.owned_sessions().await)? {
+        Some(owned) => owned.into_iter().map(Session::from).collect(),
+        None => match client.sessions().await {
+            Err(error) if error.is_unsupported() && !with_idle => return gather(client).await,
+            entries => entries?.into_iter().map(Session::from).collect(),
+        },
     };
-    let Some(entries) = entries else { return gather(client).await };
-    let is_shown = |it: &SessionEntry| with_idle || it.locks + it.permits + it.waits > 0;
-    Ok(Sessions(entries.into_iter().filter(is_shown).map(|entry| (entry.session, entry.into())).collect()))
+    let is_shown = |it: &Session| with_idle || it.held + it.waiting > 0 || it.listed.is_some_and(|it| it.permits > 0);
+    Ok(Sessions(all.into_iter().filter(is_shown).map(|it| (it.session, it)).collect()))
 }
 
 async fn gather(client: &Operator) -> Result<Sessions, Failure> {
@@ -150,8 +179,8 @@ mod tests {
         sessions.count(&entry("c", &[holder(4)], &[]).into());
         let text = sessions.table().render(Layout::default());
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(lines[1], ["3", "indexer-7", "db1", "42", "2", "0", "-", "-"]);
-        assert_eq!(lines[2], ["4", "web", "db2", "9", "1", "2", "-", "-"]);
+        assert_eq!(lines[1], ["3", "indexer-7", "db1", "42", "2", "0", "-", "-", "-"]);
+        assert_eq!(lines[2], ["4", "web", "db2", "9", "1", "2", "-", "-", "-"]);
         let json = serde_json::to_string(&sessions.0[&SessionId(3)]).expect("plain data");
         assert_eq!(json, r#"{"session":3,"client":"indexer-7","host":"db1","pid":42,"held":2,"waiting":0}"#);
     }

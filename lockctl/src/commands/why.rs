@@ -46,7 +46,8 @@ async fn list(client: &Operator, prefix: &str, is_json: bool) -> Result<(), Fail
 
 async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
     let (graph, layout) = (visible_graph(client, name, prefix).await?, layout(false));
-    let chain = Chain::new(&graph, name);
+    let mut chain = Chain::new(&graph, name);
+    chain.read_values(client).await?;
     if is_json {
         return print_json(&chain.json());
     }

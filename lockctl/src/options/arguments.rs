@@ -11,6 +11,7 @@ use rustix::process::Pid;
 
 use crate::options::help;
 use crate::options::locking::{Acquire, Run};
+use crate::options::operating::{self, DeleteMark, EndSession, Marks};
 use crate::options::serve::{self, Serve};
 use crate::options::values::{bench_prefix, duration, endpoint, interval, lock_name, member_address, process};
 
@@ -132,23 +133,12 @@ pub(crate) enum Action {
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// List the latest run of each job of 'run --once-per'
-    #[command(after_help = help::MARKS)]
-    Marks {
-        /// List only names that start with this text
-        #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
-        /// Also show process, session and fencing token of the run
-        #[arg(long)]
-        wide: bool,
-    },
+    /// List the scheduled jobs with the outcomes of their latest runs
+    #[command(after_help = operating::MARKS)]
+    Marks(Marks),
     /// Delete the mark of a job, so that it can run again in this period
-    #[command(after_help = help::DELETE_MARK)]
-    DeleteMark {
-        /// Name of the job
-        #[arg(value_parser = lock_name)]
-        name: LockName,
-    },
+    #[command(after_help = operating::DELETE_MARK)]
+    DeleteMark(DeleteMark),
     /// Print each change of locks and semaphores, until Ctrl-C
     #[command(after_help = help::WATCH)]
     Watch(WatchLocks),
@@ -159,12 +149,18 @@ pub(crate) enum Action {
         #[arg(long)]
         all: bool,
     },
+    /// Show how full the cluster is, and which clients use it
+    #[command(after_help = operating::USAGE)]
+    Usage,
     /// Serve an HTTP API for programs in any language, and a web page that shows the cluster
     #[command(after_help = serve::HELP)]
     Serve(Serve),
     /// Take a lock or permit away from a holder that does not release it
     #[command(after_help = help::FORCE_RELEASE)]
     ForceRelease(ForceRelease),
+    /// End sessions of other clients, and free their locks and permits
+    #[command(after_help = operating::END_SESSION)]
+    EndSession(EndSession),
     /// Show whether the cluster serves, and the state of each member
     #[command(after_help = help::STATUS)]
     Status(Status),

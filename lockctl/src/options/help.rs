@@ -8,6 +8,7 @@ Examples:
   lockctl run --once-per 1h sync -- ./job  run it on one host each hour
   lockctl why backup                       show why a job waits for this lock
   lockctl locks orders/                    show which clients hold which locks
+  lockctl usage                            show which client fills the cluster
   lockctl status                           show whether the cluster serves
 
 A configuration file is TOML with the keys endpoints, tls-cert, tls-key, tls-ca
@@ -16,6 +17,7 @@ and tls-cluster. Options and variables take precedence over it.
 Exit status:
   0   success
   1   the lock is not held as the command line says, or there is no such mark
+      or session
   2   error in the command line, a variable or a configuration file
   69  the cluster or its majority does not answer
   71  an operation of this host failed
@@ -76,7 +78,8 @@ Examples:
 
 pub(crate) const WHY: &str = "\
 It shows the waiters and the holders of NAME. If a holder waits too, it follows
-that wait, up to the holders that wait for nothing. It ends nothing.
+that wait, up to the holders that wait for nothing. A wait of a 'lockctl run'
+inside another one counts as a wait of the outer one. It ends nothing.
 
 Without NAME, it lists all clients that wait, the longest wait first. If no
 client waits for NAME, it lists the waits that have NAME as a part of their
@@ -90,7 +93,8 @@ Examples:
 pub(crate) const DEADLOCKS: &str = "\
 It lists a cycle only if two readings, 1 s apart, show the same waits. A cycle
 is a possible deadlock, not a certain one: a program with several tasks can
-release one lock while it waits for another. It ends nothing.
+release one lock while it waits for another. A wait of a 'lockctl run' inside
+another one counts as a wait of the outer one. It ends nothing.
 
 The exit status is 0 with and without cycles.
 
@@ -106,24 +110,6 @@ the sum of the holders' weights. LIMIT is a range if the clients' limits differ.
 Examples:
   lockctl semaphores
   lockctl semaphores --json | jq '.[] | select(.waiters != []) | .name'";
-
-pub(crate) const MARKS: &str = "\
-A mark records who started a job and when. No run starts for a period that
-begins before DONE-UNTIL. With --retry-failed, only a successful run sets the
-mark. Times are in UTC. Old marks disappear by themselves.
-
-Examples:
-  lockctl marks
-  lockctl marks --json report | jq -r '.[].host'";
-
-pub(crate) const DELETE_MARK: &str = "\
-The next 'lockctl run --once-per' of this job starts its command, unless a run
-is still active.
-
-Exit status: 1 if the job has no mark.
-
-Examples:
-  lockctl delete-mark report";
 
 pub(crate) const INSPECT: &str = "\
 It also shows the semaphore and the mark of this name, if they exist.
@@ -151,9 +137,11 @@ Examples:
   lockctl watch --json --exact leader | jq -r '.value // empty'";
 
 pub(crate) const SESSIONS: &str = "\
-A session is one client program or one call of lockctl. HELD includes locks that
+A session is one client program or one 'lockctl run'. HELD includes locks that
 the client only keeps for its next use. LEASE-LEFT is the time until the session
-expires, unless the client renews its lease.
+expires, unless the client renews its lease. 'ends' means that an operator has
+ended it. ENTRIES counts the lock entries of its locks, waits, permits and
+values. With TLS, IDENTITY is the name in the client's certificate.
 
 Examples:
   lockctl sessions

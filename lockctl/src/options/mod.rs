@@ -5,6 +5,7 @@ mod file;
 mod help;
 pub(crate) mod history;
 pub(crate) mod locking;
+pub(crate) mod operating;
 mod run_help;
 pub(crate) mod serve;
 pub(crate) mod usage;

@@ -12,7 +12,8 @@ use crate::output::text::one_line;
 pub mod exit {
     /// Success.
     pub const OK: u8 = 0;
-    /// No session holds the lock with that token, this shell did not acquire it, or a job has no mark.
+    /// No session holds the lock with that token, this shell did not acquire it, or there is no such mark
+    /// or session.
     pub const NOT_HELD: u8 = 1;
     /// Error in the command line, a variable or a configuration file.
     pub const USAGE: u8 = 2;
@@ -72,6 +73,10 @@ impl From<ConnectError> for Failure {
             ConnectError::Endpoint(error) => Failure::usage(error),
             ConnectError::NoEndpoint => Failure::usage("no endpoint: use --endpoints HOST:PORT,HOST:PORT"),
             ConnectError::NoPrimary { .. } => Failure::new(exit::UNAVAILABLE, error),
+            // Programs match this enum exhaustively, so a denial has no variant of its own.
+            ConnectError::Refused(tried) if tried.answer.starts_with("no access rule allows") => {
+                Failure::new(exit::DENIED, tried)
+            }
             ConnectError::Refused(tried) => Failure::new(exit::UNAVAILABLE, tried),
             ConnectError::Group(_) => Failure::usage(error),
             ConnectError::Thread(_) | ConnectError::ThreadEnded => Failure::system(error),

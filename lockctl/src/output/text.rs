@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
+use lock_client::LockValue;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Stands for the end of a text that does not fit.
@@ -118,6 +119,12 @@ pub(crate) fn wrap(text: &str, columns: usize) -> String {
 /// "indexer-7 (host db1, pid 42)".
 pub(crate) fn process(client: &str, host: &str, pid: u32) -> String {
     one_line(&format!("{client} (host {host}, pid {pid})"))
+}
+
+/// ", value 'migration'" after the description of a holder, or nothing. A long value is cut.
+pub(crate) fn with_value(value: Option<&LockValue>) -> String {
+    const COLUMNS_MAX: usize = 200;
+    value.map(|value| format!(", value {}", quoted(&cut(value.as_str(), COLUMNS_MAX)))).unwrap_or_default()
 }
 
 /// "indexer-7 on db1", or only the client's name if it contains the host.

@@ -11,6 +11,7 @@ mod job;
 mod member;
 mod nesting;
 mod once;
+mod operating;
 mod program;
 mod run;
 mod semaphores;

@@ -1,11 +1,17 @@
 //! The chain from the waiters of one name to the holders that wait for nothing.
 
-use lock_client::{ChainStep, LockName, Party, Resource, WaitGraph};
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::try_join_all;
+use lock_client::{
+    ChainStep, LockName, LockValue, Operator, Party, QueryError, Resource, SessionId, WaitGraph, WatchedHolder,
+};
 use serde::Serialize;
 
+use crate::cluster::listings::lock_with_values;
 use crate::commands::parties::{PartyJson, ResourceJson, resource, share, wait, who};
 use crate::output::table::Layout;
-use crate::output::text::{age, count};
+use crate::output::text::{age, count, with_value};
 
 /// Most holders, waiters or blockers in one list of the text. JSON has all.
 const PARTIES_MAX: usize = 10;
@@ -18,6 +24,9 @@ pub(super) struct Chain<'a> {
     steps: Vec<ChainStep<'a>>,
     /// The holders that wait for nothing, in the order of the steps.
     blockers: Vec<(&'a Resource, &'a Party)>,
+    graph: &'a WaitGraph,
+    /// By lock, session and token, so that a later holder's value is not shown for an earlier one.
+    values: BTreeMap<(Resource, SessionId, u64), LockValue>,
 }
 
 /// What `why NAME --json` prints. The keys are promised to programs.
@@ -58,7 +67,21 @@ impl<'a> Chain<'a> {
             let is_end = |holder: &&Party| graph.waits_of(holder.session).next().is_none();
             blockers.extend(holders(step).iter().filter(is_end).map(|holder| (&step.queue.resource, holder)));
         }
-        Chain { name, steps, blockers }
+        Chain { name, steps, blockers, graph, values: BTreeMap::new() }
+    }
+
+    /// Reads the values of the steps and blockers that the text shows. Each lock costs one request.
+    pub(super) async fn read_values(&mut self, client: &Operator) -> Result<(), QueryError> {
+        let steps = self.steps.iter().take(STEPS_MAX).map(|step| &step.queue.resource);
+        let shown = steps.chain(self.blockers.iter().take(PARTIES_MAX).map(|(held, _)| *held));
+        let locks: BTreeSet<_> = shown.filter(|held| matches!(held, Resource::Lock(_))).collect();
+        for lock in try_join_all(locks.iter().map(|lock| lock_with_values(client, lock.name()))).await? {
+            for WatchedHolder { holder, value } in lock.holders {
+                let grant = (Resource::Lock(lock.name.clone()), holder.session, holder.token.0);
+                self.values.extend(value.map(|value| (grant, value)));
+            }
+        }
+        Ok(())
     }
 
     /// Whether no client waits for the name.
@@ -66,7 +89,7 @@ impl<'a> Chain<'a> {
         self.steps.is_empty()
     }
 
-    pub(super) fn json(&self) -> ChainJson<'a> {
+    pub(super) fn json(&self) -> ChainJson<'_> {
         let step = |step: &ChainStep<'a>| StepJson {
             depth: step.depth,
             resource: (&step.queue.resource).into(),
@@ -74,15 +97,15 @@ impl<'a> Chain<'a> {
                 .waiter
                 .map_or(&step.queue.waiters[..], std::slice::from_ref)
                 .iter()
-                .map(PartyJson::waiter)
+                .map(|waiter| PartyJson::waiter(waiter).with_outer_runs(self.graph))
                 .collect(),
-            holders: holders(step).iter().map(PartyJson::holder).collect(),
+            holders: holders(step).iter().map(|holder| self.holder_json(&step.queue.resource, holder)).collect(),
             repeated: step.is_repeated,
             cycle: step.is_cycle,
         };
         let blocker = |&(resource, holder): &(&'a Resource, _)| BlockerJson {
             resource: resource.into(),
-            holder: PartyJson::holder(holder),
+            holder: self.holder_json(resource, holder),
         };
         let (steps, blockers) = (self.steps.iter().map(step).collect(), self.blockers.iter().map(blocker).collect());
         ChainJson { name: self.name, steps, blockers }
@@ -90,13 +113,16 @@ impl<'a> Chain<'a> {
 
     /// A paragraph for each step, and one for the result.
     pub(super) fn text(&self, layout: Layout) -> String {
-        let mut paragraphs: Vec<_> = self.steps.iter().take(STEPS_MAX).map(|step| step_text(step, layout)).collect();
+        let mut paragraphs: Vec<_> =
+            self.steps.iter().take(STEPS_MAX).map(|step| self.step_text(step, layout)).collect();
         if self.steps.len() > STEPS_MAX {
             paragraphs
                 .push(format!("and {}; --json shows all\n", count((self.steps.len() - STEPS_MAX) as u64, "more step")));
         }
         if !self.blockers.is_empty() {
-            let line = |(held, holder): &(&Resource, &Party)| format!("{} holds {}", who(holder), resource(held));
+            let line = |(held, holder): &(&Resource, &Party)| {
+                format!("{} holds {}{}", who(holder), resource(held), with_value(self.value(held, holder)))
+            };
             let title = "at the end of the chain, waiting for nothing:\n".to_owned();
             paragraphs.push(title + &lines(&self.blockers, "holder", line, layout));
         }
@@ -105,42 +131,58 @@ impl<'a> Chain<'a> {
         }
         paragraphs.join("\n")
     }
+
+    fn step_text(&self, step: &ChainStep<'_>, layout: Layout) -> String {
+        let queue = step.queue;
+        let head = match step.waiter {
+            Some(waiter) if step.is_repeated => {
+                return layout.wrap(&format!("{}{}, see above", wait(waiter, &queue.resource), self.inside(waiter)));
+            }
+            Some(waiter) => layout.wrap(&(wait(waiter, &queue.resource) + &self.inside(waiter))),
+            None => {
+                let title =
+                    format!("{} has {}", resource(&queue.resource), count(queue.waiters.len() as u64, "waiter"));
+                layout.wrap(&title) + &lines(&queue.waiters, "waiter", |waiter| self.waiter_line(waiter), layout)
+            }
+        };
+        if queue.holders.is_empty() {
+            return head + &layout.wrap_indented(2, "no holder: its first waiter also needs other locks");
+        }
+        head + &lines(&queue.holders, "holder", |holder| self.holder_line(&queue.resource, holder), layout)
+    }
+
+    fn waiter_line(&self, waiter: &Party) -> String {
+        format!("waits {:>7}  {}, {}", age(waiter.since_ms), who(waiter), share(waiter)) + &self.inside(waiter)
+    }
+
+    fn holder_line(&self, held: &Resource, holder: &Party) -> String {
+        let state = match (holder.blocked_ms, holder.lease_left_ms) {
+            (Some(ms), _) => format!("; lost by force-release, free in {} at the latest", age(ms)),
+            (None, None) => "; the session is dead and retains it, see 'lockctl sessions'".to_owned(),
+            (None, Some(_)) => String::new(),
+        };
+        let state = with_value(self.value(held, holder)) + &state;
+        format!("holds {:>7}  {}, {}, token {}{state}", age(holder.since_ms), who(holder), share(holder), holder.number)
+    }
+
+    /// ", inside the run of session 3" for each run that encloses the waiter.
+    fn inside(&self, waiter: &Party) -> String {
+        let outer = self.graph.outer_sessions(waiter.session);
+        outer.map(|outer| format!(", inside the run of session {outer}")).collect()
+    }
+
+    fn value(&self, held: &Resource, holder: &Party) -> Option<&LockValue> {
+        self.values.get(&(held.clone(), holder.session, holder.number))
+    }
+
+    fn holder_json(&self, held: &Resource, holder: &'a Party) -> PartyJson<'_> {
+        PartyJson::holder(holder).with_value(self.value(held, holder))
+    }
 }
 
 /// The holders of a step, unless an earlier step has shown them.
 fn holders<'a>(step: &ChainStep<'a>) -> &'a [Party] {
     if step.is_repeated { &[] } else { &step.queue.holders }
-}
-
-fn step_text(step: &ChainStep<'_>, layout: Layout) -> String {
-    let queue = step.queue;
-    let head = match step.waiter {
-        Some(waiter) if step.is_repeated => {
-            return layout.wrap(&format!("{}, see above", wait(waiter, &queue.resource)));
-        }
-        Some(waiter) => layout.wrap(&wait(waiter, &queue.resource)),
-        None => {
-            let title = format!("{} has {}", resource(&queue.resource), count(queue.waiters.len() as u64, "waiter"));
-            layout.wrap(&title) + &lines(&queue.waiters, "waiter", waiter_line, layout)
-        }
-    };
-    if queue.holders.is_empty() {
-        return head + &layout.wrap_indented(2, "no holder: its first waiter also needs other locks");
-    }
-    head + &lines(&queue.holders, "holder", holder_line, layout)
-}
-
-fn waiter_line(waiter: &Party) -> String {
-    format!("waits {:>7}  {}, {}", age(waiter.since_ms), who(waiter), share(waiter))
-}
-
-fn holder_line(holder: &Party) -> String {
-    let state = match (holder.blocked_ms, holder.lease_left_ms) {
-        (Some(ms), _) => format!("; lost by force-release, free in {} at the latest", age(ms)),
-        (None, None) => "; the session is dead and retains it, see 'lockctl sessions'".to_owned(),
-        (None, Some(_)) => String::new(),
-    };
-    format!("holds {:>7}  {}, {}, token {}{state}", age(holder.since_ms), who(holder), share(holder), holder.number)
 }
 
 /// An indented line for each of the first items, and the number of the others.

@@ -1,0 +1,69 @@
+//! `lockctl delete-mark`: deletes the mark of one job, or all marks with a prefix.
+
+use std::time::{Duration, Instant};
+
+use lock_client::LockName;
+use serde_json::json;
+
+use crate::cluster::session::{ask, operator};
+use crate::commands::marks::{MarkJson, describe};
+use crate::options::arguments::Common;
+use crate::options::operating::DeleteMark;
+use crate::options::usage::wildcard_hint_for;
+use crate::output::failure::{Failure, exit};
+use crate::output::text::{count, quoted};
+use crate::output::{layout, print, print_json, say};
+
+/// Time between two reports of a long deletion.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// `lockctl delete-mark`.
+pub(crate) async fn delete(options: &DeleteMark, common: &Common) -> Result<u8, Failure> {
+    match (&options.name, &options.prefix) {
+        (Some(name), _) => delete_one(name, common).await?,
+        (None, Some(prefix)) => delete_all(prefix, common).await?,
+        (None, None) => unreachable!("the parser requires one of them"),
+    }
+    Ok(exit::OK)
+}
+
+async fn delete_one(name: &LockName, common: &Common) -> Result<(), Failure> {
+    let Some(mark) = ask(common, async |client| client.delete_mark(name.as_str()).await).await? else {
+        let line = format!("{} has no mark; 'lockctl marks' lists all marks", quoted(name.as_str()));
+        return Err(Failure::new(exit::NOT_HELD, line));
+    };
+    match common.json {
+        true => print_json(&MarkJson::from(&mark)),
+        false => print(&layout(false).wrap(&format!("deleted the {}", describe(&mark)))),
+    }
+}
+
+async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
+    let client = operator(common).await?;
+    let (mut deleted, mut after, mut reported) = (0, None, Instant::now());
+    loop {
+        let step = client.delete_marks(prefix, after).await;
+        if deleted > 0 && (step.is_err() || reported.elapsed() >= PROGRESS_INTERVAL) {
+            say(&format!("deleted {} so far", count(deleted, "mark")));
+            reported = Instant::now();
+        }
+        let step = step?;
+        deleted += step.count;
+        after = step.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    if deleted == 0 {
+        // A prefix that begins with a wildcard has no remedy, because the empty one is refused.
+        let hint = wildcard_hint_for("mark", prefix).filter(|_| !prefix.starts_with(['*', '?']));
+        return Err(Failure::new(
+            exit::NOT_HELD,
+            hint.unwrap_or_else(|| format!("no mark starts with {}", quoted(prefix))),
+        ));
+    }
+    match common.json {
+        true => print_json(&json!({ "prefix": prefix, "deleted": deleted })),
+        false => print(&format!("deleted {} with the prefix {}\n", count(deleted, "mark"), quoted(prefix))),
+    }
+}

@@ -1,0 +1,149 @@
+//! The operator's commands in a cluster that is full or changes its primary.
+
+use std::time::{Duration, SystemTime};
+
+use lock_client::{LockClient, Mode, Once, Period, Retry};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use test_size::short_or_long;
+
+use crate::completions::completions;
+use crate::job::Job;
+use crate::program::{NO_SERVER, PATIENCE, output, until};
+use crate::server::Server;
+use crate::watch::{event, watch};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn used(server: &Server, resource: &str) -> Value {
+    let usage = server.json(&["usage"]);
+    let found = usage["resources"].as_array().expect("a list").iter().find(|it| it["resource"] == resource);
+    found.expect("a known resource")["used"].clone()
+}
+
+#[test]
+fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
+    let mut server = Server::start();
+    drop(server.connect().close());
+    server.kill(0);
+    server.cluster.extra[0].push("--max-connections=1".into());
+    server.restart(0);
+    let client = server.connect();
+    let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
+    let Ok(Once::Run(run)) = client.run_once("job", period, Retry::Never) else { panic!("the first run") };
+    let (exit, _, stderr) = output(&server.endpoint, &words("run b -- true"));
+    assert!(exit == 69 && stderr.contains("limit of 1 client connections"), "{stderr}");
+
+    let (_watch, events) = watch(&server, &["--json"]);
+    assert_eq!(event(&events)["event"], "state");
+    let session = client.session().to_string();
+    assert_eq!(completions(&server.endpoint, &["delete-mark", "--prefix", "j"]), ["job"]);
+    assert_eq!(completions(&server.endpoint, &["end-session", &session[..1]]), [session.as_str()]);
+    assert_eq!(used(&server, "sessions"), 1);
+    for (line, expected) in [
+        ("locks", "job"),
+        ("inspect job", "mark of job"),
+        ("why", "no client waits"),
+        ("deadlocks", "no clients wait"),
+        ("semaphores", "NAME"),
+        ("marks", "job"),
+        ("sessions", "ENTRIES\n"),
+        ("usage", &format!("session {session}\n")),
+        ("status", "primary"),
+        ("members", "primary"),
+        (&format!("snapshot save {}/backup", server.cluster.dir.path().display()), ""),
+        ("delete-mark job", "deleted"),
+        (&format!("force-release job --token {}", run.guard().token()), "lost it"),
+        (&format!("end-session {session}"), "ended session"),
+    ] {
+        let text = server.text(&words(line));
+        assert!(text.contains(expected), "{line}: {text}");
+    }
+    assert_eq!(event(&events)["name"], "job");
+}
+
+#[test]
+fn the_locks_of_an_ended_session_stay_taken_for_its_lease_unless_the_operator_says_now() {
+    let (server, client) = Server::serving();
+    let _guard = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let session = client.session().to_string();
+    let report = server.json(&["end-session", &session]);
+    assert!(report["ended"][0]["withheld_ms"].as_u64() > Some(0), "{report}");
+    assert_eq!(server.json(&["sessions"])[0]["ending"], true);
+    assert_eq!(output(&server.endpoint, &words("run --try a -- true")).0, 75);
+
+    let (exit, stdout, stderr) = output(&server.endpoint, &["end-session", "--now", &session, "999999"]);
+    assert_eq!((exit, stdout), (1, format!("ended session {session}\n")));
+    assert!(stderr.contains("only fencing tokens") && stderr.contains("session 999999 is not live"), "{stderr}");
+    server.text(&words("run --wait 20s a -- true"));
+    assert_eq!(output(&server.endpoint, &words("end-session --identity nobody")).0, 1);
+}
+
+#[test]
+fn a_missing_empty_or_double_selection_is_refused_before_the_cluster_is_asked() {
+    for (line, expected) in [
+        ("delete-mark --prefix ", "would select all marks"),
+        ("delete-mark", "missing argument"),
+        ("delete-mark a --prefix b", "cannot be used with"),
+        ("end-session --identity ", "would select all sessions"),
+        ("end-session --now", "missing argument"),
+        ("end-session 1 --identity a", "cannot be used with"),
+    ] {
+        let (exit, _, stderr) = output(NO_SERVER, &words(line));
+        assert!(exit == 2 && stderr.contains(expected), "{line}: {stderr}");
+    }
+}
+
+#[tokio::test]
+async fn marks_of_several_pages_are_listed_and_deleted_by_prefix() {
+    let (server, orders) = (Server::start(), short_or_long(1001, 20_000));
+    let client = LockClient::builder([&server.endpoint]).connect_timeout(PATIENCE).connect().await.expect("a session");
+    let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
+    let names: Vec<_> = (0..orders).map(|id| format!("order/{id}")).chain(["order".into(), "orders".into()]).collect();
+    for names in names.chunks(64) {
+        let runs = names.iter().map(|name| client.run_once(name, period, Retry::Never));
+        futures::future::try_join_all(runs).await.expect("first runs");
+    }
+    assert_eq!(server.json(&["marks", "order/"]).as_array().map(Vec::len), Some(orders));
+    assert_eq!(server.text(&["marks", "order/"]).lines().count(), 1 + orders);
+    let (exit, _, stderr) = output(&server.endpoint, &words("delete-mark --prefix order/*"));
+    assert!(exit == 1 && stderr.contains("without wildcards; write order/"), "{stderr}");
+    assert_eq!(server.json(&words("delete-mark --prefix order/")), json!({ "prefix": "order/", "deleted": orders }));
+    assert_eq!(used(&server, "marks"), 2);
+}
+
+#[test]
+fn a_watch_that_knows_one_member_follows_the_cluster_when_that_member_hangs() {
+    let mut server = Server::start_members(3);
+    let mut view = Value::Null;
+    until("all members are in sync", || {
+        let (exit, status, _) = output(&server.endpoint, &["status", "--json"]);
+        view = serde_json::from_str::<Value>(&status).unwrap_or_default()["view"].clone();
+        exit == 0 && view["in_sync"] == json!([1, 2, 3])
+    });
+    let primary = (1..=3).find(|id| view["primary"] == *id).expect("a primary");
+    let all = std::mem::replace(&mut server.endpoint, server.cluster.endpoints[primary - 1].to_string());
+    let (_watch, events) = watch(&server, &["--json"]);
+    assert_eq!(event(&events)["event"], "state");
+    test_cluster::signal(server.cluster.pid(primary), Signal::STOP);
+    server.endpoint = all;
+    let _guard = server.connect().acquire("after-failover", Mode::Exclusive).expect("it is free");
+    while !event(&events).to_string().contains("after-failover") {}
+}
+
+#[test]
+fn why_and_refusals_show_the_value_of_the_holder_as_text() {
+    let (server, _client) = Server::serving();
+    let holder = Job::spawn(&server, "--value ticket-7\u{1b} a");
+    holder.started();
+    let _waiter = Job::spawn(&server, "a");
+    until("it waits", || server.json(&["why", "a"])["blockers"][0]["value"] == "ticket-7\u{1b}");
+    let value = r", value $'ticket-7\x1b'";
+    assert_eq!(server.text(&["why", "a"]).matches(value).count(), 2);
+    for line in ["run --try a -- true", &format!("acquire --pid {} --wait 1ms a", std::process::id())] {
+        let (exit, _, stderr) = output(&server.endpoint, &words(line));
+        assert!(exit == 75 && stderr.contains(value), "{line}: {stderr}");
+    }
+}
