@@ -85,6 +85,9 @@ Without NAME, it lists all clients that wait, the longest wait first. If no
 client waits for NAME, it lists the waits that have NAME as a part of their
 lock, client or host, or as their process id.
 
+In JSON, a holder can have a 'value', in the first 30 steps and 10 blockers. The
+waiter of an inner run has 'inside', the sessions of its outer runs.
+
 Examples:
   lockctl why
   lockctl why deploy/web
@@ -96,7 +99,8 @@ is a possible deadlock, not a certain one: a program with several tasks can
 release one lock while it waits for another. A wait of a 'lockctl run' inside
 another one counts as a wait of the outer one. It ends nothing.
 
-The exit status is 0 with and without cycles.
+The exit status is 0 with and without cycles. In JSON, a link has
+'inner_session' if its blocker waits through an inner run.
 
 Examples:
   lockctl deadlocks

@@ -99,3 +99,18 @@ fn schedules_and_nested_runs_work_with_members_that_store_no_outcomes() {
         assert_eq!(output(&server.endpoint, &line), (status, String::new(), String::new()), "{words}");
     }
 }
+
+#[test]
+fn members_without_owners_list_sessions_and_marks_and_the_other_commands_ask_for_an_upgrade() {
+    let (mut server, _client) = Server::serving();
+    pose_as_earlier_release(&mut server, TEAM_REVISION - 1);
+    server.text(&["run", "--once-per", "1d", "job", "--", "true"]);
+    assert_eq!(server.json(&["marks", "--jobs"])[0]["outcome"], "unknown");
+    let session = &server.json(&["sessions", "--all"])[0];
+    assert!(session["lease_ms"] == 60_000 && session.get("identity").is_none(), "{session}");
+    for line in ["usage", "end-session 1", "end-session --identity a", "delete-mark --prefix j"] {
+        let (exit, stdout, stderr) = output(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
+        assert!(exit == 69 && stdout.is_empty() && stderr.contains("upgrade the members"), "{line}: {exit} {stderr}");
+    }
+    server.text(&["delete-mark", "job"]);
+}

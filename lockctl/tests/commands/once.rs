@@ -74,11 +74,7 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
     let from = UNIX_EPOCH + Duration::from_secs(today.from_s);
     assert_eq!((exit, humantime::parse_rfc3339(stdout.trim())), (4, Ok(from)), "{stderr}");
     let ran: Value = serde_json::from_str(&stderr).expect("JSON");
-    let without_job = |mut mark: Value| {
-        mark.as_object_mut().expect("a mark").remove("job");
-        mark
-    };
-    let marks = json!([without_job(server.json(&["marks", "rep"])[0].take())]);
+    let marks = server.json(&["marks", "rep"]);
     assert!(marks[0]["from_ms"] == today.from_s * 1000 && marks[0]["until_ms"] == (today.from_s + DAY_S) * 1000);
     assert!(ran["skipped"].is_null() && ran["tokens"][0] == marks[0]["token"], "{ran} {marks}");
     assert_eq!((server.json(&["marks", "x"]), &server.json(&["inspect", "report"])["mark"]), (json!([]), &marks[0]));
@@ -90,7 +86,7 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
     assert!(skipped["skipped"] == "done" && skipped["mark"] == marks[0], "{skipped}");
     assert_eq!(today.run(&server, "--quiet report", "echo ran"), (0, String::new(), String::new()));
 
-    assert_eq!(without_job(server.json(&["delete-mark", "report"])), marks[0]);
+    assert_eq!(server.json(&["delete-mark", "report"]), marks[0]);
     let (exit, _, stderr) = output(&server.endpoint, &["delete-mark", "report"]);
     assert!(exit == 1 && stderr.contains("'report' has no mark"), "{stderr}");
     assert_eq!(today.run(&server, "report", "echo ran"), (0, "ran\n".to_owned(), String::new()));

@@ -1,5 +1,6 @@
 //! The operator's commands in a cluster that is full or changes its primary.
 
+use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use lock_client::{LockClient, Mode, Once, Period, Retry};
@@ -8,8 +9,9 @@ use serde_json::{Value, json};
 use test_size::short_or_long;
 
 use crate::completions::completions;
+use crate::http::caller::Process;
 use crate::job::Job;
-use crate::program::{NO_SERVER, PATIENCE, output, until};
+use crate::program::{Lines, NO_SERVER, PATIENCE, lockctl, output, until};
 use crate::server::Server;
 use crate::watch::{event, watch};
 
@@ -146,4 +148,34 @@ fn why_and_refusals_show_the_value_of_the_holder_as_text() {
         let (exit, _, stderr) = output(&server.endpoint, &words(line));
         assert!(exit == 75 && stderr.contains(value), "{line}: {stderr}");
     }
+}
+
+#[test]
+fn the_wait_of_an_inner_run_for_a_permit_is_counted_and_continues_the_chain() {
+    let (server, _client) = Server::serving();
+    let culprit = Job::spawn(&server, "--limit 1 disks");
+    culprit.started();
+    let _nested = Job::spawn(&server, &format!("a -- {} run --limit 1 disks", env!("CARGO_BIN_EXE_lockctl")));
+    let mut status = lockctl(&server.endpoint, &words("status --json --watch --interval 100ms"));
+    let mut status = Process(status.stdout(Stdio::piped()).spawn().expect("it starts"));
+    let looks = Lines::of(status.0.stdout.take());
+    until("the inner run waits", || event(&looks)["activity"]["waiters"] == 1);
+    let _waiter = Job::spawn(&server, "a");
+    until("the chain is complete", || server.json(&["why", "a"])["blockers"][0]["pid"] == culprit.pid());
+    let steps = &server.json(&["why", "a"])["steps"];
+    let outer = &steps[0]["holders"][0]["session"];
+    assert_eq!(steps[1]["waiters"][0]["inside"], json!([outer]));
+    assert!(server.text(&["why", "a"]).contains(&format!("for semaphore disks, inside the run of session {outer}\n")));
+}
+
+#[test]
+fn a_failed_run_without_a_mark_is_shown_with_its_schedule_and_does_not_look_done() {
+    let (server, _client) = Server::serving();
+    let run = ["run", "--schedule", "0 3 1 * *", "--time-zone", "UTC", "--retry-failed", "job", "--", "false"];
+    assert_eq!(output(&server.endpoint, &run).0, 1);
+    assert!(server.text(&["marks"]).ends_with("  failed (1)  0 3 1 * * UTC\n"));
+    assert_eq!(server.json(&["marks"]), json!([]));
+    let job = &server.json(&["marks", "--jobs"])[0];
+    assert_eq!(json!([job["outcome"], job["status"], job["marked"], job["hung"]]), json!(["failed", 1, false, false]));
+    assert_eq!(server.json(&["inspect", "job"])["job"], *job);
 }

@@ -167,3 +167,35 @@ fn status_warns_if_its_own_certificate_expires_soon() {
 fn status_warns_if_the_certificate_of_a_member_expires_soon() {
     status_warns("member", "member 1");
 }
+
+#[test]
+fn an_operator_whose_own_quota_is_used_up_sees_that_and_ends_the_sessions_of_the_identity() {
+    let rules = "[[rule]]\nclient = 'me'\nmay = ['acquire', 'list', 'force-release']\nquota = { sessions = 1 }";
+    let cluster = start_with_rules("", Some(rules));
+    let command = |line: &str| configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>());
+    let mut holder = crate::http::caller::Process(command("run --lease 5s a -- sleep 60").spawn().expect("it starts"));
+    until("it holds the lock", || said(&mut command("sessions")).1.ends_with("  me\n"));
+    for (line, status, expected) in [
+        ("run b -- true", 69, "quota"),
+        ("usage", 0, " 1/1 "),
+        ("__complete -- lockctl end-session --identity m", 0, "me\t"),
+        ("end-session --identity m", 1, "has no live session"),
+        ("end-session --identity me", 0, "stay taken until the lease ends"),
+    ] {
+        let (exit, text) = said(&mut command(line));
+        assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");
+    }
+    assert_eq!(crate::program::exit_of(&mut holder.0), Some(76));
+}
+
+#[test]
+fn a_client_with_rights_for_one_prefix_sees_its_own_use_and_ends_nothing_outside() {
+    let cluster =
+        start_with_rules("", Some("[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['list', 'force-release']"));
+    for (line, status) in
+        [("usage", 0), ("end-session 1", 77), ("delete-mark --prefix t", 77), ("delete-mark --prefix team/", 1)]
+    {
+        let (exit, text) = said(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
+        assert_eq!(exit, Some(status), "{line}: {text}");
+    }
+}
