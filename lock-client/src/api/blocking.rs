@@ -459,14 +459,20 @@ mod tests {
     #[test]
     fn the_blocking_client_has_every_function_of_the_async_client() {
         let here = concat!(include_str!("blocking.rs"), include_str!("blocking/semaphores.rs"));
-        let parts =
-            [include_str!("hooks.rs"), include_str!("operators.rs"), include_str!("sets.rs"), include_str!("watch.rs")];
-        let jobs = [include_str!("listings.rs"), include_str!("once.rs"), include_str!("semaphores.rs")];
+        let parts = [
+            include_str!("hooks.rs"),
+            include_str!("operator/of_client.rs"),
+            include_str!("sets.rs"),
+            include_str!("watch.rs"),
+        ];
+        let jobs = [include_str!("once.rs"), include_str!("semaphores.rs")];
         let client = include_str!("client.rs").to_owned() + &parts.concat() + &jobs.concat();
         for (of, only_here) in [("LockClient", &["as_async", "connect"][..]), ("Lock", &[]), ("Semaphore", &[])] {
             let mut expected = methods(&client, of);
             assert!(expected.len() > 3, "{expected:?}");
             expected.extend(only_here);
+            // An `Operator` has only async functions.
+            expected.remove("operator");
             assert_eq!(methods(here, of), expected);
         }
         let of_guards = declared(include_str!("../shell/locks/guard.rs").lines(), "    pub async fn ");
