@@ -4,6 +4,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
@@ -15,7 +16,8 @@ use tokio_rustls::TlsStream;
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::descriptors::high_copy;
-use crate::tls::{Tls, is_valid_for, list, names};
+use crate::read_share::{ReadShare, SharedReader};
+use crate::tls::{Tls, is_valid_for, list, names, uris};
 use crate::{HELLO_TIMEOUT, Hello, HelloError, Welcome, handshake};
 
 /// Idle time before the first probe, and time between two probes. A dead host must free its socket,
@@ -35,6 +37,7 @@ pub struct Connection {
     /// Certificate that the other side showed. `None` without TLS.
     certificate: Option<CertificateDer<'static>>,
     stall_limit: Option<StallLimit>,
+    reader: Option<SharedReader>,
     /// Revision of the listener. 0 on the listening side.
     revision: u32,
 }
@@ -80,12 +83,12 @@ impl Socket {
 
 impl Connection {
     pub(crate) fn plain(socket: Socket) -> Self {
-        Connection { stream: Stream::Plain(socket), certificate: None, stall_limit: None, revision: 0 }
+        Connection { stream: Stream::Plain(socket), certificate: None, stall_limit: None, reader: None, revision: 0 }
     }
 
     pub(crate) fn secure(stream: TlsStream<Socket>) -> Self {
         let certificate = handshake::peer_certificate(&stream);
-        Connection { stream: Stream::Tls(Box::new(stream)), certificate, stall_limit: None, revision: 0 }
+        Connection { stream: Stream::Tls(Box::new(stream)), certificate, stall_limit: None, reader: None, revision: 0 }
     }
 
     pub(crate) fn set_revision(&mut self, revision: u32) {
@@ -103,6 +106,13 @@ impl Connection {
     #[must_use]
     pub fn with_stall_limit(mut self, limit: Duration) -> Self {
         self.stall_limit = Some(StallLimit { limit, timer: None });
+        self
+    }
+
+    /// Limits what this connection and the others with the same share read before other tasks run.
+    #[must_use]
+    pub fn with_read_share(mut self, share: Arc<ReadShare>) -> Self {
+        self.reader = Some(SharedReader::new(share));
         self
     }
 
@@ -160,6 +170,12 @@ impl Connection {
     /// Returns the DNS names in the certificate that the other side showed.
     pub fn names(&self) -> Vec<String> {
         self.certificate.as_ref().map(names).unwrap_or_default()
+    }
+
+    /// Returns the URIs in the certificate that the other side showed, such as a SPIFFE id. Each has a
+    /// colon, so it differs from all DNS names.
+    pub fn uris(&self) -> Vec<String> {
+        self.certificate.as_ref().map(uris).unwrap_or_default()
     }
 
     /// Returns the period in which the certificate that the other side showed is valid.
@@ -244,7 +260,17 @@ impl AsFd for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
+        let Connection { stream, reader, .. } = &mut *self;
+        match reader {
+            Some(reader) => reader.poll_read(cx, buf, |cx, buf| stream.poll_read(cx, buf)),
+            None => stream.poll_read(cx, buf),
+        }
+    }
+}
+
+impl Stream {
+    fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self {
             Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             // A missing close alert is harmless: frames have a length, and a request without an
             // answer fails.

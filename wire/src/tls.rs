@@ -31,7 +31,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
 pub use self::files::read_identity;
-pub(crate) use self::files::{is_valid_for, list, names};
+pub(crate) use self::files::{is_valid_for, list, names, uris};
 use crate::per_process::{PerProcess, lock};
 
 /// The TLS files of a process, all in PEM, and the name of its cluster.

@@ -190,6 +190,14 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     }
 }
 
+/// Returns the URIs in the certificate. webpki accepts any text as a URI, also one that looks like a
+/// DNS name or has a line break.
+pub(crate) fn uris(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Vec::new() };
+    let is_uri = |text: &&str| text.contains(':') && text.bytes().all(|byte| byte.is_ascii_graphic());
+    certificate.valid_uri_names().filter(is_uri).map(str::to_owned).collect()
+}
+
 /// Returns the names as text for people.
 pub(crate) fn list(names: &[String]) -> String {
     if names.is_empty() { "no valid DNS name".into() } else { names.join(", ") }

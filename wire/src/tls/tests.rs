@@ -364,3 +364,14 @@ fn the_validity_ends_with_the_first_certificate_of_the_chain_that_expires() {
         assert_eq!(tls.validity(), start_of(2000)..=start_of(3000));
     }
 }
+
+#[test]
+fn a_uri_in_a_certificate_never_counts_as_a_dns_name() {
+    let mut params = rcgen::CertificateParams::new(["host-1".to_owned()]).expect("a name");
+    let uris = ["spiffe://example.org/Shop", "member-1.plumeria", "a:b\nc"];
+    params.subject_alt_names.extend(uris.map(|uri| rcgen::SanType::URI(uri.try_into().expect("ASCII"))));
+    let certificate = params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("signed");
+    assert_eq!(super::uris(certificate.der()), ["spiffe://example.org/Shop"]);
+    assert_eq!(super::names(certificate.der()), ["host-1"]);
+    assert!(!super::is_valid_for(certificate.der(), "member-1.plumeria"));
+}

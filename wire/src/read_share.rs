@@ -1,0 +1,133 @@
+//! Shares the thread that reads connections between clients.
+//!
+//! In each turn of the runtime, the connections of one client together read a limited number of
+//! bytes. So the other clients wait only for the work that these bytes cause, even if the client has
+//! many connections or all its requests are refused. The thread never idles because of this limit.
+//!
+//! A connection pays after it has read, so a single request on an idle connection does not wait.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::ReadBuf;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+
+/// Cost of each read in addition to its bytes. It stands for the system calls.
+const READ_BYTES: usize = 128;
+
+/// What a group of connections may read; see [`Connection::with_read_share`](crate::Connection::with_read_share).
+#[derive(Debug)]
+pub struct ReadShare {
+    turn_bytes: AtomicUsize,
+    /// Bytes that are left until the next turn. The mutex serves the connections in order.
+    credit_bytes: Mutex<usize>,
+}
+
+impl ReadShare {
+    /// Allows this number of bytes in each turn of the runtime.
+    pub fn new(turn_bytes: usize) -> Self {
+        ReadShare { turn_bytes: turn_bytes.into(), credit_bytes: Mutex::new(turn_bytes) }
+    }
+
+    /// Changes the number of bytes in each turn.
+    pub fn set(&self, turn_bytes: usize) {
+        self.turn_bytes.store(turn_bytes, Relaxed);
+    }
+
+    fn turn_bytes(&self) -> usize {
+        self.turn_bytes.load(Relaxed).max(1)
+    }
+
+    /// Returns a task to wait for if the credit is too small. As a task, the payment also ends if its
+    /// connection stops reading, and polling the connection again does not shorten it.
+    fn pay(self: &Arc<Self>, bytes: usize) -> Option<JoinHandle<()>> {
+        if let Ok(mut credit) = self.credit_bytes.try_lock()
+            && *credit >= bytes
+        {
+            *credit -= bytes;
+            return None;
+        }
+        let share = Arc::clone(self);
+        Some(tokio::spawn(async move {
+            let mut credit = share.credit_bytes.lock().await;
+            while *credit < bytes {
+                tokio::task::yield_now().await;
+                *credit = credit.saturating_add(share.turn_bytes());
+            }
+            *credit -= bytes;
+        }))
+    }
+}
+
+/// One connection of a group.
+#[derive(Debug)]
+pub(crate) struct SharedReader {
+    share: Arc<ReadShare>,
+    payment: Option<JoinHandle<()>>,
+}
+
+impl SharedReader {
+    pub(crate) fn new(share: Arc<ReadShare>) -> Self {
+        SharedReader { share, payment: None }
+    }
+
+    /// Reads at most the bytes of one turn, after the previous read is paid for.
+    pub(crate) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+        read: impl FnOnce(&mut Context<'_>, &mut ReadBuf<'_>) -> Poll<io::Result<()>>,
+    ) -> Poll<io::Result<()>> {
+        if let Some(payment) = &mut self.payment {
+            // An error means that the runtime ends.
+            drop(ready!(Pin::new(payment).poll(cx)));
+            self.payment = None;
+        }
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(buf.remaining().min(self.share.turn_bytes())));
+        ready!(read(cx, &mut part))?;
+        let bytes = part.filled().len();
+        buf.advance(bytes);
+        self.payment = self.share.pay(bytes + READ_BYTES);
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncRead;
+
+    use super::*;
+
+    /// Starts connections that always have data. Returns the number of bytes that each has read.
+    fn flood(connections: usize) -> Vec<Arc<AtomicUsize>> {
+        let share = Arc::new(ReadShare::new(1024));
+        let counts: Vec<Arc<AtomicUsize>> = (0..connections).map(|_| Arc::default()).collect();
+        for count in &counts {
+            let (count, mut reader) = (Arc::clone(count), SharedReader::new(Arc::clone(&share)));
+            tokio::spawn(std::future::poll_fn(move |cx| -> Poll<()> {
+                loop {
+                    let mut bytes = [0; 4096];
+                    let (mut buf, mut source) = (ReadBuf::new(&mut bytes), tokio::io::repeat(1));
+                    ready!(reader.poll_read(cx, &mut buf, |cx, buf| Pin::new(&mut source).poll_read(cx, buf)))
+                        .expect("read");
+                    count.fetch_add(buf.filled().len(), Relaxed);
+                }
+            }));
+        }
+        counts
+    }
+
+    #[tokio::test]
+    async fn a_client_with_many_connections_reads_as_much_as_a_client_with_one() {
+        let (one, many) = (flood(1), flood(20));
+        while one[0].load(Relaxed) < 1_000_000 {
+            tokio::task::yield_now().await;
+        }
+        let each: Vec<usize> = many.iter().map(|count| count.load(Relaxed)).collect();
+        assert!(each.iter().all(|bytes| (45_000..55_000).contains(bytes)), "{each:?}");
+    }
+}
