@@ -1,6 +1,7 @@
 //! A cluster of real processes, and clients that use the protocol directly.
 
 pub(crate) mod metrics;
+pub(crate) mod secured;
 
 use std::collections::hash_map::RandomState;
 use std::future::Future;
