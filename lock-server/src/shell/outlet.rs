@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 /// Capacity of the queues to the revoker and the retryer, events.
-const EVENTS_MAX: usize = 16 << 10;
+pub(crate) const EVENTS_MAX: usize = 16 << 10;
 /// Most notices in one event. This limits the memory of a full queue to about 100 MB.
 const EVENT_MAX_NOTICES: usize = 64;
 
@@ -63,6 +63,11 @@ impl<E> Outlet<E> {
         while all.len() > 0 {
             self.give(event(all.by_ref().take(EVENT_MAX_NOTICES).collect()));
         }
+    }
+
+    /// Number of events in the queue.
+    pub(crate) fn waiting(&self) -> usize {
+        self.events.len()
     }
 
     /// Tells the thread that events were lost.

@@ -19,6 +19,7 @@ use crate::shell::duty;
 use crate::shell::edge::access::Access;
 use crate::shell::edge::features::enable_in_new_cluster;
 use crate::shell::edge::seats::Seats;
+use crate::shell::edge::usage::Resources;
 use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::history::History;
 use crate::shell::metrics::{Counters, LockFamilies};
@@ -89,12 +90,13 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         watches: Arc::clone(&watches),
         history: Arc::clone(&history),
     });
+    let resources = Resources::new(&seats, &watches, &revoker, &retryer, access.clone());
     let families = LockFamilies {
         counters: Arc::clone(&counters),
         history: Arc::clone(&history),
         jobs: Default::default(),
         pulse: pulse.clone(),
-        seats: Arc::clone(&seats),
+        resources: Arc::clone(&resources),
     };
     let edge = |member: &mut Member| {
         access.iter().for_each(Access::log_warnings);
@@ -139,6 +141,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             access,
             owners: Bindings::default(),
             seats,
+            resources,
             attaches: Semaphore::new(ATTACHES_MAX),
             handle,
         })

@@ -1,8 +1,13 @@
 //! The watches of clients. The replica thread reads states and collects changes. Other threads
 //! answer from the [`ChangeLog`].
 
+mod places;
+mod watcher;
+
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -13,6 +18,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub(crate) use self::places::Kind;
+use self::places::Places;
+pub(crate) use self::watcher::{WatchCall, Watcher};
 use crate::core::machine::Machine;
 use crate::core::primary::{ChangeLog, Fetched, Logged, PREFIXES_MAX};
 
@@ -24,6 +32,8 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct Watches {
     pub(crate) locks: Watchers<LockEvent>,
     pub(crate) permits: Watchers<PermitEvent>,
+    places: Mutex<Places>,
+    next_watcher: AtomicU64,
 }
 
 impl Watches {
@@ -60,22 +70,53 @@ impl Watches {
         }
         Ok(page)
     }
+
+    /// Ends the watches that have had no call for a long time.
+    pub(crate) fn remove_idle(&self) {
+        self.with_places(Places::remove_idle);
+    }
+
+    /// See [`Places::usage`].
+    pub(crate) fn usage(&self) -> BTreeMap<Arc<str>, u64> {
+        self.with_places(|places, now| places.usage(now))
+    }
+
+    /// See [`Places::resources`].
+    pub(crate) fn resources(&self) -> [(&'static str, usize, usize); 2] {
+        self.places.lock().resources()
+    }
+
+    /// Runs a function with the current time, and ends the prefixes that lose their last place.
+    fn with_places<T>(&self, change: impl FnOnce(&mut Places, Duration) -> T) -> T {
+        let mut places = self.places.lock();
+        let result = change(&mut places, self.locks.started.elapsed());
+        for (kind, prefix) in std::mem::take(&mut places.ended) {
+            match kind {
+                Kind::Locks => self.locks.log.lock().unwatch(&prefix),
+                Kind::Permits => self.permits.log.lock().unwatch(&prefix),
+            }
+        }
+        result
+    }
 }
 
 /// How the machine collects changes of this type.
 pub(crate) trait Collected: Logged {
+    const KIND: Kind;
     const WATCH: fn(&mut Machine, &str);
     const UNWATCH: fn(&mut Machine, &str);
     const TAKE: fn(&mut Machine) -> Vec<Self>;
 }
 
 impl Collected for LockEvent {
+    const KIND: Kind = Kind::Locks;
     const WATCH: fn(&mut Machine, &str) = Machine::watch;
     const UNWATCH: fn(&mut Machine, &str) = Machine::unwatch;
     const TAKE: fn(&mut Machine) -> Vec<Self> = Machine::take_changes;
 }
 
 impl Collected for PermitEvent {
+    const KIND: Kind = Kind::Permits;
     const WATCH: fn(&mut Machine, &str) = Machine::watch_permits;
     const UNWATCH: fn(&mut Machine, &str) = Machine::unwatch_permits;
     const TAKE: fn(&mut Machine) -> Vec<Self> = Machine::take_permit_changes;
@@ -113,30 +154,27 @@ impl<E: Collected> Watchers<E> {
         }
         let told = self.log.lock().append(changes);
         told.iter().for_each(|notifier| notifier.notify_waiters());
-        let now = self.started.elapsed();
-        if now.saturating_sub(*self.forgot.lock()) > FORGET_INTERVAL {
-            self.forget_idle(machine);
-        }
+        self.forget_ended(machine);
     }
 
-    fn forget_idle(&self, machine: &mut Machine) {
-        let now = self.started.elapsed();
-        *self.forgot.lock() = now;
-        self.log.lock().forget_idle(now).iter().for_each(|prefix| E::UNWATCH(machine, prefix));
+    /// Stops collecting the changes that no client watches. A prefix can lack a place if its
+    /// connection ended while its first page was read, so this also looks for idle ones.
+    fn forget_ended(&self, machine: &mut Machine) {
+        let (mut log, mut forgot, now) = (self.log.lock(), self.forgot.lock(), self.started.elapsed());
+        let mut ended = log.take_ended();
+        if now.saturating_sub(*forgot) > FORGET_INTERVAL {
+            *forgot = now;
+            ended.extend(log.forget_idle(now));
+        }
+        ended.iter().for_each(|prefix| E::UNWATCH(machine, prefix));
     }
 
     fn begin_watch(&self, machine: &mut Machine, prefix: &str) -> Result<WatchPosition, Refusal> {
         // The log must get earlier changes before the position is taken, because the page shows
         // them already.
         self.collect(machine);
-        let watch = || self.log.lock().watch(prefix, self.started.elapsed(), Arc::default);
-        let position = watch().or_else(|| {
-            // Each fetch that waits has a reference to the notifier.
-            let is_awaited = |notifier: &Arc<Notify>| Arc::strong_count(notifier) > 1;
-            let forgotten = self.log.lock().forget_unattended(self.started.elapsed(), is_awaited);
-            forgotten.iter().for_each(|prefix| E::UNWATCH(machine, prefix));
-            watch()
-        });
+        self.forget_ended(machine);
+        let position = self.log.lock().watch(prefix, self.started.elapsed(), Arc::default);
         let position =
             position.ok_or_else(|| Refusal::Busy(format!("clients watch {PREFIXES_MAX} prefixes at the same time")))?;
         E::WATCH(machine, prefix);
@@ -145,7 +183,7 @@ impl<E: Collected> Watchers<E> {
 
     /// Returns the next changes. Waits if there are none yet, and returns an empty answer if none
     /// comes in time.
-    pub(crate) async fn fetch(&self, fetch: FetchChanges) -> E::Answer {
+    async fn fetch(&self, fetch: FetchChanges) -> E::Answer {
         let FetchChanges { prefix, mut position, wait_ms } = fetch;
         let deadline = Instant::now() + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
         let mut news = None;

@@ -20,4 +20,5 @@ mod service;
 mod session_owner;
 mod sharing;
 mod standby;
+mod teams;
 mod waits;

@@ -6,9 +6,9 @@
 //!
 //! - The position is from another primary, or from an earlier term of this one.
 //! - The log has dropped changes, because it has more than [`LOG_MAX_BYTES`].
-//! - No client has fetched the changes of the prefix for [`IDLE_MAX`], and the prefix was forgotten.
-//!   While [`PREFIXES_MAX`] are watched, [`FULL_IDLE_MAX`] applies. A new watch of the same prefix has another
-//!   number, because the log lacks the changes in between.
+//! - The prefix was forgotten, because its last watch has ended or no client has fetched its changes
+//!   for [`IDLE_MAX`]. A new watch of the same prefix has another number, because the log lacks the
+//!   changes in between.
 //!
 //! Why no change is missed: the watch of a prefix begins in the step in which the client's first
 //! page is read, so the log has every later change. Each answer begins where the previous one
@@ -27,11 +27,8 @@ const LOG_MAX_BYTES: usize = 64 << 20;
 /// A prefix is forgotten if no client has fetched its changes for this time. Longer than
 /// [`lock_protocol::WATCH_WAIT_MAX_MS`].
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Like [`IDLE_MAX`], while there is no room for a new prefix. A watcher that keeps up fetches again
-/// within a round trip.
-const FULL_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Most prefixes that are watched at a time.
-pub const PREFIXES_MAX: usize = 10_000;
+pub const PREFIXES_MAX: usize = 40_000;
 /// Most changes that one step of a fetch looks at. The replica thread may have to wait for such a
 /// step.
 const SCAN_MAX: usize = 4096;
@@ -50,6 +47,8 @@ pub struct ChangeLog<N, E = LockEvent> {
     events: VecDeque<E>,
     bytes: usize,
     prefixes: Prefixes<Watch<N>>,
+    /// See [`ChangeLog::take_ended`].
+    ended: Vec<String>,
 }
 
 /// A watched prefix.
@@ -77,7 +76,14 @@ pub enum Fetched<N, A = Changes> {
 
 impl<N, E> Default for ChangeLog<N, E> {
     fn default() -> Self {
-        ChangeLog { next_watch: None, first: 0, events: VecDeque::new(), bytes: 0, prefixes: Prefixes::default() }
+        ChangeLog {
+            next_watch: None,
+            first: 0,
+            events: VecDeque::new(),
+            bytes: 0,
+            prefixes: Prefixes::default(),
+            ended: Vec::new(),
+        }
     }
 }
 
@@ -117,25 +123,36 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
 
     /// Deletes the prefixes without a recent fetch, and returns them.
     pub fn forget_idle(&mut self, now: Duration) -> Vec<String> {
-        self.forget(|watch| now.saturating_sub(watch.fetched) > IDLE_MAX)
+        let idle = self.prefixes.iter().filter(|(_, watch)| now.saturating_sub(watch.fetched) > IDLE_MAX);
+        let idle: Vec<String> = idle.map(|(prefix, _)| prefix.to_owned()).collect();
+        idle.iter().for_each(|prefix| self.forget(prefix));
+        idle
     }
 
-    /// Makes room for new prefixes (C7). Deletes those whose watchers have probably gone, and returns
-    /// them. `is_awaited` says whether a fetch waits for a notifier.
-    pub fn forget_unattended(&mut self, now: Duration, is_awaited: impl Fn(&N) -> bool) -> Vec<String> {
-        self.forget(|watch| now.saturating_sub(watch.fetched) > FULL_IDLE_MAX && !is_awaited(&watch.notifier))
+    pub(crate) fn is_watched(&mut self, prefix: &str) -> bool {
+        self.prefixes.get_mut(prefix).is_some()
     }
 
-    fn forget(&mut self, is_idle: impl Fn(&Watch<N>) -> bool) -> Vec<String> {
-        let idle: Vec<String> =
-            self.prefixes.iter().filter(|(_, watch)| is_idle(watch)).map(|(prefix, _)| prefix.to_owned()).collect();
-        idle.iter().for_each(|prefix| self.prefixes.remove(prefix));
+    /// Deletes a prefix whose last watch has ended (C7).
+    pub(crate) fn unwatch(&mut self, prefix: &str) {
+        if self.is_watched(prefix) {
+            self.forget(prefix);
+            self.ended.push(prefix.to_owned());
+        }
+    }
+
+    /// Takes the prefixes that [`ChangeLog::unwatch`] has deleted, and that are not watched again.
+    pub(crate) fn take_ended(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.ended).into_iter().filter(|prefix| !self.is_watched(prefix)).collect()
+    }
+
+    fn forget(&mut self, prefix: &str) {
+        self.prefixes.remove(prefix);
         if self.prefixes.len() == 0 {
             self.first = self.next();
             self.events = VecDeque::new();
             self.bytes = 0;
         }
-        idle
     }
 
     /// Appends changes. Returns the notifiers of their watchers.
@@ -294,17 +311,14 @@ mod tests {
     }
 
     #[test]
-    fn c7_watches_that_have_ended_make_room_for_new_ones_and_waiting_ones_stay() {
-        let mut log: ChangeLog<usize> = ChangeLog::default();
+    fn l26_the_changes_of_a_prefix_that_ends_and_is_watched_again_are_still_collected() {
+        let mut log: ChangeLog<u8> = ChangeLog::default();
         log.begin(7);
-        for prefix in 0..PREFIXES_MAX {
-            log.watch(&prefix.to_string(), seconds(0), || prefix).expect("there is room");
-        }
-        log.watch("1", seconds(2), || 1).expect("it joins the watch");
-        assert_eq!(log.watch("new", seconds(2), || 0), None);
-        assert_eq!(log.forget_unattended(seconds(2), |notifier| *notifier == 0).len(), PREFIXES_MAX - 2);
-        assert_eq!(log.prefixes.iter().map(|(prefix, _)| prefix).collect::<Vec<_>>(), ["0", "1"]);
-        assert!(log.watch("new", seconds(2), || 0).is_some());
+        let [old, _] = ["a", "b"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));
+        ["a", "b", "c"].iter().for_each(|prefix| log.unwatch(prefix));
+        log.watch("a", seconds(0), || 2);
+        assert_eq!(log.take_ended(), ["b"]);
+        assert_eq!(log.fetch("a", old, seconds(0)), Fetched::Answer(Changes::Lost));
     }
 
     #[test]

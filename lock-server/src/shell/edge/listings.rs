@@ -7,6 +7,7 @@ use super::service::Service;
 use crate::core::machine::Op;
 use crate::core::primary::answers;
 use crate::shell::application::LockApplication;
+use crate::shell::watches::Kind;
 
 impl Service {
     pub(super) async fn on_list(&self, listing: Listing) -> Result<Listed, Refusal> {
@@ -15,6 +16,8 @@ impl Service {
             Listing::Sessions { .. } => "",
         };
         self.caller.may(Action::List, target)?;
+        let is_watch = matches!(listing, Listing::Permits { watch: true, .. });
+        let _watch = if is_watch { Some(self.begin_watch(Kind::Permits, target).await?) } else { None };
         self.read_page(move |application| application.list(&listing)).await?
     }
 
@@ -39,7 +42,7 @@ impl Service {
         read: impl FnOnce(&mut LockApplication) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         self.call.large.take().await;
-        let _turn = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+        let _turn = self.query_turn().await;
         self.confirm_primary().await?;
         self.edge.handle.visit(read).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
     }

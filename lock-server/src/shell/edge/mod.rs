@@ -9,10 +9,12 @@ mod listings;
 mod next_primary;
 mod owners;
 mod permits;
+mod requests;
 pub(crate) mod seats;
 mod service;
 mod sessions;
-mod usage;
+mod shares;
+pub(crate) mod usage;
 
 use std::sync::Arc;
 
@@ -35,12 +37,14 @@ use crate::shell::edge::access::{Access, Caller};
 use crate::shell::edge::owners::CertificateNames;
 use crate::shell::edge::seats::{RETURN_TIME, Seat, Seats};
 use crate::shell::edge::service::Service;
+use crate::shell::edge::shares::ConnectionShare;
+use crate::shell::edge::usage::Resources;
 use crate::shell::history::History;
 use crate::shell::mailbox::Mailbox;
 use crate::shell::metrics::Counters;
 use crate::shell::outlet::Outlet;
 use crate::shell::tick::{KeepAlives, not_serving};
-use crate::shell::watches::Watches;
+use crate::shell::watches::{Watcher, Watches};
 pub(crate) use sessions::ATTACHES_MAX;
 
 /// Most queries that are under way in the log, over all connections.
@@ -70,6 +74,7 @@ pub(crate) struct Edge {
     /// See `owners.rs`.
     pub(crate) owners: Bindings<CertificateNames>,
     pub(crate) seats: Arc<Seats>,
+    pub(crate) resources: Arc<Resources>,
     /// Limits requests to attach sessions to [`ATTACHES_MAX`].
     pub(crate) attaches: Semaphore,
 }
@@ -78,6 +83,8 @@ pub(crate) struct Edge {
 struct Visitor {
     seat: Seat,
     mailbox: Arc<Mailbox>,
+    share: ConnectionShare,
+    watcher: Watcher,
 }
 
 impl Drop for Edge {
@@ -91,6 +98,10 @@ impl Drop for Edge {
 
 impl Clients for Edge {
     async fn check(self: &Arc<Self>, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
+        if self.has_tls {
+            let identity = Caller::new(self.names(connection), self.access.clone()).identity();
+            self.resources.shares.admit(&identity).map_err(|reason| (TurnedAway::Full, reason))?;
+        }
         match hello.role {
             Role::Callback => self.check_callback(connection, SessionId(hello.sender), hello.secret).await,
             _ => Ok(()),
@@ -98,14 +109,16 @@ impl Clients for Edge {
     }
 
     async fn serve(self: &Arc<Self>, connection: Connection, hello: Hello) {
+        let names = self.names(&connection);
+        let caller = Caller::new(names.clone(), self.access.clone());
+        let share = self.resources.shares.join(self.has_tls.then(|| caller.identity().into()));
         if hello.role == Role::Callback {
             let session = SessionId(hello.sender);
             let span = tracing::info_span!("callback", %session, peer = connection.peer());
             return self.serve_callback(connection, session).instrument(span).await;
         }
-        let names = self.names(&connection);
-        let caller = Caller::new(connection.names(), self.access.clone());
-        let visitor = Arc::new(Visitor { seat: self.seats.seat(), mailbox: Arc::default() });
+        let (connection, watcher) = (connection.with_read_share(share.reads()), Watcher::new(&self.watches));
+        let visitor = Arc::new(Visitor { seat: self.seats.seat(), mailbox: Arc::default(), share, watcher });
         let execute = |request: InFlightRequest<LockServiceRequest, LockServiceResponse>, call| {
             let (edge, visitor) = (Arc::clone(self), Arc::clone(&visitor));
             let service = Service { edge, visitor, caller: caller.clone(), names: names.clone(), call };
@@ -115,6 +128,7 @@ impl Clients for Edge {
     }
 
     fn refresh(&self, all: bool) {
+        self.watches.remove_idle();
         match &self.access {
             Some(access) if all => access.read_again(),
             Some(access) => access.refresh(),
@@ -178,7 +192,7 @@ impl Edge {
 
     /// The names in a client's certificate; `None` without TLS.
     fn names(&self, connection: &Connection) -> Option<CertificateNames> {
-        self.has_tls.then(|| CertificateNames::new(&connection.names()))
+        self.has_tls.then(|| CertificateNames::new(&[connection.names(), connection.uris()].concat()))
     }
 
     /// Binds the names of a client to a session, after the client has proved that the session is
@@ -217,7 +231,7 @@ impl Edge {
 
     /// Changes when the access rules change.
     fn rules_generation(&self) -> u64 {
-        0
+        self.access.as_ref().map_or(0, Access::generation)
     }
 
     /// The refusal for a request that needs a serving primary; `None` if this member is one.

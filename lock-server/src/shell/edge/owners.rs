@@ -7,7 +7,7 @@
 //! # The rule
 //!
 //! With TLS, a member executes a request for a session only if the connection's certificate has the
-//! DNS names that are bound to the session. A connection binds its names to a session by proving
+//! DNS names and URIs that are bound to the session. A connection binds its names to a session by proving
 //! the nonce: it has opened or attached the session, or it is the session's callback connection,
 //! whose hello contains the nonce.
 //!
@@ -28,23 +28,36 @@
 //! # Limits
 //!
 //! - Without TLS there are no certificates, and any client can use any session.
-//! - Clients whose certificates have the same DNS names count as one client, and so do all clients
+//! - Clients whose certificates have the same names count as one client, and so do all clients
 //!   without any.
 //! - A client that may take a backup can read all nonces.
 
 use std::sync::Arc;
 
-/// The DNS names in a client's certificate, in lower case and in order.
+/// The DNS names and URIs in a client's certificate, normalized and sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateNames(Arc<[String]>);
 
 impl CertificateNames {
     pub(super) fn new(names: &[String]) -> Self {
-        let mut names: Vec<String> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
+        let mut names: Vec<String> = names.iter().map(|name| normalized(name)).collect();
         names.sort_unstable();
         names.dedup();
         CertificateNames(names.into())
     }
+
+    pub(super) fn all(&self) -> &[String] {
+        &self.0
+    }
+}
+
+pub(super) fn is_uri(name: &str) -> bool {
+    name.contains(':')
+}
+
+/// Turns a DNS name into lower case. URIs are case-sensitive.
+pub(super) fn normalized(name: &str) -> String {
+    if is_uri(name) { name.to_owned() } else { name.to_ascii_lowercase() }
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ impl Service {
     /// Submits an operator's op. Returns `None` if there has never been a permit or mark, so that an
     /// op without an effect does not prevent a downgrade of the members.
     pub(super) async fn submit_if_enabled(&self, op: Op) -> Result<Option<Vec<u8>>, Refusal> {
-        let _turn = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+        let _turn = self.query_turn().await;
         self.confirm_primary().await?;
         match self.edge.uses_revision(PERMIT_REVISION) {
             true => self.submit_one(op).await.map(Some),

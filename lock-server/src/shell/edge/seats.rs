@@ -31,6 +31,8 @@ pub(crate) struct Seats {
 pub(super) struct Seat {
     seats: Arc<Seats>,
     is_taken: AtomicBool,
+    /// Number of opens that were not refused.
+    opens: AtomicUsize,
     attached: AtomicUsize,
 }
 
@@ -47,12 +49,22 @@ impl Seats {
     }
 
     pub(super) fn seat(self: &Arc<Self>) -> Seat {
-        Seat { seats: Arc::clone(self), is_taken: AtomicBool::new(false), attached: AtomicUsize::new(0) }
+        Seat {
+            seats: Arc::clone(self),
+            is_taken: AtomicBool::new(false),
+            opens: AtomicUsize::new(0),
+            attached: AtomicUsize::new(0),
+        }
     }
 
     /// Whether the next connection would get no seat.
     pub(crate) fn is_full(&self) -> bool {
         self.taken.load(Relaxed) >= self.most
+    }
+
+    /// Name, use and limit.
+    pub(super) fn resource(&self) -> (&'static str, usize, usize) {
+        ("seats", self.taken.load(Relaxed), self.most)
     }
 
     /// See [`lock_protocol::Load::spread_ms`].
@@ -70,6 +82,7 @@ impl Seat {
     pub(super) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
         let Seats { most, taken, attached } = &*self.seats;
         if self.is_taken.load(Relaxed) {
+            self.opens.fetch_add(1, Relaxed);
             return Ok(());
         }
         if self.seats.is_full() {
@@ -81,8 +94,16 @@ impl Seat {
         if taken.load(Relaxed) + earlier.saturating_sub(attached.load(Relaxed)) >= *most {
             return Err(Refusal::Busy("the primary is new, and serves the existing sessions first".into()));
         }
+        self.opens.fetch_add(1, Relaxed);
         self.take_for(0);
         Ok(())
+    }
+
+    /// An open was refused after [`Seat::take_for_open`]. A connection without a session gives its seat back.
+    pub(super) fn refused(&self) {
+        if self.opens.fetch_sub(1, Relaxed) == 1 && self.attached.load(Relaxed) == 0 {
+            self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);
+        }
     }
 
     /// Takes the seat for this number of existing sessions, even beyond the limit.

@@ -6,17 +6,17 @@
 //! forbid are refused here, before the log, so all members execute the same ops.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use lock_protocol::history::{HistoryPage, HistoryQuery};
 use lock_protocol::{
     About, Activity, BackupAnswer, BackupRequest, BeginRun, Begun, Changes, DeletedMarks, EndRun, Evicted,
-    FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LockService,
-    LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession, Page,
-    PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, Refusal,
-    RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof,
-    SessionWaits, SetMark, Submission, Usage,
+    FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed, Listing,
+    LockName, LockService, LocksPage, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened,
+    Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, Quota, ReadLocks,
+    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, Renewed, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
+    SessionNotices, SessionOptions, SessionProof, SessionWaits, SetMark, Submission, TEAM_REVISION, Usage,
 };
+use rsm::limits::ADDRESS_MAX_BYTES;
 use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::{Call, TurnedAway};
 use tarpc::context::Context;
@@ -25,13 +25,12 @@ use tracing::Instrument;
 use super::owners::CertificateNames;
 use super::{Edge, Visitor};
 use crate::core::machine::Op;
-use crate::core::primary::{answers, commands};
+use crate::core::primary::answers;
 use crate::shell::activity::activity;
 use crate::shell::admission::Obstacle;
-use crate::shell::application::LockApplication;
-use crate::shell::edge::access::{Action, Caller};
+use crate::shell::edge::access::{Action, Caller, check_size};
 use crate::shell::metrics::Request;
-use crate::shell::watches::{Collected, Watchers};
+use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
 /// The handler of one request.
 #[derive(Clone)]
@@ -46,12 +45,12 @@ pub(super) struct Service {
 
 impl LockService for Service {
     async fn open(self, _: Context, open: Open) -> Result<Opened, Refusal> {
-        let work = self.open_session(Op::Open(open));
+        let work = self.open_session(open, None);
         self.count(Request::Open, work).await
     }
 
     async fn open_with(self, _: Context, open: OpenWith) -> Result<Opened, Refusal> {
-        let work = self.open_session(Op::OpenWith(open));
+        let work = self.open_session(open.open, Some(open.options));
         self.count(Request::Open, work).await
     }
 
@@ -59,7 +58,7 @@ impl LockService for Service {
         let (session, requests) = (submission.session, submission.requests.len());
         // At debug level, so that it costs one comparison if no collector receives it.
         let span = tracing::debug_span!("submit", %session, requests, view = self.edge.view());
-        self.execute(submission).instrument(span).await
+        self.edge.counters.answer(self.execute(submission).instrument(span).await)
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
@@ -99,11 +98,10 @@ impl LockService for Service {
     }
 
     async fn query(self, _: Context, query: Query) -> Result<QueryAnswer, Refusal> {
-        self.call.large.take().await;
         let work = async {
             self.caller.may_ask(&query)?;
-            // This limits queries. Other requests do not wait for them.
-            let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+            self.call.large.take().await;
+            let _turn = self.query_turn().await;
             answers::answer(&self.submit_one(Op::Read(query)).await?)
         };
         self.count(Request::Query, work).await
@@ -113,7 +111,7 @@ impl LockService for Service {
         let (name, op) = (force.name.clone(), force.token.0);
         let work = async {
             self.caller.may(Action::ForceRelease, force.name.as_str())?;
-            let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
+            let _turn = self.query_turn().await;
             answers::forced(&self.submit_one(Op::ForceRelease(force)).await?)
         };
         let ended = self.count(Request::ForceRelease, work).await;
@@ -148,7 +146,8 @@ impl LockService for Service {
         self.edge.counters.request(Request::Status);
         let mut status = self.edge.members.status(&self.edge.handle);
         let obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
-        status.waits_for = status.waits_for.or(obstacle.map(|obstacle| obstacle.to_string()));
+        let obstacle = obstacle.filter(|_| status.serving).map(|obstacle| obstacle.to_string());
+        status.waits_for = obstacle.into_iter().chain(status.waits_for).reduce(|all, next| format!("{all}; {next}"));
         status
     }
 
@@ -170,19 +169,24 @@ impl LockService for Service {
             self.check_owner(publish.session).await?;
             self.caller.may(Action::Acquire, publish.name.as_str())?;
             self.check_revision(1, "values").await?;
-            answers::published(&self.submit_one(Op::Publish(publish)).await?)
+            let op = match self.within(self.caller.quota().lock_entries) {
+                Some(quota) => Op::PublishWithin { publish, quota },
+                None => Op::Publish(publish),
+            };
+            let published = answers::published(&self.submit_one(op).await?)?;
+            if let Published::LimitReached { limit } = &published {
+                self.edge.counters.limit(limit);
+            }
+            Ok(published)
         };
         self.count(Request::Publish, work).await
     }
 
     async fn read_locks(self, _: Context, read: ReadLocks) -> Result<LocksPage, Refusal> {
-        self.call.large.take().await;
         let work = async {
             self.caller.may(Action::List, &read.prefix)?;
-            let _permit = self.edge.queries.acquire().await.map_err(|_| Refusal::ViewChanging)?;
-            self.confirm_primary().await?;
-            let page = self.edge.handle.visit(move |application: &mut LockApplication| application.read_locks(&read));
-            page.await.unwrap_or_else(|| Err(Refusal::Busy("this member is overloaded".into())))
+            let _watch = if read.watch { Some(self.begin_watch(WatchKind::Locks, &read.prefix).await?) } else { None };
+            self.read_page(move |application| application.read_locks(&read)).await?
         };
         self.count(Request::Query, work).await
     }
@@ -200,7 +204,8 @@ impl LockService for Service {
     }
 
     async fn set_mark(self, _: Context, mark: SetMark) -> Result<Marked, Refusal> {
-        self.count(Request::SetMark, self.on_set_mark(mark)).await
+        let marked = self.count(Request::SetMark, self.on_set_mark(mark)).await;
+        marked.inspect(|marked| self.edge.counters.marked(marked))
     }
 
     async fn delete_mark(self, _: Context, name: LockName, token: FencingToken) -> Result<Option<Mark>, Refusal> {
@@ -224,7 +229,8 @@ impl LockService for Service {
     }
 
     async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Begun>, Refusal> {
-        self.count(Request::SetMark, self.on_begin_run(run)).await
+        let begun = self.count(Request::SetMark, self.on_begin_run(run)).await?;
+        Ok(begun.inspect(|begun| self.edge.counters.marked(&begun.marked)))
     }
 
     async fn end_run(self, _: Context, end: EndRun) -> Result<bool, Refusal> {
@@ -268,6 +274,9 @@ impl LockService for Service {
     }
 
     async fn change_members(self, _: Context, change: MemberChange) -> Result<u64, Refusal> {
+        if let MemberChange::Add { address, .. } | MemberChange::Replace { address, .. } = &change {
+            self.edge.counters.answer(check_size("an address", address, ADDRESS_MAX_BYTES))?;
+        }
         let asked = format!("{change:?}");
         let kind = |witness| if witness { Kind::Witness } else { Kind::Replica };
         let refusal = |error| match error {
@@ -304,28 +313,22 @@ impl LockService for Service {
 }
 
 impl Service {
-    async fn execute(&self, mut submission: Submission) -> Result<Vec<Outcome>, Refusal> {
-        let (began, counters) = (Instant::now(), &self.edge.counters);
-        self.edge.keep_alives.hear();
+    /// Waits until this client may have another query under way. Other requests do not wait for queries.
+    pub(super) async fn query_turn(&self) -> impl Send {
+        (self.visitor.share.query_turn().await, self.edge.queries.acquire().await)
+    }
+
+    /// Takes the place of a watch whose page is about to be read.
+    pub(super) async fn begin_watch(&self, kind: WatchKind, prefix: &str) -> Result<WatchCall<'_>, Refusal> {
         self.edge.wait_for_primary().await;
-        let acquires = counters.commands(submission.requests.iter().map(|request| &request.command));
-        counters.answer(commands::bounded(&submission))?;
-        counters.answer(self.check_owner(submission.session).await)?;
-        let mut denied = self.caller.denied(&submission.requests);
-        counters.answer(self.deny_permits(&submission.requests, &mut denied).await)?;
-        let mut places = denied.iter();
-        submission.requests.retain(|_| places.next().is_some_and(Option::is_none));
-        let commands = counters.answer(commands::commands(submission))?;
-        let executed = counters.answer(answers::outcomes(self.edge.handle.submit_all(commands).await))?;
-        let outcomes = answers::in_place(denied, executed);
-        counters.outcomes(&outcomes);
-        counters.acquired(acquires, began.elapsed());
-        Ok(outcomes)
+        self.edge.refusal_now().map_or(Ok(()), Err)?;
+        self.visitor.watcher.call((&self.caller.identity(), self.caller.quota().watches), kind, prefix)
     }
 
     async fn fetch<E: Collected>(&self, watchers: &Watchers<E>, fetch: FetchChanges) -> Result<E::Answer, Refusal> {
         self.caller.may(Action::List, &fetch.prefix)?;
-        let changes = watchers.fetch(fetch).await;
+        let (identity, quota) = (self.caller.identity(), self.caller.quota().watches);
+        let changes = self.visitor.watcher.fetch((&identity, quota), watchers, fetch).await?;
         if changes == E::LOST
             && let Some(refusal) = self.edge.refusal_now()
         {
@@ -336,12 +339,31 @@ impl Service {
     }
 
     /// Opens a session. Its nonce proves that the session belongs to this client.
-    async fn open_session(&self, open: Op) -> Result<Opened, Refusal> {
+    async fn open_session(&self, mut open: Open, options: Option<SessionOptions>) -> Result<Opened, Refusal> {
+        // The state cuts these texts in the same way, but only after they have taken room in the log.
+        for text in [&mut open.identity.client, &mut open.identity.host] {
+            text.truncate(text.floor_char_boundary(IDENTITY_MAX_BYTES));
+            text.shrink_to_fit();
+        }
         self.edge.wait_for_primary().await;
         self.edge.refusal_now().map_or(Ok(()), Err)?;
+        self.caller.may_anything("open a session")?;
         let seated = self.visitor.seat.take_for_open(self.edge.earlier_sessions());
         seated.inspect_err(|_| self.edge.connections.turned_away(TurnedAway::Full))?;
-        let opened = answers::opened(&self.submit_one(open).await?)?;
+        // Without a quota, an open does not prevent a downgrade of the members.
+        let quota = self.caller.quota();
+        let has_owner = self.edge.uses_revision(TEAM_REVISION)
+            || (quota != Quota::default() && self.edge.allows_revision(TEAM_REVISION));
+        let op = match options {
+            _ if has_owner => Op::OpenAs {
+                open: OpenWith { open, options: options.unwrap_or_default() },
+                owner: self.caller.identity(),
+                quota: quota.sessions,
+            },
+            Some(options) => Op::OpenWith(OpenWith { open, options }),
+            None => Op::Open(open),
+        };
+        let opened = answers::opened(&self.submit_one(op).await?).inspect_err(|_| self.visitor.seat.refused())?;
         if let Some(names) = &self.names {
             self.edge.bind(opened.session, names.clone());
         }
@@ -356,12 +378,5 @@ impl Service {
     async fn count<T>(&self, request: Request, work: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
         self.edge.counters.request(request);
         self.edge.counters.answer(work.await)
-    }
-
-    pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
-        self.edge.keep_alives.hear();
-        self.edge.wait_for_primary().await;
-        let command = commands::command(&op)?;
-        self.edge.handle.submit(command, false).await.map_err(answers::refusal_of)
     }
 }

@@ -1,11 +1,105 @@
-//! The handler that reports the use of resources.
+//! Reports the use of the tables and queues, for operators and for the metrics.
 
-use lock_protocol::{Refusal, Usage};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use lock_protocol::{Amounts, IDENTITY_MAX_BYTES, IdentityUse, PAGE_MAX_ENTRIES, Page, Refusal, ResourceUse, Usage};
+
+use super::access::{Access, Action, check_size};
+use super::seats::Seats;
 use super::service::Service;
+use super::shares::Shares;
+use crate::core::machine::Machine;
+use crate::core::primary::{RetryerEvent, RevokerEvent};
+use crate::shell::outlet::{EVENTS_MAX, Outlet};
+use crate::shell::watches::Watches;
+
+/// The tables and queues outside the replicated state.
+pub(crate) struct Resources {
+    pub(crate) seats: Arc<Seats>,
+    pub(super) shares: Arc<Shares>,
+    watches: Arc<Watches>,
+    revoker: Outlet<RevokerEvent>,
+    retryer: Outlet<RetryerEvent>,
+    access: Option<Access>,
+}
+
+/// The replicated state's part of a [`Usage`].
+pub(crate) struct StateUse {
+    resources: Vec<ResourceUse>,
+    identities: BTreeMap<String, Amounts<u64>>,
+    after: Option<String>,
+}
+
+impl StateUse {
+    /// Reads one page of identities, and the first one of the next page.
+    pub(crate) fn read(machine: &Machine, after: Option<String>) -> Self {
+        let resources =
+            machine.resources().map(|(name, used, limit)| ResourceUse { resource: name.into(), used, limit });
+        let identities = machine.usage(after.as_deref()).take(PAGE_MAX_ENTRIES + 1);
+        let identities = identities.map(|(identity, used)| (identity.to_owned(), used)).collect();
+        StateUse { resources: resources.into(), identities, after }
+    }
+}
+
+impl Resources {
+    pub(crate) fn new(
+        seats: &Arc<Seats>,
+        watches: &Arc<Watches>,
+        revoker: &Outlet<RevokerEvent>,
+        retryer: &Outlet<RetryerEvent>,
+        access: Option<Access>,
+    ) -> Arc<Self> {
+        Arc::new(Resources {
+            seats: Arc::clone(seats),
+            shares: Shares::new(rsm_service::connections_max()),
+            watches: Arc::clone(watches),
+            revoker: revoker.clone(),
+            retryer: retryer.clone(),
+            access,
+        })
+    }
+
+    /// Adds the quotas, and the use outside the state.
+    pub(crate) fn usage(&self, state: StateUse) -> Usage {
+        let StateUse { mut resources, mut identities, after } = state;
+        let notices = ("notice_queue", self.revoker.waiting().max(self.retryer.waiting()), EVENTS_MAX);
+        let own = self.watches.resources().into_iter().chain(self.shares.resources());
+        resources.extend(own.chain([self.seats.resource(), notices]).map(|(name, used, limit)| ResourceUse {
+            resource: name.into(),
+            used: used as u64,
+            limit: limit as u64,
+        }));
+        for (identity, watches) in self.watches.usage() {
+            if after.as_deref() < Some(&*identity) {
+                identities.entry(identity.to_string()).or_default().watches = watches;
+            }
+        }
+        let more = identities.len() > PAGE_MAX_ENTRIES;
+        let entries = identities.into_iter().take(PAGE_MAX_ENTRIES).map(|(identity, used)| {
+            let quota = self.access.as_ref().filter(|_| !identity.is_empty()).map(|access| access.quota(&identity));
+            IdentityUse { identity, used, quota: quota.unwrap_or_default() }
+        });
+        Usage { resources, identities: Page { entries: entries.collect(), more } }
+    }
+}
 
 impl Service {
-    pub(super) async fn on_usage(&self, _: Option<String>) -> Result<Usage, Refusal> {
-        Err(Refusal::Invalid("this member reports no usage".into()))
+    /// A client that may not list all locks sees only its own identity.
+    pub(super) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
+        self.caller.may_anything("read the usage")?;
+        check_size("an identity", after.as_deref().unwrap_or_default(), IDENTITY_MAX_BYTES)?;
+        let own = self.caller.may(Action::List, "").is_err().then(|| self.caller.identity());
+        loop {
+            let state = self.read_page(move |application| StateUse::read(application.machine(), after)).await?;
+            let mut usage = self.edge.resources.usage(state);
+            let (Some(own), page) = (&own, &mut usage.identities) else { return Ok(usage) };
+            after = page.entries.last().map(|last| last.identity.clone()).filter(|last| page.more && last < own);
+            if after.is_none() {
+                page.entries.retain(|entry| entry.identity == *own);
+                page.more = false;
+                return Ok(usage);
+            }
+        }
     }
 }

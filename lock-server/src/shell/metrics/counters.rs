@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lock_protocol::{Command, Outcome, Refusal};
+use lock_protocol::{Command, Marked, Outcome, Refusal};
 use parking_lot::Mutex;
 use rsm_service::{Labelled, label};
 
-use crate::core::machine::Durations;
+use super::usage::QUOTA_RESOURCES;
+use crate::core::machine::{Durations, QUOTA_REFUSAL};
 
 label! {
     /// Kinds of requests.
@@ -66,6 +67,7 @@ label! {
 pub(crate) struct Counters {
     pub(super) requests: Labelled,
     pub(super) refusals: Labelled,
+    pub(super) quota_refusals: Labelled,
     pub(super) callbacks: Labelled,
     /// Grants that holders were asked to give up.
     revokes: AtomicU64,
@@ -78,6 +80,7 @@ impl Default for Counters {
         Counters {
             requests: Labelled::new(Request::NAMES),
             refusals: Labelled::new(Reason::NAMES),
+            quota_refusals: Labelled::new(QUOTA_RESOURCES),
             callbacks: Labelled::new(Callback::NAMES),
             revokes: AtomicU64::new(0),
             acquires: Mutex::default(),
@@ -133,6 +136,10 @@ impl Counters {
                 Refusal::Busy(_) => Reason::Busy,
                 Refusal::Unknown => Reason::Unknown,
                 Refusal::SessionGone => Reason::SessionGone,
+                Refusal::Invalid(text) if text.starts_with(QUOTA_REFUSAL) => {
+                    self.limit(text);
+                    return answer;
+                }
                 Refusal::Invalid(_) => Reason::Invalid,
                 Refusal::Denied(_) => Reason::Denied,
             };
@@ -146,10 +153,26 @@ impl Counters {
         for outcome in outcomes {
             match outcome {
                 Outcome::SessionGone => self.refusals.add(Reason::SessionGone as usize, 1),
-                Outcome::LimitReached { .. } => self.refusals.add(Reason::LimitReached as usize, 1),
+                Outcome::LimitReached { limit } => self.limit(limit),
                 Outcome::Denied { .. } => self.refusals.add(Reason::Denied as usize, 1),
                 _ => {}
             }
+        }
+    }
+
+    /// Counts a refused mark.
+    pub(crate) fn marked(&self, marked: &Marked) {
+        if let Marked::LimitReached { limit } = marked {
+            self.limit(limit);
+        }
+    }
+
+    /// Counts a refusal by the limit or quota with this text.
+    pub(crate) fn limit(&self, text: &str) {
+        self.refusals.add(Reason::LimitReached as usize, 1);
+        let Some((key, _)) = text.strip_prefix(QUOTA_REFUSAL).and_then(|rest| rest.split_once(' ')) else { return };
+        if let Some(index) = QUOTA_RESOURCES.iter().position(|resource| resource.split('_').eq(key.split('-'))) {
+            self.quota_refusals.add(index, 1);
         }
     }
 

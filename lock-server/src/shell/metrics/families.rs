@@ -29,6 +29,11 @@ rsm_service::families! {
     JOBS: Gauge "jobs" "Jobs by the outcome of their latest run, and those that are hung or overdue; only from the primary.";
     RUNS_FAILED: Counter "runs_failed_total" "Runs of jobs that reported a failure.";
 
+    RESOURCE_USED: Gauge "resource_used" "Entries of each table and queue that clients can fill.";
+    RESOURCE_LIMIT: Gauge "resource_limit" "Most entries of each table and queue.";
+    QUOTA_USED: Gauge "quota_used_ratio" "Used part of the fullest quota, by resource.";
+    QUOTA_REFUSALS: Counter "quota_refusals_total" "Requests that a quota refused, by resource.";
+
     REQUESTS: Counter "requests_total" "Requests of clients by kind, including repeated ones.";
     REFUSALS: Counter "refusals_total" "Refused requests, by reason.";
     ACQUIRE: Histogram "acquire_seconds" "Time from reading an acquire to answering it with granted or queued.";

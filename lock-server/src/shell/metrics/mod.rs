@@ -8,6 +8,7 @@ mod counters;
 mod families;
 mod jobs;
 mod report;
+mod usage;
 
 pub(crate) use counters::{Callback, Counters, Request};
 pub(crate) use report::LockFamilies;

@@ -11,10 +11,11 @@ use tokio::time::timeout;
 use super::counters::Counters;
 use super::families::*;
 use super::jobs::JobCensus;
+use super::usage::UsageReport;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
-use crate::shell::edge::seats::Seats;
+use crate::shell::edge::usage::Resources;
 use crate::shell::history::History;
 
 /// The page leaves out the machine's metrics if the replica thread does not answer within this
@@ -29,7 +30,7 @@ pub(crate) struct LockFamilies {
     pub(crate) counters: Arc<Counters>,
     pub(crate) jobs: JobCensus,
     pub(crate) pulse: watch::Receiver<Pulse>,
-    pub(crate) seats: Arc<Seats>,
+    pub(crate) resources: Arc<Resources>,
 }
 
 /// What the machine reports.
@@ -60,8 +61,11 @@ impl Families for LockFamilies {
                 oldest_permit_wait: application.machine().oldest_permit_wait(),
                 permits: application.machine().permit_statistics().clone(),
             });
-            let (report, oldest) =
-                tokio::join!(timeout(VISIT_TIMEOUT, visit), timeout(VISIT_TIMEOUT, oldest_revoke(handle)));
+            let (report, oldest, usage) = tokio::join!(
+                timeout(VISIT_TIMEOUT, visit),
+                timeout(VISIT_TIMEOUT, oldest_revoke(handle)),
+                timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources))
+            );
             if let Ok(Some(report)) = report {
                 machine(page, &report);
             }
@@ -70,7 +74,11 @@ impl Families for LockFamilies {
             }
             let term = self.pulse.borrow().serving.map(|serving| serving.term);
             page.labelled(&JOBS, "state", self.jobs.counts(handle, term).await.into_iter().flatten());
-            let obstacle = Obstacle::find(&self.pulse.borrow(), &handle.status(), &self.seats).map(Obstacle::label);
+            if let Ok(Some(usage)) = usage {
+                usage.write(page);
+            }
+            let obstacle =
+                Obstacle::find(&self.pulse.borrow(), &handle.status(), &self.resources.seats).map(Obstacle::label);
             page.labelled(
                 &REFUSES_SESSIONS,
                 "reason",
@@ -81,6 +89,7 @@ impl Families for LockFamilies {
         page.value(&REVOKES, counters.revoke_count());
         page.labelled(&REQUESTS, "kind", counters.requests.iter());
         page.labelled(&REFUSALS, "reason", counters.refusals.iter());
+        page.labelled(&QUOTA_REFUSALS, "resource", counters.quota_refusals.iter());
         add_durations(page, &ACQUIRE, &counters.acquires());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());
         page.labelled(&HISTORY_RECORDS, "result", self.history.counts());

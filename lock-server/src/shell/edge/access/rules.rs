@@ -1,0 +1,168 @@
+//! The content of a file with access rules.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use lock_protocol::{IDENTITY_MAX_BYTES, Quota};
+use serde::Deserialize;
+use wire::input::{find_character, quoted};
+
+use super::Action;
+use crate::shell::edge::owners::{is_uri, normalized};
+use crate::shell::program::PROGRAM;
+
+/// The client of a rule for all clients.
+const ALL: &str = "*";
+/// Identity of all certificates without a name.
+const NO_NAME: &str = "(no name)";
+
+#[derive(Debug, Default, Hash, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rules {
+    #[serde(default)]
+    pub(super) rule: Vec<Rule>,
+    /// The quota of each identity that has one, and that of [`ALL`].
+    #[serde(skip)]
+    quotas: BTreeMap<String, RuleQuota>,
+}
+
+#[derive(Debug, Hash, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rule {
+    client: String,
+    #[serde(default)]
+    pub(super) prefix: String,
+    #[serde(default)]
+    may: Vec<Action>,
+    quota: Option<RuleQuota>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", expecting = "a table such as { sessions = 100 }")]
+struct RuleQuota {
+    sessions: Option<u64>,
+    lock_entries: Option<u64>,
+    watches: Option<u64>,
+    marks: Option<u64>,
+}
+
+impl Rules {
+    pub(super) fn read(path: &Path) -> Result<Rules, String> {
+        let mut rules: Rules = PROGRAM.read_toml(path)?;
+        for (number, rule) in (1..).zip(&rules.rule) {
+            let placed = |problem| format!("{}: rule {number}: {problem}", path.display());
+            rule.check().map_err(placed)?;
+            if let Some(quota) = rule.quota
+                && rules.quotas.insert(shortened(&normalized(&rule.client)).into_owned(), quota).is_some()
+            {
+                return Err(placed(format!(
+                    "an earlier rule has a quota for {}; a quota covers all prefixes, so write it into one rule",
+                    quoted(&rule.client)
+                )));
+            }
+        }
+        Ok(rules)
+    }
+
+    /// One line for each rule that has a warning, and one if no rule allows anything.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let lines = (1..).zip(&self.rule).map(|(number, rule)| Some(format!("rule {number}: {}", rule.warning()?)));
+        let is_empty = self.rule.iter().all(|rule| rule.may.is_empty());
+        let empty = is_empty.then(|| "rules: no rule allows anything, so all clients are refused".into());
+        lines.flatten().chain(empty).collect()
+    }
+
+    /// Returns whether a client with these names may do this to all locks whose names begin with
+    /// `target`.
+    pub(super) fn allow(&self, names: &[String], action: Action, target: &str) -> bool {
+        self.rule
+            .iter()
+            .any(|rule| rule.may.contains(&action) && target.starts_with(&rule.prefix) && rule.is_for(names))
+    }
+
+    pub(super) fn allow_anything(&self, names: &[String]) -> bool {
+        self.rule.iter().any(|rule| !rule.may.is_empty() && rule.is_for(names))
+    }
+
+    /// The identity of a certificate with these sorted names; see the parent module.
+    pub(super) fn identity<'a>(&self, names: &'a [String]) -> Cow<'a, str> {
+        let mut by_priority = self.rule.iter().filter(|rule| rule.quota.is_some()).chain(&self.rule);
+        let name = match names {
+            [only] => Some(only),
+            _ => by_priority.find_map(|rule| rule.name_in(names)),
+        };
+        let name = name.or_else(|| names.iter().find(|name| is_uri(name))).or(names.first());
+        shortened(name.map_or(NO_NAME, String::as_str))
+    }
+
+    pub(super) fn quota(&self, identity: &str) -> Quota {
+        let [own, all] = [identity, ALL].map(|client| self.quotas.get(client).copied().unwrap_or_default());
+        Quota {
+            sessions: own.sessions.or(all.sessions),
+            lock_entries: own.lock_entries.or(all.lock_entries),
+            watches: own.watches.or(all.watches),
+            marks: own.marks.or(all.marks),
+        }
+    }
+}
+
+/// Replaces the end of a name that is too long for an identity by a checksum.
+fn shortened(name: &str) -> Cow<'_, str> {
+    if name.len() <= IDENTITY_MAX_BYTES {
+        return name.into();
+    }
+    let end = format!("...{:08x}", crc32c::crc32c(name.as_bytes()));
+    (name[..name.floor_char_boundary(IDENTITY_MAX_BYTES - end.len())].to_owned() + &end).into()
+}
+
+impl Rule {
+    fn is_for(&self, names: &[String]) -> bool {
+        self.client == ALL || self.name_in(names).is_some()
+    }
+
+    fn name_in<'a>(&self, names: &'a [String]) -> Option<&'a String> {
+        names.iter().find(|name| **name == self.client || (name.eq_ignore_ascii_case(&self.client) && !is_uri(name)))
+    }
+
+    /// Refuses a rule that can never apply.
+    fn check(&self) -> Result<(), String> {
+        let Rule { client, prefix, may, quota } = self;
+        if client.is_empty() {
+            return Err("client is empty; write a name from a certificate, or \"*\"".into());
+        }
+        if *quota == Some(RuleQuota::default()) {
+            return Err("quota is empty; write a limit for sessions, lock-entries, watches or marks".into());
+        }
+        if may.is_empty() && (quota.is_none() || !prefix.is_empty()) {
+            return Err("may is empty or missing; write what the client may do".into());
+        }
+        let concerns_cluster = |action: &Action| matches!(action, Action::Members | Action::Promote | Action::Backup);
+        if !prefix.is_empty() && may.iter().any(concerns_cluster) {
+            return Err(
+                "members, promote and backup do not concern single locks; put them into a rule without prefix".into()
+            );
+        }
+        Ok(())
+    }
+
+    /// Explains why the rule probably does not do what its author expects. Such a rule is valid:
+    /// names of locks and certificates can contain `*`.
+    fn warning(&self) -> Option<String> {
+        let is_in_name = |c: char| match is_uri(&self.client) {
+            true => c.is_ascii_graphic() && c != '*',
+            false => c.is_ascii_alphanumeric() || "-._".contains(c),
+        };
+        if self.client != ALL
+            && let Some(place) = find_character(&self.client, |c| !is_in_name(c))
+        {
+            let client = quoted(&self.client);
+            return Some(format!(
+                "the client {client} has {place}; it only matches a certificate with exactly this name"
+            ));
+        }
+        let place = find_character(&self.prefix, |c| c == '*' || c.is_control())?;
+        let prefix = quoted(&self.prefix);
+        Some(format!("the prefix {prefix} has {place}; it only matches locks whose names begin with exactly this text"))
+    }
+}

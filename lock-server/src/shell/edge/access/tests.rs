@@ -1,0 +1,191 @@
+use lock_protocol::{FencingToken, LockName, Mode, RequestNumber};
+
+use super::*;
+
+const RULES: &str = r#"
+    [[rule]]
+    client = "indexer-7"
+    prefix = "index/"
+    may = ["acquire", "list"]
+    [[rule]]
+    client = "*"
+    prefix = "public/"
+    may = ["list"]
+    [[rule]]
+    client = "operator"
+    may = ["list", "force-release", "members", "promote", "backup"]
+"#;
+
+fn access(text: &str) -> (tempfile::TempDir, Result<Access, String>) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("access.toml");
+    std::fs::write(&path, text).expect("written");
+    let access = Access::read(&path);
+    (dir, access)
+}
+
+/// A client with these names, which spaces separate.
+fn caller(names: &str, access: &Access) -> Caller {
+    let names: Vec<_> = names.split_whitespace().map(str::to_owned).collect();
+    Caller::new(Some(CertificateNames::new(&names)), Some(access.clone()))
+}
+
+#[test]
+fn each_action_is_allowed_by_a_rule_and_refused_without_one() {
+    let (_dir, access) = access(RULES);
+    let access = access.expect("right");
+    for (name, action, target, allowed) in [
+        ("indexer-7", Action::Acquire, "index/a", true),
+        ("Indexer-7", Action::Acquire, "index/a", true),
+        ("indexer-7", Action::Acquire, "index", false),
+        ("indexer-7", Action::Acquire, "billing/a", false),
+        ("indexer-8", Action::Acquire, "index/a", false),
+        ("operator", Action::Acquire, "index/a", false),
+        ("indexer-7", Action::List, "index/", true),
+        ("indexer-7", Action::List, "ind", false),
+        ("indexer-8", Action::List, "public/a", true),
+        ("indexer-8", Action::List, "", false),
+        ("operator", Action::List, "", true),
+        ("operator", Action::ForceRelease, "index/a", true),
+        ("indexer-7", Action::ForceRelease, "index/a", false),
+        ("operator", Action::Members, "", true),
+        ("indexer-7", Action::Members, "", false),
+        ("operator", Action::Promote, "", true),
+        ("indexer-7", Action::Promote, "", false),
+        ("operator", Action::Backup, "", true),
+        ("indexer-7", Action::Backup, "", false),
+    ] {
+        let answer = caller(name, &access).may(action, target);
+        assert_eq!(answer.is_ok(), allowed, "{name} {action:?} '{target}': {answer:?}");
+    }
+    let unnamed = caller("", &access);
+    unnamed.may(Action::List, "public/").expect("every client may");
+    let line = unnamed.may(Action::List, "").expect_err("refused").to_string();
+    assert!(line.contains("without a DNS name or URI in its certificate"), "{line}");
+}
+
+#[test]
+fn without_rules_everything_is_allowed() {
+    let client = Caller::new(None, None);
+    client.may(Action::Members, "").expect("allowed");
+    client.may(Action::Acquire, "a").expect("allowed");
+}
+
+#[test]
+fn only_the_requests_that_acquire_a_lock_are_refused() {
+    let (_dir, access) = access(RULES);
+    let caller = caller("indexer-7", &access.expect("right"));
+    let name = || LockName::new("billing/a").expect("a name");
+    let (token, mode) = (FencingToken(1), Mode::Exclusive);
+    let commands = [
+        Command::Acquire { name: name(), mode },
+        Command::Acquire { name: LockName::new("index/a").expect("a name"), mode },
+        Command::Release { name: name(), token, requeue: Some(mode) },
+        Command::Release { name: name(), token, requeue: None },
+        Command::Cancel { name: name(), acquire: RequestNumber(1) },
+        Command::Downgrade { name: name(), token },
+        Command::Upgrade { name: name(), token },
+    ];
+    let mut requests: Vec<_> =
+        commands.into_iter().map(|command| Request { number: RequestNumber(1), command }).collect();
+    let denied = caller.restrict(&mut requests);
+    assert_eq!(requests[2], requests[3], "the release has lost its requeue");
+    assert_eq!(
+        denied.iter().map(Option::is_some).collect::<Vec<_>>(),
+        [true, false, false, false, false, false, false]
+    );
+    let reason = "no access rule allows the client indexer-7 to acquire 'billing/a'";
+    assert_eq!(denied[0], Some(Outcome::Denied { reason: reason.into() }));
+}
+
+#[test]
+fn a_wrong_file_is_refused_with_its_place_and_cause() {
+    for (text, expected) in [
+        (
+            "[[rule]]\nclient = \"a\"\nmay = [\"fly\"]",
+            "access.toml:3: unknown variant `fly`, expected one of `acquire`",
+        ),
+        ("[[rule]]\nclient = \"a\"\n", "may is empty or missing"),
+        ("[[rule]]\nclient = 'a'\nquota = {}", "rule 1: quota is empty"),
+        ("[[rule]]\nclient = 'a'\nquota = 5", "a table such as"),
+        ("[[rule]]\nclient = 'a'\nquota.locks = 1", "access.toml:3: unknown field `locks`"),
+        ("[[rule]]\nclient = 'a'\nquota.marks = -1", "access.toml:3: "),
+        ("rule = [{ client = 'a', quota.marks = 1 }, { client = 'A', quota.marks = 2 }]", "rule 2: an earlier rule"),
+        ("[[rules]]\n", "unknown field `rules`"),
+        ("[[rule]]\nclient = \"a\"\nmay = []", "rule 1: may is empty"),
+        (
+            "[[rule]]\nclient = \"a\"\nprefix = \"b\"\nmay = [\"promote\"]",
+            "rule 1: members, promote and backup do not concern single locks",
+        ),
+        ("[[rule]]\nclient = \"\"\nmay = [\"list\"]", "rule 1: client is empty"),
+    ] {
+        let line = access(text).1.expect_err("refused");
+        assert!(line.contains(expected) && !line.contains('\n'), "wanted: {expected}\n{line}");
+    }
+}
+
+#[test]
+fn a_rule_with_a_star_is_valid_and_has_a_warning() {
+    let rule = |client, prefix| format!("[[rule]]\nclient = \"{client}\"\nprefix = \"{prefix}\"\nmay = [\"list\"]");
+    for (text, expected) in [
+        (rule("a", "backup/*"), "rule 1: the prefix 'backup/*' has '*'"),
+        (rule("*.example.org", ""), "rule 1: the client '*.example.org' has '*'"),
+        (rule("CN=a b", ""), "rule 1: the client 'CN=a b' has '='"),
+        (rule("spiffe://a/*", ""), "rule 1: the client 'spiffe://a/*' has '*'"),
+        (String::new(), "all clients are refused"),
+    ] {
+        let warnings = access(&text).1.expect("valid").warnings();
+        assert!(warnings.len() == 1 && warnings[0].contains(expected), "wanted: {expected}\n{warnings:?}");
+    }
+    assert_eq!(access(RULES).1.expect("valid").warnings(), Vec::<String>::new());
+}
+
+#[test]
+fn changed_rules_are_used_at_once_and_damaged_ones_are_ignored() {
+    let (dir, access) = access(RULES);
+    let access = access.expect("right");
+    let (path, indexer) = (dir.path().join("access.toml"), caller("indexer-7", &access));
+    let generation = access.generation();
+    std::fs::write(&path, "[[rule").expect("written");
+    access.refresh();
+    indexer.may(Action::Acquire, "index/a").expect("as before");
+    assert_eq!(access.generation(), generation);
+    std::fs::write(&path, "").expect("written");
+    access.refresh();
+    indexer.may(Action::Acquire, "index/a").expect_err("no rule is left");
+    assert_ne!(access.generation(), generation);
+    std::fs::remove_file(&path).expect("removed");
+    access.refresh();
+    indexer.may(Action::Acquire, "index/a").expect_err("a missing file allows nothing more");
+}
+
+#[test]
+fn a_certificate_counts_for_one_identity_and_a_further_name_evades_no_quota() {
+    let long = format!("spiffe://a/{}", "x".repeat(2000));
+    let (_dir, access) = access(&format!(
+        "rule = [
+            {{ client = 'host-1', may = ['list'] }},
+            {{ client = 'Shop', may = ['acquire'], quota.sessions = 50 }},
+            {{ client = 'spiffe://a/Mail', may = ['acquire'], quota.sessions = 7 }},
+            {{ client = '{long}', quota.sessions = 9 }},
+            {{ client = '*', quota = {{ sessions = 3, marks = 4 }} }},
+        ]"
+    ));
+    let access = access.expect("right");
+    assert_eq!(access.warnings(), [""; 0]);
+    for (names, identity, sessions, has_rule) in [
+        ("host-1 shop", "shop", 50, true),
+        ("SHOP host-2 spiffe://a/Mail", "shop", 50, true),
+        ("a host-1 spiffe://a/b", "host-1", 3, true),
+        ("host-1 spiffe://a/Mail", "spiffe://a/Mail", 7, true),
+        ("a spiffe://a/mail", "spiffe://a/mail", 3, false),
+        ("b a", "a", 3, false),
+        ("", "(no name)", 3, false),
+    ] {
+        let caller = caller(names, &access);
+        let quota = Quota { sessions: Some(sessions), marks: Some(4), ..Quota::default() };
+        assert_eq!((&*caller.identity(), caller.quota(), caller.may_anything("").is_ok()), (identity, quota, has_rule));
+    }
+    let [one, other] = [&long, &format!("{long}y")].map(|name| caller(name, &access));
+    assert_eq!((one.identity().len(), one.quota().sessions, other.quota().sessions), (255, Some(9), Some(3)));
+}

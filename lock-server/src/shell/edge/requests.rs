@@ -1,0 +1,95 @@
+//! The handler that turns the requests of a session into ops.
+
+use std::time::Instant;
+
+use lock_protocol::{Command, Outcome, Refusal, Request, Submission, TEAM_REVISION};
+
+use super::service::Service;
+use super::shares::Lane;
+use crate::core::machine::Op;
+use crate::core::primary::{answers, commands};
+
+impl Service {
+    pub(super) async fn execute(&self, submission: Submission) -> Result<Vec<Outcome>, Refusal> {
+        let (began, edge) = (Instant::now(), &self.edge);
+        edge.keep_alives.hear();
+        edge.wait_for_primary().await;
+        let acquires = edge.counters.commands(submission.requests.iter().map(|request| &request.command));
+        commands::bounded(&submission)?;
+        let Submission { session, floor, mut requests } = submission;
+        self.check_owner(session).await?;
+        let mut denied = self.caller.restrict(&mut requests);
+        self.deny_permits(&requests, &mut denied).await?;
+        if acquires > 0 && edge.pulse.borrow().is_crowded {
+            Box::pin(self.free_entries_of_marks()).await?;
+        }
+        let quota = self.within(self.caller.quota().lock_entries);
+        // A denied acquire can be the repetition of one that waits since its rule existed.
+        let withdraws = denied.iter().any(Option::is_some) && edge.uses_revision(TEAM_REVISION);
+        let lane = if requests.iter().all(only_frees) { Lane::Release } else { Lane::Acquire };
+        let op = |(request, denied): (Request, &Option<Outcome>)| match quota {
+            _ if denied.is_some() => withdraws.then_some(Op::Withdraw { session, request }),
+            Some(quota) if !only_frees(&request) => Some(Op::RequestWithin { session, floor, request, quota }),
+            _ => Some(Op::Request { session, floor, request }),
+        };
+        let commands: Vec<_> = requests.into_iter().zip(&denied).filter_map(op).map(|op| op.encode()).collect();
+        let room = self.visitor.share.room(lane, &commands).await?;
+        let executed = answers::outcomes(room.until(edge.handle.submit_all(commands)).await)?;
+        let outcomes =
+            if withdraws { after_withdrawals(denied, executed) } else { answers::in_place(denied, executed) };
+        edge.counters.outcomes(&outcomes);
+        edge.counters.acquired(acquires, began.elapsed());
+        Ok(outcomes)
+    }
+
+    /// In a state of an earlier version, marks take lock entries until they get their own budget.
+    async fn free_entries_of_marks(&self) -> Result<(), Refusal> {
+        match !self.edge.uses_revision(TEAM_REVISION) && self.edge.allows_revision(TEAM_REVISION) {
+            true => answers::enabled(&self.submit_one(Op::EnableTeams).await?),
+            false => Ok(()),
+        }
+    }
+
+    /// The quota, if all members know the ops with quotas.
+    pub(super) fn within(&self, quota: Option<u64>) -> Option<u64> {
+        quota.filter(|_| self.edge.allows_revision(TEAM_REVISION))
+    }
+
+    pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
+        self.edge.keep_alives.hear();
+        self.edge.wait_for_primary().await;
+        let command = commands::command(&op)?;
+        let room = self.visitor.share.room(lane_of(&op), std::slice::from_ref(&command)).await?;
+        room.until(self.edge.handle.submit(command, false)).await.map_err(answers::refusal_of)
+    }
+}
+
+/// A denied acquire that was granted before keeps its grant, because the client may use it already.
+fn after_withdrawals(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Outcome> {
+    let both = denied.into_iter().zip(executed);
+    both.map(|(denied, outcome)| denied.filter(|_| outcome == Outcome::Gone).unwrap_or(outcome)).collect()
+}
+
+fn only_frees(request: &Request) -> bool {
+    matches!(
+        request.command,
+        Command::Release { requeue: None, .. }
+            | Command::Cancel { .. }
+            | Command::Downgrade { .. }
+            | Command::ReleasePermit { .. }
+    )
+}
+
+fn lane_of(op: &Op) -> Lane {
+    match op {
+        Op::Close { .. } | Op::End { .. } | Op::Recovery(_) | Op::EndRun(_) => Lane::Release,
+        Op::Read(_)
+        | Op::ForceRelease(_)
+        | Op::ForceKept { .. }
+        | Op::ForcePermit(_)
+        | Op::DeleteMark { .. }
+        | Op::DeleteMarks { .. }
+        | Op::Evict { .. } => Lane::Operator,
+        _ => Lane::Acquire,
+    }
+}

@@ -1,0 +1,302 @@
+//! Each identity gets a fair share of the network thread, the queries and the queue of ops.
+//!
+//! A call takes room in a window of its connection, then of its identity, then of the member, and
+//! keeps the room until its ops are answered. Each window serves its calls in order. So a connection
+//! has at most one window of ops ahead of the other connections, and an identity has at most one
+//! ahead of the other identities. Each [`Lane`] has its own windows. Renewals need no room, because
+//! they are part of the ticks.
+//!
+//! The window of an identity is large while it works alone, and small while others work, too.
+//! Without TLS there are no identities, and each connection has a large share of its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use lock_protocol::Refusal;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+use wire::ReadShare;
+
+use super::QUERIES_MAX;
+
+/// A larger op counts as several, so that the windows also limit memory.
+const OP_BYTES: usize = 64;
+/// Window of a connection, ops.
+const CONNECTION_OPS: u32 = 8 << 10;
+/// Window of an identity that works alone, ops. They fill all entries that can be uncommitted.
+const IDENTITY_OPS: u32 = 16 << 10;
+/// Window of an identity while others work, ops. Executing them takes about a millisecond.
+const SHARED_OPS: u32 = 256;
+/// That window grows by [`SHARED_OPS`] for each such time that a commit takes. With slow disks, ops
+/// wait for the flush and hardly for each other.
+const SHARED_STEP_US: u64 = 10_000;
+/// With at most this number of ops under way, the time of a call is that of a commit.
+const CALM_OPS: usize = 32;
+/// A call that is answered faster under load was refused, and says nothing about commits.
+const COMMIT_MIN: Duration = Duration::from_micros(200);
+/// An identity counts as working for this time after an op.
+const WORKING_TIME: Duration = Duration::from_secs(5);
+/// Windows of the member by lane, ops.
+const MEMBER_OPS: [u32; 3] = [40 << 10, 16 << 10, 4 << 10];
+const _: () = assert!(((MEMBER_OPS[0] + MEMBER_OPS[1] + MEMBER_OPS[2]) as usize) < rsm::limits::WAITING_MAX_COMMANDS);
+/// Least room of a call in the member's window, ops. The replica's queue also limits the calls.
+const CALL_OPS: u32 = 8;
+/// Most ops of a connection in one lane that wait for room. Further calls are refused as busy.
+const BACKLOG_OPS: u32 = 32 << 10;
+/// Weight of a query, ops.
+const QUERY_OPS: u32 = 128;
+/// Bytes that an identity reads in a turn of the network thread while no other one is connected.
+const ALONE_TURN_BYTES: usize = 32 << 10;
+/// The same while another identity is connected.
+const SHARED_TURN_BYTES: usize = 1 << 10;
+/// The last of this many parts of the member's connections is a reserve.
+const RESERVE_PART: usize = 16;
+/// An identity with this number of connections gets none of the reserve.
+const FEW_CONNECTIONS: usize = 8;
+
+/// Calls wait only for calls of the same lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Calls that can take something.
+    Acquire,
+    /// Calls that only free something.
+    Release,
+    /// Queries, and the interventions of operators.
+    Operator,
+}
+
+/// The shares of all connected identities.
+#[derive(Debug)]
+pub(super) struct Shares {
+    /// Each identity with its number of connections.
+    identities: Mutex<BTreeMap<Arc<str>, (Arc<Share>, usize)>>,
+    connections: AtomicUsize,
+    connections_max: usize,
+    windows: [Window; 3],
+    /// The identity of the latest op, and the different one before it, each with the time of its op.
+    latest: Mutex<[Option<(Arc<str>, Instant)>; 2]>,
+    /// See [`SHARED_STEP_US`].
+    shared_ops: AtomicU32,
+}
+
+/// The share of one identity.
+#[derive(Debug)]
+struct Share {
+    identity: Option<Arc<str>>,
+    windows: [Window; 3],
+    queries: Window,
+    reads: Arc<ReadShare>,
+}
+
+/// The share of one connection.
+#[derive(Debug)]
+pub(super) struct ConnectionShare {
+    all: Arc<Shares>,
+    share: Arc<Share>,
+    windows: [Window; 3],
+    backlogs: [Semaphore; 3],
+}
+
+/// Room for the ops of one call.
+#[derive(Debug)]
+pub(super) struct Room<'a> {
+    all: &'a Shares,
+    permits: [OwnedSemaphorePermit; 3],
+}
+
+#[derive(Debug)]
+struct Window {
+    size: u32,
+    free: Arc<Semaphore>,
+}
+
+impl Shares {
+    pub(super) fn new(connections_max: usize) -> Arc<Self> {
+        Arc::new(Shares {
+            identities: Mutex::default(),
+            connections: AtomicUsize::new(0),
+            connections_max,
+            windows: MEMBER_OPS.map(Window::new),
+            latest: Mutex::default(),
+            shared_ops: SHARED_OPS.into(),
+        })
+    }
+
+    /// Keeps the last connections for identities that have few, such as operators.
+    pub(super) fn admit(&self, identity: &str) -> Result<(), String> {
+        let own = self.identities.lock().get(identity).map_or(0, |(_, connections)| *connections);
+        let unreserved = self.connections_max - self.connections_max / RESERVE_PART;
+        match own < FEW_CONNECTIONS || self.connections.load(Relaxed) < unreserved {
+            true => Ok(()),
+            false => Err(format!(
+                "the client {identity} has {own} connections, and this member keeps its last ones for other clients"
+            )),
+        }
+    }
+
+    /// Adds a connection until the result is dropped.
+    pub(super) fn join(self: &Arc<Self>, identity: Option<Arc<str>>) -> ConnectionShare {
+        self.connections.fetch_add(1, Relaxed);
+        let share = match identity {
+            None => Share::new(None, ALONE_TURN_BYTES),
+            Some(identity) => {
+                let mut identities = self.identities.lock();
+                let entry = identities.entry(Arc::clone(&identity));
+                let (share, connections) = entry.or_insert_with(|| (Share::new(Some(identity), SHARED_TURN_BYTES), 0));
+                *connections += 1;
+                let share = Arc::clone(share);
+                set_turns(&identities);
+                share
+            }
+        };
+        let backlogs = [BACKLOG_OPS as usize; 3].map(Semaphore::new);
+        ConnectionShare { all: Arc::clone(self), share, windows: [CONNECTION_OPS; 3].map(Window::new), backlogs }
+    }
+
+    /// Under load, the time of a call can only shrink the shared window. Otherwise a long queue would
+    /// allow a still longer one.
+    fn note_commit(&self, time: Duration, is_calm: bool) {
+        let more = time.as_micros() * u128::from(SHARED_OPS) / u128::from(SHARED_STEP_US);
+        let ops = SHARED_OPS + more.min(IDENTITY_OPS.into()) as u32;
+        if is_calm {
+            self.shared_ops.store(ops, Relaxed);
+        } else if time >= COMMIT_MIN {
+            self.shared_ops.fetch_min(ops, Relaxed);
+        }
+    }
+
+    /// Name, use and limit of the connections and of the member's windows.
+    pub(super) fn resources(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
+        let lanes = ["acquire_queue", "release_queue", "operator_queue"].into_iter().zip(&self.windows);
+        lanes.map(|(name, window)| (name, window.used(), window.size as usize)).chain([(
+            "connections",
+            self.connections.load(Relaxed),
+            self.connections_max,
+        )])
+    }
+}
+
+/// Call it after each change. A turn changes only when the second identity comes or goes.
+fn set_turns(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
+    let bytes = if identities.len() == 1 { ALONE_TURN_BYTES } else { SHARED_TURN_BYTES };
+    identities.values().take(2).for_each(|(share, _)| share.reads.set(bytes));
+}
+
+impl Share {
+    fn new(identity: Option<Arc<str>>, turn_bytes: usize) -> Arc<Self> {
+        let (windows, queries) = ([IDENTITY_OPS; 3].map(Window::new), Window::new(QUERIES_MAX as u32 * QUERY_OPS));
+        Arc::new(Share { identity, windows, queries, reads: Arc::new(ReadShare::new(turn_bytes)) })
+    }
+}
+
+impl ConnectionShare {
+    pub(super) fn reads(&self) -> Arc<ReadShare> {
+        Arc::clone(&self.share.reads)
+    }
+
+    /// Waits for room for these commands.
+    ///
+    /// # Errors
+    /// Too many ops of this connection wait already.
+    pub(super) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room<'_>, Refusal> {
+        let ops = commands.iter().map(|command| command.len().div_ceil(OP_BYTES)).sum::<usize>();
+        let (ops, lane) = (ops.min(BACKLOG_OPS as usize) as u32, lane as usize);
+        let busy = |_| Refusal::Busy(format!("{BACKLOG_OPS} requests of this connection wait"));
+        let _backlog = self.backlogs[lane].try_acquire_many(ops).map_err(busy)?;
+        let permits = [
+            self.windows[lane].take(ops, self.allowed_ops()).await,
+            self.share.windows[lane].take(ops, self.allowed_ops()).await,
+            self.all.windows[lane].take(ops.max(CALL_OPS), u32::MAX).await,
+        ];
+        Ok(Room { all: &self.all, permits })
+    }
+
+    /// Waits until the identity may have another query under way.
+    pub(super) async fn query_turn(&self) -> OwnedSemaphorePermit {
+        self.share.queries.take(QUERY_OPS, self.allowed_ops()).await
+    }
+
+    /// Notes that the identity works, and returns the current size of its window.
+    fn allowed_ops(&self) -> u32 {
+        let Some(own) = &self.share.identity else { return IDENTITY_OPS };
+        let now = Instant::now();
+        let [latest, other] = &mut *self.all.latest.lock();
+        match latest {
+            Some((identity, time)) if identity == own => *time = now,
+            _ => *other = latest.replace((Arc::clone(own), now)),
+        }
+        match other {
+            Some((_, time)) if now - *time < WORKING_TIME => self.all.shared_ops.load(Relaxed),
+            _ => IDENTITY_OPS,
+        }
+    }
+}
+
+impl Drop for ConnectionShare {
+    fn drop(&mut self) {
+        self.all.connections.fetch_sub(1, Relaxed);
+        let Some(identity) = &self.share.identity else { return };
+        let mut identities = self.all.identities.lock();
+        match identities.get_mut(identity) {
+            Some((_, connections @ 2..)) => *connections -= 1,
+            _ => drop(identities.remove(identity)),
+        }
+        set_turns(&identities);
+    }
+}
+
+impl Window {
+    fn new(size: u32) -> Self {
+        Window { size, free: Arc::new(Semaphore::new(size as usize)) }
+    }
+
+    fn used(&self) -> usize {
+        self.size as usize - self.free.available_permits()
+    }
+
+    /// Takes room as if the window had at most `allowed` ops. A larger call takes the whole window.
+    async fn take(&self, ops: u32, allowed: u32) -> OwnedSemaphorePermit {
+        let permits = (ops * self.size / allowed.min(self.size)).min(self.size);
+        // The waiting form may yield although there is room. The last call of a client that has gone
+        // would then not be executed.
+        match Arc::clone(&self.free).try_acquire_many_owned(permits) {
+            Ok(permit) => permit,
+            Err(_) => Arc::clone(&self.free).acquire_many_owned(permits).await.expect("no window is closed"),
+        }
+    }
+}
+
+impl Room<'_> {
+    /// Keeps the room until the reply comes, even if the call is cancelled: its ops stay in the queue.
+    pub(super) async fn until<R: Future + Unpin + Send + 'static>(self, reply: R) -> R::Output {
+        let is_calm = self.all.windows.iter().map(Window::used).sum::<usize>() <= CALM_OPS;
+        let (began, mut submitted) = (Instant::now(), Submitted(None));
+        let (reply, _) = submitted.0.insert((reply, self.permits));
+        let output = reply.await;
+        submitted.0 = None;
+        self.all.note_commit(began.elapsed(), is_calm);
+        output
+    }
+}
+
+/// A reply that has not come yet, and its room.
+struct Submitted<R: Future + Send + 'static>(Option<(R, [OwnedSemaphorePermit; 3])>);
+
+impl<R: Future + Send + 'static> Drop for Submitted<R> {
+    fn drop(&mut self) {
+        if let Some((reply, permits)) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            drop(runtime.spawn(async move {
+                reply.await;
+                drop(permits);
+            }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

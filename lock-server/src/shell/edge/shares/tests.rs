@@ -1,0 +1,95 @@
+use futures::FutureExt;
+use tokio::sync::oneshot;
+
+use super::*;
+
+fn batch() -> Vec<Vec<u8>> {
+    vec![vec![0]; 256]
+}
+
+fn join(shares: &Arc<Shares>, identity: Option<&str>, connections: usize) -> Vec<ConnectionShare> {
+    (0..connections).map(|_| shares.join(identity.map(Arc::from))).collect()
+}
+
+/// Takes room for batches until each connection has to wait.
+fn fill(connections: &[ConnectionShare], lane: Lane) -> Vec<Room<'_>> {
+    let rooms = |share| std::iter::from_fn(move || ConnectionShare::room(share, lane, &batch()).now_or_never()?.ok());
+    connections.iter().flat_map(rooms).collect()
+}
+
+#[test]
+fn neither_a_connection_nor_an_identity_takes_the_whole_queue() {
+    let shares = Shares::new(1000);
+    let (greedy, quiet) = (join(&shares, Some("greedy"), 20), join(&shares, Some("quiet"), 1));
+    assert_eq!(fill(&greedy[..1], Lane::Acquire).len() * 256, 8192);
+    let taken = fill(&greedy, Lane::Acquire);
+    assert_eq!(taken.len() * 256, 16_384, "an idle identity does not shrink the window");
+    assert_eq!(fill(&quiet, Lane::Acquire).len(), 1);
+    drop(taken);
+    assert_eq!(fill(&greedy, Lane::Acquire).len(), 1, "another identity works");
+    shares.latest.lock().iter_mut().flatten().for_each(|(_, time)| *time -= WORKING_TIME);
+    assert_eq!(fill(&greedy, Lane::Acquire).len() * 256, 16_384, "it works alone again");
+}
+
+#[test]
+fn releases_and_operators_get_in_while_acquires_fill_the_queue() {
+    let shares = Shares::new(1000);
+    let connections = join(&shares, None, 20);
+    let taken = [Lane::Acquire, Lane::Release, Lane::Operator].map(|lane| fill(&connections, lane));
+    assert_eq!(taken.each_ref().map(|rooms| rooms.len() * 256), [40_960, 16_384, 4096]);
+    assert!(shares.resources().take(3).all(|(_, used, limit)| used == limit));
+}
+
+#[test]
+fn an_identity_leaves_queries_to_the_others() {
+    let shares = Shares::new(1000);
+    let [greedy, operator] = ["greedy", "operator"].map(|name| shares.join(Some(name.into())));
+    let turns = || std::iter::from_fn(|| greedy.query_turn().now_or_never()).collect::<Vec<_>>();
+    assert_eq!(turns().len(), QUERIES_MAX);
+    assert!(operator.query_turn().now_or_never().is_some());
+    assert_eq!(turns().len(), 2);
+}
+
+#[test]
+fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
+    let (connections, batch) = (join(&Shares::new(1000), None, 1), batch());
+    let _taken = fill(&connections, Lane::Acquire);
+    let call = || Box::pin(connections[0].room(Lane::Acquire, &batch));
+    let mut waiting: Vec<_> = (0..32_768 / 256).map(|_| call()).collect();
+    assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
+    assert!(matches!(call().now_or_never(), Some(Err(Refusal::Busy(_)))));
+}
+
+#[tokio::test]
+async fn a_cancelled_call_keeps_its_room_until_its_ops_are_answered() {
+    let connections = join(&Shares::new(1000), None, 1);
+    let large = vec![vec![0; 64 << 10]; 256];
+    let room = connections[0].room(Lane::Acquire, &large).await.expect("a call of any size gets in");
+    let (answer, reply) = oneshot::channel::<()>();
+    assert!(room.until(reply).now_or_never().is_none());
+    assert!(fill(&connections, Lane::Acquire).is_empty());
+    drop(answer);
+    connections[0].room(Lane::Acquire, &large).await.expect("the room is free");
+}
+
+#[tokio::test]
+async fn the_shared_window_grows_with_the_time_of_a_commit_but_not_with_that_of_a_queue() {
+    let shares = Shares::new(1000);
+    let (one, other) = (join(&shares, Some("one"), 1), join(&shares, Some("other"), 1));
+    for (ops, grows) in [(256, false), (1, true)] {
+        let room = one[0].room(Lane::Acquire, &batch()[..ops]).await.expect("room");
+        room.until(Box::pin(async { tokio::time::sleep(Duration::from_millis(30)).await })).await;
+        assert_eq!(fill(&other, Lane::Acquire).len() >= 4, grows);
+    }
+}
+
+#[test]
+fn the_last_connections_are_kept_for_identities_that_have_few() {
+    let shares = Shares::new(160);
+    let mut greedy = join(&shares, Some("greedy"), 150);
+    assert!(shares.admit("greedy").is_err() && shares.admit("operator").is_ok());
+    greedy.pop();
+    assert!(shares.admit("greedy").is_ok());
+    drop(greedy);
+    assert!(shares.identities.lock().is_empty());
+}

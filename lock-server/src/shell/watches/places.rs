@@ -1,0 +1,314 @@
+//! Which connection watches which prefixes.
+//!
+//! A watch has a *place* from its first page until its connection ends. No message ends a watch, and
+//! a client may cancel a fetch and continue later. So a watch counts as *given up* if it has had no
+//! call for [`GIVEN_UP_AFTER`]. It loses its place when another watch needs it, or after [`IDLE_MAX`].
+//! A client that continues then reads the state again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_protocol::Refusal;
+
+use crate::core::machine::quota_reached;
+use crate::core::primary::PREFIXES_MAX;
+
+/// Most watches of one connection.
+const CONNECTION_WATCHES_MAX: usize = 10_000;
+/// Most watches of all connections.
+const WATCHES_MAX: usize = 500_000;
+/// A watcher that keeps up calls again within a round trip.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
+/// Longest time for which a watch without a call keeps its place.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// With this number of calls under way, the other watches of a connection may wait for their turn in
+/// the client. They do not count as given up.
+const IN_TURN_CALLS: usize = 96;
+/// Shortest time between two searches for watches that were given up, because each looks at many.
+const SEARCH_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a watch follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Locks,
+    Permits,
+}
+
+/// The kind and the prefix of a watch.
+pub(super) type Topic = (Kind, Arc<str>);
+
+/// The places of one member.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    connections: BTreeMap<u64, Connection>,
+    identities: BTreeMap<Arc<str>, Identity>,
+    /// Number of watches of each topic.
+    topics: BTreeMap<Topic, usize>,
+    watches: usize,
+    next_search: Duration,
+    /// Topics that have lost their last watch. The caller takes them after each change.
+    pub(super) ended: Vec<Topic>,
+}
+
+#[derive(Debug, Default)]
+struct Connection {
+    identity: Arc<str>,
+    places: BTreeMap<Topic, Place>,
+    /// Number of places with a call under way.
+    called: usize,
+}
+
+#[derive(Debug, Default)]
+struct Identity {
+    connections: BTreeSet<u64>,
+    watches: usize,
+    /// Number of places with a call under way.
+    called: usize,
+    /// Until this time, a new or cancelled watch may turn out to be given up.
+    unsettled_until: Duration,
+    next_search: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Place {
+    calls: usize,
+    /// End of the last call.
+    used: Duration,
+}
+
+impl Connection {
+    fn given_up_after(&self) -> Duration {
+        if self.called >= IN_TURN_CALLS { IDLE_MAX } else { GIVEN_UP_AFTER }
+    }
+}
+
+impl Place {
+    fn is_idle_for(&self, time: Duration, now: Duration) -> bool {
+        self.calls == 0 && now.saturating_sub(self.used) > time
+    }
+}
+
+impl Places {
+    /// A call of a watch begins. A connection counts for the identity that it had at its first watch.
+    ///
+    /// # Errors
+    /// The watch is new, and a limit is reached.
+    pub(super) fn begin_call(
+        &mut self,
+        id: u64,
+        (name, quota): (&str, Option<u64>),
+        topic: &Topic,
+        now: Duration,
+    ) -> Result<(), Refusal> {
+        let connection = self.connections.entry(id).or_insert_with(|| {
+            self.identities.entry(name.into()).or_default().connections.insert(id);
+            Connection { identity: name.into(), ..Connection::default() }
+        });
+        if !connection.places.contains_key(topic) {
+            self.make_own_room(id, quota, now)?;
+            self.make_room(topic, now)?;
+            let entry = self.topics.entry(topic.clone());
+            let shared = entry.key().clone();
+            *entry.or_default() += 1;
+            self.watches += 1;
+            let (connection, identity) = self.of(id);
+            connection.places.insert(shared, Place::default());
+            identity.watches += 1;
+        }
+        let (connection, identity) = self.of(id);
+        let place = connection.places.get_mut(topic).expect("it was added");
+        connection.called += usize::from(place.calls == 0);
+        identity.called += usize::from(place.calls == 0);
+        place.calls += 1;
+        Ok(())
+    }
+
+    /// A call ends. `has_fetched` is false for a page and for a cancelled fetch.
+    pub(super) fn end_call(&mut self, id: u64, topic: &Topic, has_fetched: bool, now: Duration) {
+        let (connection, identity) = self.of(id);
+        let place = connection.places.get_mut(topic).expect("a place with a call stays");
+        (place.calls, place.used) = (place.calls - 1, now);
+        connection.called -= usize::from(place.calls == 0);
+        identity.called -= usize::from(place.calls == 0);
+        if !has_fetched {
+            identity.unsettled_until = now + GIVEN_UP_AFTER + SEARCH_PAUSE;
+        }
+    }
+
+    /// A connection has ended, after all its calls.
+    pub(super) fn leave(&mut self, id: u64) {
+        let Some(name) = self.connections.get(&id).map(|connection| Arc::clone(&connection.identity)) else { return };
+        self.remove(id, |_| true);
+        let (_, identity) = self.of(id);
+        identity.connections.remove(&id);
+        if identity.connections.is_empty() {
+            self.identities.remove(&name);
+        }
+        self.connections.remove(&id);
+    }
+
+    pub(super) fn remove_idle(&mut self, now: Duration) {
+        for id in self.connections.keys().copied().collect::<Vec<_>>() {
+            self.remove(id, |place| place.is_idle_for(IDLE_MAX, now));
+        }
+    }
+
+    /// The watches of each identity that are not given up.
+    pub(super) fn usage(&self, now: Duration) -> BTreeMap<Arc<str>, u64> {
+        let mut usage = BTreeMap::new();
+        for connection in self.connections.values() {
+            let live = connection.places.values().filter(|place| !place.is_idle_for(connection.given_up_after(), now));
+            if let count @ 1.. = live.count() {
+                *usage.entry(Arc::clone(&connection.identity)).or_default() += count as u64;
+            }
+        }
+        usage
+    }
+
+    /// Name, use and limit of both tables.
+    pub(super) fn resources(&self) -> [(&'static str, usize, usize); 2] {
+        [("watches", self.watches, WATCHES_MAX), ("watched_prefixes", self.topics.len(), PREFIXES_MAX)]
+    }
+
+    fn of(&mut self, id: u64) -> (&mut Connection, &mut Identity) {
+        let connection = self.connections.get_mut(&id).expect("the connection has begun a call");
+        let identity = self.identities.get_mut(&connection.identity).expect("it stays while it has a connection");
+        (connection, identity)
+    }
+
+    /// Makes room within the limits of the connection and its identity. Clients repeat a call after
+    /// "busy", so that is the answer only while a place may be about to become free.
+    fn make_own_room(&mut self, id: u64, quota: Option<u64>, now: Duration) -> Result<(), Refusal> {
+        loop {
+            let (connection, identity) = self.of(id);
+            let reason = match quota {
+                Some(most) if identity.watches as u64 >= most => quota_reached("watches", most, &connection.identity),
+                _ if connection.places.len() < CONNECTION_WATCHES_MAX => return Ok(()),
+                _ => format!("this connection has reached its limit of {CONNECTION_WATCHES_MAX} watches"),
+            };
+            if now < identity.next_search {
+                let is_unsettled = identity.called < identity.watches && now <= identity.unsettled_until;
+                return Err(if is_unsettled { Refusal::Busy(reason) } else { Refusal::Invalid(reason) });
+            }
+            identity.next_search = now + SEARCH_PAUSE;
+            let ids = identity.connections.iter().copied().collect();
+            self.remove_given_up(ids, now);
+        }
+    }
+
+    /// Makes room within the limits of the member.
+    fn make_room(&mut self, topic: &Topic, now: Duration) -> Result<(), Refusal> {
+        while self.watches >= WATCHES_MAX || (self.topics.len() >= PREFIXES_MAX && !self.topics.contains_key(topic)) {
+            if now < self.next_search {
+                let limits = format!("the primary is limited to {WATCHES_MAX} watches of {PREFIXES_MAX} prefixes");
+                return Err(Refusal::Busy(limits));
+            }
+            self.next_search = now + SEARCH_PAUSE;
+            self.remove_given_up(self.connections.keys().copied().collect(), now);
+        }
+        Ok(())
+    }
+
+    fn remove_given_up(&mut self, ids: Vec<u64>, now: Duration) {
+        for id in ids {
+            let time = self.of(id).0.given_up_after();
+            self.remove(id, |place| place.is_idle_for(time, now));
+        }
+    }
+
+    fn remove(&mut self, id: u64, has_ended: impl Fn(&Place) -> bool) {
+        let (connection, identity) = self.of(id);
+        let removed: Vec<_> = connection.places.extract_if(.., |_, place| has_ended(place)).collect();
+        identity.watches -= removed.len();
+        self.watches -= removed.len();
+        for (topic, _) in removed {
+            match self.topics.get_mut(&topic) {
+                Some(count @ 2..) => *count -= 1,
+                _ => {
+                    self.topics.remove(&topic);
+                    self.ended.push(topic);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn topic(number: usize) -> Topic {
+        (Kind::Locks, number.to_string().into())
+    }
+
+    /// Begins a call that waits.
+    fn call(places: &mut Places, id: u64, quota: Option<u64>, number: usize, second: u64) -> Result<(), Refusal> {
+        places.begin_call(id, ("shop", quota), &topic(number), Duration::from_secs(second))
+    }
+
+    /// Reads the first page of each of these watches at time 0.
+    fn read(places: &mut Places, id: u64, numbers: std::ops::Range<usize>) {
+        for number in numbers {
+            call(places, id, None, number, 0).expect("there is room");
+            places.end_call(id, &topic(number), false, Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn c7_short_watches_block_no_other_connection_and_make_room_for_their_own() {
+        let places = &mut Places::default();
+        read(places, 1, 0..10_000);
+        call(places, 1, None, 0, 0).expect("it has its place");
+        assert!(matches!(call(places, 1, None, 10_000, 0), Err(Refusal::Busy(text)) if text.contains("10000 watches")));
+        call(places, 2, None, 20_000, 0).expect("another connection");
+        call(places, 1, None, 10_000, 2).expect("the others were given up");
+        assert_eq!((places.watches, places.ended.len()), (3, 9_999));
+    }
+
+    #[test]
+    fn a_prefix_ends_with_its_last_connection_or_after_an_idle_minute() {
+        let places = &mut Places::default();
+        read(places, 1, 0..2);
+        read(places, 2, 1..2);
+        places.leave(1);
+        places.remove_idle(IDLE_MAX);
+        assert_eq!(places.ended, [topic(0)]);
+        assert!(places.usage(IDLE_MAX).is_empty());
+        places.remove_idle(2 * IDLE_MAX);
+        assert_eq!(places.ended, [topic(0), topic(1)]);
+        places.leave(2);
+        assert!(places.identities.is_empty() && places.connections.is_empty() && places.watches == 0);
+    }
+
+    #[test]
+    fn a_quota_covers_all_connections_and_a_cancelled_watch_frees_its_part() {
+        let places = &mut Places::default();
+        (1..=2).for_each(|id| call(places, id, Some(2), 0, 0).expect("within the quota"));
+        let refusal = Refusal::Invalid("the quota watches = 2 of the client shop is used up".into());
+        assert_eq!(call(places, 3, Some(2), 1, 0), Err(refusal));
+        places.end_call(1, &topic(0), false, Duration::from_secs(5));
+        assert!(matches!(call(places, 3, Some(2), 1, 5), Err(Refusal::Busy(_))));
+        assert_eq!(call(places, 3, Some(2), 1, 7), Ok(()));
+    }
+
+    #[test]
+    fn watches_that_take_turns_are_not_given_up() {
+        let places = &mut Places::default();
+        read(places, 1, 0..1000);
+        (0..128).for_each(|number| call(places, 1, None, number, 0).expect("it has its place"));
+        assert!(matches!(call(places, 1, Some(1000), 1000, 5), Err(Refusal::Invalid(_))));
+    }
+
+    #[test]
+    #[ignore = "slow, so tests/long runs it"]
+    fn full_tables_refuse_a_watch_until_others_are_given_up() {
+        for (connections, step) in [(4, 10_000), (50, 0)] {
+            let places = &mut Places::default();
+            (0..connections).for_each(|id| read(places, id as u64, id * step..id * step + 10_000));
+            assert!(places.resources().iter().any(|(_, used, limit)| used == limit));
+            assert!(matches!(call(places, 99, None, 99_999, 0), Err(Refusal::Busy(_))));
+            assert_eq!(call(places, 99, None, 99_999, 2), Ok(()));
+        }
+    }
+}

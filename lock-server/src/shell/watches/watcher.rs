@@ -1,0 +1,69 @@
+//! The watches of one connection.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use lock_protocol::{FetchChanges, Refusal};
+
+use super::places::{Kind, Topic};
+use super::{Collected, Watchers, Watches};
+
+/// Dropping it ends the watches of its connection.
+#[derive(Debug)]
+pub(crate) struct Watcher {
+    watches: Arc<Watches>,
+    id: u64,
+}
+
+/// A call of a watch. The watch keeps its place until this is dropped.
+pub(crate) struct WatchCall<'a> {
+    watcher: &'a Watcher,
+    topic: Topic,
+    has_fetched: bool,
+}
+
+impl Watcher {
+    pub(crate) fn new(watches: &Arc<Watches>) -> Self {
+        Watcher { watches: Arc::clone(watches), id: watches.next_watcher.fetch_add(1, Relaxed) }
+    }
+
+    /// Begins a call. `client` is the identity with its quota of watches.
+    ///
+    /// # Errors
+    /// The watch is new, and a limit is reached.
+    pub(crate) fn call(&self, client: (&str, Option<u64>), kind: Kind, prefix: &str) -> Result<WatchCall<'_>, Refusal> {
+        let topic = (kind, prefix.into());
+        self.watches.with_places(|places, now| places.begin_call(self.id, client, &topic, now))?;
+        Ok(WatchCall { watcher: self, topic, has_fetched: false })
+    }
+
+    /// See [`Watchers::fetch`]. A client may continue the watch of an earlier connection.
+    pub(crate) async fn fetch<E: Collected>(
+        &self,
+        client: (&str, Option<u64>),
+        watchers: &Watchers<E>,
+        fetch: FetchChanges,
+    ) -> Result<E::Answer, Refusal> {
+        if !watchers.log.lock().is_watched(&fetch.prefix) {
+            return Ok(E::LOST);
+        }
+        let mut call = self.call(client, E::KIND, &fetch.prefix)?;
+        let changes = watchers.fetch(fetch).await;
+        call.has_fetched = true;
+        drop(call);
+        Ok(changes)
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.watches.with_places(|places, _| places.leave(self.id));
+    }
+}
+
+impl Drop for WatchCall<'_> {
+    fn drop(&mut self) {
+        let Watcher { watches, id } = self.watcher;
+        watches.with_places(|places, now| places.end_call(*id, &self.topic, self.has_fetched, now));
+    }
+}

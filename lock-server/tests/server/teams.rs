@@ -1,0 +1,225 @@
+//! Several teams share a cluster: identities, quotas, removed rules and the bounds on watches.
+
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, stream};
+use lock_protocol::{
+    Amounts, Changes, ClientIdentity, Command, FetchChanges, Listing, LockValue, Marked, Mode, Open, Outcome, Period,
+    Publish, Published, Query, QueryAnswer, ReadLocks, Refusal, Request, RequestNumber, SetMark, Submission, Usage,
+};
+use rustix::process::Signal;
+use test_size::short_or_long;
+
+use crate::cluster::metrics::{get, wait_for, watched};
+use crate::cluster::secured::{Client, Secured};
+use crate::cluster::{DEADLINE, acquire, call, context, name, run, signal, token};
+
+const SHOP: &str = "spiffe://example.org/Shop";
+const RULES: &str = "rule = [
+    { client = 'spiffe://example.org/Shop', prefix = 'a/', may = ['acquire', 'list'], quota = { lock-entries = 2, watches = 1, marks = 1 } },
+    { client = 'mail', prefix = 'a/', may = ['acquire', 'list'] },
+    { client = 'operator', may = ['acquire', 'list'] },
+    { client = '*', quota.sessions = 2 },
+]";
+
+/// Starts one member. Also returns the port of its metrics.
+fn start(rules: &str) -> (Secured, u16) {
+    let (mut cluster, ports) = watched(1);
+    let path = cluster.dir.path().join("rules.toml");
+    std::fs::write(&path, rules).expect("written");
+    cluster.extra[0].push(format!("--access-rules={}", path.display()));
+    (Secured::start(cluster), ports[0])
+}
+
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let started = Instant::now();
+    while !holds().await {
+        assert!(started.elapsed() < DEADLINE, "not in time: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn used_up(quota: &str) -> String {
+    format!("the quota {quota} of the client {SHOP} is used up")
+}
+
+impl Secured {
+    async fn client(&self, name: &str) -> Client {
+        self.connect(self.issue(name)).await
+    }
+}
+
+impl Client {
+    async fn refused_open(&self) -> Refusal {
+        let open = Open { nonce: 999, lease_ms: 60_000, identity: ClientIdentity::default() };
+        call(self.service.open(context(), open)).await.expect("an answer").expect_err("refused")
+    }
+
+    /// Begins a watch, and returns its first fetch.
+    async fn watch(&self, prefix: &str) -> Result<FetchChanges, Refusal> {
+        let read = ReadLocks { prefix: prefix.into(), after: None, limit: 1, watch: true };
+        let page = self.service.read_locks(context(), read).await.expect("an answer")?;
+        Ok(FetchChanges { prefix: prefix.into(), position: page.position.expect("a position"), wait_ms: 10_000 })
+    }
+
+    async fn usage(&self) -> Usage {
+        self.service.usage(context(), None).await.expect("an answer").expect("allowed")
+    }
+
+    async fn used(&self, resource: &str) -> u64 {
+        self.usage().await.resources.iter().find(|entry| entry.resource == resource).expect("a resource").used
+    }
+}
+
+#[test]
+fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics() {
+    run(async {
+        let (secured, port) = start(RULES);
+        let (shop, mail) = (secured.client(SHOP).await, secured.client("mail").await);
+        let (session, second) = (shop.open(1).await, shop.open(2).await);
+        let third = secured.client(SHOP).await;
+        assert_eq!(third.refused_open().await, Refusal::Invalid(used_up("sessions = 2")));
+        assert_eq!(third.used("seats").await, 1, "a refused open takes no seat");
+        assert_eq!(shop.open(2).await, second, "a repeated open needs no room");
+
+        let mut marks = Vec::new();
+        for (number, lock) in [(1, "a/1"), (2, "a/2")] {
+            let token = token(&shop.acquire(session, number, lock).await.expect("an outcome"));
+            let (name, period) = (name(lock), Period::new(0, 1).expect("a period"));
+            let mark = SetMark { session, name, token, number, period, started_ms: 0, only_check: false };
+            marks.push((token, shop.service.set_mark(context(), mark).await.expect("an answer")));
+        }
+        assert_eq!(marks[1].1, Ok(Marked::LimitReached { limit: used_up("marks = 1") }));
+        let limit = used_up("lock-entries = 2");
+        assert_eq!(shop.acquire(second, 1, "a/3").await, Ok(Outcome::LimitReached { limit: limit.clone() }));
+        let value = LockValue::new("v".repeat(1000)).expect("a value");
+        let publish = Publish { session, name: name("a/1"), token: marks[0].0, number: 1, value };
+        let published = shop.service.publish(context(), publish).await.expect("an answer");
+        assert_eq!(published, Ok(Published::LimitReached { limit }));
+        token(&mail.acquire(mail.open(3).await, 1, "a/3").await.expect("an outcome"));
+
+        let (fetch, operator) = (shop.watch("a/w").await.expect("the first"), secured.client("operator").await);
+        let while_it_waits = async {
+            let listing = Listing::Permits { prefix: "a/".into(), after: None, watch: true };
+            let refused = shop.service.list(context(), listing).await.expect("an answer");
+            assert_eq!(refused, Err(Refusal::Invalid(used_up("watches = 1"))));
+            let (own, all) = (shop.usage().await.identities.entries, operator.usage().await.identities.entries);
+            assert_eq!((&*all[0].identity, &all[1..]), ("mail", &own[..]));
+            assert_eq!(own[0].used, Amounts { sessions: 2, lock_entries: 2, watches: 1, marks: 1 });
+            for resource in ["sessions", "lock_entries", "watches", "marks"] {
+                for family in ["quota_used_ratio", "quota_refusals_total", "resource_used", "resource_limit"] {
+                    wait_for(port, &format!("plumeria_{family}{{resource=\"{resource}\"}}"), |value| value >= 1.0)
+                        .await;
+                }
+            }
+        };
+        let fetches = async { while shop.service.fetch_changes(context(), fetch.clone()).await.is_ok() {} };
+        tokio::select! {
+            biased;
+            () = fetches => panic!("the connection broke"),
+            () = while_it_waits => {}
+        }
+        assert!(!get(port, "/metrics").await.1.contains("Shop"));
+        until("the cancelled watch makes room", async || shop.watch("a/next").await.is_ok()).await;
+    });
+}
+
+#[test]
+fn a_client_that_no_rule_names_neither_opens_a_session_nor_uses_that_of_another_uri() {
+    run(async {
+        let (secured, _) = start(RULES);
+        let session = secured.client(SHOP).await.open(1).await;
+        let other = secured.client("spiffe://example.org/shop").await;
+        let reason = "no access rule allows the client spiffe://example.org/shop to open a session";
+        assert_eq!(other.refused_open().await, Refusal::Denied(reason.into()));
+        assert!(matches!(other.keep_alive(session).await, Err(Refusal::Denied(_))));
+        assert!(matches!(other.service.usage(context(), None).await, Ok(Err(Refusal::Denied(_)))));
+    });
+}
+
+#[test]
+fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release() {
+    run(async {
+        let (secured, _) = start(RULES);
+        let (mail, operator) = (secured.client("mail").await, secured.client("operator").await);
+        let (holder, waiter) = (mail.open(1).await, mail.open(2).await);
+        let held = token(&mail.acquire(holder, 1, "a/1").await.expect("an outcome"));
+        assert_eq!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Queued));
+        let change = |rules: &str| {
+            std::fs::write(secured.cluster.dir.path().join("rules.toml"), rules).expect("written");
+            signal(secured.cluster.pid(1), Signal::HUP);
+        };
+        change("");
+        until("the warning", async || secured.cluster.logged(1).contains("all clients are refused")).await;
+        assert!(matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. })));
+        assert_eq!(mail.acquire(holder, 1, "a/1").await, Ok(Outcome::Granted { token: held, others_waiting: false }));
+        let release = Command::Release { name: name("a/1"), token: held, requeue: Some(Mode::Exclusive) };
+        assert_eq!(mail.ask(holder, 2, release).await, Ok(Outcome::Released { requeued: None }));
+        change(RULES);
+        let inspect = || operator.service.query(context(), Query::Inspect { name: name("a/1") });
+        let is_free = async || matches!(inspect().await, Ok(Ok(QueryAnswer::Inspect(lock))) if lock.holders.is_empty());
+        until("the lock is free", is_free).await;
+    });
+}
+
+#[test]
+fn the_rules_of_the_guide_allow_its_first_example() {
+    let guide = include_str!("../../../docs/operate/security.md");
+    let word_after = |text| guide.split(text).nth(1).and_then(|rest| rest.split_whitespace().next()).expect("a word");
+    let rules: String = guide.split("```toml").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    run(async {
+        let (secured, _) = start(&rules);
+        let client = secured.client(word_after("--client")).await;
+        token(&client.acquire(client.open(1).await, 1, word_after("lockctl run")).await.expect("an outcome"));
+        let bounds = include_str!("../../../docs/internals/bounds.md");
+        for entry in client.usage().await.resources {
+            assert!(bounds.contains(&format!("| `{}` |", entry.resource)), "bounds.md lacks {entry:?}");
+        }
+    });
+}
+
+#[test]
+fn many_short_watches_block_no_other_client_and_end_with_their_connection() {
+    run(async {
+        let (secured, _) = start(RULES);
+        let mail = secured.client("mail").await;
+        let watch = async |number| mail.watch(&format!("a/{number}")).await.expect("there is room");
+        stream::iter(0..short_or_long(300, 10_000)).map(watch).buffer_unordered(64).count().await;
+        let operator = secured.client("operator").await;
+        operator.watch("b/").await.expect("a new prefix");
+        let fetch = operator.watch("a/7").await.expect("a common prefix");
+        drop(mail);
+        until("the watches end", async || operator.used("watched_prefixes").await == 2).await;
+        token(&operator.acquire(operator.open(1).await, 1, "a/7").await.expect("an outcome"));
+        let changes = operator.service.fetch_changes(context(), fetch).await.expect("an answer");
+        assert!(matches!(&changes, Ok(Changes::Next { events, .. }) if events.len() == 1), "{changes:?}");
+
+        let refusal = Refusal::Invalid("a prefix has at most 255 bytes, but this one has 3000000".into());
+        assert_eq!(operator.watch(&"x".repeat(3_000_000)).await, Err(refusal));
+        operator.watch(&"x".repeat(255)).await.expect("the longest prefix");
+    });
+}
+
+#[test]
+fn a_quiet_client_is_served_while_another_sends_full_batches_on_several_connections() {
+    run(async {
+        let (secured, _) = start(RULES);
+        let (quiet, first) = (secured.client("operator").await, secured.client("mail").await);
+        let (own, session) = (quiet.open(1).await, first.open(2).await);
+        let greedy = [first, secured.client("mail").await];
+        let request = |number| Request { number: RequestNumber(number), command: acquire(&format!("a/{number}")) };
+        let batch = Submission { session, floor: RequestNumber(1), requests: (1..=256).map(request).collect() };
+        let send = |number: usize| greedy[number % 2].service.submit(context(), batch.clone());
+        let work = async {
+            until("the flood", async || quiet.used("lock_entries").await >= 256).await;
+            for number in 1..=5 {
+                token(&quiet.acquire(own, number, &format!("b/{number}")).await.expect("no refusal"));
+            }
+            quiet.keep_alive(own).await.expect("renewed");
+        };
+        tokio::select! {
+            _ = stream::iter(0..).map(send).buffer_unordered(short_or_long(16, 512)).count() => {}
+            () = work => {}
+        }
+    });
+}
