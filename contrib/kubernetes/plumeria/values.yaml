@@ -92,6 +92,8 @@ access:
   #
   #   - {client: "nightly", prefix: "backup/", may: ["acquire", "list"]}
   #   - {client: "operator", may: ["list", "force-release", "members", "promote", "backup"]}
+  #   - {client: "spiffe://example.org/shop", prefix: "shop/", may: ["acquire"], quota: {sessions: 5000}}
+  #   - {client: "*", quota: {sessions: 100, lock-entries: 10000, watches: 100, marks: 1000}}
   rules: []
 
 web:

@@ -75,7 +75,11 @@ class Members(Case):
 
     def test_access_rules_apply_and_change_without_a_restart(self):
         def values(prefix):
-            rules = [{"client": "me", "prefix": prefix, "may": ["acquire"]}]
+            rules = [
+                {"client": "me", "prefix": prefix, "may": ["acquire"], "quota": {"lock-entries": 2_000_000}},
+                {"client": "spiffe://example.org/Shop", "may": ["list"]},
+                {"client": "*", "quota": {"marks": 0}},
+            ]
             return {
                 **SMALL,
                 "members": 1,
@@ -101,6 +105,8 @@ class Members(Case):
         self.assertEqual(changed["StatefulSet/other-plumeria"], objects["StatefulSet/other-plumeria"])
         self.team.mount("other-plumeria-1", changed)
         self.team.wait_until(lambda: self.lockctl(env, "me", "run a -- true", check=False).returncode == 0)
+        refused = self.lockctl(env, "me", "run --once-per 1h a -- true", check=False)
+        self.assertIn("the quota marks = 0 of the client me", refused.stderr)
 
     def test_two_releases_with_cert_manager_are_two_clusters_and_the_page_needs_its_token(self):
         if not shutil.which("openssl"):

@@ -27,7 +27,15 @@
 {{- else if and .Values.access.enabled (not .Values.access.rules) -}}
   {{- fail "access.enabled needs access.rules, because the members would refuse all clients" -}}
 {{- end -}}
+{{- $withQuota := list -}}
 {{- range $index, $rule := .Values.access.rules -}}
+  {{- if $rule.quota -}}
+    {{- $client := ternary $rule.client (lower $rule.client) (contains ":" $rule.client) -}}
+    {{- if has $client $withQuota -}}
+      {{- fail (printf "access.rules[%d]: an earlier rule has a quota for %s; write it into one rule" $index $client) -}}
+    {{- end -}}
+    {{- $withQuota = append $withQuota $client -}}
+  {{- end -}}
   {{- if contains "*" ($rule.prefix | default "") -}}
     {{- fail (printf "access.rules[%d]: a prefix takes no '*'; write only the beginning of the names" $index) -}}
   {{- else if and $rule.prefix (without $rule.may "acquire" "list" "force-release") -}}

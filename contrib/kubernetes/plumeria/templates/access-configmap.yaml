@@ -14,8 +14,11 @@ data:
   rules.toml: |
     {{- range $rules }}
     [[rule]]
-    {{- range $key, $value := . }}
+    {{- range $key, $value := omit . "quota" }}
     {{ $key }} = {{ toJson $value }}
+    {{- end }}
+    {{- range $key, $value := .quota }}
+    quota.{{ $key }} = {{ int64 $value }}
     {{- end }}
     {{- end }}
 {{- end }}
