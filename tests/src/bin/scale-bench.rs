@@ -9,7 +9,7 @@ use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
 use plumeria_tests::scale_bench::{
     CrowdFlags, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_crowd_process, run_many_clients,
-    run_one_client, run_scale, table,
+    run_one_client, run_scale, run_teams, table,
 };
 use test_cluster::machine::Machine;
 
@@ -27,7 +27,7 @@ struct Arguments {
     /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to four.
     #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
     cases: Vec<Case>,
-    /// Another number of clients or sessions for all cases but `one` and `locks`.
+    /// Another number of clients or sessions for all cases but `one`, `locks` and `teams`.
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
     clients: Option<u64>,
     /// Folder with lock-server and lockctl of an earlier release, for the case `one`.
@@ -85,6 +85,8 @@ enum Case {
     One,
     /// 1,000 sessions with a million locks.
     Locks,
+    /// A quiet client beside a greedy one, with TLS and quotas. It takes three times --watch-seconds.
+    Teams,
 }
 
 #[derive(Debug, Subcommand)]
@@ -137,6 +139,10 @@ fn run(arguments: &Arguments) -> Result<(), String> {
             println!("{}", goal_table(&machine, &load, &outcomes));
         }
         _ => println!("SKIPPED: the case `one` (it needs --former)"),
+    }
+    if arguments.includes(Case::Teams) {
+        let outcomes = runtime.block_on(run_teams(&scale)).map_err(explained)?;
+        println!("{}", goal_table(&machine, &load, &outcomes));
     }
     if arguments.includes(Case::Locks) {
         let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);

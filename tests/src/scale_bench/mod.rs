@@ -11,6 +11,8 @@
 //! contains the order of the steps. Each figure is a [`Row`], and `table.rs` writes them into a
 //! page.
 //!
+//! **Teams.** `teams.rs` measures a quiet client beside a greedy one (`greedy.rs`).
+//!
 //! # Limits of this implementation
 //!
 //! - All members, clients and the driver share one machine. Times until all clients are served
@@ -25,6 +27,7 @@
 mod crowd;
 mod crowd_process;
 mod expiry;
+mod greedy;
 mod many_clients;
 mod one_client;
 mod outage;
@@ -32,6 +35,7 @@ mod probe;
 mod run;
 mod sessions;
 mod table;
+mod teams;
 mod usage;
 
 pub use crowd_process::{CrowdFlags, run_crowd_process};
@@ -39,3 +43,4 @@ pub use many_clients::{ManyClients, run_many_clients};
 pub use one_client::run_one_client;
 pub use run::{Scale, run_scale};
 pub use table::{Outcome, Row, goal_table, page_with, table};
+pub use teams::run_teams;
