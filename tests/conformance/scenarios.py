@@ -32,10 +32,12 @@ def heat(stage: Stage, client: Driver, name: str) -> None:
     wait_until("a hot lock is cached", is_cached)
 
 
-def occupy(client: Driver) -> None:
-    """Takes the lock `a` and the only permit of the semaphore `a`."""
-    client.acquire("a")
-    client.expect(client.send(*WAITS["permit"](-1)), "granted")
+def occupy(client: Driver) -> list[int]:
+    """Takes the lock `a` and the only permit of the semaphore `a`. Returns the ids."""
+    keys = [client.send(*WAITS[form](-1)) for form in ("lock", "permit")]
+    for key in keys:
+        client.expect(key, "granted")
+    return keys
 
 
 def c1_a_lock_that_is_used_ten_times_is_not_cached(stage: Stage) -> None:
@@ -248,14 +250,15 @@ def c8_another_thread_waits_for_a_hold_and_can_end_it(stage: Stage) -> None:
 def wait_without_notices(stage: Stage, relay: Relay) -> Callable[[], None]:
     """Queues a set and a permit. The result frees both, and expects their grants."""
     holder = stage.client()
-    occupy(holder)
+    held = occupy(holder)
     client = stage.client(endpoints=relay.address, lease_ms=SHORT_LEASE_MS)
     keys = [client.send(*WAITS[form](-1)) for form in ("set", "permit")]
     wait_until("the set waits", lambda: stage.cluster.waiters("a"))
     wait_until("the permit waits", lambda: stage.cluster.waiters("a", "semaphores"))
 
     def finish() -> None:
-        holder.ask("close")
+        for key in held:
+            holder.release(key)
         for key in keys:
             client.expect(key, "granted")
 
