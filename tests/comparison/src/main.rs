@@ -30,6 +30,7 @@ mod peers;
 mod results;
 mod round_trip;
 mod systems;
+mod workers;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -52,6 +53,7 @@ use crate::peers::Peers;
 use crate::results::Results;
 use crate::round_trip::{Storing, round_trip, store};
 use crate::systems::{Caching, Permits, Plumeria, Releasing, System};
+use crate::workers::{Worker, Workers};
 use crate::workload::{gap, hand_overs, latency, runtime, throughput};
 
 /// Measures Plumeria beside other lock services and lower bounds. tests/bench builds and starts this.
@@ -102,6 +104,11 @@ enum Part {
     Storing(Storing),
     /// Runs one workload on Plumeria alone, for a profiler.
     Alone(Alone),
+    /// Measures workers with a connection each. tests/worker-bench builds and starts this.
+    Workers(Workers),
+    /// The worker program in Rust.
+    #[command(hide = true)]
+    Worker(Worker),
 }
 
 /// Place, time and extent of a run.
@@ -123,6 +130,10 @@ fn main() -> Result<()> {
     match &arguments.part {
         Some(Part::Storing(storing)) => store(storing),
         Some(Part::Alone(alone)) => alone.run(&arguments.plumeria()?),
+        Some(Part::Workers(workers)) => {
+            workers.run(&arguments.plumeria()?, &Peers::find(&arguments.peers), &arguments.data.canonicalize()?)
+        }
+        Some(Part::Worker(worker)) => worker.run(),
         None => measure(&arguments),
     }
 }
