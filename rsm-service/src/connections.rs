@@ -21,7 +21,7 @@ use wire::{Connection, HELLO_TIMEOUT, Hello, HelloError, Listener, Role, Tls, We
 use crate::standby::{Turns, new_primary};
 use crate::status::MemberWatch;
 use crate::telemetry::metrics::{Connected, Peer};
-use crate::{ConnectionCounters, Member, TurnedAway};
+use crate::{ConnectionCounters, Member, NetworkThreads, TurnedAway};
 
 /// Most client connections, if the limit on open files is higher. Each takes about 20 KiB of memory.
 const CLIENT_CONNECTIONS_MAX: usize = 250_000;
@@ -79,6 +79,7 @@ pub(crate) struct Edge<C> {
     /// See [`clients_max`].
     clients_max: usize,
     standby_turns: Turns,
+    network: NetworkThreads,
 }
 
 /// One of the open connections.
@@ -117,7 +118,8 @@ pub(crate) async fn accept_all<C: Clients>(listener: Listener, edge: Arc<Edge<C>
                     let count = edge.open.fetch_add(1, Ordering::Relaxed);
                     let place = Place(Arc::clone(&edge));
                     if count < edge.clients_max + CONNECTIONS_ABOVE {
-                        connections.spawn(serve(connection, place));
+                        let runtime = edge.network.choose();
+                        connections.spawn_on(serve(connection, place, Arc::clone(&runtime)), &runtime);
                     } else {
                         edge.counters.turned_away(TurnedAway::Full);
                     }
@@ -140,9 +142,13 @@ pub(crate) async fn accept_all<C: Clients>(listener: Listener, edge: Arc<Edge<C>
 }
 
 /// Serves one connection until it ends.
-async fn serve<C: Clients>(connection: Connection, place: Place<C>) {
+async fn serve<C: Clients>(connection: Connection, place: Place<C>, runtime: Arc<tokio::runtime::Handle>) {
     let edge = &place.0;
     let peer = connection.peer();
+    let connection = match connection.into_this_runtime() {
+        Ok(connection) => connection,
+        Err(error) => return tracing::warn!(%peer, %error, "a connection cannot be served"),
+    };
     let mut connection = match &edge.tls {
         None => connection,
         // Boxed, so that the task does not keep the memory of the handshake.
@@ -153,7 +159,13 @@ async fn serve<C: Clients>(connection: Connection, place: Place<C>) {
     };
     let (reason, refused) = match connection.read_hello().await {
         Ok(hello) => match hello.role {
-            Role::Peer => return Box::pin(edge.serve_member(connection, hello)).await,
+            Role::Peer => {
+                drop(runtime);
+                // The set ends the task together with this one.
+                let (mut at_home, own) = (JoinSet::new(), Arc::clone(edge));
+                at_home.spawn_on(async move { own.serve_member(connection, hello).await }, edge.network.home());
+                return drop(at_home.join_next().await);
+            }
             Role::Client | Role::Callback => match edge.admit(&mut connection, hello).await {
                 Ok(Some(hello)) => return edge.serve_client(connection, hello).await,
                 Ok(None) => return,
@@ -195,6 +207,7 @@ impl<C: Clients> Edge<C> {
             last_refusal: Mutex::new(None),
             clients_max: connections_max(),
             standby_turns: Turns::new(),
+            network: member.network.clone(),
         }
     }
 
@@ -213,6 +226,7 @@ impl<C: Clients> Edge<C> {
     }
 
     async fn serve_member(&self, mut connection: Connection, hello: Hello) {
+        // This also makes the current runtime poll the socket.
         connection.close_first();
         let _connected = Connected::new(&self.counters, Peer::Member);
         let _reachable = self.watch.connected(&hello);

@@ -20,7 +20,7 @@ use crate::credentials::watch_files;
 use crate::expiry::warn_in_advance;
 use crate::status::MemberWatch;
 use crate::telemetry::metrics::{Probe, answer_all};
-use crate::{Clients, Collector, ConnectionCounters, Families, LogFormat, Program};
+use crate::{Clients, Collector, ConnectionCounters, Families, LogFormat, NetworkThreads, Program};
 
 /// Settings of a member.
 #[derive(Clone, Debug)]
@@ -118,6 +118,7 @@ pub struct Member {
     watch: Arc<MemberWatch>,
     counters: Arc<ConnectionCounters>,
     tasks: JoinSet<()>,
+    pub(crate) network: NetworkThreads,
 }
 
 impl Member {
@@ -170,7 +171,8 @@ impl Member {
         let (node, handle) = opening.await.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic()))?;
         probe.handle.get_or_init(|| handle.clone());
 
-        let mut member = Member { handle, node, address, watch, counters, tasks };
+        let network = NetworkThreads::start(0).map_err(ServeError::Thread)?;
+        let mut member = Member { handle, node, address, watch, counters, tasks, network };
         let clients = Arc::new(clients(&mut member)?);
         member.spawn(watch_files(tls.clone(), Arc::clone(&clients)));
         if let Some(tls) = &tls {
@@ -202,6 +204,16 @@ impl Member {
     /// Returns the counters of connections.
     pub fn counters(&self) -> &Arc<ConnectionCounters> {
         &self.counters
+    }
+
+    /// Serves clients on this number of further threads. It has an effect only within the function `clients`
+    /// of [`Member::start`].
+    ///
+    /// # Errors
+    /// The system cannot start a thread.
+    pub fn start_network_threads(&mut self, count: usize) -> Result<NetworkThreads, ServeError> {
+        self.network = NetworkThreads::start(count).map_err(ServeError::Thread)?;
+        Ok(self.network.clone())
     }
 
     /// Runs a task that ends with the member.

@@ -88,10 +88,7 @@ impl Program {
 
     /// Runs the work of the program on one thread, and returns its exit status.
     pub fn run(&self, work: impl Future<Output = ExitCode>) -> ExitCode {
-        // Tasks that the replica thread wakes have their answers ready. By default, the runtime would
-        // run 30 other tasks for each of them, so answers would wait behind new requests.
-        let runtime = match tokio::runtime::Builder::new_current_thread().global_queue_interval(2).enable_all().build()
-        {
+        let runtime = match single_threaded() {
             Ok(runtime) => runtime,
             Err(error) => return self.complain(&format!("the runtime cannot be started: {error}")),
         };
@@ -101,6 +98,13 @@ impl Program {
         daemon::output::flush();
         status
     }
+}
+
+/// A runtime for one thread of a member.
+pub(crate) fn single_threaded() -> std::io::Result<tokio::runtime::Runtime> {
+    // Tasks that the replica thread wakes have their answers ready. By default, the runtime would
+    // run 30 other tasks for each of them, so answers would wait behind new requests.
+    tokio::runtime::Builder::new_current_thread().global_queue_interval(2).enable_all().build()
 }
 
 /// A program for the tests of this crate.

@@ -144,6 +144,22 @@ impl Connection {
         }
     }
 
+    /// Lets the current runtime poll a connection that another one has accepted. After the TLS handshake,
+    /// the connection stays as it is.
+    ///
+    /// # Errors
+    /// The system refuses to poll the socket.
+    pub fn into_this_runtime(mut self) -> io::Result<Self> {
+        self.stream = match self.stream {
+            Stream::Plain(Socket::Tcp(stream)) => Stream::Plain(Socket::Tcp(TcpStream::from_std(stream.into_std()?)?)),
+            Stream::Plain(Socket::Unix(stream)) => {
+                Stream::Plain(Socket::Unix(UnixStream::from_std(stream.into_std()?)?))
+            }
+            secure @ Stream::Tls(_) => secure,
+        };
+        Ok(self)
+    }
+
     fn socket(&self) -> &Socket {
         match &self.stream {
             Stream::Plain(socket) => socket,

@@ -71,7 +71,7 @@ impl Server {
 
 /// Starts a lock server.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
-    let Admission { access, max_connections, history } = admission;
+    let Admission { access, max_connections, network_threads, history } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
@@ -119,7 +119,9 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
         member.spawn(enable_in_new_cluster(handle.clone(), pulse.clone()));
-        let ticker = TickerTask { handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
+        let network = member.start_network_threads(network_threads)?;
+        let ticker =
+            TickerTask { network, handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
         member.spawn(ticker.run());
         member.spawn(sweep(handle.clone(), pulse.clone()));
         member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));

@@ -1,9 +1,8 @@
 //! The task around [`primary::Ticker`](crate::core::primary::Ticker): passes keep-alives, time and
 //! replies to it, and submits its ops. Also the task that submits sweeps.
 //!
-//! The ticker runs on the same runtime as the client connections. Before it closes a tick, it lets
-//! the connections read all requests that have arrived. So if the runtime was held up, no session
-//! expires while its keep-alives wait unread.
+//! Before the ticker closes a tick, it lets the connections on all threads read the requests that have
+//! arrived. So if a thread was held up, no session expires while its keep-alives wait unread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +11,7 @@ use std::time::Duration;
 use lock_protocol::{KeepAlive, Refusal, SessionId, WaitsVersion};
 use parking_lot::Mutex;
 use rsm::Handle;
+use rsm_service::NetworkThreads;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
@@ -59,6 +59,7 @@ impl KeepAlives {
 
 /// Submits ticks while this member serves.
 pub(crate) struct TickerTask {
+    pub(crate) network: NetworkThreads,
     pub(crate) handle: Handle,
     pub(crate) pulse: watch::Receiver<Pulse>,
     pub(crate) keep_alives: Arc<KeepAlives>,
@@ -112,7 +113,7 @@ impl TickerTask {
     async fn read_what_came(&self) {
         let mut before = self.keep_alives.heard.load(Ordering::Relaxed);
         for turn in 1..=*TURNS.end() {
-            tokio::task::yield_now().await;
+            self.network.turn().await;
             let count = self.keep_alives.heard.load(Ordering::Relaxed);
             if turn >= *TURNS.start() && count == before {
                 return;

@@ -11,6 +11,7 @@ use crate::shell::program::restore::{RestoreFlags, ShowFlags};
 #[derive(Debug, Parser)]
 #[command(name = "lock-server", version, args_conflicts_with_subcommands = true, max_term_width = 100)]
 #[command(mut_arg("max_connections", |argument| argument.hide(false)))]
+#[command(mut_arg("network_threads", |argument| argument.hide(false)))]
 #[command(mut_arg("history_mib", |argument| argument.hide(false)))]
 #[command(mut_arg("history_threshold", |argument| argument.hide(false)))]
 pub(crate) struct Flags {

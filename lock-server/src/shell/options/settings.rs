@@ -16,6 +16,8 @@ pub(crate) struct Admission {
     pub(crate) access: Option<Access>,
     /// Most connections with sessions. Without it, the limit on open files decides.
     pub(crate) max_connections: Option<usize>,
+    /// Threads for clients, beside the runtime in which the server starts.
+    pub(crate) network_threads: usize,
     pub(crate) history: HistorySettings,
 }
 
@@ -25,10 +27,17 @@ pub(crate) fn resolve(flags: ServeFlags, file: Option<PathBuf>) -> Result<(Membe
         Ok(Admission {
             access: access(flags)?,
             max_connections: flags.max_connections.map(NonZeroUsize::get),
+            network_threads: flags.network_threads.map_or_else(default_network_threads, usize::from),
             history: HistorySettings::new(flags)?,
         })
     };
     PROGRAM.resolve(flags, file, admission)
+}
+
+/// The other cores are for the replica, the log and the kernel. The replica limits the rate before eight
+/// threads do.
+fn default_network_threads() -> usize {
+    (std::thread::available_parallelism().map_or(1, NonZeroUsize::get) / 2).min(8)
 }
 
 fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
