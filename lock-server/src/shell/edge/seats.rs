@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use lock_protocol::Refusal;
+use parking_lot::Mutex;
 
 /// Time for which a new primary keeps seats free for the sessions that existed before.
 pub(super) const RETURN_TIME: Duration = Duration::from_secs(5);
@@ -22,6 +23,8 @@ const TLS_CONNECTIONS_PER_MS: usize = 2;
 pub(crate) struct Seats {
     most: usize,
     taken: AtomicUsize,
+    /// Keeps two network threads from taking the last seat.
+    admitting: Mutex<()>,
     /// Number of sessions that the open connections have attached.
     attached: AtomicUsize,
 }
@@ -45,7 +48,7 @@ impl Seats {
             tracing::warn!("max-connections is {wanted}, but the limit on open files allows only {possible}; raise it");
         }
         let most = wanted.map_or(possible, |wanted| wanted.min(possible));
-        Arc::new(Seats { most, taken: AtomicUsize::new(0), attached: AtomicUsize::new(0) })
+        Arc::new(Seats { most, admitting: Mutex::new(()), taken: AtomicUsize::new(0), attached: AtomicUsize::new(0) })
     }
 
     pub(super) fn seat(self: &Arc<Self>) -> Seat {
@@ -80,7 +83,8 @@ impl Seat {
     /// # Errors
     /// All seats are taken, or are kept for sessions that have not come back yet.
     pub(super) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
-        let Seats { most, taken, attached } = &*self.seats;
+        let Seats { most, taken, attached, admitting } = &*self.seats;
+        let _alone = admitting.lock();
         if self.is_taken.load(Relaxed) {
             self.opens.fetch_add(1, Relaxed);
             return Ok(());
