@@ -28,7 +28,7 @@
 //! # Limits
 //!
 //! - The limits of [`rsm_service`], which has the parts of the server that are not about locks.
-//! - Clients with the same DNS names in their certificates count as one client.
+//! - Clients with the same DNS names and URIs in their certificates count as one client.
 //! - A revoke is sent when the acquire that caused it is executed, not while it is replicated.
 //! - [`machine`] lists the limits of the lock table.
 #![forbid(unsafe_code)]

@@ -130,6 +130,9 @@ fn a_client_that_no_rule_names_neither_opens_a_session_nor_uses_that_of_another_
         let (secured, _) = start(RULES);
         let session = secured.client(SHOP).await.open(1).await;
         let other = secured.client("spiffe://example.org/shop").await;
+        for nonce in 100..116 {
+            other.open(nonce).await;
+        }
         let reason = "no access rule allows the client spiffe://example.org/shop to open a session";
         assert_eq!(other.refused_open().await, Refusal::Denied(reason.into()));
         assert!(matches!(other.keep_alive(session).await, Err(Refusal::Denied(_))));

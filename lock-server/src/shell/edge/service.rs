@@ -32,6 +32,10 @@ use crate::shell::edge::access::{Action, Caller, check_size};
 use crate::shell::metrics::Request;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
+/// Most sessions of a client that no access rule allows anything. It gets a few, because clients of earlier
+/// versions report a denied acquire as such, but a denied open as an outage.
+const SESSIONS_WITHOUT_RIGHTS: u64 = 16;
+
 /// The handler of one request.
 #[derive(Clone)]
 pub(super) struct Service {
@@ -347,11 +351,13 @@ impl Service {
         }
         self.edge.wait_for_primary().await;
         self.edge.refusal_now().map_or(Ok(()), Err)?;
-        self.caller.may_anything("open a session")?;
         let seated = self.visitor.seat.take_for_open(self.edge.earlier_sessions());
         seated.inspect_err(|_| self.edge.connections.turned_away(TurnedAway::Full))?;
         // Without a quota, an open does not prevent a downgrade of the members.
-        let quota = self.caller.quota();
+        let (mut quota, denial) = (self.caller.quota(), self.caller.may_anything("open a session").err());
+        if denial.is_some() {
+            quota.sessions = Some(SESSIONS_WITHOUT_RIGHTS);
+        }
         let has_owner = self.edge.uses_revision(TEAM_REVISION)
             || (quota != Quota::default() && self.edge.allows_revision(TEAM_REVISION));
         let op = match options {
@@ -363,7 +369,8 @@ impl Service {
             Some(options) => Op::OpenWith(OpenWith { open, options }),
             None => Op::Open(open),
         };
-        let opened = answers::opened(&self.submit_one(op).await?).inspect_err(|_| self.visitor.seat.refused())?;
+        let opened = answers::opened(&self.submit_one(op).await?).inspect_err(|_| self.visitor.seat.refused());
+        let opened = opened.map_err(|refusal| denial.unwrap_or(refusal))?;
         if let Some(names) = &self.names {
             self.edge.bind(opened.session, names.clone());
         }
