@@ -302,3 +302,62 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="PlumeriaJobOverdue", job="a"}', value: 1}
+
+  - name: flushes come near the limit for the shortest lease
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_flush_seconds_sum{job="a"}', values: 0+40x30}
+      - {series: 'plumeria_flush_seconds_count{job="a"}', values: 0+100x30}
+      - {series: 'plumeria_shortest_lease_seconds{job="a"}', values: 0x10 30x9 15x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaLeaseTooShort", job="a"}', value: 1}
+
+  - name: marks fill their budget
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_resource_used{job="a", resource="marks"}', values: 0+5x20}
+      - {series: 'plumeria_resource_limit{job="a", resource="marks"}', values: 100x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaResourceNearLimit", job="a"}', value: 1}
+
+  - name: a client stays near its quota
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_quota_used_ratio{job="a", resource="marks"}', values: 0.95x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaQuotaNearLimit", job="a"}', value: 1}
+
+  - name: a quota refuses requests
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_quota_refusals_total{job="a", resource="marks"}', values: 0x5 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaQuotaReached", job="a"}', value: 1}

@@ -185,3 +185,40 @@ groups:
         annotations:
           summary: "{{ $value }} jobs of {{ $labels.job }} have missed a scheduled start."
           description: "`lockctl marks` names them. Delete the mark of a job that you have retired."
+
+      - alert: PlumeriaLeaseTooShort
+        expr: >
+          40 * rate(plumeria_flush_seconds_sum[5m]) / rate(plumeria_flush_seconds_count[5m])
+          > clamp_min((plumeria_shortest_lease_seconds > 0) - 1, 0.5)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The flushes of {{ $labels.instance }} are almost too slow for the shortest lease."
+          description: "To survive a failover, a lease needs 1 s and the time of 30 flushes. This alert fires below 40 flushes."
+
+      - alert: PlumeriaResourceNearLimit
+        expr: max by (job, resource) (plumeria_resource_used / plumeria_resource_limit) > 0.8
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}."
+          description: "`lockctl usage` shows which clients use them."
+
+      - alert: PlumeriaQuotaNearLimit
+        expr: max by (job, resource) (plumeria_quota_used_ratio) > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}."
+          description: "`lockctl usage` names the client."
+
+      - alert: PlumeriaQuotaReached
+        expr: max by (job, resource) (increase(plumeria_quota_refusals_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A quota of {{ $labels.job }} has refused requests."
+          description: "`lockctl usage` names the client."

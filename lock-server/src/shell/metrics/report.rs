@@ -72,6 +72,7 @@ impl Families for LockFamilies {
             if let Ok(Some(oldest)) = oldest {
                 page.value(&OLDEST_REVOKE, oldest.as_secs_f64());
             }
+            page.value(&SHORTEST_LEASE, self.pulse.borrow().shortest_lease.unwrap_or_default().as_secs_f64());
             let term = self.pulse.borrow().serving.map(|serving| serving.term);
             page.labelled(&JOBS, "state", self.jobs.counts(handle, term).await.into_iter().flatten());
             if let Ok(Some(usage)) = usage {
