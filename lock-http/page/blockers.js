@@ -1,6 +1,7 @@
 // Who blocks whom: the chain from a lock to the processes behind it, and possible deadlocks.
 
 import { $, age, ask, count, element, nameLink, number, patch, pill, quiet, who } from './common.js';
+import { showValue } from './records.js';
 
 const DEADLOCKS_SHOWN = 3;
 
@@ -21,18 +22,23 @@ function tree(chain) {
   return path[0];
 }
 
-function showWait(step) {
+/** The sessions for which a wait counts: its own, and those of the runs around it. */
+const waitingSessions = (step) => (step.waiter ? [step.waiter.session, ...step.outer_sessions] : []);
+
+function showWait(step, session) {
+  const inner = step.waiter.session === session ? [] : ['its inner run ', who(step.waiter), ' '];
   const note = step.cycle ? [' ', pill('bad', 'possible deadlock')] : step.repeated ? [' ', quiet('(see above)')] : [];
-  return element('li', {}, `waits ${age(step.waiter.since_ms)} for the ${step.kind} `, nameLink(step), ...note,
+  return element('li', {}, ...inner, `waits ${age(step.waiter.since_ms)} for the ${step.kind} `, nameLink(step), ...note,
     ...(step.repeated ? [] : [showHolders(step)]));
 }
 
 function showHolders(step) {
-  const waitsOf = (session) => step.next.filter((next) => next.waiter.session === session);
-  const item = (session, ...text) => element('li', {}, ...text, element('ul', { className: 'chain' }, ...waitsOf(session).map(showWait)));
-  const holders = step.holders.map((it) => item(it.session, `held ${age(it.since_ms)} by `, who(it), ' ', lease(it)));
+  const waitsOf = (session) => step.next.filter((next) => waitingSessions(next).includes(session));
+  const item = (session, ...text) => element('li', {}, ...text,
+    element('ul', { className: 'chain' }, ...waitsOf(session).map((next) => showWait(next, session))));
+  const holders = step.holders.map((it) => item(it.session, `held ${age(it.since_ms)} by `, who(it), ...showValue(it.value), ' ', lease(it)));
   const ahead = new Map(step.next.map(({ waiter }) => [waiter.session, waiter]));
-  step.holders.forEach((it) => ahead.delete(it.session));
+  step.holders.flatMap((it) => waitsOf(it.session)).forEach(({ waiter }) => ahead.delete(waiter.session));
   const others = step.holder_count - step.holders.length;
   return element('ul', { className: 'chain' }, ...holders,
     ...(others > 0 ? [element('li', {}, quiet(`and ${number(others)} more`))] : []),
@@ -42,7 +48,7 @@ function showHolders(step) {
 /** The holders in the chain that wait for nothing. The others can go on only after them. */
 function ends(chain) {
   const holders = new Map(chain.flatMap((step) => step.holders.map((it) => [it.session, it])));
-  chain.forEach((step) => holders.delete(step.waiter?.session));
+  chain.flatMap(waitingSessions).forEach((session) => holders.delete(session));
   return [...holders.values()];
 }
 
@@ -50,7 +56,7 @@ function ends(chain) {
 export function showChain({ chain, more }) {
   if (chain.length === 0) return [];
   const [last, root] = [more ? [] : ends(chain), tree(chain)];
-  const named = last.slice(0, 3).flatMap((it, index) => [index > 0 ? '; ' : '', who(it)]);
+  const named = last.slice(0, 3).flatMap((it, index) => [index > 0 ? '; ' : '', who(it), ...showValue(it.value)]);
   const verdict = (kind, ...text) => element('p', { className: `notice ${kind}` }, ...text);
   return [
     element('h3', {}, 'Who blocks the waiters'),
@@ -63,8 +69,10 @@ export function showChain({ chain, more }) {
 }
 
 function showDeadlock({ links }) {
-  const showLink = (link) => element('li', {}, who(link.waiter), ` waits ${age(link.waiter.since_ms)} for `, nameLink(link),
-    link.blocker_holds ? ', held by ' : ', behind ', element('span', { className: 'client' }, link.blocker.client));
+  const inside = (waiter, outer) => (waiter.session === outer.session ? [] : [', inside the run of ', who(outer), ',']);
+  const showLink = (link, index) => element('li', {}, who(link.waiter), ...inside(link.waiter, links.at(index - 1).blocker),
+    ` waits ${age(link.waiter.since_ms)} for `, nameLink(link),
+    link.blocker_holds ? ', held by ' : ', behind ', element('span', { className: 'client' }, link.blocker.client), ...showValue(link.blocker.value));
   return element('div', { className: 'notice' }, element('strong', {}, 'Possible deadlock'), element('ul', {}, ...links.map(showLink)));
 }
 

@@ -2,6 +2,8 @@
 
 import { showChain } from './blockers.js';
 import { $, age, ask, element, link, number, patch, place, problemOf, quiet, report, who, write } from './common.js';
+import { updateHistory } from './history.js';
+import { updateJob } from './jobs.js';
 
 const PARTIES_SHOWN = 20;
 const CHANGES = {
@@ -18,6 +20,10 @@ const CHANGES = {
 let shown = null;
 /** The holders that lose it if the operator confirms. They all have one token. */
 let losers = [];
+
+const spanInAddress = () => ({ since: place().get('since'), until: place().get('until') });
+/** The span of the list behind the details. A zoom in the timeline ends with the details. */
+let listSpan = {};
 
 /** The lock or semaphore that the address of the page names. */
 function wanted() {
@@ -45,13 +51,17 @@ function showHolder(it) {
 function showHistory({ changes, watched_ms: watchedMs }) {
   const items = changes.map((it) => element('li', {},
     element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`), `${CHANGES[it.change] ?? it.change} `, who(it.by)));
-  const note = `${items.length === 0 ? 'None. ' : ''}The service records changes while this page is in use, without a gap for the last ${age(watchedMs)}.`;
+  if (items.length === 0) return [];
+  const note = `The service records changes while this page is in use, without a gap for the last ${age(watchedMs)}.`;
   return [element('h3', {}, 'Recent changes'), element('ol', {}, ...items), element('p', { className: 'quiet' }, note)];
 }
 
 export async function updateDetails() {
   const asked = wanted();
-  if (!asked) return $('details').close();
+  if (!asked) {
+    listSpan = spanInAddress();
+    return $('details').close();
+  }
   if (!isSame(asked, shown)) {
     shown = { ...asked, holders: [] };
     patch($('details-name'), [quiet(asked.kind === 'lock' ? 'Lock ' : 'Semaphore '), element('span', { className: 'client' }, asked.name)]);
@@ -60,6 +70,8 @@ export async function updateDetails() {
     [$('force').hidden, $('force-done').hidden] = [true, true];
   }
   if (!$('details').open) $('details').showModal();
+  updateJob(asked);
+  updateHistory(asked);
   const [list, query] = [`${asked.kind}s`, new URLSearchParams(asked)];
   const [state, why, changes] = await Promise.allSettled(
     [`${list}?${new URLSearchParams({ name: asked.name })}`, `why?${query}`, `changes?${query}`].map((path) => ask(`v1/${path}`)));
@@ -69,7 +81,7 @@ export async function updateDetails() {
   shown.holders = holders;
   patch($('details-content'), [
     element('div', {}, ...(why.value ? showChain(why.value) : [])),
-    element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'No session holds it.')])),
+    element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'No session holds it now.')])),
     ...section('Waiters, in order', waiters, (it) => element('li', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}`)),
   ]);
   if (changes.value) patch($('details-history'), showHistory(changes.value));
@@ -79,7 +91,7 @@ addEventListener('hashchange', updateDetails);
 
 $('details').addEventListener('close', () => {
   if ($('details').open) return;
-  if (isSame(wanted(), shown)) history.replaceState(null, '', link({ lock: '', semaphore: '' }));
+  if (isSame(wanted(), shown)) history.replaceState(null, '', link({ lock: '', semaphore: '', ...listSpan }));
   shown = null;
 });
 

@@ -1,6 +1,11 @@
-// The lists of locks, sessions and marks. The service searches and sorts, and the page shows one part.
+// The lists of locks, jobs, waits and sessions. The service searches and sorts, and the page shows one part.
 
-import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, quiet, who } from './common.js';
+import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, who } from './common.js';
+import { updateElsewhere } from './elsewhere.js';
+import { JOBS } from './jobs.js';
+import { markOld } from './outage.js';
+import { wantedSpan } from './span.js';
+import { WAITS } from './waits.js';
 
 const PAGE = 50;
 /** Pause in typing after which the search begins. */
@@ -9,8 +14,9 @@ const READING = 'The service is reading all locks. Until then, the list has only
 
 const line = (...children) => element('p', {}, ...children);
 const small = (text) => element('p', { className: 'quiet small' }, text);
-const date = (ms) => new Date(ms).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'long' });
 const more = (shown, all) => (all > shown ? [small(`and ${number(all - shown)} more`)] : []);
+/** A search can skip waiters. Then each one shows its position in the queue. */
+const position = ({ waiters }, waiter) => (waiters.at(-1).position > waiters.length ? [`${number(waiter.position)}. `] : []);
 
 function state(row) {
   if (row.kind === 'semaphore') return `${number(row.used)} of ${number(row.limit)} used`;
@@ -33,9 +39,11 @@ const LISTS = {
       { title: 'Held for', kind: 'number', sort: ['time', 'descending'],
         cell: (row) => row.holders.map((it) => line(age(it.since_ms))) },
       { title: 'Waiting', sort: ['waiting', 'descending'], cell: (row) => [
-        ...row.waiters.map((it) => line(who(it), ' ', pill('warn', age(it.since_ms)))), ...more(row.waiters.length, row.waiter_count)] },
+        ...row.waiters.map((it) => line(...position(row, it), who(it), ' ', pill('warn', age(it.since_ms)))), ...more(row.waiters.length, row.waiter_count)] },
     ],
   },
+  jobs: JOBS,
+  waits: WAITS,
   sessions: {
     title: 'Sessions',
     sort: 'waiting',
@@ -52,23 +60,12 @@ const LISTS = {
         cell: (row) => [row.lease_left_ms === null ? pill('bad', 'Dead') : age(row.lease_left_ms)] },
     ],
   },
-  marks: {
-    title: 'Marks',
-    sort: 'time',
-    empty: ['No job has run once per period. Try one:', 'lockctl run --once-per 1h report -- date'],
-    columns: [
-      { title: 'Job', sort: ['name', 'ascending'], cell: (row) => [nameLink({ kind: 'lock', name: row.name })] },
-      { title: 'Run by', sort: ['holder', 'ascending'], cell: (row) => [who(row)] },
-      { title: 'Started', sort: ['time', 'descending'], cell: (row) => [date(row.started_ms)] },
-      { title: 'Period', kind: 'number', cell: (row) => [age(row.period.until_ms - row.period.from_ms)] },
-      { title: 'Skipped until', cell: (row) => [(row.period.until_ms > Date.now() ? String : quiet)(date(row.period.until_ms))] },
-    ],
-  },
 };
 
 /** The search that the address of the page asks for. */
 function wanted() {
   const parts = place();
+  if (parts.get('list') === 'marks') parts.set('list', 'jobs');
   const list = Object.hasOwn(LISTS, parts.get('list')) ? parts.get('list') : 'locks';
   const [text, sort] = [parts.get('text') ?? '', parts.get('sort') ?? LISTS[list].sort];
   return { list, text, sort, reverse: parts.has('reverse'), offset: Number(parts.get('offset')) || 0, limit: PAGE };
@@ -116,21 +113,27 @@ function show(search, { rows, total, partial }) {
   [$('table').hidden, $('empty').hidden] = [false, true];
 }
 
+const wantedQuery = () => JSON.stringify([wanted(), wanted().list === 'waits' && wantedSpan()]);
+
 /** The query whose rows are on the page. */
 let shown = null;
 
 export async function updateList() {
   const search = wanted();
-  const query = `${new URLSearchParams(search)}`;
+  const query = wantedQuery();
   patch($('tabs'), Object.entries(LISTS).map(([list, { title }]) => element('a', {
     href: link({ list, sort: '', reverse: '', offset: '' }), ariaCurrent: list === search.list ? 'page' : null }, title)));
-  const [answer, error] = await ask(`v1/search?${query}`).then((found) => [found], (failure) => [null, failure]);
-  if (query !== `${new URLSearchParams(wanted())}`) return;
-  $('window').classList.toggle('stale', answer?.stale ?? true);
+  $('list-span').hidden = search.list !== 'waits';
+  updateElsewhere(search);
+  const asked = LISTS[search.list].find?.(search) ?? ask(`v1/search?${new URLSearchParams(search)}`);
+  const [answer, error] = await asked.then((found) => [found], (failure) => [null, failure]);
+  if (query !== wantedQuery()) return;
+  markOld('list', answer?.stale ?? query === shown);
+  if (answer || query !== shown) patch($('notes'), (answer?.notes ?? []).map((text) => element('p', { className: 'quiet note' }, text)));
   if (answer) show(search, answer);
   else if (query !== shown) showEmpty([problemOf(error)]);
   if (query !== shown) $('window').scrollTop = 0;
-  shown = answer ? query : shown;
+  shown = answer || query === shown ? query : null;
 }
 
 let typing = null;

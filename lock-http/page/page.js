@@ -4,6 +4,7 @@ import { showDeadlocks } from './blockers.js';
 import { $, TOKEN, ask, count, element, follow, number, report, write } from './common.js';
 import { updateDetails } from './details.js';
 import { updateList } from './lists.js';
+import { markOld } from './outage.js';
 
 /** Seconds that a chart shows. */
 const CHART = 120;
@@ -88,6 +89,7 @@ function reportChanges(status) {
 async function updateStatus() {
   try {
     const status = await ask('v1/status');
+    markOld('status', !status.serving);
     const isWhole = status.members.every((member) => member.in_sync || member.role === 'witness');
     setHealth(...(!status.serving ? ['bad', 'Not serving'] : !isWhole ? ['warn', 'Some members are missing']
       : status.summary.length > 1 || status.warnings.length > 0 ? ['warn', 'Needs attention'] : ['good', 'Healthy']));
@@ -105,6 +107,7 @@ async function updateStatus() {
     before = status;
   } catch (error) {
     if (error.status === 401) return setHealth('warn', 'Token needed');
+    markOld('status', true);
     setHealth('bad', error.status ? 'Refused' : 'Disconnected');
     const reason = error.status ? `The service refuses to answer: ${error.message}.` : 'The service does not answer.';
     showNotices([`${reason} This page shows the last known state and tries again.`], 'bad');

@@ -1,22 +1,29 @@
 //! Who blocks whom, as the service lists it.
 
-use lock_client::{Deadlock, Party, Resource, Share, WaitGraph};
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use lock_client::{Deadlock, FencingToken, LockValue, Operator, Party, Resource, Share, WaitGraph};
 use serde_json::{Value, json};
 
 /// Most steps of a chain, cycles, and holders or waiters of one step in an answer.
 const LISTED_MAX: usize = 100;
 
 /// The chain from a lock or semaphore to its holders, and on to what they wait for.
-pub(crate) fn chain(graph: &WaitGraph, resource: &Resource) -> Value {
+pub(crate) async fn chain(reader: &Operator, graph: &WaitGraph, resource: &Resource) -> Value {
     let chain = graph.chain(resource);
+    let values = Values::read(reader, chain.iter().map(|step| &step.queue.resource).collect()).await;
     let steps = chain.iter().take(LISTED_MAX).map(|step| {
+        let holders = step.queue.holders.iter().take(LISTED_MAX).map(|it| values.holder(&step.queue.resource, it));
+        let outer = step.waiter.iter().flat_map(|waiter| graph.outer_sessions(waiter.session));
         let listed = |parties: &[Party]| parties.iter().take(LISTED_MAX).map(party).collect::<Vec<_>>();
         json!({
             "depth": step.depth,
             "kind": step.queue.resource.kind(),
             "name": step.queue.resource.name(),
             "waiter": step.waiter.map(party),
-            "holders": listed(&step.queue.holders),
+            "outer_sessions": outer.collect::<Vec<_>>(),
+            "holders": holders.collect::<Vec<_>>(),
             "holder_count": step.queue.holders.len(),
             "waiters": listed(if step.depth == 0 { &step.queue.waiters } else { &[] }),
             "waiter_count": step.queue.waiters.len(),
@@ -28,20 +35,47 @@ pub(crate) fn chain(graph: &WaitGraph, resource: &Resource) -> Value {
 }
 
 /// Cycles of sessions that wait for each other.
-pub(crate) fn deadlocks(deadlocks: &[Deadlock]) -> Value {
+pub(crate) async fn deadlocks(reader: &Operator, deadlocks: &[Deadlock]) -> Value {
+    let values =
+        Values::read(reader, deadlocks.iter().flat_map(|it| &it.links).map(|link| &link.resource).collect()).await;
     let cycles = deadlocks.iter().take(LISTED_MAX).map(|deadlock| {
         let links = deadlock.links.iter().map(|link| {
             json!({
                 "kind": link.resource.kind(),
                 "name": link.resource.name(),
                 "waiter": party(&link.waiter),
-                "blocker": party(&link.blocker),
+                "blocker": values.holder(&link.resource, &link.blocker),
                 "blocker_holds": link.blocker_holds,
             })
         });
         json!({ "links": links.collect::<Vec<_>>() })
     });
     json!({ "deadlocks": cycles.collect::<Vec<_>>(), "more": deadlocks.len() > LISTED_MAX })
+}
+
+/// The values of a lock's holders. They only explain an answer, so a failure leaves them out.
+pub(crate) async fn values_of(reader: &Operator, name: &str) -> BTreeMap<FencingToken, LockValue> {
+    let (locks, _) = reader.values_page(name, None, 1).await.unwrap_or_default();
+    let holders = locks.into_iter().filter(|lock| lock.name.as_str() == name).flat_map(|lock| lock.holders);
+    holders.filter_map(|held| Some((held.holder.token, held.value?))).collect()
+}
+
+/// The values of the holders of at most [`LISTED_MAX`] locks.
+struct Values<'a>(BTreeMap<&'a Resource, BTreeMap<FencingToken, LockValue>>);
+
+impl<'a> Values<'a> {
+    async fn read(reader: &Operator, resources: Vec<&'a Resource>) -> Self {
+        let locks: BTreeSet<_> =
+            resources.into_iter().take(LISTED_MAX).filter(|it| matches!(it, Resource::Lock(_))).collect();
+        let values = join_all(locks.iter().map(|lock| values_of(reader, lock.name().as_str()))).await;
+        Values(locks.into_iter().zip(values).collect())
+    }
+
+    fn holder(&self, resource: &Resource, holder: &Party) -> Value {
+        let mut listed = party(holder);
+        listed["value"] = json!(self.0.get(resource).and_then(|values| values.get(&FencingToken(holder.number))));
+        listed
+    }
 }
 
 fn party(party: &Party) -> Value {

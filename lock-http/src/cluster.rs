@@ -1,15 +1,16 @@
 //! The service's connection to the cluster. Its first session only reads. The sessions of all callers
-//! share its connection.
+//! share its connection. While the cluster refuses that session, the service reads without one.
 
 mod grants;
 mod session;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_client::{LockClient, QueryError, SessionId};
+use lock_client::{LockClient, Operator, QueryError, SessionId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
@@ -29,8 +30,10 @@ pub(crate) const NOT_CONNECTED: &str = "the service is not connected to the clus
 /// The connection.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// The session that reads. If it is lost, the service opens another.
-    reader: watch::Sender<Option<LockClient>>,
+    /// Lists and watches the cluster.
+    reader: watch::Sender<Option<Operator>>,
+    /// The service's own session, or why it is missing. If it is lost, the service opens another.
+    session: watch::Sender<Result<LockClient, String>>,
     /// Whether the lease of that session is in force.
     answers: AtomicBool,
     /// Shortest lease of a cluster session.
@@ -45,6 +48,7 @@ impl Cluster {
     pub(crate) fn start(backend: impl Backend) -> Arc<Self> {
         let cluster = Arc::new(Cluster {
             reader: watch::Sender::new(None),
+            session: watch::Sender::new(Err(NOT_CONNECTED.to_owned())),
             answers: AtomicBool::new(false),
             lease: backend.lease(),
             opens: Semaphore::new(OPENS_MAX),
@@ -54,13 +58,30 @@ impl Cluster {
         cluster
     }
 
-    /// The session that reads.
-    pub(crate) fn reader(&self) -> Result<LockClient, QueryError> {
+    /// The service's own session, or why it is missing.
+    pub(crate) fn session(&self) -> Result<LockClient, String> {
+        self.session.borrow().clone()
+    }
+
+    /// Waits for the service's own session.
+    async fn opened(&self) -> LockClient {
+        let mut changes = self.session.subscribe();
+        loop {
+            if let Ok(session) = self.session() {
+                return session;
+            }
+            // The channel cannot close before, because `self` has its sender.
+            drop(changes.changed().await);
+        }
+    }
+
+    /// The connection that reads.
+    pub(crate) fn reader(&self) -> Result<Operator, QueryError> {
         self.reader.borrow().clone().ok_or(QueryError::Closed)
     }
 
-    /// Waits for the session that reads.
-    pub(crate) async fn connected(&self) -> LockClient {
+    /// Waits for the connection that reads.
+    pub(crate) async fn connected(&self) -> Operator {
         let mut changes = self.reader.subscribe();
         loop {
             if let Ok(reader) = self.reader() {
@@ -87,24 +108,45 @@ impl Cluster {
     }
 
     async fn stay_connected(self: Arc<Self>, backend: impl Backend) {
+        loop {
+            let session = tokio::select! {
+                session = self.open(&backend) => session,
+                never = self.read_without_session(&backend) => match never {},
+            };
+            self.use_until_lost(session).await;
+            backend.say("the cluster has ended the session of the service; callers may have lost their locks");
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn open(&self, backend: &impl Backend) -> LockClient {
         let mut is_reported = false;
         loop {
             match backend.connect().await {
-                Ok(reader) => {
-                    if std::mem::take(&mut is_reported) {
+                Ok(session) => {
+                    if is_reported {
                         backend.say("connected to the cluster");
                     }
-                    self.use_until_lost(reader).await;
-                    backend.say("the cluster has ended the session of the service; callers may have lost their locks");
+                    return session;
                 }
-                Err(reason) if !is_reported => {
-                    backend.say(&reason);
-                    is_reported = true;
+                Err(reason) => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        backend.say(&reason);
+                    }
+                    drop(self.session.send_replace(Err(format!("{NOT_CONNECTED}: {reason}"))));
                 }
-                Err(_) => {}
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// The first pause saves the connection if the session opens at once.
+    async fn read_without_session(&self, backend: &impl Backend) -> Infallible {
+        while self.reader().is_err() {
+            sleep(PAUSE).await;
+            self.reader.send_replace(backend.operator().await);
+        }
+        std::future::pending().await
     }
 
     async fn use_until_lost(self: &Arc<Self>, reader: LockClient) {
@@ -118,9 +160,11 @@ impl Cluster {
         reader.on_suspend(set_answers(false));
         reader.on_resume(set_answers(true));
         reader.on_lost(move || in_hook.notify_one());
-        self.reader.send_replace(Some(reader));
+        self.reader.send_replace(Some(reader.operator()));
+        drop(self.session.send_replace(Ok(reader)));
         lost.notified().await;
         self.answers.store(false, Ordering::Relaxed);
         self.reader.send_replace(None);
+        drop(self.session.send_replace(Err(NOT_CONNECTED.to_owned())));
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::Stream;
 use futures::stream::unfold;
 use lock_client::{
-    LockClient, LockName, QueryError, SemaphoreEntry, SemaphoreEvent, SemaphoreWatch, Watch, WatchEvent, WatchedLock,
+    LockName, Operator, QueryError, SemaphoreEntry, SemaphoreEvent, SemaphoreWatch, Watch, WatchEvent, WatchedLock,
     WatchedState, lease_margin,
 };
 use serde_json::json;
@@ -132,7 +132,7 @@ enum News {
 }
 
 impl Source {
-    fn new(reader: &LockClient, names: &Names, of_semaphores: bool) -> Self {
+    fn new(reader: &Operator, names: &Names, of_semaphores: bool) -> Self {
         if of_semaphores {
             return Source::Semaphores(reader.watch_semaphores(names.prefix()), BTreeMap::new());
         }

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::answers::{HttpAnswer, Problem, bad, file};
 use crate::feed::Feed;
+use crate::history::HistoryReader;
 use crate::probes::Probes;
 use crate::protection::{Headers, Protection};
 use crate::requests::{self, Input};
@@ -39,6 +40,7 @@ pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) survey: Arc<Survey>,
+    pub(crate) history: HistoryReader,
     pub(crate) probes: Probes,
     /// One permit for each observer of events.
     pub(crate) observers: Arc<Semaphore>,

@@ -10,8 +10,9 @@
 //! | `sessions` | the sessions of callers with their locks and promises, without I/O |
 //! | `service`, `cluster` | the clock and the tasks around `sessions`, and one cluster session for each |
 //! | `events`, `feed`, `overview` | changes of locks, and the state of the cluster |
-//! | `survey` | the service's copy of all locks, in which the web page searches |
-//! | `listed`, `blockers`, `answers` | locks and chains of waits in JSON, responses and errors |
+//! | `survey` | the service's copy of all locks and of the jobs, in which the web page searches |
+//! | `history` | questions about the members' history |
+//! | `listed`, `jobs`, `blockers`, `answers` | locks, jobs and chains of waits in JSON, responses and errors |
 //! | `probes` | health, readiness and metrics |
 //!
 //! Beside `src/` are the web page in `page/`, the description `openapi.json`, and programs that use
@@ -29,7 +30,9 @@ mod cluster;
 mod events;
 mod feed;
 mod handlers;
+mod history;
 mod https;
+mod jobs;
 mod listed;
 mod overview;
 mod probes;
@@ -45,7 +48,8 @@ mod time_span;
 
 use std::time::Duration;
 
-use lock_client::{About, LockClient};
+use lock_client::history::{History, HistoryError, HistoryQuery};
+use lock_client::{About, LockClient, Operator};
 
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Options, Server, Settings, StartError};
@@ -66,6 +70,17 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// is too old.
     fn about(&self, _address: &str) -> impl Future<Output = Option<About>> + Send {
         std::future::ready(None)
+    }
+
+    /// Connects without a session, so that the service can list a cluster that opens no more sessions.
+    /// `None` if that fails.
+    fn operator(&self) -> impl Future<Output = Option<Operator>> + Send {
+        std::future::ready(None)
+    }
+
+    /// Asks the members for their history; see [`lock_client::history::read`].
+    fn history(&self, _query: &HistoryQuery) -> impl Future<Output = Result<History, HistoryError>> + Send {
+        std::future::ready(Err(HistoryError::Unsupported("this service does not offer the history".to_owned())))
     }
 
     /// Writes a line for the operator. It must not block.

@@ -33,6 +33,13 @@ pub(crate) struct ListedHolder {
     value: Option<LockValue>,
 }
 
+impl ListedHolder {
+    /// The holder of a job's lock. It uses the lock, because it has not given it up on request.
+    pub(crate) fn of_job(holder: Holder, value: Option<LockValue>) -> Self {
+        ListedHolder { holder, usage: Usage::InUse, value }
+    }
+}
+
 /// A lock with its holders and waiters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct ListedLock {

@@ -4,12 +4,15 @@ mod parameters;
 
 use std::time::Duration;
 
+use lock_client::history::{HistoryQuery, Order};
 use lock_client::{
     FencingToken, LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode, PermitSize, Resource,
+    RunOutcome,
 };
 
 use self::parameters::{Parameters, required};
 use crate::sessions::{Item, NewSession, SessionKey, Terms, Wanted};
+use crate::time_span;
 
 /// Lease of a session that asks for none.
 const LEASE: Duration = Duration::from_secs(10);
@@ -79,6 +82,14 @@ pub(crate) struct Page {
     pub(crate) limit: usize,
 }
 
+/// A request for records of the history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HistoryRequest {
+    pub(crate) query: HistoryQuery,
+    /// Whether it asks only for semaphores or only for locks. `None` for both.
+    pub(crate) of_semaphores: Option<bool>,
+}
+
 /// A list of the web page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum List {
@@ -86,12 +97,13 @@ pub(crate) enum List {
     Locks,
     Sessions,
     Marks,
+    Jobs,
 }
 
 /// The order of the rows that a search finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sort {
-    /// Most waiters or waits first.
+    /// Most waiters or waits first, or the jobs that need an operator.
     Waiting,
     Name,
     Holder,
@@ -175,6 +187,35 @@ impl Input<'_> {
         })
     }
 
+    /// A report without parameters is a success.
+    pub(crate) fn end_of_run(self) -> Result<(LockName, RunOutcome), String> {
+        let given = self.with(&["name", "failed", "status"])?;
+        let status = given.number("status", 0..=i32::MAX.unsigned_abs().into())?.and_then(|it| i32::try_from(it).ok());
+        let outcome = match (given.flag("failed")?, status) {
+            (None | Some(false), None | Some(0)) => RunOutcome::Succeeded,
+            (Some(true), Some(0)) | (Some(false), _) => {
+                return Err("failed contradicts status, where 0 means success".to_owned());
+            }
+            _ => RunOutcome::Failed { status },
+        };
+        Ok((name(&given)?, outcome))
+    }
+
+    pub(crate) fn history(self) -> Result<HistoryRequest, String> {
+        let given = self.with(&["prefix", "name", "kind", "since", "until", "order", "limit"])?;
+        let (since_ms, until_ms) = time_span(given.word("since")?, given.word("until")?, &jiff::ZonedDateTime::now())?;
+        let names = names(&given)?;
+        let query = HistoryQuery {
+            prefix: names.prefix().to_owned(),
+            exact: matches!(names, Names::Exact(_)),
+            since_ms,
+            until_ms,
+            order: choice(&given, "order", &[("latest", Order::Latest), ("longest_waits", Order::LongestWaits)])?,
+            limit: u32::try_from(limit(&given)?).unwrap_or(u32::MAX),
+        };
+        Ok(HistoryRequest { query, of_semaphores: given.word("kind")?.map(|_| is_semaphore(&given)).transpose()? })
+    }
+
     /// A request with only a name.
     pub(crate) fn name(self) -> Result<LockName, String> {
         name(&self.with(&["name"])?)
@@ -204,7 +245,8 @@ impl Input<'_> {
 
     pub(crate) fn search(self) -> Result<Search, String> {
         let given = self.with(&["list", "text", "sort", "reverse", "offset", "limit"])?;
-        let lists = [("locks", List::Locks), ("sessions", List::Sessions), ("marks", List::Marks)];
+        let lists =
+            [("locks", List::Locks), ("sessions", List::Sessions), ("marks", List::Marks), ("jobs", List::Jobs)];
         let sorts = [("waiting", Sort::Waiting), ("name", Sort::Name), ("holder", Sort::Holder), ("time", Sort::Time)];
         let text = given.text("text")?.unwrap_or_default().to_owned();
         if text.len() > SEARCH_MAX_BYTES {

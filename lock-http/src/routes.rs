@@ -25,7 +25,7 @@ pub(crate) enum SessionRoute {
     AcquirePermit,
     ReleasePermit,
     RunOnce,
-    RunSucceeded,
+    EndRun,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub(crate) enum ReadRoute {
     Locks,
     Semaphores,
     Marks,
+    Jobs,
+    History,
     Status,
     Events,
     Why,
@@ -63,6 +65,7 @@ pub(crate) struct File {
 
 const HTML: File = File { kind: "text/html; charset=utf-8", text: include_str!("../page/index.html") };
 const STYLE: File = File { kind: "text/css; charset=utf-8", text: include_str!("../page/style.css") };
+const HISTORY_STYLE: File = File { text: include_str!("../page/history.css"), ..STYLE };
 const DESCRIPTION: File = File { kind: "application/json", text: include_str!("../openapi.json") };
 const ICON: File = File { kind: "image/svg+xml", text: include_str!("../page/icon.svg") };
 
@@ -81,10 +84,12 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("POST", "/v1/semaphores", Route::OfSession(SessionRoute::AcquirePermit)),
     ("DELETE", "/v1/semaphores", Route::OfSession(SessionRoute::ReleasePermit)),
     ("POST", "/v1/once", Route::OfSession(SessionRoute::RunOnce)),
-    ("PUT", "/v1/once", Route::OfSession(SessionRoute::RunSucceeded)),
+    ("PUT", "/v1/once", Route::OfSession(SessionRoute::EndRun)),
     ("GET", "/v1/locks", Route::Read(ReadRoute::Locks)),
     ("GET", "/v1/semaphores", Route::Read(ReadRoute::Semaphores)),
     ("GET", "/v1/marks", Route::Read(ReadRoute::Marks)),
+    ("GET", "/v1/jobs", Route::Read(ReadRoute::Jobs)),
+    ("GET", "/v1/history", Route::Read(ReadRoute::History)),
     ("GET", "/v1/status", Route::Read(ReadRoute::Status)),
     ("GET", "/v1/events", Route::Read(ReadRoute::Events)),
     ("GET", "/v1/why", Route::Read(ReadRoute::Why)),
@@ -98,6 +103,7 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("GET", "/metrics", Route::Probe(Probe::Metrics)),
     ("GET", "/", Route::Page(&HTML)),
     ("GET", "/style.css", Route::Page(&STYLE)),
+    ("GET", "/history.css", Route::Page(&HISTORY_STYLE)),
     ("GET", "/openapi.json", Route::Page(&DESCRIPTION)),
     ("GET", "/icon.svg", Route::Page(&ICON)),
     ("GET", "/page.js", Route::Page(&script(include_str!("../page/page.js")))),
@@ -105,6 +111,14 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("GET", "/lists.js", Route::Page(&script(include_str!("../page/lists.js")))),
     ("GET", "/details.js", Route::Page(&script(include_str!("../page/details.js")))),
     ("GET", "/blockers.js", Route::Page(&script(include_str!("../page/blockers.js")))),
+    ("GET", "/elsewhere.js", Route::Page(&script(include_str!("../page/elsewhere.js")))),
+    ("GET", "/history.js", Route::Page(&script(include_str!("../page/history.js")))),
+    ("GET", "/jobs.js", Route::Page(&script(include_str!("../page/jobs.js")))),
+    ("GET", "/outage.js", Route::Page(&script(include_str!("../page/outage.js")))),
+    ("GET", "/records.js", Route::Page(&script(include_str!("../page/records.js")))),
+    ("GET", "/span.js", Route::Page(&script(include_str!("../page/span.js")))),
+    ("GET", "/timeline.js", Route::Page(&script(include_str!("../page/timeline.js")))),
+    ("GET", "/waits.js", Route::Page(&script(include_str!("../page/waits.js")))),
 ];
 
 /// Why no route fits.

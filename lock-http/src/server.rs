@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::events::OBSERVERS_MAX;
 use crate::feed::Feed;
 use crate::handlers::Api;
+use crate::history::HistoryReader;
 use crate::probes::Probes;
 use crate::protection::{Protection, is_this_host};
 use crate::secrets::Secrets;
@@ -168,6 +169,7 @@ impl Server {
             service,
             feed: Feed::start(backend.clone()),
             survey: Survey::start(Arc::clone(&cluster)),
+            history: HistoryReader::new(backend.clone()),
             probes: Probes::default(),
             observers: Arc::new(Semaphore::new(OBSERVERS_MAX)),
             secrets: Arc::clone(&secrets),
@@ -187,8 +189,8 @@ impl Server {
             while cluster.has_callers() {
                 sleep(TICK / 10).await;
             }
-            if let Ok(reader) = cluster.reader() {
-                drop(reader.close().await);
+            if let Ok(session) = cluster.session() {
+                drop(session.close().await);
             }
         };
         timeout(CLOSE_TIMEOUT, closed).await.ok();

@@ -1,23 +1,25 @@
 //! The service's copy of the cluster's lists, in which the web page searches and sorts.
 //!
 //! The cluster lists only by name. So the service watches all locks and semaphores, but only while
-//! the page is in use. It reads sessions and marks on demand. Searches run on threads of their own, so
+//! the page is in use. It reads sessions, marks and jobs on demand. Searches run on threads of their own, so
 //! that they do not delay the callers.
 
 mod history;
 mod index;
+mod job_list;
 mod search;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::{LockClient, Mark, QueryError, Resource, SemaphoreEvent, SessionEntry, WaitGraph, WatchEvent};
+use lock_client::{Mark, Operator, QueryError, Resource, SemaphoreEvent, SessionEntry, WaitGraph, WatchEvent};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::index::Index;
+use self::job_list::JobList;
 use crate::cluster::Cluster;
 use crate::requests::{List, Search};
 use crate::sessions::Refusal;
@@ -45,6 +47,7 @@ pub(crate) struct Survey {
     used: Notify,
     sessions: Cached<SessionEntry>,
     marks: Cached<Mark>,
+    jobs: JobList,
 }
 
 impl Survey {
@@ -56,6 +59,7 @@ impl Survey {
             problem: parking_lot::Mutex::default(),
             used: Notify::new(),
             sessions: Cached(Mutex::default()),
+            jobs: JobList::default(),
             marks: Cached(Mutex::default()),
         });
         drop(tokio::spawn(Arc::clone(&survey).follow_while_used()));
@@ -90,6 +94,7 @@ impl Survey {
                 let sessions = self.sessions.get(self.cluster.reader()?.sessions()).await?;
                 spawn_blocking(move || search::sessions(&sessions, &search))
             }
+            List::Jobs => spawn_blocking(self.jobs.prepare(self.cluster.reader()?, search).await?),
             List::Marks => {
                 let marks = self.marks.get(self.cluster.reader()?.marks("")).await?;
                 spawn_blocking(move || search::marks(&marks, &search))
@@ -108,6 +113,7 @@ impl Survey {
 
     /// Lets the next search read the marks again.
     pub(crate) async fn forget_marks(&self) {
+        self.jobs.forget();
         self.marks.0.lock().await.take();
     }
 
@@ -168,7 +174,7 @@ impl Survey {
     }
 
     /// Returns when the changes come too fast.
-    async fn watch_locks(&self, reader: &LockClient) -> Result<(), QueryError> {
+    async fn watch_locks(&self, reader: &Operator) -> Result<(), QueryError> {
         let (mut watch, mut rate) = (reader.watch(""), Rate::new());
         while rate.allows_one_more() {
             let event = watch.next().await?;

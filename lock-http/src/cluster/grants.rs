@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use lock_client::{
     AcquireError, LockClient, LockGuard, LockValue, Mode, Once, OnceError, Period, Permit, PermitError, PermitSize,
-    PublishError, QueryError, Retry, Run,
+    PublishError, QueryError, Retry, Run, RunOutcome,
 };
 use parking_lot::Mutex;
 
 use super::{NOT_CONNECTED, SessionLink};
+use crate::blockers::values_of;
+use crate::listed::ListedHolder;
 use crate::sessions::{Grant, Item, Refusal, Skipped, Terms, Wanted};
 
 /// A grant of the cluster. The drop of the last clone gives it back.
@@ -54,12 +56,13 @@ impl Held {
         Ok(true)
     }
 
-    /// Records that a run has succeeded. Returns false if its lock is lost.
-    pub(crate) async fn succeeded(&self) -> Result<bool, Refusal> {
+    /// Records the outcome of a run. Returns false if its lock is lost.
+    pub(crate) async fn end_run(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let Guard::Run(run) = &self.0.guard else {
             return Err(Refusal::Conflict(format!("the session holds {} as a plain lock, not for a run", self.0.item)));
         };
-        match run.succeeded().await.map_err(Failure::from) {
+        let ended = if outcome == RunOutcome::Succeeded { run.succeeded().await } else { run.end(outcome).await };
+        match ended.map_err(Failure::from) {
             Ok(()) => Ok(true),
             Err(Failure::Again | Failure::SessionLost) => Ok(false),
             Err(Failure::Refused(refusal)) => Err(refusal),
@@ -150,7 +153,11 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Re
     let skipped = match client.run_once(name, period, if retry { Retry::AfterFailure } else { Retry::Never }).await? {
         Once::Run(run) => return Ok(Guard::Run(run)),
         Once::Done(mark) => Skipped::Done { mark },
-        Once::Active(holder) => Skipped::Active { holder },
+        Once::Active(None) => Skipped::Active { holder: None },
+        Once::Active(Some(holder)) => {
+            let value = values_of(&client.operator(), name).await.remove(&holder.token);
+            Skipped::Active { holder: Some(ListedHolder::of_job(holder, value)) }
+        }
     };
     Err(Failure::Refused(Refusal::Skipped(Box::new(skipped))))
 }

@@ -11,10 +11,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 use super::{Cluster, NOT_CONNECTED, PAUSE};
-use crate::sessions::{Ending, Grant, NewSession};
+use crate::sessions::{Ending, Grant, NewSession, Refusal};
 
 /// The open session, or the reason why it is missing.
-type State = Result<LockClient, String>;
+type State = Result<LockClient, Refusal>;
+
+fn not_connected() -> State {
+    Err(Refusal::Unavailable(NOT_CONNECTED.to_owned()))
+}
 
 /// Owns the session. `G` is the type of its grants.
 pub(crate) struct ClusterSession<G> {
@@ -24,7 +28,7 @@ pub(crate) struct ClusterSession<G> {
 
 impl<G: Grant + Send + 'static> ClusterSession<G> {
     pub(crate) fn open(cluster: Arc<Cluster>, new: NewSession) -> Self {
-        let (link, (end, ended)) = (SessionLink(watch::Sender::new(Err(NOT_CONNECTED.to_owned()))), oneshot::channel());
+        let (link, (end, ended)) = (SessionLink(watch::Sender::new(not_connected())), oneshot::channel());
         drop(tokio::spawn(keep(cluster, new, link.clone(), ended)));
         ClusterSession { link, end }
     }
@@ -66,7 +70,7 @@ impl SessionLink {
     /// Asks for a new session instead of this one.
     pub(super) fn on_lost(&self, lost: SessionId) {
         if self.current().is_ok_and(|client| client.session() == lost) {
-            drop(self.0.send_replace(Err(NOT_CONNECTED.to_owned())));
+            drop(self.0.send_replace(not_connected()));
         }
     }
 
@@ -109,7 +113,7 @@ async fn keep<G>(
         let (reader, turn) = tokio::select! {
             biased;
             _ = &mut ended => return,
-            ready = async { (cluster.connected().await, cluster.opens.acquire().await) } => ready,
+            ready = async { (cluster.opened().await, cluster.opens.acquire().await) } => ready,
         };
         // It is not cancelled, because that would drop a client. Boxed, it takes memory only while it runs.
         let opened = Box::pin(Open::connect(&cluster, &reader, &new)).await;
@@ -123,7 +127,10 @@ async fn keep<G>(
                 }
             }
             Err(error) => {
-                drop(link.0.send_replace(Err(error.to_string())));
+                // The service's own session has the same identity and is open, so only a limit explains a refusal.
+                let refusal =
+                    if matches!(error, ConnectError::Refused(_)) { Refusal::Limit } else { Refusal::Unavailable };
+                drop(link.0.send_replace(Err(refusal(error.to_string()))));
                 sleep(PAUSE).await;
             }
         }

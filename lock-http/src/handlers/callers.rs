@@ -48,9 +48,10 @@ impl Api {
                 let publish = |held: Held| async move { held.publish(value).await };
                 self.change(key, sent, Item::Lock(name), publish).await
             }
-            SessionRoute::RunSucceeded => {
-                let record = |held: Held| async move { held.succeeded().await };
-                self.change(key, sent, Item::Lock(input.name().map_err(bad)?), record).await
+            SessionRoute::EndRun => {
+                let (name, outcome) = input.end_of_run().map_err(bad)?;
+                let record = |held: Held| async move { held.end_run(outcome).await };
+                self.change(key, sent, Item::Lock(name), record).await
             }
         }
     }

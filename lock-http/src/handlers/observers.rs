@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use lock_client::{FencingToken, ForceRelease, Listed, Listing, LockClient, QueryError, Resource, SemaphoreEntry};
+use lock_client::{FencingToken, ForceRelease, Listed, Listing, Operator, QueryError, Resource, SemaphoreEntry};
 use serde_json::json;
 
 use super::Api;
@@ -11,7 +11,7 @@ use crate::answers::{self, HttpAnswer, Problem, bad, ok};
 use crate::listed::{self, ListedLock, ListedSemaphore};
 use crate::requests::{Input, Names, Page};
 use crate::routes::{OperatorRoute, ReadRoute};
-use crate::{blockers, events};
+use crate::{blockers, events, jobs};
 
 impl Api {
     pub(super) async fn read(&self, route: ReadRoute, input: Input<'_>) -> Result<HttpAnswer, Problem> {
@@ -20,6 +20,8 @@ impl Api {
             ReadRoute::Locks => self.locks(input.page().map_err(bad)?).await,
             ReadRoute::Semaphores => semaphores(input.page().map_err(bad)?, &cluster.reader()?).await,
             ReadRoute::Marks => marks(input.page().map_err(bad)?, &cluster.reader()?).await,
+            ReadRoute::Jobs => list_jobs(input.page().map_err(bad)?, &cluster.reader()?).await,
+            ReadRoute::History => ok(&self.history.read(input.history().map_err(bad)?).await?),
             ReadRoute::Status => ok(&self.feed.status().await.into_answer(self.secrets.warnings())),
             ReadRoute::Events => {
                 let followed = input.events().map_err(bad)?;
@@ -29,11 +31,13 @@ impl Api {
             }
             ReadRoute::Why => {
                 let resource = input.resource().map_err(bad)?;
-                ok(&blockers::chain(&cluster.reader()?.wait_graph("").await?, &resource))
+                let reader = cluster.reader()?;
+                ok(&blockers::chain(&reader, &reader.wait_graph("").await?, &resource).await)
             }
             ReadRoute::Deadlocks => {
                 input.nothing().map_err(bad)?;
-                ok(&blockers::deadlocks(&cluster.reader()?.deadlocks("").await?))
+                let reader = cluster.reader()?;
+                ok(&blockers::deadlocks(&reader, &reader.deadlocks("").await?).await)
             }
             ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad)?).await?),
             ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad)?).await?),
@@ -80,7 +84,7 @@ impl Api {
 }
 
 /// The cluster's pages have a fixed number of permits, so one semaphore can take several.
-async fn semaphores(Page { names, after, limit }: Page, reader: &LockClient) -> Result<HttpAnswer, Problem> {
+async fn semaphores(Page { names, after, limit }: Page, reader: &Operator) -> Result<HttpAnswer, Problem> {
     let mut after = after.map(|name| (name, FencingToken(u64::MAX)));
     let mut found: Vec<SemaphoreEntry> = Vec::new();
     let more = 'pages: loop {
@@ -103,13 +107,21 @@ async fn semaphores(Page { names, after, limit }: Page, reader: &LockClient) -> 
     ok(&json!({ "semaphores": found.into_iter().map(ListedSemaphore::from).collect::<Vec<_>>(), "more": more }))
 }
 
-async fn marks(Page { names, after, limit }: Page, reader: &LockClient) -> Result<HttpAnswer, Problem> {
+async fn marks(Page { names, after, limit }: Page, reader: &Operator) -> Result<HttpAnswer, Problem> {
     let listing = Listing::Marks { prefix: names.prefix().to_owned(), after };
     let Listed::Marks { mut marks, more } = reader.list(listing).await? else { return Err(other_answer()) };
     marks.retain(|mark| names.admits(&mark.name));
     let more = marks.len() > limit || more && matches!(names, Names::Prefix(_));
     marks.truncate(limit);
     ok(&json!({ "marks": marks, "more": more }))
+}
+
+async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Result<HttpAnswer, Problem> {
+    let (mut page, now_ms) = (reader.jobs_page(names.prefix(), after).await?, jobs::now_ms());
+    page.entries.retain(|job| names.admits(&job.run.name));
+    let more = page.entries.len() > limit || page.more && matches!(names, Names::Prefix(_));
+    let listed: Vec<_> = page.entries.iter().take(limit).map(|job| jobs::listed(job, now_ms)).collect();
+    ok(&json!({ "jobs": listed, "more": more }))
 }
 
 fn other_answer() -> Problem {

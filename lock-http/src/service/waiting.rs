@@ -89,8 +89,11 @@ impl Service {
     async fn report(&self, key: SessionKey, wanted: &Wanted) -> Report {
         let client = match self.link(key).map(|link| link.current()) {
             Some(Ok(client)) => client,
-            Some(Err(reason)) => {
-                return Report { answer: Err(Refusal::Unavailable(reason)), is_final: self.cluster.reader().is_err() };
+            Some(Err(refusal)) => {
+                return match self.cluster.session() {
+                    Ok(_) => Report { is_final: matches!(refusal, Refusal::Limit(_)), answer: Err(refusal) },
+                    Err(reason) => Report { answer: Err(Refusal::Unavailable(reason)), is_final: true },
+                };
             }
             None => return Report { answer: Err(Refusal::Gone), is_final: true },
         };

@@ -3,9 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::{Holder, LockName, LockValue, Mark, Mode, Period, PermitSize};
+use lock_client::{LockName, LockValue, Mark, Mode, Period, PermitSize};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
+
+use crate::listed::ListedHolder;
 
 /// Secret id of a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -186,7 +188,7 @@ pub(crate) enum Skipped {
     /// It has run in this period.
     Done { mark: Mark },
     /// Its lock is in use.
-    Active { holder: Option<Holder> },
+    Active { holder: Option<ListedHolder> },
 }
 
 /// The answer to a request for locks.

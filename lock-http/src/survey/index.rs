@@ -216,12 +216,19 @@ impl<'a> Row<'a> {
     }
 
     fn listed(self, matcher: &mut Matcher, now_ms: u64, is_caller: impl Fn(SessionId) -> bool) -> Value {
-        let mut some = |mut parties: Vec<Party<'_>>| {
-            // Those that the search asks for come first.
-            parties.sort_by_cached_key(|party| !matcher.matches("", std::iter::once(*party)));
-            parties.truncate(PARTIES_MAX);
-            parties.iter_mut().for_each(|party| party.since_ms = party.since_ms.saturating_sub(HORIZON_MS - now_ms));
-            json!(parties)
+        let mut some = |parties: Vec<Party<'_>>| {
+            // The search selects the sessions, but does not change their order.
+            let mut shown: Vec<usize> = (0..parties.len()).collect();
+            shown.sort_by_cached_key(|&index| !matcher.matches("", std::iter::once(parties[index])));
+            shown.truncate(PARTIES_MAX);
+            shown.sort_unstable();
+            let list = |index: usize| {
+                let since_ms = parties[index].since_ms.saturating_sub(HORIZON_MS - now_ms);
+                let mut listed = json!(Party { since_ms, ..parties[index] });
+                listed["position"] = json!(index + 1);
+                listed
+            };
+            shown.into_iter().map(list).collect::<Value>()
         };
         let mut listed = json!({
             "name": self.name(),
@@ -299,6 +306,9 @@ mod tests {
         let all = rows("");
         assert_eq!([&all[0]["used"], &all[0]["limit"], &all[0]["waiter_count"]], [2, 3, 5]);
         assert_eq!([&all[1]["holders"][0]["session"], &all[1]["waiters"][0]["since_ms"]], [1, 600]);
-        assert_eq!(rows("job-8")[0]["waiters"][0]["client"], "job-8");
+        let found = rows("job-8");
+        let waiters = |key: &str| [0, 1, 2].map(|index| found[0]["waiters"][index][key].clone());
+        assert_eq!(waiters("client"), ["job-4", "job-5", "job-8"], "a search keeps the order of the queue");
+        assert_eq!(waiters("position"), [1, 2, 5]);
     }
 }

@@ -4,11 +4,12 @@ use std::cmp::Ordering;
 use std::fmt::Write;
 use std::iter::once;
 
-use lock_client::{Mark, SessionEntry, SessionId};
+use lock_client::{Job, Mark, SessionEntry, SessionId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::history::Who;
+use crate::jobs::{listed, urgency};
 use crate::requests::{Search, Sort};
 
 /// A session in a row.
@@ -47,6 +48,11 @@ impl Matcher {
             }
         }
         matcher
+    }
+
+    fn matches_run(&mut self, run: &Mark) -> bool {
+        let party = Party { session: run.session, client: &run.client, host: &run.host, pid: run.pid, since_ms: 0 };
+        self.matches(run.name.as_str(), once(party))
     }
 
     pub(super) fn matches<'a>(&mut self, name: &str, parties: impl Iterator<Item = Party<'a>>) -> bool {
@@ -112,19 +118,28 @@ pub(super) fn sessions(sessions: &[SessionEntry], search: &Search) -> Value {
 
 pub(super) fn marks(marks: &[Mark], search: &Search) -> Value {
     let mut matcher = Matcher::new(&search.text);
-    let found = marks.iter().filter(|it| {
-        let party = Party { session: it.session, client: &it.client, host: &it.host, pid: it.pid, since_ms: 0 };
-        matcher.matches(it.name.as_str(), once(party))
-    });
-    let compare = |one: &&Mark, other: &&Mark| {
-        let order = match search.sort {
-            Sort::Holder => (&one.client, &one.host).cmp(&(&other.client, &other.host)),
-            Sort::Time => other.started_ms.cmp(&one.started_ms),
-            Sort::Name | Sort::Waiting => Ordering::Equal,
-        };
-        order.then_with(|| one.name.cmp(&other.name))
+    let found = marks.iter().filter(|mark| matcher.matches_run(mark));
+    page(found.collect(), search, |one, other| compare_runs(one, other, search.sort), |mark| json!(mark))
+}
+
+/// `now_ms` counts from 1970.
+pub(super) fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>, search: &Search, now_ms: u64) -> Value {
+    let mut matcher = Matcher::new(&search.text);
+    let found = jobs.filter(|job| matcher.matches_run(&job.run));
+    let rank = |job: &Job| (search.sort == Sort::Waiting).then(|| (urgency(job, now_ms), job.schedule.is_some()));
+    let compare = |one: &&Job, other: &&Job| {
+        rank(other).cmp(&rank(one)).then_with(|| compare_runs(&one.run, &other.run, search.sort))
     };
-    page(found.collect(), search, compare, |mark| json!(mark))
+    page(found.collect(), search, compare, |job| listed(job, now_ms))
+}
+
+fn compare_runs(one: &Mark, other: &Mark, sort: Sort) -> Ordering {
+    let order = match sort {
+        Sort::Holder => (&one.client, &one.host).cmp(&(&other.client, &other.host)),
+        Sort::Time => other.started_ms.cmp(&one.started_ms),
+        Sort::Name | Sort::Waiting => Ordering::Equal,
+    };
+    order.then_with(|| one.name.cmp(&other.name))
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lock_client::{About, LockClient, Role, Tls, member_about};
+use lock_client::history::{self, History, HistoryError, HistoryQuery};
+use lock_client::{About, LockClient, Operator, Role, Tls, member_about};
 use lock_http::{Backend, MemberState, Options, Overview, Server, Settings, StartError};
 use rustix::process::{Signal, getppid};
 use serde_json::json;
@@ -10,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
 use crate::cluster::observer::{Look, Observer};
-use crate::cluster::session::connect;
+use crate::cluster::session::{connect, operator};
 use crate::cluster::unreachable::by_reason;
 use crate::options::arguments::Common;
 use crate::options::serve::Serve;
@@ -131,6 +132,14 @@ impl Backend for Access {
 
     async fn about(&self, address: &str) -> Option<About> {
         member_about(address, self.common.tls.as_ref()).await.ok().flatten()
+    }
+
+    async fn operator(&self) -> Option<Operator> {
+        operator(&self.common).await.ok()
+    }
+
+    async fn history(&self, query: &HistoryQuery) -> Result<History, HistoryError> {
+        history::read(&self.common.endpoints, self.common.tls.as_ref(), query).await
     }
 
     fn say(&self, line: &str) {

@@ -1,0 +1,22 @@
+// The types of what the checked files use of common.js.
+
+export type Child = Node | string;
+export interface Client { session: number; client: string; host: string; pid: number }
+export interface Resource { kind: string; name: string }
+
+export function $(id: string): HTMLElement;
+export function element<Tag extends keyof HTMLElementTagNameMap>(
+  tag: Tag, properties?: Partial<HTMLElementTagNameMap[Tag]>, ...children: Child[]): HTMLElementTagNameMap[Tag];
+export function write(target: Node, text: string): void;
+export function patch(target: Element, children: Child[]): void;
+export function ask<Answer>(path: string): Promise<Answer>;
+export function problemOf(error: unknown): string;
+export function age(ms: number): string;
+export function number(value: number): string;
+export function count(value: number, noun: string): string;
+export function quiet(...children: Child[]): HTMLElement;
+export function pill(kind: string, text: string): HTMLElement;
+export function who(client: Client): HTMLElement;
+export function place(): URLSearchParams;
+export function link(changes: Record<string, string>): string;
+export function nameLink(resource: Resource): HTMLAnchorElement;

@@ -1,0 +1,68 @@
+// The history of the lock or semaphore whose details are open.
+
+import { $, count, element, link, number, patch, problemOf, quiet, who } from './common.js';
+import { VERBS, addressOf, askHistory, duration, longestWaits, omissions, showBlockers, showOutcome, showValue } from './records.js';
+import { instant, moment, spanChoice, wantedSpan } from './span.js';
+import { showTimeline } from './timeline.js';
+
+/** @import { Resource } from './common.js' */
+/** @import { History, HistoryRecord } from './records.js' */
+
+const showSpan = spanChoice($('history-span'));
+/** The parameters of the latest request, and its answer if that is on the page. @type {{key: string, history?: History}} */
+let shown = { key: '' };
+
+/** @param {HistoryRecord[]} records */
+const showLongestWait = (records) => longestWaits(records).slice(0, 1).map((wait) =>
+  element('p', { className: 'notice' }, element('strong', {}, 'Longest wait: '), who(wait), ' waited ',
+    element('a', { href: addressOf(wait) }, `${duration(wait)} from ${moment(wait.start_ms)}`), ...showBlockers(wait, records), '.'));
+
+/** @param {History} history */
+function showMore({ more, records, since_ms: since }) {
+  if (!more) return [];
+  const oldest = records.at(-1);
+  const earlier = oldest ? element('a', { href: link({ since: instant(since), until: instant(oldest.start_ms + 999) }) }, 'Show earlier ones') : '';
+  return [element('p', { className: 'notice' }, `These are only the latest ${number(records.length)} records. `, earlier)];
+}
+
+/** @param {HistoryRecord[]} records */
+function showTable(records) {
+  if (records.length === 0) return [];
+  const rows = records.map((it) => element('tr', {},
+    element('td', {}, element('a', { href: addressOf(it) }, moment(it.start_ms))),
+    element('td', {}, `${VERBS[it.kind]} ${duration(it)}`, it.mode === 'shared' ? quiet(', shared') : ''),
+    element('td', {}, who(it), ...showValue(it.value), element('div', { className: 'quiet' }, ...showBlockers(it, []))),
+    element('td', {}, showOutcome(it))));
+  const head = element('tr', {}, ...['Start', 'What', 'Client', 'Outcome'].map((title) => element('th', { scope: 'col' }, title)));
+  return [element('div', { className: 'window records' },
+    element('table', { ariaLabel: count(records.length, 'record') }, element('thead', {}, head), element('tbody', {}, ...rows)))];
+}
+
+/** @param {Resource} resource */
+export async function updateHistory(resource) {
+  const parameters = { ...resource, ...wantedSpan() };
+  const key = JSON.stringify(parameters);
+  if (key !== shown.key) {
+    shown = { key };
+    patch($('history'), [element('p', { className: 'empty' }, 'Loading')]);
+    patch($('history-problem'), []);
+  }
+  showSpan(shown.history);
+  try {
+    const history = await askHistory(parameters);
+    if (key !== shown.key || history === shown.history) return;
+    shown.history = history;
+    showSpan(history);
+    patch($('history-problem'), []);
+    patch($('history'), [
+      element('div', {}, ...showMore(history), ...showLongestWait(history.records)),
+      ...showTimeline(history),
+      ...showTable(history.records),
+      ...omissions(history).map((text) => element('p', { className: 'quiet note' }, text)),
+    ]);
+  } catch (error) {
+    if (key !== shown.key) return;
+    patch($('history-problem'), [shown.history ? 'This history is old: ' : '', problemOf(error)]);
+    if (!shown.history) patch($('history'), []);
+  }
+}

@@ -1,0 +1,106 @@
+// The records of the members' history: how the page asks for them, and its words for them.
+
+import { age, ask, count, element, link, pill, who } from './common.js';
+import { around, moment } from './span.js';
+
+/** @import { Client } from './common.js' */
+/**
+ * @typedef {Client & {kind: 'wait' | 'hold' | 'run', name: string, resource: string, start_ms: number, end_ms: number,
+ *   start_estimated: boolean, outcome: string, status: number | null, mode: string | null, number: number,
+ *   value: string | null, blockers: (Client & {token: number})[]}} HistoryRecord
+ * @typedef {{start_ms: number, end_ms: number, cause: string}} Gap
+ * @typedef {{since_ms: number, until_ms: number, threshold_ms: number, more: boolean, records: HistoryRecord[],
+ *   gaps: Gap[], unanswered: string[]}} History
+ */
+
+/** Time for which an answer is reused. Each request reads files on all members. */
+const KEPT_MS = 10_000;
+const FAILURE_KEPT_MS = 2000;
+const RECORDS_MAX = 1000;
+const GAPS_SHOWN = 3;
+
+/** The colour and the text of each outcome, and of each state of a job. @type {Record<string, [string, string]>} */
+const OUTCOMES = {
+  ongoing: ['busy', 'Ongoing'],
+  running: ['busy', 'Running'],
+  released: ['', 'Released'],
+  upgraded: ['', 'Upgraded'],
+  granted: ['', 'Granted'],
+  started: ['', 'Not reported'],
+  unknown: ['', 'Not reported'],
+  succeeded: ['good', 'Succeeded'],
+  gave_up: ['warn', 'Gave up'],
+  overdue: ['warn', 'Overdue'],
+  failed: ['bad', 'Failed'],
+  hung: ['bad', 'Hung'],
+  lost: ['bad', 'Lost'],
+  forced: ['bad', 'Taken by force'],
+};
+
+/** @type {Record<string, string>} */
+const CAUSES = {
+  off: 'the history was turned off',
+  not_kept: 'the history begins later',
+  down: 'no member was recording',
+  disk: 'a file could not be written or read',
+  dropped: 'there were too many records',
+  unread: 'the query timed out, so choose a shorter span',
+};
+
+export const VERBS = { wait: 'waited', hold: 'held', run: 'ran' };
+
+/** @type {Map<string, Promise<History>>} */
+const answers = new Map();
+
+/** @param {Record<string, string>} parameters */
+export function askHistory(parameters) {
+  const path = `v1/history?${new URLSearchParams({ ...parameters, limit: `${RECORDS_MAX}` })}`;
+  let answer = answers.get(path);
+  if (!answer) {
+    answer = ask(path);
+    answers.set(path, answer);
+    answer.then(() => KEPT_MS, () => FAILURE_KEPT_MS).then((ms) => setTimeout(() => answers.delete(path), ms));
+  }
+  return answer;
+}
+
+/** @param {HistoryRecord} record */
+export const lengthMs = (record) => record.end_ms - record.start_ms;
+/** @param {HistoryRecord} record */
+export const duration = (record) => `${record.start_estimated ? '≥ ' : ''}${age(lengthMs(record))}`;
+/** @param {HistoryRecord[]} records */
+export const longestWaits = (records) => records.filter((it) => it.kind === 'wait').sort((one, other) => lengthMs(other) - lengthMs(one));
+
+/** @param {{outcome: string, status?: number | null}} ended */
+export function showOutcome({ outcome, status = null }) {
+  const [colour, text] = OUTCOMES[outcome] ?? ['', outcome];
+  return pill(colour, status === null ? text : `${text}, status ${status}`);
+}
+
+/** The address of the timeline around a record. @param {HistoryRecord} record */
+export const addressOf = (record) => link({ lock: '', semaphore: '', [record.resource]: record.name, ...around(record) });
+/** @param {HistoryRecord} record */
+export const recordLink = (record) => element('a', { className: 'name', href: addressOf(record) }, record.name);
+/** @param {string | null | undefined} value */
+export const showValue = (value) => (value ? [' ', element('q', { className: 'client' }, value)] : []);
+
+/**
+ * The holders that were in the way of a wait, with their values if `records` has their holds.
+ * @param {HistoryRecord} wait
+ * @param {HistoryRecord[]} records
+ */
+export const showBlockers = (wait, records) => wait.blockers.flatMap((blocker, index) => {
+  const hold = records.find((it) => it.value && it.number === blocker.token && it.session === blocker.session && it.name === wait.name);
+  return [index === 0 ? ' behind ' : '; ', who(blocker), ...showValue(hold?.value)];
+});
+
+/** @param {Gap} gap */
+export const gapText = (gap) => `Gap from ${moment(gap.start_ms)} to ${moment(gap.end_ms)}: ${CAUSES[gap.cause] ?? gap.cause}.`;
+
+/** Sentences about the records that an answer can lack. @param {History} history */
+export const omissions = ({ gaps, unanswered, threshold_ms: thresholdMs }) => [
+  ...gaps.slice(-GAPS_SHOWN).map(gapText),
+  ...(gaps.length > GAPS_SHOWN ? [`The span has ${count(gaps.length - GAPS_SHOWN, 'earlier gap')}.`] : []),
+  ...unanswered.map((member) => `No answer from ${member}.`),
+  ...(thresholdMs > 0 ? [`Holds and waits of less than ${thresholdMs / 1000} s are not recorded.`] : []),
+];
