@@ -75,6 +75,16 @@ impl Browser {
         until(expression, || self.value(expression) == true);
     }
 
+    /// Waits until the first element with this selector contains a text.
+    pub(crate) fn shows(&self, selector: &str, text: &str) {
+        self.wait(&format!("document.querySelector('{selector}')?.textContent.includes({})", json!(text)));
+    }
+
+    /// Waits for an element, and clicks it.
+    pub(crate) fn click(&self, selector: &str) {
+        self.wait(&format!("[...document.querySelectorAll('{selector}')].some((it) => !it.click())"));
+    }
+
     /// Types a text into the search.
     pub(crate) fn search(&self, text: &str) {
         self.value(&format!("document.getElementById('search').value = {}", json!(text)));

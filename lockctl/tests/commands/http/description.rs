@@ -155,7 +155,9 @@ fn every_answer_is_as_its_description_says() {
     for path in [LOCK, PERMIT, RUN] {
         api.check(&alone, ("post", path, 503), &[("Lock-Session", &session)], "");
     }
-    for path in ["locks", "semaphores", "marks", "why?name=a", "deadlocks", "search", "changes?name=a"] {
+    for path in
+        ["locks", "semaphores", "marks", "jobs", "history", "why?name=a", "deadlocks", "search", "changes?name=a"]
+    {
         api.check(&alone, ("get", &format!("/v1/{path}"), 503), &[], "");
     }
     api.check(&alone, ("delete", "/v1/marks?name=a", 503), &operator, "");
@@ -183,9 +185,20 @@ fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, oth
     check("put", "/v1/once?name=job", 200, one);
     let _waits = service.wait_in_background(other[0].1, PERMIT);
     until("it waits", || check("get", "/v1/why?name=a&kind=semaphore", 200, &[])["chain"][0].is_object());
-    for path in ["semaphores", "marks", "deadlocks", "search", "search?list=sessions", "search?list=marks"] {
+    for path in [
+        "semaphores",
+        "marks",
+        "deadlocks",
+        "search",
+        "search?list=sessions",
+        "search?list=marks",
+        "jobs",
+        "search?list=jobs",
+    ] {
         check("get", &format!("/v1/{path}"), 200, &[]);
     }
+    until("the wait is long", || check("get", "/v1/history?order=longest_waits", 200, &[])["records"][0].is_object());
+    check("get", "/v1/history", 200, &[]);
     until("changes are recorded", || check("get", "/v1/search", 200, &[])["partial"] == false);
     check("delete", "/v1/semaphores?name=a", 200, one);
     until("it is recorded", || check("get", "/v1/changes?name=a&kind=semaphore", 200, &[])["changes"][0].is_object());
@@ -198,7 +211,7 @@ fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, oth
         (&["post", "delete", "get"][..], &["semaphores"][..]),
         (&["post", "put"], &["once", "locks"]),
         (&["get", "delete"], &["marks"]),
-        (&["get"], &["why", "deadlocks", "search", "changes"]),
+        (&["get"], &["why", "deadlocks", "search", "changes", "jobs", "history"]),
     ] {
         for (method, path) in methods.iter().flat_map(|method| paths.iter().map(move |path| (method, path))) {
             api.check(service, (method, &format!("/v1/{path}?x=y"), 400), &headers, "");

@@ -5,8 +5,8 @@ use rustix::process::Signal;
 use test_size::short_or_long;
 
 use super::browser::Browser;
-use super::caller::Service;
-use crate::program::{NO_SERVER, until};
+use super::caller::{Process, Service};
+use crate::program::{NO_SERVER, lockctl, until};
 use crate::server::Server;
 
 const ROWS: &str = "document.querySelectorAll('#rows tr')";
@@ -38,9 +38,10 @@ fn the_page_shows_a_silent_cluster() {
     page.wait(&format!("{HEALTH} === 'Healthy'"));
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
     page.wait(&format!("{HEALTH} === 'Not serving'"));
-    page.wait("document.getElementById('window').classList.contains('stale')");
+    assert_eq!(page.value("document.getElementById('window').classList.contains('stale')"), true);
+    page.shows("#list-old", "Old data");
     test_cluster::signal(server.cluster.pid(1), Signal::CONT);
-    page.wait(&format!("{HEALTH} === 'Healthy'"));
+    page.wait(&format!("{HEALTH} === 'Healthy' && document.getElementById('list-old').textContent === ''"));
 }
 
 #[test]
@@ -145,4 +146,27 @@ fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks
     }
     until("all are counted", || service.get("/v1/search?text=files/")["total"] == count);
     assert_eq!(page.errors(), [""; 0]);
+}
+
+#[test]
+fn the_page_counts_waiting_permits_and_follows_the_wait_of_an_inner_run() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let [admin, job] = ["admin", "job"].map(|name| service.open(name, 120_000));
+    let permit = "/v1/semaphores?name=gpu&limit=1";
+    service.acquire(&admin, "b&value=OPS-7");
+    assert_eq!(service.of(&admin, "POST", permit).0, 200);
+    let Some(page) = Browser::open(&format!("{}/#lock=a", service.url), 1280, "light") else { return };
+    let inner = [env!("CARGO_BIN_EXE_lockctl"), "run", "--name", "inner", "b", "--", "true"];
+    let mut outer = lockctl(&server.endpoint, &[&["run", "--name", "outer", "a", "--"][..], &inner].concat());
+    let _outer = Process(outer.spawn().expect("it starts"));
+    until("the inner run waits", || service.waiters("locks", "b") == ["inner"]);
+    let _waits = [permit, "/v1/locks?name=a"].map(|path| service.wait_in_background(&job, path));
+    page.shows("#figures", "Waiting3");
+    page.shows("#details .chain", "its inner run inner");
+    page.shows("#details-content .notice", "The chain ends at admin");
+    page.shows("#details-content .notice", "OPS-7");
+    let _closes_the_cycle = service.wait_in_background(&admin, "/v1/locks?name=a");
+    page.shows("#deadlocks", "inside the run of outer");
+    page.shows("#deadlocks", "held by admin OPS-7");
 }

@@ -1,0 +1,97 @@
+//! Jobs and their outcomes, over HTTP and on the web page.
+
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use lock_client::{LockClient, Once, Period, Retry, Run, RunOutcome, RunRequest, Schedule};
+use serde_json::json;
+use test_size::short_or_long;
+
+use super::browser::Browser;
+use super::caller::Service;
+use crate::program::until;
+use crate::server::Server;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Begins the run of an hourly job that was due some hours ago.
+async fn begin(client: &LockClient, name: &str, hours_ago: u32) -> Run {
+    let period = Period::containing(SystemTime::now() - HOUR * hours_ago, HOUR, Duration::ZERO).expect("a period");
+    let schedule =
+        Schedule { expression: "0 * * * *".into(), time_zone: "UTC".into(), next_start_ms: period.until_ms() };
+    match client.run_once_with(name, RunRequest::new(period, Retry::Never).with_schedule(schedule)).await {
+        Ok(Once::Run(run)) => run,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_run_over_http_has_an_outcome_and_a_skip_has_the_value_of_the_holder() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    let [one, other] = ["one", "other"].map(|name| service.open(name, 60_000));
+    service.acquire(&one, "connected");
+    let job = |name: &str| service.get(&format!("/v1/jobs?name={name}"))["jobs"][0].clone();
+    let start = |session, name: &str| service.of(session, "POST", &format!("/v1/once?name={name}&period=366d"));
+    for (name, report, expected) in [
+        ("a", "", json!(["succeeded", null])),
+        ("b", "&status=0", json!(["succeeded", null])),
+        ("c", "&status=3", json!(["failed", 3])),
+        ("d", "&failed", json!(["failed", null])),
+    ] {
+        assert_eq!(start(&one, name).0, 200);
+        assert_eq!(service.of(&one, "PUT", &format!("/v1/once?name={name}&failed&status=0")).0, 400);
+        assert_eq!(job(name)["outcome"], "running");
+        assert_eq!(service.of(&one, "PUT", &format!("/v1/once?name={name}{report}")).0, 200);
+        assert_eq!(json!([job(name)["outcome"], job(name)["status"]]), expected);
+    }
+    assert_eq!(service.get("/v1/jobs?limit=3")["more"], true);
+
+    assert_eq!(start(&one, "silent").0, 200);
+    assert_eq!(service.of(&one, "PUT", "/v1/locks?name=silent&value=OPS-7").0, 200);
+    assert_eq!(start(&other, "silent").1["holder"]["value"], "OPS-7");
+    assert_eq!(service.of(&one, "DELETE", "/v1/locks?name=silent").0, 200);
+    until("a release alone is no failure", || job("silent")["outcome"] == "unknown");
+
+    let dying = service.open("dying", 2000);
+    assert_eq!(start(&dying, "crash").0, 200);
+    until("the run of a dead caller is lost", || job("crash")["outcome"] == "lost");
+}
+
+#[test]
+fn among_many_marks_the_page_lists_troubled_jobs_first_and_a_search_leads_to_a_job() {
+    let (server, client) = Server::serving();
+    let (client, count) = (client.as_async(), short_or_long(1100, 12_000));
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let _runs = runtime.block_on(async {
+        let year = Period::containing(SystemTime::now(), HOUR * 24 * 366, Duration::ZERO).expect("a period");
+        let mark = async |number: usize| {
+            drop(client.run_once(format!("order/{number:05}"), year, Retry::Never).await.expect("a run"))
+        };
+        for first in (0..count).step_by(100) {
+            join_all((first..first + 100).map(mark)).await;
+        }
+        begin(client, "z/<b>invoices", 0).await.end(RunOutcome::Failed { status: Some(3) }).await.expect("stored");
+        begin(client, "z/late", 3).await.succeeded().await.expect("stored");
+        [begin(client, "z/stuck", 3).await, begin(client, "z/busy", 0).await]
+    });
+    let service = Service::start(&server.endpoint);
+    until("all jobs are read", || service.get("/v1/search?list=jobs")["total"] == (count + 4).min(10_000));
+    assert_eq!(service.get("/v1/search?list=jobs&text=order/00000")["total"], 1);
+
+    let Some(page) = Browser::open(&format!("{}/#list=jobs", service.url), 1280, "light") else { return };
+    let outcomes = "[...document.querySelectorAll('#rows td:nth-child(2)')].slice(0, 5).map((it) => it.textContent)";
+    page.wait(&format!(
+        "{outcomes}.join('|') === 'Hung Overdue|Failed, status 3|Succeeded Overdue|Running|Not reported'"
+    ));
+    page.click("#rows .name");
+    page.shows("#job", "Hung");
+    page.value("location.hash = ''");
+    page.wait("!document.getElementById('details').open");
+    page.search("INVOICE");
+    page.shows("#elsewhere", "z/<b>invoices Failed, status 3");
+    page.click("#elsewhere .name");
+    page.shows("#job", "Failed, status 3");
+    page.shows("#job", "0 * * * * UTC");
+    assert_eq!(page.errors(), [""; 0]);
+}
