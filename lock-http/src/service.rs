@@ -36,7 +36,7 @@ pub(crate) struct Service {
     me: Weak<Service>,
     started: Instant,
     sessions: Mutex<Sessions<Held>>,
-    cluster_sessions: Mutex<BTreeMap<SessionKey, ClusterSession<Held>>>,
+    cluster_sessions: Mutex<BTreeMap<SessionKey, ClusterSession>>,
     acquiring: Mutex<BTreeMap<WaitId, Acquiring>>,
     pub(crate) cluster: Arc<Cluster>,
 }

@@ -5,13 +5,18 @@
 //! locks are lost, and its next acquire opens a new one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use lock_client::{ConnectError, LockClient, SessionId};
+use futures::future::join_all;
+use lock_client::{ConnectError, LockClient, RunOutcome, SessionId};
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{Cluster, NOT_CONNECTED, PAUSE};
-use crate::sessions::{Ending, Grant, NewSession, Refusal};
+use super::{Cluster, Held, NOT_CONNECTED, PAUSE};
+use crate::sessions::{Ending, NewSession, Refusal};
+
+/// Longest time for which the report of its lost runs delays the end of an expired session.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The open session, or the reason why it is missing.
 type State = Result<LockClient, Refusal>;
@@ -20,13 +25,13 @@ fn not_connected() -> State {
     Err(Refusal::Unavailable(NOT_CONNECTED.to_owned()))
 }
 
-/// Owns the session. `G` is the type of its grants.
-pub(crate) struct ClusterSession<G> {
+/// Owns the session.
+pub(crate) struct ClusterSession {
     link: SessionLink,
-    end: oneshot::Sender<(Ending, Vec<G>)>,
+    end: oneshot::Sender<(Ending, Vec<Held>)>,
 }
 
-impl<G: Grant + Send + 'static> ClusterSession<G> {
+impl ClusterSession {
     pub(crate) fn open(cluster: Arc<Cluster>, new: NewSession) -> Self {
         let (link, (end, ended)) = (SessionLink(watch::Sender::new(not_connected())), oneshot::channel());
         drop(tokio::spawn(keep(cluster, new, link.clone(), ended)));
@@ -38,7 +43,7 @@ impl<G: Grant + Send + 'static> ClusterSession<G> {
     }
 
     /// Ends the session, and then drops the grants. An abandoned session has ended when this returns.
-    pub(crate) fn end(self, ending: Ending, grants: Vec<G>) {
+    pub(crate) fn end(self, ending: Ending, grants: Vec<Held>) {
         if ending == Ending::Abandoned {
             self.link.current().iter().for_each(LockClient::abandon);
         }
@@ -103,11 +108,11 @@ impl Drop for Open {
     }
 }
 
-async fn keep<G>(
+async fn keep(
     cluster: Arc<Cluster>,
     new: NewSession,
     link: SessionLink,
-    mut ended: oneshot::Receiver<(Ending, Vec<G>)>,
+    mut ended: oneshot::Receiver<(Ending, Vec<Held>)>,
 ) {
     let (open, end) = loop {
         let (reader, turn) = tokio::select! {
@@ -137,8 +142,11 @@ async fn keep<G>(
     };
     // If no primary confirms the end, the session ends with its lease.
     match end {
-        // The first step of the call invalidates the grants, so that their drop releases nothing.
         Ok((Ending::Expired, grants)) => {
+            // This fails at once for a grant that is no run. An outcome that the caller has reported stays.
+            let reports = grants.iter().map(|held| held.end_run(RunOutcome::Lost));
+            drop(timeout(REPORT_TIMEOUT, join_all(reports)).await);
+            // The first step of the call invalidates the grants, so that their drop releases nothing.
             drop(futures::join!(Box::pin(open.client.abandon_now()), async { drop(grants) }))
         }
         Ok((Ending::Closed, grants)) => {
