@@ -15,9 +15,6 @@ const (
 	noticeGrace = 200 * time.Millisecond
 	// The client leaves a silent server long before this many keep-alives are unanswered.
 	keepAlivesMax = 8
-	// After this time without an answer, the client asks another member whether the server is still
-	// the primary. The members need less time to replace a silent one.
-	suspicionTime = 500 * time.Millisecond
 )
 
 // link is a session's connection to the primary. The session's mutex guards it.
@@ -41,12 +38,18 @@ type link struct {
 	waits     waitCheck
 
 	// Monotonic times.
-	busyUntil, nextMembers, nextProbe time.Duration
+	busyUntil, nextMembers time.Duration
 	// Monotonic time by which a notice must arrive, or 0.
 	noticeDue time.Duration
-	// Whether the client attaches the session again, or asks another member for its view.
-	isAttaching, isProbing bool
-	probes                 int
+	// Whether the client attaches the session again.
+	isAttaching bool
+
+	// Random number from 0 to 1: the part of the spread for which the client waits if the server fails.
+	lot float64
+	// Monotonic time before which the client asks no other member. A new primary is slow while its clients arrive.
+	patientUntil time.Duration
+	// Signals that the client should ask other members.
+	suspected chan struct{}
 }
 
 // pace has the measurements from which a session's timeouts follow.
@@ -69,12 +72,10 @@ func (s *session) timeout(least time.Duration) time.Duration {
 
 // stayConnected serves the session on one connection after the other, until the session ends.
 func (s *session) stayConnected(k *link) {
+	others := newDials(s.client)
+	defer others.clear()
 	for failures := 0; ; {
-		conn := k.conn
-		select {
-		case <-conn.Done():
-		case <-s.context.Done():
-		}
+		conn, hasWaited := k.conn, k.awaitEnd(others)
 		conn.Close(errClosed)
 		spread := s.detach(k)
 		if s.context.Err() != nil {
@@ -85,9 +86,13 @@ func (s *session) stayConnected(k *link) {
 		if failures++; k.hasServed {
 			failures = 0
 		}
-		sleep(s.context, random(spread)+roundPause(failures-1))
+		pause := roundPause(failures - 1)
+		if !hasWaited {
+			pause += k.partOf(spread)
+		}
+		sleep(s.context, pause)
 		var err error
-		if conn, err = s.client.findPrimary(s.context, search{s.prove, s, conn, spread}); err != nil {
+		if conn, err = s.client.findPrimary(s.context, search{s.prove, s, conn, spread, others}); err != nil {
 			s.enter()
 			s.end(errSessionGone)
 			s.mu.Unlock()
@@ -111,9 +116,11 @@ func (s *session) attach(conn *wire.Conn) *link {
 	s.enter()
 	defer s.mu.Unlock()
 	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
+	k.lot, k.suspected = random(time.Second).Seconds(), make(chan struct{}, 1)
 	if s.ended == nil {
 		// Many clients arrive together after a failover, and their questions can wait.
-		k.nextMembers = s.now.mono + s.pace.spread
+		k.patientUntil = s.now.mono + 2*s.pace.spread
+		k.nextMembers = k.patientUntil
 		// Notices get lost with a connection.
 		k.waits.isDue = true
 		s.link = k
@@ -185,20 +192,14 @@ var errSilent = errors.New("it does not answer")
 // onTime sends what is due, and leaves a server that is silent.
 func (k *link) onTime() {
 	s, now, length := k.session, k.session.now.mono, k.session.lease.length
-	interval, waited := length/5, time.Duration(0)
-	if len(k.submissions) > 0 {
-		waited = now - k.submissions[0].sent
-	}
-	if len(k.calls) > 0 {
-		waited = longer(waited, now-*k.calls[0])
-	}
-	isSilent := waited > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
+	interval := length / 5
+	isSilent := k.oldestCall() > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
 	if len(k.keepAlives) > 0 {
 		// The timeout doubles, because otherwise the clients of a slow server would reconnect for ever.
 		tick, age := s.lease.tick(), now-k.keepAlives[0].mono
 		least := longer(length/5, 2*tick+100*time.Millisecond)
 		isSilent = isSilent || age > s.timeout(doubled(least, s.pace.silences, length))
-		interval, waited = length/10, longer(waited, age-tick)
+		interval = length / 10
 	}
 	if isSilent {
 		s.pace.silences++
@@ -219,11 +220,21 @@ func (k *link) onTime() {
 	if k.noticeDue != 0 && now >= k.noticeDue && !k.isAttaching {
 		k.attachAgain()
 	}
-	if waited > suspicionTime+s.pace.spread && now >= k.nextProbe && !k.isProbing {
-		k.isProbing, k.nextProbe = true, now+waited/4
-		k.probes++
-		go k.probe(k.view, k.probes)
+	if k.isSuspect() {
+		signal(k.suspected)
 	}
+}
+
+// oldestCall returns the age of the oldest unanswered submission or call of the program, or 0.
+func (k *link) oldestCall() (age time.Duration) {
+	now := k.session.now.mono
+	if len(k.submissions) > 0 {
+		age = now - k.submissions[0].sent
+	}
+	if len(k.calls) > 0 {
+		age = longer(age, now-*k.calls[0])
+	}
+	return age
 }
 
 // isAnswering reports whether no request and no keep-alive is overdue.
@@ -283,17 +294,4 @@ func (k *link) attachAgain() {
 			k.session.end(errSessionGone)
 		}
 	})
-}
-
-// probe asks another member for its view. A process that hangs keeps its connections open, but a
-// client must not leave a primary that is only slow.
-func (k *link) probe(view uint64, attempt int) {
-	s := k.session
-	status, err := s.client.askOther(s.context, k.conn, attempt)
-	if err == nil && status.IsServing && status.View > view && status.Primary != k.conn.Member {
-		k.conn.Close(&wire.Refusal{Kind: wire.RefusedNotPrimary, Text: status.Members[status.Primary]})
-	}
-	s.enter()
-	defer s.mu.Unlock()
-	k.isProbing = false
 }

@@ -61,6 +61,43 @@ func (r *route) endpoints() []string {
 	return all
 }
 
+// endpointsAfter returns all addresses in the order in which to try them if the member of left fails. The
+// member with the next greater id usually becomes the primary, and the smallest id follows the greatest.
+func (r *route) endpointsAfter(left *wire.Conn) []string {
+	all := r.endpoints()
+	next := index(all, left.Endpoint) + 1
+	all = append(all[next:], all[:next]...)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// A client that has another address for this member may be unable to reach the reported ones.
+	if r.members[left.Member] != left.Endpoint {
+		return all
+	}
+	successor := left.Member
+	for id := range r.members {
+		// The differences wrap around.
+		if id-left.Member-1 < successor-left.Member-1 {
+			successor = id
+		}
+	}
+	if at := index(all, r.members[successor]); at > 0 && successor != left.Member {
+		all[0], all[at] = all[at], all[0]
+	}
+	return all
+}
+
+// mayBeShared reports whether the address may lead to another member each time, like that of a load balancer.
+func (r *route) mayBeShared(endpoint string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, address := range r.members {
+		if address == endpoint {
+			return false
+		}
+	}
+	return len(r.configured) == 1 && r.configured[0] == endpoint
+}
+
 func index[T comparable](items []T, item T) int {
 	for i := range items {
 		if items[i] == item {
@@ -70,7 +107,7 @@ func index[T comparable](items []T, item T) int {
 	return -1
 }
 
-// onFailure returns the address of the primary if the server has named one.
+// onFailure returns the address to try next if the error names one.
 func (r *route) onFailure(endpoint string, err error) (hint string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,6 +115,9 @@ func (r *route) onFailure(endpoint string, err error) (hint string) {
 		r.failures = map[string]error{}
 	}
 	r.failures[endpoint] = err
+	if late, isOvertaken := err.(overtaken); isOvertaken {
+		return string(late)
+	}
 	var refusal *wire.Refusal
 	if errors.As(err, &refusal) && refusal.Kind == wire.RefusedNotPrimary && endpointProblem(refusal.Text) == "" {
 		return refusal.Text
@@ -133,14 +173,19 @@ type search struct {
 	left    *wire.Conn
 	// Time that is added to the timeouts (L32).
 	spread time.Duration
+	// Dials that began before the search, or nil.
+	dials *dials
 }
 
 // findPrimary dials one server after the other until the greeting succeeds.
 func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) {
-	endpoints, left := c.route.endpoints(), s.left
-	next, hint := 0, ""
+	if s.dials == nil {
+		s.dials = newDials(c)
+	}
+	defer s.dials.clear()
+	endpoints, left, hint := c.route.endpoints(), s.left, ""
 	if left != nil {
-		next, hint = index(endpoints, left.Endpoint)+1, c.route.onFailure(left.Endpoint, left.Err())
+		endpoints, hint = c.route.endpointsAfter(left), c.route.onFailure(left.Endpoint, left.Err())
 	}
 	var round census
 	for tried, hints, silences := 0, 0, 0; ctx.Err() == nil; {
@@ -151,16 +196,17 @@ func (c *Client) findPrimary(ctx context.Context, s search) (*wire.Conn, error) 
 					if s.session != nil {
 						return nil, errSessionGone
 					}
+					s.dials.clear()
 					endpoints, tried = c.route.endpoints(), 0
 				}
 				pause := roundPause(tried / len(endpoints))
 				sleep(ctx, pause/2+random(pause/2))
 				round = newCensus(s.session)
 			}
-			endpoint, hints = endpoints[(next+tried)%len(endpoints)], 0
+			endpoint, hints = endpoints[tried%len(endpoints)], 0
 			tried++
 		}
-		conn, err := c.visit(ctx, endpoint, c.dialTimeout(len(endpoints), silences)+s.spread, round, s.greet)
+		conn, err := c.visit(ctx, endpoint, c.dialTimeout(len(endpoints), silences)+s.spread, round, s)
 		var last final
 		switch {
 		case err == nil:
@@ -210,19 +256,20 @@ func (c *Client) dialTimeout(servers, silences int) time.Duration {
 	return doubled(first, silences/servers, shorter(longer(lease/3, time.Second), 8*time.Second))
 }
 
-// visit returns an open connection if greet succeeds on it.
+// visit returns an open connection if the greeting succeeds on it.
 func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Duration, round census,
-	greet func(context.Context, *wire.Conn) error) (*wire.Conn, error) {
-	began := time.Now()
-	conn, err := c.dial(ctx, endpoint, timeout)
+	s search) (*wire.Conn, error) {
+	conn, took, err := s.dials.take(ctx, endpoint, timeout)
 	round.note(endpoint, conn, err)
+	if late, isOvertaken := err.(overtaken); isOvertaken {
+		round.note(string(late), s.dials.all[string(late)].conn, nil)
+	}
 	if err != nil {
 		return nil, err
 	}
-	took := time.Since(began)
 	ctx, cancel := context.WithTimeout(ctx, timeout+electionWait)
 	defer cancel()
-	if err := greet(ctx, conn); err != nil {
+	if err := s.greet(ctx, conn); err != nil {
 		conn.Close(err)
 		return nil, err
 	}
@@ -230,39 +277,6 @@ func (c *Client) visit(ctx context.Context, endpoint string, timeout time.Durati
 	defer c.route.mu.Unlock()
 	c.route.cluster, c.route.failures, c.route.lastDial = conn.Cluster, nil, took
 	return conn, nil
-}
-
-// dial returns a connection to a member of the client's own cluster (C4).
-func (c *Client) dial(ctx context.Context, endpoint string, timeout time.Duration) (*wire.Conn, error) {
-	tls := c.certificates.current(c.warn)
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	conn, err := wire.Dial(ctx, c.config.Dial, endpoint, tls)
-	if err != nil {
-		return nil, err
-	}
-	if err := c.route.checkCluster(conn.Cluster); err != nil {
-		conn.Close(err)
-		return nil, err
-	}
-	return conn, nil
-}
-
-// askOther returns the status of a member other than that of current. Each attempt asks the next one.
-func (c *Client) askOther(ctx context.Context, current *wire.Conn, attempt int) (wire.Status, error) {
-	others := without(c.route.endpoints(), current.Endpoint)
-	if len(others) == 0 {
-		return wire.Status{}, errSilent
-	}
-	timeout := c.dialTimeout(len(others), attempt-1)
-	conn, err := c.dial(ctx, others[attempt%len(others)], timeout)
-	if err != nil {
-		return wire.Status{}, err
-	}
-	defer conn.Close(errClosed)
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return wire.Do(ctx, conn, wire.GetStatus())
 }
 
 // random returns a time below limit. Before Go 1.20, math/rand gives all programs the same numbers.

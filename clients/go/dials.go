@@ -1,0 +1,146 @@
+package plumeria
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken.
+const welcomeMax = 10 * time.Second
+
+// dials has the connections that a client opens while it looks for the primary, at most one per address.
+// Only one goroutine may use it.
+//
+// A member welcomes connections in the order of their arrival. If clients dialled again after each timeout,
+// a member with a long queue would welcome only connections that their clients have closed. So a dial that
+// has reached the queue continues while the client tries other members (L32).
+type dials struct {
+	client *Client
+	all    map[string]*dial
+	// Signals that a dial has ended.
+	ended chan struct{}
+}
+
+type dial struct {
+	cancel context.CancelFunc
+	// Whether the client stopped waiting for the dial, and has not seen its result.
+	isLate bool
+	// Closed when the other fields are set.
+	done chan struct{}
+	conn *wire.Conn
+	err  error
+	took time.Duration
+}
+
+// overtaken is the error of a wait that ends because the member at this address has sent a late welcome.
+type overtaken string
+
+func (overtaken) Error() string { return errSilent.Error() }
+
+func newDials(c *Client) *dials {
+	return &dials{client: c, all: map[string]*dial{}, ended: make(chan struct{}, 1)}
+}
+
+// await returns a successful dial of this address, and starts one if there is none.
+func (d *dials) await(ctx context.Context, endpoint string, timeout time.Duration) (*dial, error) {
+	// An old failure says nothing about the member's present state.
+	if old := d.all[endpoint]; old == nil || old.isDone() && old.isBroken() {
+		d.all[endpoint] = d.start(endpoint, timeout)
+	}
+	wanted := d.all[endpoint]
+	wanted.isLate = true
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	for !wanted.isDone() {
+		for address, other := range d.all {
+			if other != wanted && other.isLate && other.isDone() && !other.isBroken() {
+				other.isLate = false
+				return nil, overtaken(address)
+			}
+		}
+		select {
+		case <-d.ended:
+		case <-timer.C:
+			return nil, context.DeadlineExceeded
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	wanted.isLate = false
+	return wanted, wanted.err
+}
+
+// take is await for a caller that closes the connection itself.
+func (d *dials) take(ctx context.Context, endpoint string, timeout time.Duration) (*wire.Conn, time.Duration, error) {
+	dialled, err := d.await(ctx, endpoint, timeout)
+	if err != nil {
+		return nil, 0, err
+	}
+	delete(d.all, endpoint)
+	return dialled.conn, dialled.took, nil
+}
+
+// start dials a member, which must belong to the client's own cluster (C4).
+func (d *dials) start(endpoint string, timeout time.Duration) *dial {
+	c, began, limit := d.client, time.Now(), timeout
+	if !c.route.mayBeShared(endpoint) {
+		limit = longer(timeout, shorter(c.config.Lease/2, welcomeMax))
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	// A connect without an answer has no place to lose, and the system repeats it ever more rarely.
+	connect := func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return c.config.Dial(ctx, network, address)
+	}
+	started := &dial{cancel: cancel, done: make(chan struct{})}
+	go func() {
+		defer cancel()
+		conn, err := wire.Dial(ctx, connect, endpoint, c.certificates.current(c.warn))
+		if err == nil {
+			if err = c.route.checkCluster(conn.Cluster); err != nil {
+				conn.Close(err)
+			}
+		}
+		started.conn, started.err, started.took = conn, err, time.Since(began)
+		close(started.done)
+		signal(d.ended)
+	}()
+	return started
+}
+
+// clear ends all dials and closes their connections. It does not block.
+func (d *dials) clear() {
+	for endpoint, unused := range d.all {
+		delete(d.all, endpoint)
+		unused.cancel()
+		go func(unused *dial) {
+			if <-unused.done; unused.err == nil {
+				unused.conn.Close(errClosed)
+			}
+		}(unused)
+	}
+}
+
+func (d *dial) isDone() bool {
+	select {
+	case <-d.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// isBroken needs a dial that is done.
+func (d *dial) isBroken() bool { return d.err != nil || d.conn.Err() != nil }
+
+// signal fills a channel with a capacity of one, and does not block.
+func signal(channel chan<- struct{}) {
+	select {
+	case channel <- struct{}{}:
+	default:
+	}
+}

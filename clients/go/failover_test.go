@@ -1,0 +1,129 @@
+package plumeria
+
+import (
+	"context"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// queue is a network on which the test decides when a member sees a connection. Its method dial fits Config.Dial.
+type queue struct {
+	mu sync.Mutex
+	// The members' ends of all connections, by address.
+	sockets map[string][]net.Conn
+}
+
+func (q *queue) dial(_ context.Context, _, address string) (net.Conn, error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	ours, theirs := net.Pipe()
+	q.sockets[address] = append(q.sockets[address], theirs)
+	return ours, nil
+}
+
+// at waits for at least this many connections to an address.
+func (q *queue) at(t *testing.T, address string, least int) (sockets []net.Conn) {
+	eventually(t, "a dial of "+address, func() bool {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		sockets = q.sockets[address]
+		return len(sockets) >= least
+	})
+	return sockets
+}
+
+func queuedClient(t *testing.T, lease time.Duration, endpoints ...string) (*Client, *queue) {
+	t.Parallel()
+	q := &queue{sockets: map[string][]net.Conn{}}
+	return &Client{config: Config{Lease: lease, Dial: q.dial}, route: route{configured: endpoints}}, q
+}
+
+func admit(t *testing.T, socket net.Conn) {
+	must(io.ReadFull(socket, make([]byte, 51)))(t)
+	must(io.WriteString(socket, "PLUMERIA\x01\x00\x00"+strings.Repeat("\x01", 24)+"\x04\x00\x04\x00\x00\x00"))(t)
+}
+
+func TestL32AClientKeepsItsPlaceAtASlowMemberWhileItTriesOthers(t *testing.T) {
+	client, q := queuedClient(t, time.Hour, "slow:1", "hangs:1")
+	d, ctx := newDials(client), limited(t)
+	for attempt := 0; attempt < 3; attempt++ {
+		equal(t, errorOf(d.await(ctx, "slow:1", time.Millisecond)), context.DeadlineExceeded)
+	}
+	// Only the late welcome can end the wait for the other member.
+	left := &wire.Conn{Endpoint: "slow:1"}
+	found := start(func() (*wire.Conn, error) {
+		greet := func(context.Context, *wire.Conn) error { return nil }
+		return client.findPrimary(ctx, search{greet: greet, left: left, spread: time.Hour, dials: d})
+	})
+	unused := q.at(t, "hangs:1", 1)[0]
+	admit(t, q.at(t, "slow:1", 1)[0])
+	must(found.get())(t).Close(errClosed)
+	equal(t, len(q.at(t, "slow:1", 1)), 1)
+
+	time.AfterFunc(deadline, func() { unused.Close() })
+	must(io.ReadAll(unused))(t)
+}
+
+func TestADialWithoutAWelcomeIsRepeatedInTheEnd(t *testing.T) {
+	client, q := queuedClient(t, leaseMin, "one:1", "other:1")
+	ctx := limited(t)
+	go client.findPrimary(ctx, search{})
+	q.at(t, "one:1", 2)
+}
+
+func TestOnlyASingleConfiguredAddressThatNoMemberHasMayBeALoadBalancer(t *testing.T) {
+	r := route{configured: []string{"a:1"}}
+	equal(t, r.mayBeShared("a:1"), true)
+	equal(t, r.mayBeShared("b:1"), false)
+	r.onMembers(map[uint64]string{1: "a:1"})
+	equal(t, r.mayBeShared("a:1"), false)
+}
+
+func TestTheSuccessorIsTriedFirstAndTheFailedMemberLast(t *testing.T) {
+	r := route{configured: []string{"c:1", "b:1", "a:1"}, members: map[uint64]string{1: "a:1", 4: "b:1", 7: "c:1"}}
+	for member, order := range map[uint64]string{1: "b:1 c:1 a:1", 4: "c:1 a:1 b:1", 7: "a:1 b:1 c:1"} {
+		left := &wire.Conn{Endpoint: r.members[member], Welcome: wire.Welcome{Member: member}}
+		equal(t, strings.Join(r.endpointsAfter(left), " "), order)
+	}
+}
+
+func TestL32AfterAHangAClientWaitsForItsPartOfTheSpreadOnceAndDialsThePrimaryOnce(t *testing.T) {
+	var n network
+	var clock shiftedClock
+	c := ownCluster(t, 3, nil)
+	client := c.connect(t, Config{Lease: time.Hour, Dial: n.dial, clock: clock.read})
+	var old *link
+	until(t, "a renewal", client, func(s *session) bool {
+		if old = s.link; old == nil || old.view == 0 || len(old.keepAlives) > 0 {
+			return false
+		}
+		s.pace.spread, old.lot = 10*time.Minute, 0.5
+		return true
+	})
+	stopped := int(old.conn.Member) - 1
+	c.signal(stopped, syscall.SIGSTOP)
+	primary := c.endpoints[c.primary(t, c.connect(t, Config{Endpoints: client.route.endpointsAfter(old.conn)}))]
+	n.mu.Lock()
+	n.sockets = nil
+	n.mu.Unlock()
+
+	acquired := acquiring(t, client, "lock")
+	until(t, "the request", client, func(*session) bool { return len(old.submissions) > 0 && old.untilSuspect() > time.Minute })
+	// A second wait would take five real minutes.
+	clock.mono.Store(int64(5*time.Minute + time.Second))
+	check(t, must(acquired.get())(t).Release())
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	dialled := map[string]int{}
+	for _, socket := range n.sockets {
+		dialled[socket.RemoteAddr().String()]++
+	}
+	equal(t, dialled[primary], 1)
+}

@@ -1,0 +1,107 @@
+package plumeria
+
+import (
+	"context"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// A process that hangs keeps its connections open, but a client must not leave a primary that is only slow.
+// So it asks another member for its view, and leaves if that view has a new primary.
+
+const (
+	// After this time without an answer, the client asks another member whether the server is still
+	// the primary. The members need less time to replace a silent one.
+	suspicionTime = 500 * time.Millisecond
+	// Questions in a row to one member. That member may be cut off together with the server.
+	questionsEach = 3
+)
+
+// waited returns the longest time for which an answer has been due.
+func (k *link) waited() time.Duration {
+	s, waited := k.session, k.oldestCall()
+	if len(k.keepAlives) > 0 {
+		waited = longer(waited, s.now.mono-k.keepAlives[0].mono-s.lease.tick())
+	}
+	return waited
+}
+
+// isSuspect reports whether to ask other members. All clients of a member that hangs notice it at the
+// same time, so each waits for its own part of the spread (L32).
+func (k *link) isSuspect() bool {
+	s := k.session
+	return s.now.mono >= k.patientUntil && k.waited() > suspicionTime+k.partOf(s.pace.spread)
+}
+
+func (k *link) partOf(spread time.Duration) time.Duration {
+	return time.Duration(k.lot * float64(spread))
+}
+
+// awaitEnd returns when the connection or the session has ended. It reports whether the client has
+// waited for its part of the spread. Then others may have a connection to the next primary.
+func (k *link) awaitEnd(others *dials) (hasWaited bool) {
+	for {
+		select {
+		case <-k.suspected:
+		case <-k.conn.Done():
+			return false
+		case <-k.session.context.Done():
+			return false
+		}
+		if isReplaced := k.checkView(others); k.conn.Err() != nil {
+			return isReplaced || k.conn.Err() == errSilent
+		}
+		others.clear()
+	}
+}
+
+// checkView asks other members until the server answers or its connection ends.
+func (k *link) checkView(others *dials) (isReplaced bool) {
+	s, c := k.session, k.session.client
+	ctx, cancel := context.WithCancel(s.context)
+	defer cancel()
+	go func() {
+		select {
+		case <-k.conn.Done():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	endpoints := without(c.route.endpointsAfter(k.conn), k.conn.Endpoint)
+	for answers, failures := 0, 0; len(endpoints) > 0 && ctx.Err() == nil; {
+		s.enter()
+		isSuspect, view, spread, next := k.isSuspect(), k.view, s.pace.spread, time.Now().Add(k.waited()/4)
+		s.mu.Unlock()
+		if !isSuspect {
+			break
+		}
+		endpoint := endpoints[(answers/questionsEach+failures)%len(endpoints)]
+		status, err := askStatus(ctx, others, endpoint, c.dialTimeout(len(endpoints), failures)+spread)
+		switch {
+		case err != nil:
+			failures++
+		case status.IsServing && status.View > view && status.Primary != k.conn.Member:
+			k.conn.Close(&wire.Refusal{Kind: wire.RefusedNotPrimary, Text: status.Members[status.Primary]})
+			return true
+		default:
+			answers++
+		}
+		sleep(ctx, time.Until(next))
+	}
+	return false
+}
+
+// askStatus keeps the connection, for the next question and for the session.
+func askStatus(ctx context.Context, others *dials, endpoint string, timeout time.Duration) (wire.Status, error) {
+	dialled, err := others.await(ctx, endpoint, timeout)
+	if late, isOvertaken := err.(overtaken); isOvertaken {
+		dialled, err = others.await(ctx, string(late), timeout)
+	}
+	if err != nil {
+		return wire.Status{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return wire.Do(ctx, dialled.conn, wire.GetStatus())
+}
