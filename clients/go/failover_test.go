@@ -127,3 +127,19 @@ func TestL32AfterAHangAClientWaitsForItsPartOfTheSpreadOnceAndDialsThePrimaryOnc
 	}
 	equal(t, dialled[primary], 1)
 }
+
+func TestAnIdleSessionRestsUnlessAContextDependsOnItsTimer(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
+	guard, s := must(client.Acquire(limited(t), t.Name()))(t), client.current.Load()
+	isResting := func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.isResting
+	}
+	eventually(t, "a rest", isResting)
+	guard.Context()
+	equal(t, isResting(), false)
+	until(t, "regular steps", client, func(s *session) bool { return s.rest() == 0 })
+	check(t, guard.Release())
+	eventually(t, "the next rest", isResting)
+}

@@ -266,7 +266,7 @@ func everyHold(*hold) bool { return true }
 
 // cancelAtEnd calls cancel when the hold becomes invalid.
 func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
-	h.cancels = append(h.cancels, cancel)
+	h.cancels, h.session.hasContexts = append(h.cancels, cancel), true
 	if h.err != nil {
 		(*cancel)()
 	}

@@ -192,21 +192,19 @@ var errSilent = errors.New("it does not answer")
 // onTime sends what is due, and leaves a server that is silent.
 func (k *link) onTime() {
 	s, now, length := k.session, k.session.now.mono, k.session.lease.length
-	interval := length / 5
 	isSilent := k.oldestCall() > s.timeout(doubled(answerWait, s.pace.silences, 4*answerWait))
 	if len(k.keepAlives) > 0 {
 		// The timeout doubles, because otherwise the clients of a slow server would reconnect for ever.
 		tick, age := s.lease.tick(), now-k.keepAlives[0].mono
 		least := longer(length/5, 2*tick+100*time.Millisecond)
 		isSilent = isSilent || age > s.timeout(doubled(least, s.pace.silences, length))
-		interval = length / 10
 	}
 	if isSilent {
 		s.pace.silences++
 		k.conn.Close(errSilent)
 		return
 	}
-	if len(k.keepAlives) < keepAlivesMax && (s.pace.lastKeepAlive == 0 || now >= s.pace.lastKeepAlive+interval) {
+	if len(k.keepAlives) < keepAlivesMax && now >= k.nextKeepAlive() {
 		k.keepAlive()
 	}
 	k.checkWaits()
@@ -220,8 +218,20 @@ func (k *link) onTime() {
 	if k.noticeDue != 0 && now >= k.noticeDue && !k.isAttaching {
 		k.attachAgain()
 	}
-	if k.isSuspect() {
+	if k.untilSuspect() <= 0 {
 		signal(k.suspected)
+	}
+}
+
+// nextKeepAlive returns a monotonic time.
+func (k *link) nextKeepAlive() time.Duration {
+	switch last, length := k.session.pace.lastKeepAlive, k.session.lease.length; {
+	case last == 0:
+		return 0
+	case len(k.keepAlives) > 0:
+		return last + length/10
+	default:
+		return last + length/5
 	}
 }
 

@@ -58,6 +58,13 @@ type session struct {
 	// Last error of a hook.
 	flushError error
 
+	// Wakes keepTime.
+	timer *time.Timer
+	// Whether the timer is set for longer than its usual interval.
+	isResting bool
+	// Whether a hold may have a context, which must end without a call by the program.
+	hasContexts bool
+
 	// Connection to the primary, or nil.
 	link *link
 	// Closed while there is a link.
@@ -68,6 +75,7 @@ type session struct {
 func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session {
 	s := &session{client: c, config: &c.config, id: id, nonce: nonce, lease: opened, isLive: true}
 	s.context, s.cancel = context.WithCancel(context.Background())
+	s.timer = time.NewTimer(0)
 	s.stepped.L, s.outbox.session = &s.mu, s
 	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
 	s.cache.winners, s.cache.score = map[string]struct{}{}, 1
@@ -79,6 +87,9 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 func (s *session) enter() {
 	s.mu.Lock()
 	s.now = s.config.clock()
+	if s.isResting {
+		s.setTimer(0)
+	}
 	if s.isLive && s.lease.left(s.now) == 0 {
 		s.isLive, s.pace.lastKeepAlive = false, 0
 		s.lose(nil, "the lease ran out before a primary renewed it", func(h *hold) bool {
@@ -179,35 +190,6 @@ func (s *session) renew(sent instant) {
 		p.settle()
 	}
 	s.settle()
-}
-
-// keepTime does what depends only on time, until the session ends.
-func (s *session) keepTime() {
-	// Timers stand still while the machine sleeps, so the clocks are read regularly.
-	interval := shorter(s.config.Lease/20, 100*time.Millisecond)
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-timer.C:
-		case <-s.context.Done():
-			return
-		}
-		s.enter()
-		if s.link != nil {
-			s.link.onTime()
-		}
-		s.evictIdle()
-		s.cache.heat.onTime(s.now.mono)
-		s.settle()
-		s.replaceWaitingFlushers()
-		next := interval
-		if s.isLive {
-			next = shorter(next, s.lease.left(s.now))
-		}
-		s.mu.Unlock()
-		timer.Reset(next)
-	}
 }
 
 // refuseUsers fails all waiters, and all later calls. Hooks are exempt until refusesHooks is set.

@@ -27,11 +27,11 @@ func (k *link) waited() time.Duration {
 	return waited
 }
 
-// isSuspect reports whether to ask other members. All clients of a member that hangs notice it at the
-// same time, so each waits for its own part of the spread (L32).
-func (k *link) isSuspect() bool {
+// untilSuspect returns the time after which to ask other members if no answer arrives. All clients of a
+// member that hangs notice it at the same time, so each waits for its own part of the spread (L32).
+func (k *link) untilSuspect() time.Duration {
 	s := k.session
-	return s.now.mono >= k.patientUntil && k.waited() > suspicionTime+k.partOf(s.pace.spread)
+	return longer(k.patientUntil-s.now.mono, suspicionTime+k.partOf(s.pace.spread)-k.waited())
 }
 
 func (k *link) partOf(spread time.Duration) time.Duration {
@@ -71,7 +71,7 @@ func (k *link) checkView(others *dials) (isReplaced bool) {
 	endpoints := without(c.route.endpointsAfter(k.conn), k.conn.Endpoint)
 	for answers, failures := 0, 0; len(endpoints) > 0 && ctx.Err() == nil; {
 		s.enter()
-		isSuspect, view, spread, next := k.isSuspect(), k.view, s.pace.spread, time.Now().Add(k.waited()/4)
+		isSuspect, view, spread, next := k.untilSuspect() <= 0, k.view, s.pace.spread, time.Now().Add(k.waited()/4)
 		s.mu.Unlock()
 		if !isSuspect {
 			break

@@ -1,0 +1,61 @@
+package plumeria
+
+import "time"
+
+// keepTime does what depends only on time, until the session ends.
+func (s *session) keepTime() {
+	defer s.timer.Stop()
+	for {
+		select {
+		case <-s.timer.C:
+		case <-s.context.Done():
+			return
+		}
+		s.enter()
+		if s.link != nil {
+			s.link.onTime()
+		}
+		s.evictIdle()
+		s.cache.heat.onTime(s.now.mono)
+		s.settle()
+		s.replaceWaitingFlushers()
+		s.hasContexts = s.hasContexts && s.holds.Len() > 0
+		s.setTimer(s.rest())
+		s.mu.Unlock()
+	}
+}
+
+// setTimer plans the next step of keepTime, after the usual interval or after a longer rest.
+func (s *session) setTimer(rest time.Duration) {
+	interval := shorter(s.config.Lease/20, 100*time.Millisecond)
+	next := longer(interval, rest)
+	if s.isResting = next > interval; s.isLive {
+		next = shorter(next, s.lease.left(s.now))
+	}
+	s.timer.Reset(next)
+}
+
+// rest returns a time in which nothing urgent becomes due, unless another goroutine enters the session.
+func (s *session) rest() time.Duration {
+	// Timers stand still while the machine sleeps. A context ends soon after that only if the clocks are read often.
+	if s.hasContexts || s.flushers > 0 || s.cache.hot.Len() > 0 {
+		return 0
+	}
+	now, rest := s.now.mono, s.lease.tick()
+	if oldest := s.cache.explicit.Front(); oldest != nil {
+		rest = shorter(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
+	}
+	if heat := &s.cache.heat; heat.current != nil || heat.previous != nil {
+		rest = shorter(rest, heat.namesFrom+hotWindow-now)
+	}
+	if k := s.link; k != nil {
+		if k.noticeDue != 0 {
+			return 0
+		}
+		rest = shorter(rest, k.nextKeepAlive()-now)
+		if until := k.untilSuspect(); until > 0 {
+			rest = shorter(rest, until)
+		}
+	}
+	return rest
+}
