@@ -72,8 +72,9 @@ func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
 }
 
 func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
-	n := network{filter: func(method byte, answer []byte) []byte {
-		if method == renewCall && answer[0] == 0 {
+	n := network{revision: 5, filter: func(method byte, answer []byte) []byte {
+		// In this revision, the flag is the last byte of a renewal.
+		if method == 25 && answer[0] == 0 {
 			answer[len(answer)-1] = 1
 		}
 		return answer
