@@ -48,6 +48,7 @@ func newDials(c *Client) *dials {
 func (d *dials) await(ctx context.Context, endpoint string, timeout time.Duration) (*dial, error) {
 	// An old failure says nothing about the member's present state.
 	if old := d.all[endpoint]; old == nil || old.isDone() && old.isBroken() {
+		dialTurns.await(latestDial(d.client.current.Load()))
 		d.all[endpoint] = d.start(endpoint, timeout)
 	}
 	wanted := d.all[endpoint]

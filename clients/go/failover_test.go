@@ -143,3 +143,25 @@ func TestAnIdleSessionRestsUnlessAContextDependsOnItsTimer(t *testing.T) {
 	check(t, guard.Release())
 	eventually(t, "the next rest", isResting)
 }
+
+func TestTheMostUrgentLeaseThatCanBeSavedDialsFirst(t *testing.T) {
+	all, now := turns{running: turnsAtOnce}, time.Now()
+	tooLate, relaxed := all.join(now.Add(-time.Second)), all.join(now.Add(time.Hour))
+	withoutLease, urgent := all.join(time.Time{}), all.join(now.Add(time.Second))
+	for position, begins := range []<-chan struct{}{urgent, relaxed, withoutLease, tooLate} {
+		all.pass(now)
+		select {
+		case <-begins:
+		default:
+			t.Fatal("another client has turn ", position)
+		}
+	}
+	all.pass(now)
+	equal(t, all.running, turnsAtOnce-1)
+}
+
+func TestL32AnUnansweredKeepAliveIsRepeatedLaterByTheSpread(t *testing.T) {
+	s := &session{lease: lease{length: 10 * time.Second}, pace: pace{lastKeepAlive: time.Second, spread: 2 * time.Second}}
+	equal(t, (&link{session: s}).nextKeepAlive(), 3*time.Second)
+	equal(t, (&link{session: s, keepAlives: []*instant{{}}}).nextKeepAlive(), 4*time.Second)
+}

@@ -229,7 +229,8 @@ func (k *link) nextKeepAlive() time.Duration {
 	case last == 0:
 		return 0
 	case len(k.keepAlives) > 0:
-		return last + length/10
+		// Without the spread, many clients would double the load of a primary that is slow already.
+		return last + length/10 + k.session.pace.spread
 	default:
 		return last + length/5
 	}

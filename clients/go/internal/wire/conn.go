@@ -179,7 +179,7 @@ func (c *Conn) write() error {
 }
 
 func (c *Conn) read() error {
-	reader := bufio.NewReaderSize(c.stream, 16<<10)
+	reader := bufio.NewReader(c.stream)
 	for {
 		frame, err := readFrame(reader)
 		if err != nil {
