@@ -9,7 +9,6 @@ import java.net.SocketTimeoutException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.SecureRandom;
-import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
@@ -57,6 +56,8 @@ final class Keeper {
 
     private int silentRounds;
     private boolean hasWarned;
+    /** Whether a member had less than its timeout in this round. It may belong to the client's cluster. */
+    private boolean wasCutShort;
 
     Keeper(Clerk clerk) {
         this.clerk = clerk;
@@ -86,9 +87,9 @@ final class Keeper {
 
     /** Dials each member once, until one is the primary. Then it serves the session there. */
     private void round() {
-        List<Endpoint> endpoints = new ArrayList<>(route.endpoints());
-        Collections.rotate(endpoints, -(endpoints.indexOf(left) + 1));
+        List<Endpoint> endpoints = route.endpointsAfter(left);
         welcomes.clear();
+        wasCutShort = false;
         boolean wasSilent = false;
         for (int next = 0, hints = 0;
                 (next < endpoints.size() || (hint.isPresent() && hints < HINTS_MAX)) && stopped.getCount() > 0; ) {
@@ -112,6 +113,10 @@ final class Keeper {
         hint = failure instanceof Refusal refusal && refusal.kind == Refusal.Kind.NOT_PRIMARY
                 ? Route.parse(refusal.text)
                 : Optional.empty();
+        if (failure instanceof Dials.Overtaken late) {
+            hint = Optional.of(late.by);
+            wasCutShort = true;
+        }
         if (failure instanceof Refusal refusal && refusal.isFinal()) {
             clerk.step(() -> refuseWithoutSession(refusal.text));
         }
@@ -133,7 +138,7 @@ final class Keeper {
         if (route.allFailedInTls()) {
             refuseWithoutSession(route.failures());
         }
-        if (cluster.equals(Connection.NO_CLUSTER) || clerk.isLive || welcomes.containsValue(cluster)) {
+        if (cluster.equals(Connection.NO_CLUSTER) || clerk.isLive || wasCutShort || welcomes.containsValue(cluster)) {
             return;
         }
         List<UUID> named = settings.endpoints().stream()
@@ -158,7 +163,7 @@ final class Keeper {
     /** Returns the link if this member is the primary and has the session. */
     private Link visit(Endpoint endpoint) throws IOException {
         long timeout = route.dialTimeout(silentRounds) + clerk.get(() -> clerk.pace.spread);
-        Connection connection = route.dial(endpoint, timeout);
+        Connection connection = route.dials.take(endpoint, timeout, () -> stopped.getCount() > 0);
         return route.within(connection, timeout + ELECTION_WAIT, () -> greet(connection));
     }
 
@@ -220,12 +225,13 @@ final class Keeper {
 
     private void serve(Endpoint endpoint, Link link) {
         route.onSuccess();
+        route.dials.clear();
         hasWarned = false;
         silentRounds = 0;
         IOException why = link.read();
         left = endpoint;
         onFailure(endpoint, why);
-        long spread = clerk.get(() -> {
+        long pause = clerk.get(() -> {
             // The pause also grows if members accept the session and then fail at once.
             rounds = link.hasServed ? 0 : rounds;
             if (clerk.session != null) {
@@ -234,9 +240,9 @@ final class Keeper {
                         "session " + clerk.session.id + " leaves " + endpoint + ": " + why.getMessage(),
                         null);
             }
-            return clerk.pace.spread;
+            return link.viewCheck.pause();
         });
-        sleep(random(spread));
+        sleep(pause);
     }
 
     /** The JDK asks a name server for the host's own name, which can take seconds. Linux has it in a file. */

@@ -31,8 +31,6 @@ final class Link {
     private static final long MEMBERS_INTERVAL = 60 * Clerk.SECOND;
     /** If a renewal brings a new revoke, a notice must follow within this time (L16). */
     private static final long NOTICE_GRACE = 200 * Clerk.MS;
-    /** After this time without an answer, the client asks another member who the primary is. */
-    private static final long SUSPICION_TIME = 500 * Clerk.MS;
     /** Longest wait of a release for its write (C2). */
     private static final long WRITE_WAIT = Clerk.SECOND;
 
@@ -50,6 +48,7 @@ final class Link {
     private final Session session;
     private final Connection connection;
     private final WaitCheck waits;
+    final ViewCheck viewCheck;
     private @Nullable Thread writer;
     private volatile boolean hasWork;
     private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
@@ -65,16 +64,10 @@ final class Link {
     private boolean isStalled;
     /** Whether the member has renewed the lease or executed a submission. */
     boolean hasServed;
-    /** Number of the view in which the member was the primary, or 0. */
-    private long view;
-
-    private boolean isProbing;
-    private int probes;
     // Monotonic times.
     private long lastKeepAlive = Long.MIN_VALUE;
     private long busyUntil;
     private long nextMembers;
-    private long nextProbe;
     private long noticeDue = Long.MAX_VALUE;
 
     Link(Clerk clerk, Session session, Connection connection) {
@@ -82,8 +75,9 @@ final class Link {
         this.session = session;
         this.connection = connection;
         waits = new WaitCheck(clerk, this);
-        // Many clients arrive together after a failover, and this question can wait.
-        nextMembers = clerk.now + clerk.pace.spread;
+        // Many clients arrive together after a failover, and their questions can wait.
+        nextMembers = clerk.now + 2 * clerk.pace.spread;
+        viewCheck = new ViewCheck(clerk, this, connection, nextMembers);
     }
 
     void begin() {
@@ -304,7 +298,7 @@ final class Link {
 
     /** Whether an answer is overdue. */
     boolean isSuspect() {
-        return waited() > clerk.pace.timeout(SUSPICION_TIME);
+        return waited() > clerk.pace.timeout(ViewCheck.SUSPICION_TIME);
     }
 
     /** Sends what is due, and leaves a member that is silent. */
@@ -320,8 +314,9 @@ final class Link {
             end(Route.silence());
             return;
         }
-        boolean isUrgent = !keepAlives.isEmpty() || !clerk.isLive;
-        if (keepAlives.size() < KEEP_ALIVES_MAX && now >= lastKeepAlive + length / (isUrgent ? 10 : 5)) {
+        // Without the spread, many clients would double the load of a primary that is slow already.
+        long interval = keepAlives.isEmpty() ? length / (clerk.isLive ? 5 : 10) : length / 10 + pace.spread;
+        if (keepAlives.size() < KEEP_ALIVES_MAX && now >= lastKeepAlive + interval) {
             keepAlive();
         }
         waits.onTick();
@@ -331,7 +326,7 @@ final class Link {
                     Call.status(),
                     false,
                     status -> {
-                        view = status.view();
+                        viewCheck.view = status.view();
                         clerk.keeper.route.onMembers(status.members());
                     },
                     this::onRefusal);
@@ -340,9 +335,7 @@ final class Link {
             noticeDue = Long.MAX_VALUE;
             send(Call.attach(session.id, session.nonce), true, this::onAttached, this::onRefusal);
         }
-        if (waited() > SUSPICION_TIME + pace.spread && now >= nextProbe && !isProbing) {
-            probe();
-        }
+        viewCheck.onTick(waited());
     }
 
     private void onAttached(boolean isAlive) {
@@ -378,22 +371,5 @@ final class Link {
         if (answer.isCrowded()) {
             clerk.cache.onCrowded();
         }
-    }
-
-    /** A process that hangs keeps its connections open, but a client must not leave a primary that is only slow. */
-    private void probe() {
-        nextProbe = clerk.now + waited() / 4;
-        long known = view;
-        int attempt = probes++;
-        Threads.start("probe", () -> {
-            String successor = clerk.keeper.route.successor(connection, known, attempt);
-            clerk.step(() -> {
-                isProbing = false;
-                if (successor != null) {
-                    end(new Refusal(Refusal.Kind.NOT_PRIMARY, successor));
-                }
-            });
-        });
-        isProbing = true;
     }
 }

@@ -9,11 +9,11 @@ import java.net.UnixDomainSocketAddress;
 import java.nio.channels.UnsupportedAddressTypeException;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
-import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
@@ -21,8 +21,6 @@ import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
-import org.example.plumeria.wire.Answers.Status;
-import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.jspecify.annotations.Nullable;
@@ -31,12 +29,15 @@ import org.jspecify.annotations.Nullable;
 final class Route {
     /** Most addresses that the client stores in addition to the configured ones. */
     private static final int MEMBERS_MAX = 16;
+    /** Longest wait for a welcome, unless half of the lease is shorter. The connection may be broken. */
+    private static final long WELCOME_MAX = 10 * Clerk.SECOND;
 
     /** Work on a connection. */
     interface Exchange<T> {
         T run() throws IOException;
     }
 
+    final Dials dials = new Dials(this);
     private final Settings settings;
     private final ScheduledExecutorService timer;
     /** Last failure of each member since the last success. */
@@ -44,6 +45,7 @@ final class Route {
     /** Connections on which a thread waits. */
     private final Set<Connection> busy = ConcurrentHashMap.newKeySet();
 
+    /** Addresses of the members, in the order of their ids. */
     private volatile List<Endpoint> reported = List.of();
     /** Duration of the last successful dial, in ns. */
     private volatile long lastDial;
@@ -70,6 +72,7 @@ final class Route {
     void onMembers(List<Map.Entry<Long, String>> members) {
         if (!members.isEmpty()) {
             reported = members.stream()
+                    .sorted(Map.Entry.comparingByKey())
                     .limit(MEMBERS_MAX)
                     .flatMap(member -> parse(member.getValue()).stream())
                     .toList();
@@ -81,6 +84,19 @@ final class Route {
         return Stream.concat(settings.endpoints().stream(), reported.stream())
                 .distinct()
                 .toList();
+    }
+
+    /** The order in which to try the addresses if a member fails. The next greater id usually becomes the primary. */
+    List<Endpoint> endpointsAfter(@Nullable Endpoint left) {
+        List<Endpoint> members = reported;
+        List<Endpoint> all = new ArrayList<>(endpoints());
+        Collections.rotate(all, -(all.indexOf(left) + 1));
+        // A client that has another address for this member may be unable to reach the reported ones.
+        if (left != null && members.size() > 1 && members.contains(left)) {
+            Endpoint successor = members.get((members.indexOf(left) + 1) % members.size());
+            Collections.swap(all, 0, Math.max(0, all.indexOf(successor)));
+        }
+        return all;
     }
 
     void onFailure(Endpoint endpoint, IOException failure) {
@@ -96,6 +112,7 @@ final class Route {
 
     void onMoved() {
         reported = List.of();
+        dials.clear();
     }
 
     String failures() {
@@ -119,7 +136,13 @@ final class Route {
         return Pace.doubled(first, rounds, Math.min(Math.max(lease / 3, Clerk.SECOND), 8 * Clerk.SECOND));
     }
 
-    /** Tries all addresses of a name. */
+    /** The only configured address may lead to another member each time, like that of a load balancer. */
+    private long welcomeTimeout(Endpoint endpoint, long least) {
+        boolean mayBeShared = settings.endpoints().equals(List.of(endpoint)) && !reported.contains(endpoint);
+        return mayBeShared ? least : Math.max(least, Math.min(settings.lease().toNanos() / 2, WELCOME_MAX));
+    }
+
+    /** Tries all addresses of a name. At the last one, it waits longer for the welcome: see {@link Dials}. */
     Connection dial(Endpoint endpoint, long timeout) throws IOException {
         List<? extends SocketAddress> addresses = endpoint.isUnix()
                 ? List.of(UnixDomainSocketAddress.of(endpoint.host()))
@@ -131,8 +154,10 @@ final class Route {
             long began = Clerk.mono();
             try {
                 Connection connection = new Connection(endpoint, address);
-                within(connection, timeout, () -> {
-                    connection.open(settings.tls());
+                within(connection, timeout, connection::connect);
+                boolean isLast = address.equals(addresses.get(addresses.size() - 1));
+                within(connection, isLast ? welcomeTimeout(endpoint, timeout) : timeout, () -> {
+                    connection.greet(settings.tls());
                     return connection;
                 });
                 lastDial = Clerk.mono() - began;
@@ -163,36 +188,9 @@ final class Route {
         }
     }
 
-    /** Asks another member. Returns the address of the primary if it serves a later view without the current one. */
-    @Nullable
-    String successor(Connection current, long view, int attempt) {
-        List<Endpoint> others = new ArrayList<>(endpoints());
-        others.remove(current.endpoint);
-        if (others.isEmpty()) {
-            return null;
-        }
-        long timeout = dialTimeout(attempt / others.size());
-        try {
-            Connection other = dial(others.get(attempt % others.size()), timeout);
-            Status status = within(other, timeout, () -> other.ask(Call.status()));
-            other.close(silence());
-            UUID cluster = other.cluster();
-            boolean hasMoved = cluster.equals(current.cluster())
-                    && status.isServing()
-                    && status.view() > view
-                    && status.primary() != current.member();
-            return status.members().stream()
-                    .filter(member -> hasMoved && member.getKey() == status.primary())
-                    .map(Map.Entry::getValue)
-                    .findAny()
-                    .orElse(null);
-        } catch (IOException e) {
-            return null;
-        }
-    }
-
     void stop() {
         isStopped = true;
+        dials.clear();
         busy.forEach(connection -> connection.close(silence()));
     }
 }

@@ -55,9 +55,17 @@ public final class Connection {
         channel = endpoint.isUnix() ? SocketChannel.open(StandardProtocolFamily.UNIX) : SocketChannel.open();
     }
 
-    /** Connects, and exchanges the hello and the welcome. */
-    public void open(@Nullable Tls tls) throws IOException {
+    public Connection connect() throws IOException {
         channel.connect(address);
+        return this;
+    }
+
+    public boolean isOpen() {
+        return channel.isOpen();
+    }
+
+    /** Exchanges the hello and the welcome. */
+    public void greet(@Nullable Tls tls) throws IOException {
         InputStream input = new ChannelInput();
         out = new ChannelOutput();
         if (address instanceof InetSocketAddress) {

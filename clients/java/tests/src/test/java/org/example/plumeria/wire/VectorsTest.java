@@ -256,7 +256,7 @@ class VectorsTest {
                 new Thread(member).start();
                 Connection connection = new Connection(new Endpoint("member", 1), server.getLocalSocketAddress());
                 try {
-                    connection.open(null);
+                    connection.connect().greet(null);
                     connection.read().number();
                     answered++;
                     connection.close(new IOException("done"));

@@ -1,0 +1,135 @@
+package org.example.plumeria;
+
+import java.io.IOException;
+import java.io.InterruptedIOException;
+import java.net.SocketTimeoutException;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.TimeUnit;
+import java.util.function.BooleanSupplier;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The connections that the client opens while it looks for the primary, at most one per address.
+ *
+ * <p>A member welcomes connections in the order of their arrival. If clients dialled again after each timeout, a member
+ * with a long queue would welcome only connections that their clients have closed. So a dial continues while the client
+ * tries other members (L32).
+ */
+final class Dials {
+    /** A wait has ended because the member at another address has sent a late welcome. */
+    static final class Overtaken extends SocketTimeoutException {
+        private static final long serialVersionUID = 1;
+        final transient Endpoint by;
+
+        Overtaken(Endpoint by) {
+            super(Route.silence().getMessage());
+            this.by = by;
+        }
+    }
+
+    private static final class Dial {
+        @Nullable
+        Thread thread;
+
+        @Nullable
+        Connection connection;
+
+        @Nullable
+        IOException failure;
+        /** Whether no caller has learned of the connection yet. */
+        boolean isNews;
+    }
+
+    private final Route route;
+    private final Map<Endpoint, Dial> all = new HashMap<>();
+
+    Dials(Route route) {
+        this.route = route;
+    }
+
+    /** Returns a connection that belongs to the caller. It stays for other callers once {@code isWanted} is false. */
+    synchronized Connection take(Endpoint endpoint, long timeout, BooleanSupplier isWanted) throws IOException {
+        // An old failure says nothing about the member's present state.
+        all.values().removeIf(old -> old.failure != null);
+        long deadline = Clerk.mono() + timeout;
+        Dial dial = isWanted.getAsBoolean() ? all.computeIfAbsent(endpoint, key -> start(key, timeout)) : null;
+        while (dial != null && all.get(endpoint) == dial && isWanted.getAsBoolean()) {
+            if (dial.failure != null) {
+                throw dial.failure;
+            }
+            if (dial.connection != null) {
+                all.remove(endpoint);
+                return dial.connection;
+            }
+            for (Map.Entry<Endpoint, Dial> other : all.entrySet()) {
+                if (other.getValue().isNews) {
+                    other.getValue().isNews = false;
+                    throw new Overtaken(other.getKey());
+                }
+            }
+            if (Clerk.mono() >= deadline) {
+                break;
+            }
+            try {
+                TimeUnit.NANOSECONDS.timedWait(this, deadline - Clerk.mono());
+            } catch (InterruptedException e) {
+                // The lease depends on this thread, so only closing the client ends it.
+                throw new InterruptedIOException("the dial was interrupted");
+            }
+        }
+        throw Route.silence();
+    }
+
+    /** Stores a connection for the next {@link #take}, or closes it. */
+    synchronized void keep(Connection connection, BooleanSupplier isWanted) {
+        Dial dial = new Dial();
+        dial.connection = connection;
+        if (!isWanted.getAsBoolean() || all.putIfAbsent(connection.endpoint, dial) != null) {
+            connection.close(Route.silence());
+        }
+    }
+
+    /** Ends all dials and closes their connections. */
+    synchronized void clear() {
+        for (Dial dial : all.values()) {
+            if (dial.connection != null) {
+                dial.connection.close(Route.silence());
+            } else if (dial.thread != null) {
+                dial.thread.interrupt();
+            }
+        }
+        all.clear();
+        notifyAll();
+    }
+
+    private Dial start(Endpoint endpoint, long timeout) {
+        Dial dial = new Dial();
+        dial.thread = Threads.start("dial", () -> {
+            try {
+                onWelcome(dial, route.dial(endpoint, timeout));
+            } catch (IOException e) {
+                onFailure(dial, e);
+            } catch (RuntimeException | Error e) {
+                onFailure(dial, new IOException("the dial failed: " + e, e));
+            }
+        });
+        return dial;
+    }
+
+    private synchronized void onWelcome(Dial dial, Connection connection) {
+        if (all.get(connection.endpoint) != dial) {
+            connection.close(Route.silence());
+        }
+        dial.connection = connection;
+        dial.isNews = true;
+        notifyAll();
+    }
+
+    private synchronized void onFailure(Dial dial, IOException failure) {
+        dial.failure = failure;
+        notifyAll();
+    }
+}

@@ -1,0 +1,120 @@
+package org.example.plumeria;
+
+import java.io.IOException;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ThreadLocalRandom;
+import org.example.plumeria.wire.Answers.Status;
+import org.example.plumeria.wire.Call;
+import org.example.plumeria.wire.Connection;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.Refusal;
+
+/**
+ * Asks other members whether the silent member of a link is still the primary. A process that hangs keeps its
+ * connections open, but a client must not leave a primary that is only slow.
+ */
+final class ViewCheck {
+    /** After this time without an answer, the client asks another member who the primary is. */
+    static final long SUSPICION_TIME = 500 * Clerk.MS;
+    /** Questions in a row to one member. That member may be cut off together with the silent one. */
+    private static final int QUESTIONS_EACH = 3;
+
+    private final Clerk clerk;
+    private final Route route;
+    private final Link link;
+    private final Connection current;
+    /** The part of the spread for which the client waits if the member fails, from 0 to 1 (L32). */
+    private final double lot = ThreadLocalRandom.current().nextDouble();
+    /** Number of the view in which the member was the primary, or 0. */
+    long view;
+    /** Monotonic time of the next question. */
+    private long next;
+
+    private boolean isSuspect;
+    private boolean isAsking;
+    // Only the thread of the current question uses these counts.
+    private int answers;
+    private int failures;
+
+    /** Asks no question before the monotonic time {@code first}. */
+    ViewCheck(Clerk clerk, Link link, Connection current, long first) {
+        this.clerk = clerk;
+        this.link = link;
+        this.current = current;
+        route = clerk.keeper.route;
+        next = first;
+    }
+
+    /** Time that the client must still wait before it dials other members. It waits for its part only once. */
+    long pause() {
+        return isSuspect ? 0 : part();
+    }
+
+    private long part() {
+        return (long) (lot * clerk.pace.spread);
+    }
+
+    /** Takes the longest time for which an answer has been due. */
+    void onTick(long waited) {
+        if (isAsking || clerk.now < next) {
+            return;
+        }
+        if (waited > SUSPICION_TIME + part()) {
+            next = clerk.now + waited / 4;
+            long known = view;
+            long spread = clerk.pace.spread;
+            Threads.start("probe", () -> {
+                Optional<String> primary = newPrimary(known, spread);
+                clerk.step(() -> {
+                    isAsking = false;
+                    primary.ifPresent(address -> link.end(new Refusal(Refusal.Kind.NOT_PRIMARY, address)));
+                });
+            });
+            isAsking = true;
+            isSuspect = true;
+        } else if (isSuspect) {
+            isSuspect = false;
+            answers = 0;
+            failures = 0;
+            route.dials.clear();
+        }
+    }
+
+    /** Returns the address of the primary if another member serves in a later view with another primary. */
+    private Optional<String> newPrimary(long known, long spread) {
+        List<Endpoint> others = route.endpointsAfter(current.endpoint);
+        others.remove(current.endpoint);
+        if (others.isEmpty()) {
+            return Optional.empty();
+        }
+        long timeout = route.dialTimeout(failures / others.size()) + spread;
+        try {
+            Connection other = take(others.get((answers / QUESTIONS_EACH + failures) % others.size()), timeout);
+            Status status = route.within(other, timeout, () -> other.ask(Call.status()));
+            // The next question can use the connection, and so can the session.
+            route.dials.keep(other, current::isOpen);
+            answers++;
+            boolean hasMoved = other.cluster().equals(current.cluster())
+                    && status.isServing()
+                    && status.view() > known
+                    && status.primary() != current.member();
+            return status.members().stream()
+                    .filter(member -> hasMoved && member.getKey() == status.primary())
+                    .map(Map.Entry::getValue)
+                    .findAny();
+        } catch (IOException e) {
+            failures++;
+            return Optional.empty();
+        }
+    }
+
+    private Connection take(Endpoint endpoint, long timeout) throws IOException {
+        try {
+            return route.dials.take(endpoint, timeout, current::isOpen);
+        } catch (Dials.Overtaken late) {
+            return route.dials.take(late.by, timeout, current::isOpen);
+        }
+    }
+}
