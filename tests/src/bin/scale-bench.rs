@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
 use plumeria_tests::scale_bench::{
-    CrowdFlags, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_crowd_process, run_many_clients,
+    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_crowd_process, run_many_clients,
     run_one_client, run_scale, run_teams, table,
 };
 use test_cluster::machine::Machine;
@@ -30,6 +30,14 @@ struct Arguments {
     /// Another number of clients or sessions for all cases but `one`, `locks` and `teams`.
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
     clients: Option<u64>,
+    /// Implementation of the clients. Go and Java run only the cases `clients`, `tls`, `limit` and `thousand`, and
+    /// do not change the page.
+    #[arg(long, value_enum, default_value = "rust")]
+    library: Library,
+    /// The many clients acquire nothing while the primary fails, and each failure lasts a lease. Their table in the
+    /// page does not change.
+    #[arg(long)]
+    idle: bool,
     /// Folder with lock-server and lockctl of an earlier release, for the case `one`.
     #[arg(long)]
     former: Option<PathBuf>,
@@ -106,6 +114,9 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> Result<(), String> {
+    if let Some(case) = arguments.cases.iter().find(|case| !arguments.includes(**case)) {
+        return Err(format!("the case `{case:?}` needs --library rust").to_lowercase());
+    }
     let scale = arguments.scale()?;
     let (machine, runtime) = (Machine::look(), program::runtime()?);
     let load = format!("three members, all clients on the same machine, a log of {} MiB", scale.log_mib);
@@ -123,11 +134,14 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),
     ];
     for (_, case) in many.iter().filter(|(case, _)| arguments.includes(*case)) {
-        let case = case.clone().times(arguments.kills);
+        let case = case.clone().times(arguments.kills).library(arguments.library).idle(arguments.idle);
         runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(explained)?;
     }
     if !outcomes.is_empty() {
-        let page = arguments.page.as_deref().filter(|_| many.iter().all(|(case, _)| arguments.includes(*case)));
+        let page = arguments
+            .page
+            .as_deref()
+            .filter(|_| !arguments.idle && many.iter().all(|(case, _)| arguments.includes(*case)));
         println!("{}", goal_table(&machine, &load, &outcomes));
         let rows: Vec<Row> = outcomes.into_iter().map(|Outcome { what, figure, .. }| Row { what, figure }).collect();
         publish(&table(&machine, &load, &rows), page, "clients")?;
@@ -156,7 +170,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
 
 impl Arguments {
     fn includes(&self, case: Case) -> bool {
-        self.cases.is_empty() || self.cases.contains(&case)
+        let suits_all = matches!(case, Case::Clients | Case::Tls | Case::Limit | Case::Thousand);
+        (suits_all || self.library == Library::Rust) && (self.cases.is_empty() || self.cases.contains(&case))
     }
 
     fn scale(&self) -> Result<Scale, String> {

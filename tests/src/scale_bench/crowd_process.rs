@@ -2,7 +2,7 @@
 //!
 //! It opens the sessions and prints a [`Tally`]. Then it executes one [`Order`] per line of its
 //! standard input, and answers each with a tally. At the end of the input, it exits without closing
-//! its sessions.
+//! its sessions. Each line is JSON. The crowds for Go and Java do the same.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(super) struct Tally {
     /// Failures whose message names a limit.
     pub(super) limited: u64,
     /// Longest time until a failure.
-    pub(super) slowest_failure: Duration,
+    pub(super) slowest_failure_ms: u64,
     /// Message of one failure. A message that names no limit comes first.
     pub(super) example: Option<String>,
 }
@@ -75,7 +75,7 @@ impl Tally {
         self.succeeded += other.succeeded;
         self.failed += other.failed;
         self.limited += other.limited;
-        self.slowest_failure = self.slowest_failure.max(other.slowest_failure);
+        self.slowest_failure_ms = self.slowest_failure_ms.max(other.slowest_failure_ms);
         self
     }
 
@@ -86,7 +86,7 @@ impl Tally {
                 succeeded: 0,
                 failed: 1,
                 limited: u64::from(why.contains("limit")),
-                slowest_failure: took,
+                slowest_failure_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
                 example: Some(why.clone()),
             },
         }

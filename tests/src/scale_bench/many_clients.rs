@@ -3,13 +3,16 @@
 //! Right after the primary has failed, each session acquires a new lock. All are *served* when the
 //! last of these locks is granted. The guards are checked one lease after the last failure, so only
 //! renewals at the new primary can have kept them valid.
+//!
+//! *Idle* sessions acquire nothing, so they notice a hanging primary only at a renewal. For them, each
+//! failure lasts a whole lease.
 
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::crowd::Crowd;
+use super::crowd::{Crowd, Library};
 use super::crowd_process::{Order, Tally};
 use super::outage::{Change, anywhere};
 use super::probe::{Latencies, ms};
@@ -28,6 +31,8 @@ const IDLE_BYTES_MAX: u64 = 1 << 30;
 /// Size and goals of a case.
 #[derive(Clone, Debug)]
 pub struct ManyClients {
+    library: Library,
+    is_idle: bool,
     connections: u64,
     sessions_each: u64,
     /// Value of the members' `--max-connections`.
@@ -43,6 +48,8 @@ impl ManyClients {
     /// Clients with a connection each. The primary is killed, and the next one is stopped.
     pub fn own_connections(clients: u64) -> ManyClients {
         ManyClients {
+            library: Library::Rust,
+            is_idle: false,
             connections: clients,
             sessions_each: 1,
             limit: None,
@@ -81,17 +88,30 @@ impl ManyClients {
         ManyClients { times: times.unwrap_or(self.times), ..self }
     }
 
+    /// Sets the clients' implementation. Only the one in Rust can share connections.
+    #[must_use]
+    pub fn library(self, library: Library) -> ManyClients {
+        ManyClients { library, ..self }
+    }
+
+    /// Sets whether the sessions stay idle while the primary fails.
+    #[must_use]
+    pub fn idle(self, is_idle: bool) -> ManyClients {
+        ManyClients { is_idle, ..self }
+    }
+
     fn sessions(&self) -> u64 {
         self.connections * self.sessions_each
     }
 
     fn title(&self) -> String {
-        match self.limit {
+        let size = match self.limit {
             Some(limit) => format!("{} clients with a limit of {limit}", self.connections),
             None if self.has_tls => format!("{} clients with TLS", self.connections),
             None if self.sessions_each == 1 => format!("{} clients", self.connections),
             None => format!("{} sessions on {} connections", self.sessions(), self.connections),
-        }
+        };
+        if self.library == Library::Rust { size } else { format!("{size} in {:?}", self.library) }
     }
 }
 
@@ -106,7 +126,8 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
     })?;
     cluster.agree(&anywhere()).await?;
     let began = Instant::now();
-    let (mut crowd, opened) = Crowd::open(&cluster, case.connections, case.sessions_each, scale.lease).await?;
+    let (mut crowd, opened) =
+        Crowd::open(&cluster, case.library, case.connections, case.sessions_each, scale.lease).await?;
     report(admission(case, &opened, began.elapsed()));
     let mut disturbed = Instant::now();
     if case.sessions_each > 1 {
@@ -120,7 +141,12 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
             let before = cluster.agree(&anywhere()).await?;
             disturbed = Instant::now();
             cluster.signal(before.primary, if *change == Change::Kill { Signal::KILL } else { Signal::STOP })?;
-            served = served.add(crowd.execute(Order::Acquire).await?);
+            if case.is_idle {
+                sleep(scale.lease).await;
+                served = crowd.execute(Order::CheckGuard).await?;
+            } else {
+                served = served.add(crowd.execute(Order::Acquire).await?);
+            }
             times.push(disturbed.elapsed());
             let others: Vec<u64> = cluster.live().into_iter().filter(|id| *id != before.primary).collect();
             views = views.max(view(&cluster, &others).await.saturating_sub(before.view));
@@ -131,10 +157,16 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
                 cluster.signal(before.primary, Signal::CONT)?;
             }
         }
+        let what = format!("{}, {}", case.title(), change.name());
+        if case.is_idle {
+            let figure = format!("{} of {} lost so far; view changes: {views}", served.failed, opened.succeeded);
+            report(Outcome::new(what, "idle clients keep their locks", figure, served.failed == 0));
+            continue;
+        }
         let times = Latencies::new(times);
         let time = if case.times == 1 { ms(times.longest()) } else { times.middle_and_worst() };
         report(Outcome::new(
-            format!("{}, {}", case.title(), change.name()),
+            what,
             format!("all are served within {}", ms(case.served_within)),
             format!("{time}; view changes: {views}{}", failures(&served)),
             served.failed == 0 && times.longest() <= case.served_within,
@@ -162,7 +194,7 @@ fn admission(case: &ManyClients, opened: &Tally, took: Duration) -> Outcome {
     let figure = format!(
         "{figure}; {} are refused within {}, {} of them with a message that names the limit",
         opened.failed,
-        ms(opened.slowest_failure),
+        ms(Duration::from_millis(opened.slowest_failure_ms)),
         opened.limited
     );
     if let Some(example) = &opened.example {

@@ -38,6 +38,7 @@ mod table;
 mod teams;
 mod usage;
 
+pub use crowd::Library;
 pub use crowd_process::{CrowdFlags, run_crowd_process};
 pub use many_clients::{ManyClients, run_many_clients};
 pub use one_client::run_one_client;

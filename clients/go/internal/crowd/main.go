@@ -1,0 +1,126 @@
+// Command crowd runs many clients with one lock each, for tests/scale-bench.
+// tests/src/scale_bench/crowd_process.rs describes its input and output.
+//
+// Usage: crowd CLIENTS LEASE_MS SPACING_US
+//
+// The addresses and the files for TLS come from the variables of lockctl.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	plumeria "example.org/plumeria/clients/go"
+)
+
+// Timeout of a connect and of an acquire.
+const answerMax = 30 * time.Second
+
+type holder struct {
+	number int
+	client *plumeria.Client
+	// The first lock, or nil if the client got none.
+	guard *plumeria.Guard
+}
+
+type tally struct {
+	Succeeded        int    `json:"succeeded"`
+	Failed           int    `json:"failed"`
+	Limited          int    `json:"limited"`
+	SlowestFailureMs int64  `json:"slowest_failure_ms"`
+	Example          string `json:"example,omitempty"`
+}
+
+func main() {
+	var clients, leaseMs, spacingUs int
+	if _, err := fmt.Sscan(strings.Join(os.Args[1:], " "), &clients, &leaseMs, &spacingUs); err != nil {
+		log.Fatal("usage: crowd CLIENTS LEASE_MS SPACING_US")
+	}
+	config := plumeria.Config{
+		Lease: time.Duration(leaseMs) * time.Millisecond, ConnectTimeout: answerMax, Logf: func(string, ...any) {},
+	}
+	var all, holders []*holder
+	for number := 0; number < clients; number++ {
+		all = append(all, &holder{number: number})
+	}
+	execute(all, time.Duration(spacingUs)*time.Microsecond, func(h *holder) (err error) {
+		if h.client, err = plumeria.Connect(context.Background(), config); err == nil {
+			h.guard, err = h.acquire("held")
+		}
+		return err
+	})
+	for _, h := range all {
+		if h.guard != nil {
+			holders = append(holders, h)
+		}
+	}
+	for round, lines := 0, bufio.NewScanner(os.Stdin); lines.Scan(); round++ {
+		switch lines.Text() {
+		case `"Acquire"`:
+			execute(holders, 0, func(h *holder) error {
+				// The Rust crowd sends no release either.
+				_, err := h.acquire(fmt.Sprint("round-", round))
+				return err
+			})
+		case `"CheckGuard"`:
+			execute(holders, 0, func(h *holder) error { return h.guard.Err() })
+		default:
+			log.Fatalf("'%s' is not an order", lines.Text())
+		}
+	}
+}
+
+func (h *holder) acquire(prefix string) (*plumeria.Guard, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), answerMax)
+	defer cancel()
+	return h.client.Acquire(ctx, fmt.Sprintf("%s/%d-%d", prefix, os.Getpid(), h.number))
+}
+
+// execute starts the work of one holder per spacing, and prints the tally when all have finished.
+func execute(holders []*holder, spacing time.Duration, work func(*holder) error) {
+	var (
+		sum     tally
+		mu      sync.Mutex
+		running sync.WaitGroup
+	)
+	for _, h := range holders {
+		running.Add(1)
+		go func(h *holder) {
+			defer running.Done()
+			time.Sleep(time.Duration(h.number) * spacing)
+			began := time.Now()
+			err := work(h)
+			mu.Lock()
+			defer mu.Unlock()
+			sum.add(err, time.Since(began))
+		}(h)
+	}
+	running.Wait()
+	if err := json.NewEncoder(os.Stdout).Encode(sum); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func (t *tally) add(err error, took time.Duration) {
+	if err == nil {
+		t.Succeeded++
+		return
+	}
+	if t.Failed == t.Limited {
+		t.Example = err.Error()
+	}
+	t.Failed++
+	if strings.Contains(err.Error(), "limit") {
+		t.Limited++
+	}
+	if took.Milliseconds() > t.SlowestFailureMs {
+		t.SlowestFailureMs = took.Milliseconds()
+	}
+}
