@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::connection::Socket;
+use crate::greetings::{Greeting, Greetings, Progress, RoundTrip};
 use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, Role, Welcome, handshake};
@@ -79,24 +80,43 @@ pub async fn dial_with(
     hello: &Hello,
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    Dial { tls, hello, timeout }.endpoint(look_up::of_this_process(), endpoint).await
+    dial_resuming(tls, endpoint, hello, timeout, None).await
+}
+
+/// Does the same as [`dial_with`], but continues an earlier dial from `greetings`, and stores an unfinished one
+/// there. All these dials must have the same `tls` and `hello`.
+///
+/// # Errors
+/// See [`DialError`].
+pub async fn dial_resuming(
+    tls: Option<(&Tls, Expected)>,
+    endpoint: &Endpoint,
+    hello: &Hello,
+    timeout: Duration,
+    greetings: Option<&Greetings>,
+) -> Result<(Connection, u128, u64), DialError> {
+    Dial { tls, hello, timeout, greetings }.endpoint(look_up::of_this_process(), endpoint).await
 }
 
 /// A connection, with the listener's cluster and member id.
-type Dialled = (Connection, u128, u64);
+pub(crate) type Dialled = (Connection, u128, u64);
 
 /// The arguments of a dial, except its target.
 struct Dial<'a> {
     tls: Option<(&'a Tls, Expected)>,
     hello: &'a Hello,
     timeout: Duration,
+    greetings: Option<&'a Greetings>,
 }
 
 impl Dial<'_> {
     async fn endpoint(&self, hosts: &LookUps, endpoint: &Endpoint) -> Result<Dialled, DialError> {
         match endpoint {
             Endpoint::Tcp(name) => self.host(hosts, name).await,
-            Endpoint::Unix(path) => self.greet(Socket::Unix(self.step(UnixStream::connect(path)).await??)).await,
+            Endpoint::Unix(path) => {
+                let socket = Socket::Unix(self.step(UnixStream::connect(path)).await??);
+                Greeting::new(self.greet(socket), None).finish(self.timeout).await
+            }
         }
     }
 
@@ -108,8 +128,7 @@ impl Dial<'_> {
         hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
         let mut failures = Vec::new();
         for address in addresses {
-            let dialled = async { self.greet(Socket::tcp(self.step(connect(address)).await??)?).await };
-            match dialled.await {
+            match self.address(address).await {
                 // A refusal comes from a member, so its address is right.
                 answer @ (Ok(_) | Err(DialError::Refused(_))) => {
                     hosts.on_answer(name, address);
@@ -125,32 +144,45 @@ impl Dial<'_> {
         Err(failure.unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the name has no address").into()))
     }
 
-    /// Makes the TLS handshake and exchanges the first frames.
-    async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
-        let mut connection = match self.tls {
-            None => Connection::plain(socket),
-            Some((tls, expected)) => {
-                // Boxed, because the handshake is many times as large as the rest of this future.
-                let secured = self.step(Box::pin(handshake::connect(tls, expected, socket))).await?;
-                Connection::secure(secured.map_err(DialError::Tls)?)
+    async fn address(&self, address: SocketAddr) -> Result<Dialled, DialError> {
+        if let Some(earlier) = self.greetings.and_then(|greetings| greetings.resume(address)) {
+            // Any other failure may be old, so it says nothing about the member's present state.
+            if let result @ (Ok(_) | Err(DialError::Timeout(_))) = earlier.finish(self.timeout).await {
+                return result;
             }
-        };
-        let exchange = async {
-            self.hello.write(&mut connection).await?;
-            Welcome::read(&mut connection).await
-        };
-        match self.step(exchange).await?.map_err(hello_error)? {
-            (Welcome::Accepted { cluster, member }, revision) => {
-                connection.set_revision(revision);
-                Ok((connection, cluster, member))
-            }
-            (Welcome::Refused(reason), _) => Err(DialError::Refused(reason)),
         }
+        let socket = Socket::tcp(self.step(connect(address)).await??)?;
+        Greeting::new(self.greet(socket), self.greetings.zip(Some(address))).finish(self.timeout).await
+    }
+
+    /// Makes the TLS handshake and exchanges the first frames.
+    fn greet(&self, socket: Socket) -> RoundTrip {
+        let hello = *self.hello;
+        let Some((tls, expected)) = self.tls else { return Box::pin(exchange(Connection::plain(socket), hello)) };
+        let tls = tls.clone();
+        Box::pin(async move {
+            let secured = handshake::connect(&tls, expected, socket).await.map_err(DialError::Tls)?;
+            Ok(Progress::Next(Box::pin(exchange(Connection::secure(secured), hello))))
+        })
     }
 
     /// Limits the time for one round trip.
     async fn step<T>(&self, work: impl Future<Output = T>) -> Result<T, DialError> {
         tokio::time::timeout(self.timeout, work).await.map_err(|_| DialError::Timeout(self.timeout))
+    }
+}
+
+async fn exchange(mut connection: Connection, hello: Hello) -> Result<Progress, DialError> {
+    let frames = async {
+        hello.write(&mut connection).await?;
+        Welcome::read(&mut connection).await
+    };
+    match frames.await.map_err(hello_error)? {
+        (Welcome::Accepted { cluster, member }, revision) => {
+            connection.set_revision(revision);
+            Ok(Progress::Done(Box::new((connection, cluster, member))))
+        }
+        (Welcome::Refused(reason), _) => Err(DialError::Refused(reason)),
     }
 }
 
@@ -253,7 +285,7 @@ mod tests {
     /// Returns the id of the member that answers at a name.
     async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
-        let dialled = Dial { tls: None, hello: &hello, timeout: TIMEOUT }.host(hosts, NAME).await;
+        let dialled = Dial { tls: None, hello: &hello, timeout: TIMEOUT, greetings: None }.host(hosts, NAME).await;
         dialled.map(|(_, _, member)| member)
     }
 

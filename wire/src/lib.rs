@@ -40,6 +40,7 @@ mod connection;
 mod descriptors;
 mod dial;
 mod endpoint;
+mod greetings;
 mod handshake;
 mod hello;
 pub mod input;
@@ -55,8 +56,9 @@ mod tls;
 
 pub use codec::{MAX_FRAME_BYTES, Postcard, Transport, add_frame, innermost, messages, transport, transport_after};
 pub use connection::Connection;
-pub use dial::{DialError, dial, dial_with};
+pub use dial::{DialError, dial, dial_resuming, dial_with};
 pub use endpoint::{Endpoint, EndpointError};
+pub use greetings::Greetings;
 pub use hello::{HELLO_TIMEOUT, Hello, HelloError, REVISION, Role, VERSION, Welcome};
 pub use listener::Listener;
 pub use read_share::ReadShare;

@@ -178,6 +178,7 @@ async fn run(
     let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
     loop {
         core.revision = connection.revision();
+        connection.set_lease(core.lease());
         context.inbox.take(|session| core.on_work(session));
         let now = Clocks::now();
         let mut ended = Vec::new();

@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use lock_protocol::{LockServiceClient, ViewSummary};
 use wire::route::Route;
-use wire::{DialError, Endpoint, Tls};
+use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
-use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, dial_service};
+use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, dial_service, resume_service};
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
@@ -96,8 +96,10 @@ impl Cluster {
         &self,
         endpoint: &Endpoint,
         timeout: Duration,
+        greetings: Option<&Greetings>,
     ) -> Result<(LockServiceClient, Ends), DialError> {
-        let (service, ends) = dial_service(endpoint, self.tls.as_ref(), timeout).await?;
+        let greetings = greetings.filter(|_| !self.may_be_shared(endpoint));
+        let (service, ends) = resume_service(endpoint, self.tls.as_ref(), timeout, greetings).await?;
         if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(ends.cluster))
             && own != other
             && !self.identity.has_lease()
@@ -113,6 +115,11 @@ impl Cluster {
         }
         self.check(ends.cluster).map_err(DialError::Refused)?;
         Ok((service, ends))
+    }
+
+    /// Whether the address may lead to another member each time, like that of a load balancer.
+    fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
+        self.endpoints == std::slice::from_ref(endpoint) && !self.identity.addresses().contains(&endpoint.to_string())
     }
 
     /// Returns an error if the client must not believe a server with this cluster id.

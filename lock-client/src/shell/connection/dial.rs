@@ -7,7 +7,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use wire::{Endpoint, Expected, Hello, Role, Tls};
+use wire::{Endpoint, Expected, Greetings, Hello, Role, Tls};
 
 use crate::core::clerk::Pause;
 use crate::shell::connection::written::{Releases, Reporting};
@@ -86,9 +86,19 @@ pub(crate) async fn dial_service(
     tls: Option<&Tls>,
     timeout: Duration,
 ) -> Result<(LockServiceClient, Ends), wire::DialError> {
+    resume_service(endpoint, tls, timeout, None).await
+}
+
+/// Like [`dial_service`], but continues an earlier dial from `greetings`.
+pub(crate) async fn resume_service(
+    endpoint: &Endpoint,
+    tls: Option<&Tls>,
+    timeout: Duration,
+    greetings: Option<&Greetings>,
+) -> Result<(LockServiceClient, Ends), wire::DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    let (connection, cluster, _) = wire::dial_with(tls, endpoint, &hello, timeout).await?;
+    let (connection, cluster, _) = wire::dial_resuming(tls, endpoint, &hello, timeout, greetings).await?;
     let revision = connection.revision();
     let (transport, written) = Reporting::new(wire::transport(connection));
     let mut config = tarpc::client::Config::default();

@@ -20,7 +20,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof, WAITS_REVISION};
 use tarpc::client::RpcError;
 use tokio::sync::mpsc::UnboundedReceiver;
-use wire::{DialError, Endpoint};
+use wire::{DialError, Endpoint, Greetings};
 
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
 use crate::shell::connection::calls::Calls;
@@ -29,6 +29,9 @@ use crate::shell::connection::dial::{Ends, Server, broke, context, pause_for};
 use crate::shell::connection::other_member::OtherMember;
 use crate::shell::connection::released_member::{Callbacks, Dialled};
 use crate::shell::connection::written::Releases;
+
+/// Longest wait for a welcome on one connection, unless half of the lease is shorter.
+const WELCOME_MAX: Duration = Duration::from_secs(10);
 
 /// Result of a call or a dial.
 enum Done {
@@ -52,6 +55,8 @@ pub(crate) struct Connection {
     /// Exists if the server has an earlier version.
     callbacks: Option<Callbacks>,
     other: OtherMember,
+    /// The places in the queues of slow members, while no primary answers (L32).
+    greetings: Greetings,
 }
 
 impl Connection {
@@ -73,6 +78,7 @@ impl Connection {
             calls,
             callbacks: None,
             other,
+            greetings: Greetings::default(),
         };
         connection.on_connected(service, ends);
         connection
@@ -131,6 +137,11 @@ impl Connection {
         self.server.as_ref().map_or(0, |server| server.revision)
     }
 
+    /// Takes the shortest lease of the sessions.
+    pub(crate) fn set_lease(&mut self, lease: Duration) {
+        self.greetings.age_max = (lease / 2).min(WELCOME_MAX);
+    }
+
     /// The session is over.
     pub(crate) fn forget(&mut self, session: SessionId) {
         self.callbacks.iter_mut().for_each(|callbacks| callbacks.close(session));
@@ -146,11 +157,15 @@ impl Connection {
             }
             ClerkEffect::Dial { endpoint, pause, timeout } => {
                 let other = std::mem::take(&mut self.other);
-                self.calls.push(dial(other, endpoint.clone(), Arc::clone(&self.cluster), pause, timeout).boxed());
+                self.calls.push(
+                    dial(other, endpoint.clone(), Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout)
+                        .boxed(),
+                );
                 self.endpoint = endpoint;
             }
             ClerkEffect::Attach(proofs) => self.attach(proofs),
             ClerkEffect::Serve => {
+                self.greetings.clear();
                 self.program.set_server(self.server.clone());
                 if self.callbacks.is_none() {
                     self.fetch_notices();
@@ -182,9 +197,12 @@ impl Connection {
                 Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
             }),
             ClerkEffect::AskOther { endpoint, pause, timeout } => {
-                self.other.ask(endpoint, Arc::clone(&self.cluster), pause, timeout);
+                self.other.ask(endpoint, Arc::clone(&self.cluster), self.greetings.clone(), pause, timeout);
             }
-            ClerkEffect::LeaveOther => self.other = OtherMember::default(),
+            ClerkEffect::LeaveOther => {
+                self.other = OtherMember::default();
+                self.greetings.clear();
+            }
         }
     }
 
@@ -230,7 +248,14 @@ impl Connection {
     }
 }
 
-async fn dial(other: OtherMember, endpoint: Endpoint, cluster: Arc<Cluster>, pause: Pause, timeout: Duration) -> Done {
+async fn dial(
+    other: OtherMember,
+    endpoint: Endpoint,
+    cluster: Arc<Cluster>,
+    greetings: Greetings,
+    pause: Pause,
+    timeout: Duration,
+) -> Done {
     let began = Instant::now();
     if let Some((service, ends)) = other.connection_to(&endpoint, pause.most).await
         && cluster.check(ends.cluster).is_ok()
@@ -239,7 +264,7 @@ async fn dial(other: OtherMember, endpoint: Endpoint, cluster: Arc<Cluster>, pau
     }
     let waited = began.elapsed();
     pause_for(Pause { least: pause.least.saturating_sub(waited), most: pause.most.saturating_sub(waited) }).await;
-    match cluster.dial(&endpoint, timeout).await {
+    match cluster.dial(&endpoint, timeout, Some(&greetings)).await {
         Ok((service, ends)) => Done::Connected(service, ends),
         Err(error) => {
             let is_timeout = matches!(error, DialError::Timeout(_));

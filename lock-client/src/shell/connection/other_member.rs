@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, pending};
 use lock_protocol::{LockServiceClient, ViewSummary};
 use tokio::time::timeout;
-use wire::Endpoint;
+use wire::{Endpoint, Greetings};
 
 use crate::core::clerk::Pause;
 use crate::shell::connection::cluster::Cluster;
@@ -34,12 +34,19 @@ pub(crate) struct OtherMember {
 
 impl OtherMember {
     /// Asks the member after the pause. `limit` applies to each round trip.
-    pub(crate) fn ask(&mut self, endpoint: Endpoint, cluster: Arc<Cluster>, pause: Pause, limit: Duration) {
+    pub(crate) fn ask(
+        &mut self,
+        endpoint: Endpoint,
+        cluster: Arc<Cluster>,
+        greetings: Greetings,
+        pause: Pause,
+        limit: Duration,
+    ) {
         let open = self.connection.take().filter(|connection| connection.endpoint == endpoint);
         let member = endpoint.clone();
         let question = async move {
             pause_for(pause).await;
-            ask(open, endpoint, cluster, limit).await
+            ask(open, endpoint, cluster, greetings, limit).await
         };
         self.question = Some((member, question.boxed()));
     }
@@ -69,11 +76,17 @@ impl OtherMember {
     }
 }
 
-async fn ask(open: Option<Connection>, endpoint: Endpoint, cluster: Arc<Cluster>, limit: Duration) -> MemberAnswer {
+async fn ask(
+    open: Option<Connection>,
+    endpoint: Endpoint,
+    cluster: Arc<Cluster>,
+    greetings: Greetings,
+    limit: Duration,
+) -> MemberAnswer {
     let connection = match open {
         Some(connection) => connection,
         None => {
-            let (service, ends) = cluster.dial(&endpoint, limit).await.ok()?;
+            let (service, ends) = cluster.dial(&endpoint, limit, Some(&greetings)).await.ok()?;
             Connection { endpoint, service, ends }
         }
     };
@@ -95,7 +108,13 @@ mod tests {
         {
             let mut member = OtherMember::default();
             let own = Cluster::new(vec![asked.clone()], None, Default::default());
-            member.ask(asked.clone(), own, Pause::new(Duration::from_millis(10), Duration::ZERO), long);
+            member.ask(
+                asked.clone(),
+                own,
+                Greetings::default(),
+                Pause::new(Duration::from_millis(10), Duration::ZERO),
+                long,
+            );
             assert_eq!(member.connection_to(dialled, limit).await.is_some(), takes_over, "{dialled} {limit:?}");
         }
     }

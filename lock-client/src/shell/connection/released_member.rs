@@ -108,7 +108,7 @@ pub(crate) async fn renew(
     keep_alives: Vec<KeepAlive>,
 ) -> Result<ClerkEvent, String> {
     let on_own_connection = async |keep_alives: &[KeepAlive]| {
-        let dialled = cluster.dial(&endpoint, DIAL_TIMEOUT_MAX).await;
+        let dialled = cluster.dial(&endpoint, DIAL_TIMEOUT_MAX, None).await;
         let (service, _ends) = dialled.map_err(|error| error.to_string())?;
         keep_alive_each(&service, keep_alives).await
     };

@@ -187,6 +187,6 @@ impl Dials {
 async fn dial(endpoint: Endpoint, cluster: Arc<Cluster>, pause: Duration, timeout: Duration) -> Dialled {
     pause_for(Pause::new(pause, Duration::ZERO)).await;
     let started = Instant::now();
-    let dialled = cluster.dial(&endpoint, timeout).await;
+    let dialled = cluster.dial(&endpoint, timeout, None).await;
     (endpoint, dialled, started.elapsed())
 }
