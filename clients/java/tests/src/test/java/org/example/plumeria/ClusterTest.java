@@ -152,8 +152,12 @@ class ClusterTest {
     void aQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         run("lock-server", "certs", tls.toString(), "--member=1", "--client=me");
-        String rule = "[[rule]]\nclient = 'me'\nmay = ['acquire', 'list']\n"
-                + "quota = { sessions = 2, lock-entries = 16, watches = 0, marks = 0 }\n";
+        String rule = """
+                [[rule]]
+                client = 'me'
+                may = ['acquire', 'list']
+                quota = { sessions = 2, lock-entries = 16, watches = 0, marks = 0 }
+                """;
         Files.writeString(dir.resolve("rules"), rule);
         String address = anyAddress();
         Builder builder = Plumeria.builder()
