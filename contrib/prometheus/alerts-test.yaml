@@ -361,3 +361,17 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="PlumeriaQuotaReached", job="a"}', value: 1}
+
+  - name: the history cannot be written
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_history_records_total{job="a", result="failed"}', values: 0x5 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaHistoryNotWritten", job="a"}', value: 1}

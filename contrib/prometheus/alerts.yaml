@@ -222,3 +222,11 @@ groups:
         annotations:
           summary: "A quota of {{ $labels.job }} has refused requests."
           description: "`lockctl usage` names the client."
+
+      - alert: PlumeriaHistoryNotWritten
+        expr: increase(plumeria_history_records_total{result="failed"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its history."
+          description: "Check the disk of its data directory."
