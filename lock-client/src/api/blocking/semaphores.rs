@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use lock_protocol::{ForceRelease, ForcedGrant, Listed, Listing, LockName, Mark, Period, SessionEntry};
+use lock_protocol::{ForceRelease, ForcedGrant, Job, Listed, Listing, LockName, Mark, Period, SessionEntry};
 
 use super::{LockClient, block_on};
-use crate::api::once::{Once, OnceError, Retry, Run};
+use crate::api::once::{Once, OnceError, Retry, Run, RunRequest};
 use crate::api::semaphores::{Permit, PermitError};
 use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 use crate::core::wait_graph::{Deadlock, WaitGraph};
@@ -26,6 +26,22 @@ impl LockClient {
     /// See [`OnceError`].
     pub fn run_once(&self, name: impl AsRef<str>, period: Period, retry: Retry) -> Result<Once, OnceError> {
         block_on(self.client.run_once(name, period, retry))
+    }
+
+    /// See [`crate::LockClient::run_once_with`].
+    ///
+    /// # Errors
+    /// See [`OnceError`].
+    pub fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
+        block_on(self.client.run_once_with(name, request))
+    }
+
+    /// See [`crate::LockClient::latest_run`].
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub fn latest_run(&self, name: impl AsRef<str>) -> Result<Option<Job>, QueryError> {
+        block_on(self.client.latest_run(name))
     }
 
     /// See [`crate::LockClient::semaphores`].
