@@ -1,7 +1,9 @@
 //! The handler that turns the requests of a session into ops.
 
+use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt;
 use lock_protocol::{Command, Outcome, Refusal, Request, Submission, TEAM_REVISION};
 
 use super::service::Service;
@@ -27,19 +29,37 @@ impl Service {
         // A denied acquire can be the repetition of one that waits since its rule existed.
         let withdraws = denied.iter().any(Option::is_some) && edge.uses_revision(TEAM_REVISION);
         let lane = if requests.iter().all(only_frees) { Lane::Release } else { Lane::Acquire };
+        let has_release = requests.iter().any(releases);
         let op = |(request, denied): (Request, &Option<Outcome>)| match quota {
             _ if denied.is_some() => withdraws.then_some(Op::Withdraw { session, request }),
             Some(quota) if !only_frees(&request) => Some(Op::RequestWithin { session, floor, request, quota }),
             _ => Some(Op::Request { session, floor, request }),
         };
         let commands: Vec<_> = requests.into_iter().zip(&denied).filter_map(op).map(|op| op.encode()).collect();
-        let room = self.visitor.share.room(lane, &commands).await?;
-        let executed = answers::outcomes(room.until(edge.handle.submit_all(commands)).await)?;
+        let executed = self.submit_all(lane, commands, has_release).await?;
         let outcomes =
             if withdraws { after_withdrawals(denied, executed) } else { answers::in_place(denied, executed) };
         edge.counters.outcomes(&outcomes);
         edge.counters.acquired(acquires, began.elapsed());
         Ok(outcomes)
+    }
+
+    /// A client may exit as soon as its release is written (C2), which can cancel this call. So a release
+    /// that finds no room waits in a task. The backlog of the connection limits these tasks.
+    async fn submit_all(&self, lane: Lane, commands: Vec<Vec<u8>>, has_release: bool) -> Result<Vec<Outcome>, Refusal> {
+        let room = match has_release {
+            true => self.visitor.share.room(lane, &commands).now_or_never(),
+            false => Some(self.visitor.share.room(lane, &commands).await),
+        };
+        if let Some(room) = room {
+            return answers::outcomes(room?.until(self.edge.handle.submit_all(commands)).await);
+        }
+        let (visitor, handle) = (Arc::clone(&self.visitor), self.edge.handle.clone());
+        let task = tokio::spawn(async move {
+            let room = visitor.share.room(lane, &commands).await?;
+            answers::outcomes(room.until(handle.submit_all(commands)).await)
+        });
+        task.await.unwrap_or(Err(Refusal::ViewChanging))
     }
 
     /// In a state of an earlier version, marks take lock entries until they get their own budget.
@@ -68,6 +88,10 @@ impl Service {
 fn after_withdrawals(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Outcome> {
     let both = denied.into_iter().zip(executed);
     both.map(|(denied, outcome)| denied.filter(|_| outcome == Outcome::Gone).unwrap_or(outcome)).collect()
+}
+
+fn releases(request: &Request) -> bool {
+    matches!(request.command, Command::Release { .. } | Command::ReleasePermit { .. })
 }
 
 fn only_frees(request: &Request) -> bool {
