@@ -16,12 +16,14 @@ use super::time::ServiceTime;
 
 impl Machine {
     pub(super) fn on_evict(&mut self, session: SessionId, now: bool) -> Reply {
+        // A recovery changes data under the locks of a dead session, so it counts like a lock.
+        let is_recovering = self.recoveries_of(session).0.next().is_some();
         let Some(entry) = self.sessions.get_mut(session).filter(|entry| !entry.dead) else {
             return Reply::Evicted { answer: Evicted::NotFound, more: false };
         };
         (entry.is_evicted, entry.changed) = (true, self.applied);
         let permits = self.semaphores.of_session(session).map_or(0, |owned| owned.counts.held);
-        if now || (entry.held.is_empty() && permits == 0) {
+        if now || (entry.held.is_empty() && permits == 0 && !is_recovering) {
             self.statistics.forced += entry.held.len() as u64;
             self.end_now(session, Ending::Abandoned);
             return Reply::Evicted { answer: Evicted::Ended, more: false };
