@@ -47,7 +47,11 @@ impl Watcher {
         if !watchers.log.lock().is_watched(&fetch.prefix) {
             return Ok(E::LOST);
         }
-        let mut call = self.call(client, E::KIND, &fetch.prefix)?;
+        // The earlier connection may still have the place, so a limit must not end the watch.
+        let mut call = self.call(client, E::KIND, &fetch.prefix).map_err(|refusal| match refusal {
+            Refusal::Invalid(limit) => Refusal::Busy(limit),
+            other => other,
+        })?;
         let changes = watchers.fetch(fetch).await;
         call.has_fetched = true;
         drop(call);
