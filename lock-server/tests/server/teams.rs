@@ -125,9 +125,20 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
 }
 
 #[test]
-fn a_client_that_no_rule_names_neither_opens_a_session_nor_uses_that_of_another_uri() {
+fn a_lower_quota_also_limits_a_client_without_rights() {
     run(async {
         let (secured, _) = start(RULES);
+        let other = secured.client("other").await;
+        other.open(1).await;
+        other.open(2).await;
+        assert!(matches!(other.refused_open().await, Refusal::Denied(_)));
+    });
+}
+
+#[test]
+fn a_client_that_no_rule_names_gets_few_sessions_and_cannot_use_that_of_another_uri() {
+    run(async {
+        let (secured, _) = start(&RULES.replace("sessions = 2", "sessions = 100"));
         let session = secured.client(SHOP).await.open(1).await;
         let other = secured.client("spiffe://example.org/shop").await;
         for nonce in 100..116 {

@@ -356,7 +356,7 @@ impl Service {
         // Without a quota, an open does not prevent a downgrade of the members.
         let (mut quota, denial) = (self.caller.quota(), self.caller.may_anything("open a session").err());
         if denial.is_some() {
-            quota.sessions = Some(SESSIONS_WITHOUT_RIGHTS);
+            quota.sessions = Some(quota.sessions.unwrap_or(u64::MAX).min(SESSIONS_WITHOUT_RIGHTS));
         }
         let has_owner = self.edge.uses_revision(TEAM_REVISION)
             || (quota != Quota::default() && self.edge.allows_revision(TEAM_REVISION));
