@@ -136,7 +136,8 @@ monitoring:
   # The dashboard shows all clusters, so enable it for only one of them.
   dashboard: false
 
-# env sets variables of the members: RUST_LOG, LOCK_SERVER_LOG_FORMAT, LOCK_SERVER_MAX_CONNECTIONS and
+# env sets variables of the members: RUST_LOG, LOCK_SERVER_LOG_FORMAT, LOCK_SERVER_MAX_CONNECTIONS,
+# LOCK_SERVER_NETWORK_THREADS, LOCK_SERVER_HISTORY_MIB, LOCK_SERVER_HISTORY_THRESHOLD and
 # LOCK_SERVER_OTLP_ENDPOINT. See `lock-server --help`.
 env: {}
 
