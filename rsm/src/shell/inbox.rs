@@ -6,7 +6,7 @@
 //! without a deadlock.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::Thread;
 
@@ -92,10 +92,12 @@ pub(super) enum Ending {
 /// The queue as other threads see it.
 pub(super) struct Inbox {
     requests: Sender<Request>,
-    /// The replica, and its thread, which must be unparked for each request in the queue.
+    /// The replica, and its thread, which is unparked for the requests in the queue.
     replica: OnceLock<(Weak<dyn AtOnce>, Thread)>,
     waiting_commands: AtomicUsize,
     message_bytes: AtomicUsize,
+    /// See [`Inbox::set_gathering`].
+    is_gathering: AtomicBool,
     durable: AtomicU64,
     no_room: Mutex<Vec<Viewstamp>>,
     damage: Mutex<Vec<Damage>>,
@@ -113,6 +115,7 @@ impl Inbox {
             replica: OnceLock::new(),
             waiting_commands: AtomicUsize::new(0),
             message_bytes: AtomicUsize::new(0),
+            is_gathering: AtomicBool::new(false),
             durable: AtomicU64::new(0),
             no_room: Mutex::default(),
             damage: Mutex::default(),
@@ -129,12 +132,22 @@ impl Inbox {
         drop(self.replica.set((replica, std::thread::current())));
     }
 
-    /// Adds a request to the queue, and wakes the replica thread.
+    /// Says whether new commands have to wait for the next entry anyway. They then do not wake the replica
+    /// thread, so its next wait must end when that entry is due. Call it before the thread checks the queue.
+    pub(super) fn set_gathering(&self, is_gathering: bool) {
+        self.is_gathering.store(is_gathering, Ordering::SeqCst);
+    }
+
+    /// Adds a request to the queue, and wakes the replica thread if it has to act.
     fn enqueue(&self, request: Request) -> Result<(), Rejection> {
+        let can_wait = matches!(request, Request::SubmitAll { .. });
         self.requests.try_send(request).map_err(|error| match error {
             TrySendError::Full(_) => Rejection::Busy,
             TrySendError::Disconnected(_) => Rejection::NotPrimary { hint: None },
         })?;
+        if can_wait && self.is_gathering.load(Ordering::SeqCst) {
+            return Ok(());
+        }
         if let Some((_, thread)) = self.replica.get() {
             thread.unpark();
         }

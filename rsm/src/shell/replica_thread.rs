@@ -38,7 +38,7 @@ const ROUND_MAX_REQUESTS: usize = 1024;
 const CALM_MAX_OPS: u64 = 4;
 /// Under load, commands wait until the last entry is committed or this old, in µs. They then share one entry,
 /// its messages and its flushes. The limit keeps several entries in flight on slow links.
-const GATHER_MAX: Micros = 1_000;
+const GATHER_MAX: Micros = 4_000;
 /// Maximum number of messages that wait for records. More are dropped. This happens only if the
 /// medium hangs.
 const HELD_MAX_MESSAGES: usize = 4096;
@@ -117,8 +117,9 @@ struct Held {
 }
 
 impl<S: RecordStore> ReplicaThread<S> {
-    /// Time until the next round is due.
+    /// Announces a pause to the inbox, and returns the time until the next round is due.
     pub(super) fn pause(&self) -> Duration {
+        self.inbox.set_gathering(self.state.gathers_until.is_some());
         let next = self.state.gathers_until.unwrap_or(Micros::MAX).min(self.state.next_tick);
         Duration::from_micros(next.saturating_sub(self.clock.now()))
     }
