@@ -93,8 +93,8 @@ test('the cluster records the outcome of each run', async ({ locks, name }) => {
   const fail = () => Promise.reject(new RangeError());
   await assert.rejects(locks.runOnce(`${name}/1`, ONCE, fail), RangeError);
   await locks.runOnce(`${name}/2`, ONCE, () => {});
-  const [first, second] = JSON.parse(lockctl('marks', '--json', name));
-  assert.deepEqual([first.job.outcome, second.job.outcome], ['failed', 'succeeded']);
+  const [first, second] = JSON.parse(lockctl('marks', '--jobs', '--json', name));
+  assert.deepEqual([first.outcome, second.outcome], ['failed', 'succeeded']);
 });
 
 test('a wrong limit, weight or period is named', async ({ locks, name }) => {

@@ -126,7 +126,7 @@ def test_the_cluster_records_the_outcome_of_each_run(client, name):
     with pytest.raises(ZeroDivisionError):
         client.run_once(name + "/2", lambda run: 1 / 0, **ONCE)
     client.run_once(name + "/3", repr, **ONCE)
-    jobs = [mark["job"] for mark in json.loads(lockctl("marks", "--json", name))]
+    jobs = json.loads(lockctl("marks", "--jobs", "--json", name))
     assert [job["outcome"] for job in jobs] == ["failed", "failed", "succeeded"]
 
 

@@ -282,7 +282,7 @@ class WaitsTest {
             throw new IllegalStateException();
         }));
         client.job("outcome/2", day, Duration.ZERO).begin().close();
-        String jobs = lockctl(cluster.endpoints(), "marks", "--json", "outcome/");
+        String jobs = lockctl(cluster.endpoints(), "marks", "--jobs", "--json", "outcome/");
         assertTrue(jobs.matches("(?s).*\"succeeded\".*\"failed\".*\"unknown\".*"), jobs);
     }
 
