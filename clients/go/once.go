@@ -206,7 +206,8 @@ func (r *runRecord) report(hasSucceeded bool) bool {
 		return false
 	}
 	r.isOpen = false
-	ctx, cancel := context.WithTimeout(context.Background(), answerWait)
+	// The wait ends before the lease. Otherwise the release would report a loss for finished work.
+	ctx, cancel := context.WithTimeout(context.Background(), shorter(answerWait, r.guard.ValidFor()/2))
 	defer cancel()
 	if hasSucceeded && r.job.RetryAfterFailure {
 		// This outcome marks the period, so it is worth a wait until the guard ends.

@@ -176,8 +176,16 @@ impl Run {
     /// # Errors
     /// See [`OnceError`]. Another caller may then run the job again.
     pub async fn succeeded(&self) -> Result<(), OnceError> {
-        let reported = self.end(RunOutcome::Succeeded).await;
-        if self.retry == Retry::Never { Ok(()) } else { reported }
+        let report = self.end(RunOutcome::Succeeded);
+        if self.retry == Retry::AfterFailure {
+            return report.await;
+        }
+        if let Ok(shared) = self.guard.exclusive_session() {
+            // The wait ends before the lease. Otherwise the caller would report a loss for finished work.
+            let limited = async { shared.within(self.guard.time_left() / 2, report).await.ok_or(()) };
+            drop(shared.confine((), limited).await);
+        }
+        Ok(())
     }
 
     /// Reports the outcome. The first one stays. With [`Retry::AfterFailure`], a success marks the

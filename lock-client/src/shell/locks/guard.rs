@@ -75,7 +75,12 @@ impl LockGuard {
     /// The thread, process or machine can stop between this call and your next write, and the lease
     /// can end in that time. [`LockGuard::token`] protects such a write.
     pub fn is_valid(&self) -> bool {
-        !self.validity.check(|| self.local.valid_for(self.key)).is_zero()
+        !self.time_left().is_zero()
+    }
+
+    /// Like [`LockGuard::valid_for`], but makes no promise.
+    pub(crate) fn time_left(&self) -> Duration {
+        self.validity.check(|| self.local.valid_for(self.key))
     }
 
     /// Time for which the guard stays valid even if the lease is not renewed; zero if it is

@@ -61,7 +61,9 @@ final class Run {
                 return CompletableFuture.completedFuture(false);
             }
             CompletableFuture<Boolean> answer = clerk.queries.start(guard.name(), end(outcome), false);
-            Future<?> timeout = clerk.after(clerk.answerTimeout(), () -> answer.cancel(false));
+            // The wait ends before the lease. Otherwise the release would report a loss for finished work.
+            long limit = Math.min(clerk.answerTimeout(), clerk.leaseLeft() / 2);
+            Future<?> timeout = clerk.after(limit, () -> answer.cancel(false));
             return CompletableFuture.anyOf(answer, guard.ended()).handle((result, failure) -> {
                 timeout.cancel(false);
                 return answer.cancel(false);
