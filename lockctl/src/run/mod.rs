@@ -82,7 +82,8 @@ async fn run_locked(
     environment.extend(period.map(|period| ("LOCK_PERIOD", utc(period.from_ms()))));
     environment.push(nesting::variable(&held.client, request, common));
     let mut ended = run_command(options, &held, environment, &mut signals).await;
-    if let (Some(once), Some(outcome)) = (once, outcome(&ended))
+    let is_held_too_long = options.max_hold.is_some_and(|most| begun.elapsed() >= most) && !held.valid_for().is_zero();
+    if let (Some(once), Some(outcome)) = (once, outcome(&ended, is_held_too_long))
         && let Err(failure) = period_request::end(once, &held, outcome).await
     {
         say(&failure.line);
@@ -98,10 +99,10 @@ async fn run_locked(
     Ok(exit)
 }
 
-/// The outcome to report. A lost run needs no report, which could only wait for a cluster that is away.
-fn outcome(ended: &Result<(u8, bool), Failure>) -> Option<RunOutcome> {
+/// The outcome to report. A lost lease needs no report, which could only wait for a cluster that is away.
+fn outcome(ended: &Result<(u8, bool), Failure>, is_held_too_long: bool) -> Option<RunOutcome> {
     match ended {
-        Ok((_, true)) => None,
+        Ok((_, true)) => is_held_too_long.then_some(RunOutcome::Lost),
         Ok((exit::OK, false)) => Some(RunOutcome::Succeeded),
         Ok((exit, false)) | Err(Failure { exit, .. }) => Some(RunOutcome::Failed { status: Some((*exit).into()) }),
     }

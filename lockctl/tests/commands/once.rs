@@ -187,7 +187,8 @@ fn each_end_of_a_command_has_its_outcome() {
         ("--max-hold 200ms --grace 50ms", "deaf", "trap '' TERM; sleep 600", 76, RunOutcome::Lost),
     ] {
         let (exit, _, stderr) = today.run(&server, &format!("{options} {name}"), script);
-        assert_eq!((exit, latest(&server, name).outcome), (status, outcome), "{name}: {stderr}");
+        let job = latest(&server, name);
+        assert_eq!((exit, job.outcome, job.ended_ms.is_some()), (status, outcome, true), "{name}: {stderr}");
         assert_eq!(stderr.contains("longer than --max-hold"), outcome == RunOutcome::Lost, "{stderr}");
     }
     let script = tempfile::NamedTempFile::new().expect("a file").into_temp_path();

@@ -39,7 +39,7 @@ pub(crate) struct PermitStatistics {
     pub(crate) lost: u64,
     /// Marks that were stored.
     pub(crate) marked: u64,
-    /// Runs that reported a failure.
+    /// Runs that reported a failure or a loss.
     pub(crate) failed_runs: u64,
 }
 

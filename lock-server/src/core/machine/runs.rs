@@ -78,7 +78,8 @@ impl Machine {
             stored.run.done = DonePeriod::OfThisRun;
             self.permit_statistics.marked += 1;
         }
-        self.permit_statistics.failed_runs += u64::from(matches!(outcome, RunOutcome::Failed { .. }));
+        self.permit_statistics.failed_runs +=
+            u64::from(matches!(outcome, RunOutcome::Failed { .. } | RunOutcome::Lost));
         true
     }
 }
