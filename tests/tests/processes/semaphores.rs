@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 use futures::future::join_all;
 use lock_client::{
     AcquireError, ForceRelease, LockClient, LockName, Mode, Once, OnceError, Period, Permit, PermitChange, PermitError,
-    QueryError, Resource, Retry, SemaphoreEvent, SemaphoreWatch, blocking, member_about,
+    QueryError, Resource, Retry, RunOutcome, RunRequest, Schedule, SemaphoreEvent, SemaphoreWatch, blocking,
+    member_about,
 };
 use plumeria_tests::lab::{Blow, Cluster, Turn};
 use tokio::time::{sleep, timeout};
@@ -190,6 +191,28 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
         assert_eq!(late.delete_mark("rep").await, Ok(None));
         assert_eq!(late.delete_mark("report").await.expect("an answer").as_slice(), marks);
         assert!(matches!(late.run_once("report", hour, Retry::Never).await, Ok(Once::Run(_))));
+    });
+}
+
+#[test]
+fn l39_the_metrics_of_the_primary_count_a_hung_an_overdue_and_a_failed_job() {
+    on_a_cluster(async |cluster| {
+        let (client, past) = (connect(cluster, "cron").await, hour_at(SystemTime::now() - 2 * HOUR));
+        let next_start_ms = past.until_ms();
+        let schedule = Schedule { expression: "@hourly".into(), time_zone: "UTC".into(), next_start_ms };
+        let request = RunRequest::new(past, Retry::Never).with_schedule(schedule);
+        let Ok(Once::Run(_hung)) = client.run_once_with("hung", request).await else { panic!("a new job") };
+        let Ok(Once::Run(bad)) = client.run_once("bad", past, Retry::Never).await else { panic!("a new job") };
+        bad.end(RunOutcome::Failed { status: Some(3) }).await.expect("stored");
+
+        let lines = ["running", "hung", "overdue", "failed"].map(|it| format!("plumeria_jobs{{state=\"{it}\"}} 1\n"));
+        let is_complete = |page: &str| {
+            page.contains("plumeria_runs_failed_total 1\n") && lines.iter().all(|line| page.contains(line.as_str()))
+        };
+        // One count can take several scrapes.
+        while !(1..=3).any(|id| is_complete(&cluster.metrics(id).expect("a page"))) {
+            sleep(Duration::from_millis(50)).await;
+        }
     });
 }
 
