@@ -158,6 +158,10 @@ class Client(BaseClient):
                 return OnceResult(status, None, *(by or (None, None, None)))
             try:
                 value = has_run(job, job(run))
+            except SystemExit as end_of_job:
+                is_success = end_of_job.code in (0, None)
+                wait(run._succeeded() if is_success else run._failed())
+                raise
             except Exception:
                 wait(run._failed())
                 raise
