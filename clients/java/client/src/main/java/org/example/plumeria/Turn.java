@@ -68,6 +68,16 @@ public final class Turn implements AutoCloseable {
         }
     }
 
+    /**
+     * Records at once that the outcome is unknown, and keeps the lock. The run then does not count as hung if it
+     * outlasts its period.
+     */
+    public void withoutOutcome() {
+        if (run != null) {
+            run.report(RunOutcome.UNKNOWN);
+        }
+    }
+
     /** Ends the run, like {@link Guard#close}. Without a recorded outcome, operators see it as unknown. */
     @Override
     public void close() {

@@ -62,6 +62,8 @@ public final class PlumeriaLockProvider implements LockProvider {
             Turn turn = client.job(name, until.minus(atLeast), until)
                     .maxHold(task.getLockAtMostFor())
                     .begin();
+            // The end of this period is not the next start, and ShedLock does not say how a task ends.
+            turn.withoutOutcome();
             return turn.status() == Turn.Status.RUNS ? Optional.of(new TaskLock(name, turn::close)) : Optional.empty();
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
