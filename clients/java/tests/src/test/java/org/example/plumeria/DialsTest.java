@@ -22,7 +22,7 @@ class DialsTest {
     private static final byte[] WELCOME = ("PLUMERIA\1\0\0" + "\1".repeat(24) + "\4\0\4\0\0\0").getBytes(US_ASCII);
 
     private static ServerSocket listen() throws Exception {
-        ServerSocket listener = new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"));
+        ServerSocket listener = new ServerSocket(0, 8, InetAddress.getAllByName("127.0.0.1")[0]);
         listener.setSoTimeout((int) DEADLINE.toMillis());
         return listener;
     }
