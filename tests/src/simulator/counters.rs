@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use rsm::{Message, Record};
 
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 126] = [
+pub const MUST_BE_REACHED: [&str; 127] = [
     "acquires given up",
     "acquires that came after their cancel",
     "answers ok",
@@ -55,6 +55,7 @@ pub const MUST_BE_REACHED: [&str; 126] = [
     "joins",
     "learners promoted",
     "leases resumed",
+    "leases postponed by a long tick",
     "leases suspended",
     "limits reached",
     "lists of waits",

@@ -9,10 +9,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_protocol::{LEASE_MAX, RequestNumber, SessionId};
+use lock_protocol::{LEASE_MAX, RequestNumber, SessionId, TEAM_REVISION};
 
 use super::lock_grants::cap_us;
-use super::lock_truth::Seen;
+use super::lock_truth::{LockTruth, Seen};
 use super::{Check, Invariants, Violation};
 use crate::simulator::dice::MILLION;
 use crate::simulator::world::World;
@@ -61,7 +61,9 @@ impl Invariants {
         keep_alives: &[(SessionId, RequestNumber)],
         gone: &[SessionId],
     ) -> Check {
-        let shortest_us = seen.machine.shortest_lease().unwrap_or(LEASE_MAX).as_micros() as u64;
+        let has_own_caps = seen.machine.needed_revision() >= TEAM_REVISION;
+        let shortest_us =
+            seen.machine.shortest_lease().filter(|_| !has_own_caps).unwrap_or(LEASE_MAX).as_micros() as u64;
         let time_us = seen.machine.service_time_us();
         let leases = &mut self.locks.leases;
         let before_us = std::mem::replace(&mut leases.time_us, time_us);
@@ -69,6 +71,10 @@ impl Invariants {
             let detail = format!("op {} adds {} µs, with leases of {shortest_us} µs", seen.op, time_us - before_us);
             return Err(Violation::new("a tick adds at most two tick intervals", detail));
         }
+        if has_own_caps {
+            self.postpone(time_us - before_us);
+        }
+        let leases = &mut self.locks.leases;
         for (session, lease) in &leases.of {
             let nonce = self.locks.sessions.get(session).copied().unwrap_or_default();
             let lives = seen.machine.is_opened_by(*session, nonce);
@@ -83,6 +89,22 @@ impl Invariants {
             }
         }
         Ok(())
+    }
+
+    /// A tick has added this time. No session loses more than its own cap.
+    fn postpone(&mut self, added_us: u64) {
+        let LockTruth { leases, held_grants, permits, retained, .. } = &mut self.locks;
+        let excess_us = |lease_us| added_us.saturating_sub(cap_us(lease_us));
+        for lease in leases.of.values_mut().filter(|lease| excess_us(lease.length_us) > 0) {
+            lease.deadline_us += excess_us(lease.length_us);
+            self.counters.hit("leases postponed by a long tick");
+        }
+        let grants = held_grants.held.values_mut().flatten();
+        let blocked = grants.filter_map(|(session, grant)| Some((*session, grant.withheld_until_us.as_mut()?)));
+        for (session, until_us) in blocked.chain(permits.blocked_ends()) {
+            *until_us += excess_us(leases.lease_us(session));
+        }
+        retained.postpone(added_us);
     }
 }
 

@@ -53,6 +53,11 @@ impl PermitTruth {
         self.permits.retain(|_, permit| permit.acquire.0 != session);
     }
 
+    /// The end of each blocked permit, with its session.
+    pub(super) fn blocked_ends(&mut self) -> impl Iterator<Item = (SessionId, &mut u64)> {
+        self.permits.values_mut().filter_map(|permit| Some((permit.acquire.0, permit.blocked_until_us.as_mut()?)))
+    }
+
     pub(super) fn swept(&mut self, time_us: u64) {
         self.permits.retain(|_, permit| permit.blocked_until_us.is_none_or(|until_us| until_us > time_us));
     }

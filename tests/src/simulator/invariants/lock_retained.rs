@@ -31,6 +31,7 @@ pub(super) struct Dead {
     pub(super) group: Option<GroupName>,
     /// End of its lock delay in service time, in µs.
     delay_until_us: u64,
+    lease_us: u64,
     /// Its exclusive locks.
     pub(super) locks: BTreeMap<LockName, FencingToken>,
     /// Living session that has the right to recover it.
@@ -46,6 +47,11 @@ impl Dead {
 }
 
 impl Retained {
+    /// A tick has added this time. No lock delay loses more than the cap of its session.
+    pub(super) fn postpone(&mut self, added_us: u64) {
+        self.dead.values_mut().for_each(|dead| dead.delay_until_us += added_us.saturating_sub(cap_us(dead.lease_us)));
+    }
+
     /// Whether a dead session rightly retains the lock after a sweep at this service time.
     pub(super) fn keeps(&self, session: SessionId, name: &LockName, time_us: u64) -> bool {
         self.dead.get(&session).is_some_and(|dead| !dead.is_due(time_us) && dead.locks.contains_key(name))
@@ -102,7 +108,7 @@ impl Invariants {
         self.counters.add("locks retained for a lock delay", if delay_us > 0 { exclusive } else { 0 });
         if exclusive > 0 && (group.is_some() || delay_us > 0) {
             let delay_until_us = time_us + delay_us + cut_us;
-            let dead = Dead { group, delay_until_us, locks: held, turn: None, last: None };
+            let dead = Dead { group, delay_until_us, lease_us, locks: held, turn: None, last: None };
             self.locks.retained.dead.insert(session, dead);
         }
     }

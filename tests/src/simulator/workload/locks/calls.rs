@@ -78,6 +78,7 @@ pub(crate) enum Kind {
     Recovery,
     Publish,
     Mark,
+    Enable,
 }
 
 /// The calls without an answer.
@@ -96,6 +97,7 @@ impl Kind {
             Op::Recovery(_) => Kind::Recovery,
             Op::Publish(_) => Kind::Publish,
             Op::SetMark(_) => Kind::Mark,
+            Op::EnableTeams => Kind::Enable,
             _ => Kind::Read,
         }
     }
@@ -106,6 +108,7 @@ impl Kind {
         match self {
             Kind::Open => answers::opened(&bytes).map(CallAnswer::Opened),
             Kind::Close => answers::closed(&bytes).map(|()| CallAnswer::Closed),
+            Kind::Enable => answers::enabled(&bytes).map(|()| CallAnswer::Closed),
             Kind::Read => answers::answer(&bytes).map(CallAnswer::Answer),
             Kind::Force => answers::forced(&bytes).map(CallAnswer::Forced),
             Kind::Recovery => answers::recovery(&bytes).map(CallAnswer::Recovery),

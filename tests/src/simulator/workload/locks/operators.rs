@@ -36,7 +36,9 @@ impl World {
             5..9 => Query::Inspect { name: self.draw_name() },
             _ => Query::Forced { name: self.draw_name() },
         };
-        self.call(Caller::Operator, Asking::Op(Op::Read(query)));
+        // About every fortieth act, as after an upgrade. It draws no random number, so other runs keep theirs.
+        let upgrades = matches!(query, Query::Forced { .. }) && self.now.is_multiple_of(4);
+        self.call(Caller::Operator, Asking::Op(if upgrades { Op::EnableTeams } else { Op::Read(query) }));
     }
 
     fn draw_name(&mut self) -> LockName {
