@@ -19,7 +19,7 @@ use futures::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tarpc::ChannelError;
 use tarpc::server::{BaseChannel, Channel, Config, InFlightRequest};
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 use wire::Connection;
 
 use self::draining::Draining;
@@ -73,9 +73,24 @@ pub async fn serve_calls<Request, Response, Execution>(
     Response: Serialize + Send + 'static,
     Execution: Future<Output = ()> + Send + 'static,
 {
+    serve_waiting_calls(connection, counters, watch::Sender::new(()), execute).await;
+}
+
+/// Like [`serve_calls`], and drops `present` when the client has closed the connection. The connection ends
+/// only after all its calls, so a call that waits for an event must then end.
+pub async fn serve_waiting_calls<Request, Response, Execution>(
+    connection: Connection,
+    counters: &ConnectionCounters,
+    present: watch::Sender<()>,
+    execute: impl Fn(InFlightRequest<Request, Response>, Call) -> Execution,
+) where
+    Request: for<'a> Deserialize<'a> + Send + 'static,
+    Response: Serialize + Send + 'static,
+    Execution: Future<Output = ()> + Send + 'static,
+{
     let peer = connection.peer();
     let connection = connection.with_stall_limit(UNREAD_MAX);
-    if let Err(error) = serve_all(connection, execute).await
+    if let Err(error) = serve_all(connection, present, execute).await
         && let Some(reason) = fault_of(&error)
     {
         counters.turned_away(reason);
@@ -85,6 +100,7 @@ pub async fn serve_calls<Request, Response, Execution>(
 
 async fn serve_all<Request, Response, Execution>(
     connection: Connection,
+    present: watch::Sender<()>,
     execute: impl Fn(InFlightRequest<Request, Response>, Call) -> Execution,
 ) -> Result<(), ChannelError<io::Error>>
 where
@@ -93,7 +109,7 @@ where
     Execution: Future<Output = ()> + Send + 'static,
 {
     let config = Config { pending_response_buffer: ANSWERS_MAX };
-    let transport = Draining::new(wire::transport(connection));
+    let transport = Draining::new(wire::transport(connection), present);
     let channel = BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX);
     let mut requests = std::pin::pin!(channel.requests());
     let places = Arc::new(Semaphore::new(LARGE_MAX));

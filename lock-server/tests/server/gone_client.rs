@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use futures::SinkExt;
-use lock_protocol::{Command, LockServiceRequest, LockServiceResponse, Request, RequestNumber, Submission};
+use futures::{SinkExt, StreamExt};
+use lock_protocol::{
+    Command, FetchChanges, LockServiceRequest, LockServiceResponse, ReadLocks, Request, RequestNumber, Submission,
+};
 use rustix::process::Signal;
 use tarpc::{ClientMessage, Response};
 use wire::{Hello, Role};
@@ -43,5 +45,29 @@ fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() 
                 next.hears_grant(&lock).await;
             }
         }
+    });
+}
+
+#[test]
+fn the_calls_that_wait_end_with_the_input_of_their_connection() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        cluster.primary().await;
+        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
+        let (connection, ..) = wire::dial(&cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome");
+        let mut transport = wire::transport::<Response<LockServiceResponse>, _>(connection);
+        let call = |id, message| ClientMessage::Request(tarpc::Request { context: context(), id, message });
+        let read = ReadLocks { prefix: String::new(), after: None, limit: 1, watch: true };
+        transport.send(call(0, LockServiceRequest::ReadLocks { read })).await.expect("it is open");
+        let Some(Ok(Response { message: Ok(LockServiceResponse::ReadLocks(Ok(page))), .. })) = transport.next().await
+        else {
+            panic!("no page")
+        };
+        let fetch = FetchChanges { prefix: String::new(), position: page.position.expect("a watch"), wait_ms: 10_000 };
+        transport.send(call(1, LockServiceRequest::FetchChanges { fetch })).await.expect("it is open");
+        transport.send(call(2, LockServiceRequest::FetchNotices {})).await.expect("it is open");
+        transport.close().await.expect("it is open");
+        let answers = tokio::time::timeout(DEADLINE, transport.collect::<Vec<_>>()).await.expect("it is closed");
+        assert_eq!(format!("{answers:?}").matches("has closed the connection").count(), 2, "{answers:?}");
     });
 }

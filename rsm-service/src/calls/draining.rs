@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures::{Sink, SinkExt, Stream, StreamExt};
+use tokio::sync::watch;
 
 /// A transport that reports a closed connection only after its last message.
 ///
@@ -14,13 +15,13 @@ pub(super) struct Draining<T> {
     transport: T,
     /// The error of a write after the client has gone. Later answers are discarded.
     gone: Option<io::Error>,
-    /// All messages were read. tarpc does not read again, so a write must report the error.
-    is_drained: bool,
+    /// `None` when all messages were read. tarpc does not read again, so a write must report the error.
+    present: Option<watch::Sender<()>>,
 }
 
 impl<T> Draining<T> {
-    pub(super) fn new(transport: T) -> Self {
-        Draining { transport, gone: None, is_drained: false }
+    pub(super) fn new(transport: T, present: watch::Sender<()>) -> Self {
+        Draining { transport, gone: None, present: Some(present) }
     }
 
     fn write(
@@ -32,7 +33,8 @@ impl<T> Draining<T> {
         if self.gone.is_none() {
             match ready!(write(&mut self.transport, context)) {
                 Err(error)
-                    if !self.is_drained && matches!(wire::innermost(&error).kind(), BrokenPipe | ConnectionReset) =>
+                    if self.present.is_some()
+                        && matches!(wire::innermost(&error).kind(), BrokenPipe | ConnectionReset) =>
                 {
                     self.gone = Some(error);
                 }
@@ -48,7 +50,7 @@ impl<T: Stream<Item = io::Result<In>> + Unpin, In> Stream for Draining<T> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let message = ready!(self.transport.poll_next_unpin(context));
-        self.is_drained = message.is_none();
+        self.present.take_if(|_| message.is_none());
         Poll::Ready(message.or_else(|| self.gone.take().map(Err)))
     }
 }

@@ -22,7 +22,7 @@ use lock_protocol::{
     About, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
 };
 use rsm::Handle;
-use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_calls};
+use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_waiting_calls};
 use tarpc::server::InFlightRequest;
 use tokio::sync::{Semaphore, watch};
 use tracing::Instrument;
@@ -85,6 +85,20 @@ struct Visitor {
     mailbox: Arc<Mailbox>,
     share: ConnectionShare,
     watcher: Watcher,
+    /// Closed when the client has gone.
+    presence: watch::Receiver<()>,
+}
+
+impl Visitor {
+    /// Ends a wait when the client goes. Otherwise the connection would keep its seat and its watches.
+    async fn while_present<T>(&self, wait: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+        let mut presence = self.presence.clone();
+        tokio::select! {
+            biased;
+            result = wait => result,
+            _ = presence.changed() => Err(Refusal::Invalid("the client has closed the connection".into())),
+        }
+    }
 }
 
 impl Drop for Edge {
@@ -118,13 +132,14 @@ impl Clients for Edge {
             return self.serve_callback(connection, session).instrument(span).await;
         }
         let (connection, watcher) = (connection.with_read_share(share.reads()), Watcher::new(&self.watches));
-        let visitor = Arc::new(Visitor { seat: self.seats.seat(), mailbox: Arc::default(), share, watcher });
+        let (present, presence) = watch::channel(());
+        let visitor = Arc::new(Visitor { presence, seat: self.seats.seat(), mailbox: Arc::default(), share, watcher });
         let execute = |request: InFlightRequest<LockServiceRequest, LockServiceResponse>, call| {
             let (edge, visitor) = (Arc::clone(self), Arc::clone(&visitor));
             let service = Service { edge, visitor, caller: caller.clone(), names: names.clone(), call };
             request.execute(service.serve())
         };
-        serve_calls(connection, &self.connections, execute).await;
+        serve_waiting_calls(connection, &self.connections, present, execute).await;
     }
 
     fn refresh(&self, all: bool) {

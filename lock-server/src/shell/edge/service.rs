@@ -82,7 +82,7 @@ impl LockService for Service {
     }
 
     async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
-        self.next_notices().await
+        self.visitor.while_present(self.next_notices()).await
     }
 
     async fn close(self, _: Context, session: SessionId) -> Result<(), Refusal> {
@@ -196,7 +196,7 @@ impl LockService for Service {
     }
 
     async fn fetch_changes(self, _: Context, fetch: FetchChanges) -> Result<Changes, Refusal> {
-        self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch)).await
+        self.visitor.while_present(self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch))).await
     }
 
     async fn enable_permits(self, _: Context, name: LockName) -> Result<(), Refusal> {
@@ -221,7 +221,7 @@ impl LockService for Service {
     }
 
     async fn fetch_permit_changes(self, _: Context, fetch: FetchChanges) -> Result<PermitChanges, Refusal> {
-        self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch)).await
+        self.visitor.while_present(self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch))).await
     }
 
     async fn renew_waits(self, _: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
