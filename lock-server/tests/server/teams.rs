@@ -98,6 +98,15 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         assert_eq!(published, Ok(Published::LimitReached { limit }));
         token(&mail.acquire(mail.open(3).await, 1, "a/3").await.expect("an outcome"));
 
+        for (client, is_crowded) in [(&shop, true), (&mail, false)] {
+            let load =
+                async || client.service.renew(context(), Vec::new()).await.expect("an answer").expect("renewed").load;
+            until("only the full identity is asked to shrink its cache", async || {
+                load().await.is_crowded == is_crowded
+            })
+            .await;
+        }
+
         let (fetch, operator) = (shop.watch("a/w").await.expect("the first"), secured.client("operator").await);
         let while_it_waits = async {
             let listing = Listing::Permits { prefix: "a/".into(), after: None, watch: true };

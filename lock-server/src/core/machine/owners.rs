@@ -87,6 +87,10 @@ impl Machine {
         owners.map(|(owner, used)| (&**owner, *used))
     }
 
+    pub(crate) fn lock_entries_of(&self, owner: &str) -> u64 {
+        self.sessions.owners.of(owner).lock_entries
+    }
+
     /// The refusal of more lock entries for a session. `None` if its owner has room for them.
     pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
         let (most, entry) = (most?, self.sessions.get(session)?);

@@ -132,9 +132,10 @@ impl Service {
     }
 
     pub(super) async fn on_renew_waits(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedWaits, Refusal> {
-        let (renewals, versions) = self.versioned_renewals(keep_alives).await?;
+        let (renewals, is_near_quota) = tokio::join!(self.versioned_renewals(keep_alives), self.is_near_quota());
+        let (renewals, versions) = renewals?;
         let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
-        let load = Load { spread_ms, is_crowded: self.edge.pulse.borrow().is_crowded };
+        let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.pulse.borrow().is_crowded };
         Ok(RenewedWaits { renewed: RenewedSessions { answers: within_one_answer(renewals), load }, versions })
     }
 

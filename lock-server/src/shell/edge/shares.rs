@@ -1,4 +1,4 @@
-//! Each identity gets a fair share of the network thread, the queries and the queue of ops.
+//! Each identity gets a fair share of the network threads, the queries and the queue of ops.
 //!
 //! A call takes room in a window of its connection, then of its identity, then of the member, and
 //! keeps the room until its ops are answered. Each window serves its calls in order. So a connection
@@ -89,6 +89,8 @@ struct Share {
     windows: [Window; 3],
     queries: Window,
     reads: Arc<ReadShare>,
+    /// See [`ConnectionShare::is_crowded`]. It has the time of the last look.
+    crowded: Mutex<(Option<Instant>, bool)>,
 }
 
 /// The share of one connection.
@@ -188,7 +190,13 @@ fn set_turns(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
 impl Share {
     fn new(identity: Option<Arc<str>>, turn_bytes: usize) -> Arc<Self> {
         let (windows, queries) = ([IDENTITY_OPS; 3].map(Window::new), Window::new(QUERIES_MAX as u32 * QUERY_OPS));
-        Arc::new(Share { identity, windows, queries, reads: Arc::new(ReadShare::new(turn_bytes)) })
+        Arc::new(Share {
+            identity,
+            windows,
+            queries,
+            crowded: Mutex::default(),
+            reads: Arc::new(ReadShare::new(turn_bytes)),
+        })
     }
 }
 
@@ -212,6 +220,17 @@ impl ConnectionShare {
             self.all.windows[lane].take(ops.max(CALL_OPS), u32::MAX).await,
         ];
         Ok(Room { all: &self.all, permits })
+    }
+
+    /// Whether the identity is near its quota. All its connections together look at most once a second.
+    pub(super) async fn is_crowded(&self, look: impl Future<Output = Option<bool>>) -> bool {
+        let (crowded, now) = (&self.share.crowded, Instant::now());
+        if crowded.lock().0.is_none_or(|looked| now - looked >= Duration::from_secs(1)) {
+            crowded.lock().0 = Some(now);
+            let is_crowded = look.await.unwrap_or(false);
+            crowded.lock().1 = is_crowded;
+        }
+        crowded.lock().1
     }
 
     /// Waits until the identity may have another query under way.

@@ -11,6 +11,7 @@ use super::service::Service;
 use super::shares::Shares;
 use crate::core::machine::Machine;
 use crate::core::primary::{RetryerEvent, RevokerEvent};
+use crate::shell::application::LockApplication;
 use crate::shell::outlet::{EVENTS_MAX, Outlet};
 use crate::shell::watches::Watches;
 
@@ -85,6 +86,17 @@ impl Resources {
 }
 
 impl Service {
+    /// Whether the identity uses more than three quarters of its lock entries. Its clients then give back
+    /// idle cached locks, as in a crowded cluster.
+    pub(super) async fn is_near_quota(&self) -> bool {
+        let Some(most) = self.caller.quota().lock_entries else { return false };
+        let identity = self.caller.identity();
+        let look = move |application: &mut LockApplication| {
+            application.machine().lock_entries_of(&identity) > most - most.div_ceil(4)
+        };
+        self.visitor.share.is_crowded(self.edge.handle.visit(look)).await
+    }
+
     /// A client that may not list all locks sees only its own identity.
     pub(super) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
         self.caller.may_anything("read the usage")?;
