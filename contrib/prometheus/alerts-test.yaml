@@ -375,3 +375,17 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="PlumeriaHistoryNotWritten", job="a"}', value: 1}
+
+  - name: the access rules have a mistake
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_access_rules_rejected{job="a"}', values: 0x5 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaAccessRulesRejected", job="a"}', value: 1}

@@ -230,3 +230,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its history."
           description: "Check the disk of its data directory."
+
+      - alert: PlumeriaAccessRulesRejected
+        expr: plumeria_access_rules_rejected > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has rejected its new access rules."
+          description: "It uses the earlier rules, and would not start again. Its log names the mistake."

@@ -246,3 +246,16 @@ fn a_quiet_client_is_served_while_another_sends_full_batches_on_several_connecti
         }
     });
 }
+
+#[test]
+fn a_wrong_file_of_rules_shows_in_the_metrics_until_it_is_corrected() {
+    run(async {
+        let (secured, port) = start(RULES);
+        secured.client(SHOP).await.open(1).await;
+        for (key, rejected) in [("locks", 1.0), ("lock_entries", 0.0)] {
+            std::fs::write(secured.cluster.dir.path().join("rules.toml"), RULES.replace("lock-entries", key))
+                .expect("written");
+            wait_for(port, "plumeria_access_rules_rejected", |value| value == rejected).await;
+        }
+    });
+}

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! With a file, everything that no rule allows is refused. The member that receives a request
-//! refuses it before it enters the log, so members with different files still execute the same ops.
+//! decides that before it makes an op, so members with different files still execute the same ops.
 //! Releasing, cancelling, renewing a session, ending it, and upgrading a held lock are always
 //! allowed. If a changed file is wrong, the old rules stay in use.
 //!
@@ -29,7 +29,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lock_protocol::{Command, LockName, MemberChange, Outcome, Query, Quota, Refusal, Request};
 use parking_lot::{Mutex, RwLock};
@@ -69,6 +69,7 @@ struct Inner {
     generation: AtomicU64,
     /// State of the file at the last attempt to read it, successful or not.
     last_read: Mutex<Stamp>,
+    is_rejected: AtomicBool,
 }
 
 /// Modification time (s, ns), inode and size of a file. `None` if it cannot be examined.
@@ -91,7 +92,13 @@ impl Access {
         let last_read = Mutex::new(stamp(path));
         let rules = Rules::read(path)?;
         let generation = hash(&rules).into();
-        Ok(Access(Arc::new(Inner { path: path.to_owned(), rules: RwLock::new(rules), generation, last_read })))
+        Ok(Access(Arc::new(Inner {
+            path: path.to_owned(),
+            rules: RwLock::new(rules),
+            generation,
+            last_read,
+            is_rejected: false.into(),
+        })))
     }
 
     /// Differs for different rules.
@@ -125,6 +132,11 @@ impl Access {
         Ok(())
     }
 
+    /// Whether the last attempt to read the file has failed.
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.0.is_rejected.load(Ordering::Relaxed)
+    }
+
     /// Logs the warnings.
     pub(crate) fn log_warnings(&self) {
         for warning in self.warnings() {
@@ -142,11 +154,13 @@ impl Access {
 
     /// Reads the file again, even if it has not changed.
     pub(crate) fn read_again(&self) {
-        let Inner { path, rules, generation, last_read } = &*self.0;
+        let Inner { path, rules, generation, last_read, is_rejected } = &*self.0;
         // The stamp is taken before the file is read. So if the file changes meanwhile, it is read
         // again later.
         *last_read.lock() = stamp(path);
-        match Rules::read(path) {
+        let read = Rules::read(path);
+        is_rejected.store(read.is_err(), Ordering::Relaxed);
+        match read {
             Ok(read) => {
                 *rules.write() = read;
                 generation.store(hash(&rules.read()), Ordering::Release);

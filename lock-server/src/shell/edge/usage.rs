@@ -22,7 +22,7 @@ pub(crate) struct Resources {
     watches: Arc<Watches>,
     revoker: Outlet<RevokerEvent>,
     retryer: Outlet<RetryerEvent>,
-    access: Option<Access>,
+    pub(crate) access: Option<Access>,
 }
 
 /// The replicated state's part of a [`Usage`].

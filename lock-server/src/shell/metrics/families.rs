@@ -32,6 +32,7 @@ rsm_service::families! {
 
     RESOURCE_USED: Gauge "resource_used" "Entries of each table and queue that clients can fill.";
     RESOURCE_LIMIT: Gauge "resource_limit" "Most entries of each table and queue.";
+    RULES_REJECTED: Gauge "access_rules_rejected" "1 if the file with the access rules is wrong, so that the member uses its earlier rules.";
     QUOTA_USED: Gauge "quota_used_ratio" "Used part of the fullest quota, by resource.";
     QUOTA_REFUSALS: Counter "quota_refusals_total" "Requests that a quota refused, by resource.";
 

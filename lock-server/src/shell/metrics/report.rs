@@ -90,6 +90,10 @@ impl Families for LockFamilies {
         page.value(&REVOKES, counters.revoke_count());
         page.labelled(&REQUESTS, "kind", counters.requests.iter());
         page.labelled(&REFUSALS, "reason", counters.refusals.iter());
+        page.value(
+            &RULES_REJECTED,
+            u8::from(self.resources.access.as_ref().is_some_and(|access| access.is_rejected())),
+        );
         page.labelled(&QUOTA_REFUSALS, "resource", counters.quota_refusals.iter());
         add_durations(page, &ACQUIRE, &counters.acquires());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());

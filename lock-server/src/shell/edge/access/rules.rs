@@ -42,6 +42,7 @@ pub(super) struct Rule {
 #[serde(deny_unknown_fields, rename_all = "kebab-case", expecting = "a table such as { sessions = 100 }")]
 struct RuleQuota {
     sessions: Option<u64>,
+    #[serde(alias = "lock_entries")]
     lock_entries: Option<u64>,
     watches: Option<u64>,
     marks: Option<u64>,
