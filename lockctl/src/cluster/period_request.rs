@@ -12,7 +12,7 @@ use crate::cluster::session::close;
 use crate::cluster::waiting::Waiting;
 use crate::cluster::{listings, nesting};
 use crate::options::arguments::Common;
-use crate::output::failure::Failure;
+use crate::output::failure::{Failure, exit};
 use crate::output::say;
 
 /// Time that a new holder of the lock has to begin its run. Until then, a host that was a moment
@@ -51,6 +51,8 @@ pub(crate) async fn begin(
     let attempt =
         async |client: &LockClient, waiting: &mut Waiting<'_>| match nesting::enter(client, request, common).await {
             Ok(()) => begin_in(client, once, *request, waiting).await,
+            Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
+            // Scripts rely on the status 0 of `--once-per` for a lock in use.
             Err(reason) => Ok(Err(Skip::Nested(reason))),
         };
     match in_session(request, common, interrupted, attempt).await? {
