@@ -389,3 +389,14 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: '{alertname="PlumeriaAccessRulesRejected", job="a"}', value: 1}
+
+  - name: a frequent job misses one start
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
+      - {series: 'plumeria_missed_starts_total{job="a"}', values: 0x2 1x27}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaJobOverdue", job="a"}', value: 1}

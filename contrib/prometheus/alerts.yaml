@@ -178,13 +178,15 @@ groups:
           description: "`lockctl marks` names them. `lockctl run --max-hold` stops such runs."
 
       - alert: PlumeriaJobOverdue
-        expr: max by (job) (plumeria_jobs{state="overdue"}) > 0
+        expr: >
+          max by (job) (plumeria_jobs{state="overdue"}) > 0
+          or max by (job) (increase(plumeria_missed_starts_total[15m])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} jobs of {{ $labels.job }} have missed a scheduled start."
-          description: "`lockctl marks` names them. Delete the mark of a job that you have retired."
+          summary: "A job of {{ $labels.job }} has missed a scheduled start."
+          description: "`lockctl marks` names it until its next run, and `lockctl history` lists its runs. Delete the mark of a job that you have retired."
 
       - alert: PlumeriaLeaseTooShort
         expr: >

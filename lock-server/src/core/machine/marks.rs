@@ -150,6 +150,9 @@ impl Machine {
         let BeginRun { mark, schedule, marks_on_success, reports_end } = run;
         let SetMark { session, name, token, number, period, started_ms, .. } = mark;
         let before = self.remove_mark(&name);
+        if let Some(before) = &before {
+            self.count_replaced(before, period);
+        }
         // A job stays with its first owner, so no quota stops a job that exists.
         let first_owner = before.as_ref().map(|before| &*before.run.owner).filter(|first| !first.is_empty());
         let owner = self.sessions.owners.shared(first_owner.unwrap_or(owner));

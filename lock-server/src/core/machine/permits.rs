@@ -39,8 +39,10 @@ pub(crate) struct PermitStatistics {
     pub(crate) lost: u64,
     /// Marks that were stored.
     pub(crate) marked: u64,
-    /// Runs that reported a failure or a loss.
+    /// Runs that failed or were lost. A loss without a report counts when the next run begins.
     pub(crate) failed_runs: u64,
+    /// Runs that followed at least one scheduled start without a run.
+    pub(crate) missed_starts: u64,
 }
 
 impl Machine {

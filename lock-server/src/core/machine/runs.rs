@@ -3,7 +3,7 @@
 //! Only a reported end is stored. Without one, the outcome follows from the lock table: the run goes on
 //! exactly while its grant does. So no path that ends a grant can forget the run.
 
-use lock_protocol::{EndRun, FencingToken, Job, LockName, Mark, Mode, RunOutcome, Schedule, SessionId};
+use lock_protocol::{EndRun, FencingToken, Job, LockName, Mark, Mode, Period, RunOutcome, Schedule, SessionId};
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
@@ -52,6 +52,14 @@ impl Machine {
             ended_ms: run.end.map(|(_, ended_ms)| ended_ms),
             schedule: run.schedule.as_deref().cloned(),
         }
+    }
+
+    /// A run in this period replaces the latest one. Counts the faults that the job does not show afterwards.
+    pub(super) fn count_replaced(&mut self, latest: &StoredMark, period: Period) {
+        let Run { schedule, reports_end, end, .. } = &latest.run;
+        let has_missed = schedule.as_ref().is_some_and(|schedule| schedule.next_start_ms < period.from_ms());
+        self.permit_statistics.missed_starts += u64::from(has_missed);
+        self.permit_statistics.failed_runs += u64::from(*reports_end && end.is_none());
     }
 
     /// Whether the session may still use this exclusive grant.

@@ -28,7 +28,8 @@ rsm_service::families! {
     MARKED: Counter "marks_set_total" "Periods that were marked as done.";
     OLDEST_PERMIT_WAIT: Gauge "oldest_permit_wait_seconds" "Service time for which the oldest waiting permit has waited.";
     JOBS: Gauge "jobs" "Jobs by the outcome of their latest run, and those that are hung or overdue; only from the primary.";
-    RUNS_FAILED: Counter "runs_failed_total" "Runs of jobs that reported a failure or a loss.";
+    RUNS_FAILED: Counter "runs_failed_total" "Runs that failed or were lost. A crash counts when the next run begins.";
+    MISSED_STARTS: Counter "missed_starts_total" "Runs that followed a scheduled start without a run.";
 
     RESOURCE_USED: Gauge "resource_used" "Entries of each table and queue that clients can fill.";
     RESOURCE_LIMIT: Gauge "resource_limit" "Most entries of each table and queue.";

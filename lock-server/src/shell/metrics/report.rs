@@ -157,6 +157,7 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&MARKED, permits.marked);
     page.value(&OLDEST_PERMIT_WAIT, oldest_permit_wait.as_secs_f64());
     page.value(&RUNS_FAILED, permits.failed_runs);
+    page.value(&MISSED_STARTS, permits.missed_starts);
 }
 
 /// Adds a histogram of durations.

@@ -171,3 +171,18 @@ fn format_9_and_the_ops_of_revision_6_keep_their_bytes() {
     let snapshot: String = script.machine.snapshot().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(snapshot, include_str!("snapshot-v9.hex").split_whitespace().collect::<String>());
 }
+
+#[test]
+fn the_next_run_counts_a_missed_start_and_an_unreported_loss() {
+    for (second, has_reported, counts) in [(2, true, (0, 0)), (3, true, (1, 0)), (2, false, (0, 1))] {
+        let mut script = Script::new();
+        let session = script.open(1, 60_000);
+        let [first, next] =
+            [1, second].map(|second| BeginRun { schedule: schedule(), ..script.attempt(session, "j", second) });
+        script.begin(&first, None);
+        assert!(!has_reported || script.end_run(&first, RunOutcome::Succeeded));
+        script.begin(&next, None);
+        let statistics = script.machine.permit_statistics();
+        assert_eq!((statistics.missed_starts, statistics.failed_runs), counts);
+    }
+}
