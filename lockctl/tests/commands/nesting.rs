@@ -23,6 +23,7 @@ fn an_inner_run_fails_at_once_only_if_it_could_never_get_its_lock_or_permit() {
         (&["--limit 3 a", "--limit 3 a", "--limit 3 --weight 2 a"], 75, false),
         (&["a", &elsewhere, "a"], 75, false),
         (&["a", "--once-per 1d --quiet a"], 0, false),
+        (&["a", "--schedule @daily --time-zone UTC a"], 75, false),
         (&["--shared a", "--shared a"], 0, true),
         (&["--limit 2 a", "a", "--limit 2 a"], 0, true),
         (&["a", &elsewhere], 0, true),
