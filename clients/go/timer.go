@@ -41,6 +41,10 @@ func (s *session) rest() time.Duration {
 	if s.hasContexts || s.flushers > 0 || s.cache.hot.Len() > 0 {
 		return 0
 	}
+	// waitUntil sees its limit only in a step.
+	if s.refusesUsers != nil {
+		return 0
+	}
 	now, rest := s.now.mono, s.lease.tick()
 	if oldest := s.cache.explicit.Front(); oldest != nil {
 		rest = shorter(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
