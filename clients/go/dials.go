@@ -106,7 +106,8 @@ func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 				conn.Close(err)
 			}
 		}
-		started.conn, started.err, started.took = conn, err, time.Since(began)
+		// A late welcome measures the member's queue, not the network.
+		started.conn, started.err, started.took = conn, err, shorter(time.Since(began), timeout)
 		close(started.done)
 		signal(d.ended)
 	}()

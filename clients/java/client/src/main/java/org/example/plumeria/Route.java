@@ -160,7 +160,8 @@ final class Route {
                     connection.greet(settings.tls());
                     return connection;
                 });
-                lastDial = Clerk.mono() - began;
+                // A late welcome measures the member's queue, not the network.
+                lastDial = Math.min(Clerk.mono() - began, timeout);
                 return connection;
             } catch (IOException e) {
                 failure = e;
