@@ -103,5 +103,10 @@ func askStatus(ctx context.Context, others *dials, endpoint string, timeout time
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return wire.Do(ctx, dialled.conn, wire.GetStatus())
+	status, err := wire.Do(ctx, dialled.conn, wire.GetStatus())
+	if err == context.DeadlineExceeded {
+		// The connection may be broken, so the next question dials again.
+		dialled.conn.Close(errSilent)
+	}
+	return status, err
 }
