@@ -3,6 +3,13 @@
 //! All systems get the same number of connections, and Plumeria's libraries have their default settings.
 //! A worker program has the arguments `SYSTEM ENDPOINTS CONNECTIONS`. When all its connections are open, it
 //! answers each line of its input with the number of uses so far. It ends with its input.
+//!
+//! These differences favour Plumeria:
+//!
+//! - Its release waits only for the write to the socket. A Valkey worker waits for the answer.
+//! - A Valkey worker sends `WAITAOF` in a round trip of its own.
+//! - Valkey workers in Rust and Go repeat a refused `SET` at once. That is frequent with 1,000 connections.
+//! - The serial time omits the rounds of the replica that run on other threads.
 
 mod rust;
 
