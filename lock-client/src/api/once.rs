@@ -36,7 +36,8 @@ pub struct RunRequest {
     pub period: Period,
     /// Whether a failed run uses up the period.
     pub retry: Retry,
-    schedule: Option<Schedule>,
+    /// Schedule of the job, if it has one.
+    pub schedule: Option<Schedule>,
     reports_end: bool,
 }
 
