@@ -186,7 +186,9 @@ impl Service {
                 edge.refusal_now().map_or(Ok(()), Err)?;
                 tokio::select! {
                     biased;
-                    () = mailbox.wait() => return Ok(()),
+                    () = mailbox.wait() => if edge.refusal_now().is_none() {
+                        return Ok(());
+                    },
                     stopped = stops.changed() => stopped.map_err(|_| Refusal::ViewChanging)?,
                 }
             }
