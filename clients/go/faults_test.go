@@ -268,6 +268,8 @@ func TestL23AGrantThatWasForcedBeforeTheClientLearnedOfItIsNotUsed(t *testing.T)
 	check(t, blocker.Release())
 	forced := untilState(t, other, b, 1, 0).Holders[0].Token
 	c.force(t, forceRelease, b, forced, 1)
+	// The primary would still deliver the notice of the grant.
+	n.setFilter(withoutNotices)
 	n.reset(false)
 	rises(t, forced, must(set.get())(t).Token())
 }

@@ -84,7 +84,8 @@ fn the_alerts_and_the_dashboard_use_only_metrics_that_members_report() {
         let metrics: Vec<_> = words.into_iter().flatten().filter(|word| word.starts_with("plumeria_")).collect();
         assert!(metrics.len() > 30, "{metrics:?}");
         for metric in metrics {
-            let family = metric.strip_suffix("_bucket").unwrap_or(metric);
+            let family =
+                ["_bucket", "_sum", "_count"].iter().find_map(|end| metric.strip_suffix(end)).unwrap_or(metric);
             assert!(page.contains(&format!("\n# TYPE {family} ")), "{metric}");
         }
     });

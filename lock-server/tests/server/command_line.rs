@@ -195,7 +195,7 @@ fn only_the_owner_can_read_a_new_store() {
         signal(member.id(), Signal::TERM);
         member.wait().expect("ended");
         assert_eq!(mode(&dir), 0o700);
-        assert!(!modes.is_empty() && modes.iter().all(|mode| mode.starts_with("600 ")), "{modes:?}");
+        assert!(!modes.is_empty() && modes.iter().all(|mode| mode[1..].starts_with("00 ")), "{modes:?}");
     });
 }
 

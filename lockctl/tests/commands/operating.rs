@@ -58,7 +58,7 @@ fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
         (&format!("snapshot save {}/backup", server.cluster.dir.path().display()), ""),
         ("delete-mark job", "deleted"),
         (&format!("force-release job --token {}", run.guard().token()), "lost it"),
-        (&format!("end-session {session}"), "ended session"),
+        (&format!("end-session --now {session}"), "ended session"),
     ] {
         let text = server.text(&words(line));
         assert!(text.contains(expected), "{line}: {text}");
