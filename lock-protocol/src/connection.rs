@@ -56,7 +56,7 @@ pub struct Load {
     /// its primary waits for a random part of this time before it dials, and adds the whole time to
     /// its timeouts (L32).
     pub spread_ms: u32,
-    /// The cluster is near its limit of lock entries. The client gives back the locks that it has not
-    /// used for a second.
+    /// The cluster or the client's identity is near its limit of lock entries. The client gives back the
+    /// locks that it has not used for a second.
     pub is_crowded: bool,
 }
