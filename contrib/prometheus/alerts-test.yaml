@@ -394,7 +394,10 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_missed_starts_total{job="a"}', values: 0x2 1x27}
+      - {series: 'plumeria_jobs{job="a", instance="a1", state="overdue"}', values: 0x30}
+      - {series: 'plumeria_missed_starts_total{job="a", instance="a1"}', values: 0x2 1x27}
+      # A backup counts old runs again when it replays its log.
+      - {series: 'plumeria_runs_failed_total{job="a", instance="a2"}', values: 0x7 1x22}
     promql_expr_test:
       - expr: *firing
         eval_time: 10m

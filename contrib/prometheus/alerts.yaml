@@ -162,7 +162,7 @@ groups:
       - alert: PlumeriaJobFailed
         expr: >
           max by (job) (plumeria_jobs{state=~"failed|lost"}) > 0
-          or max by (job) (increase(plumeria_runs_failed_total[5m])) > 0
+          or max by (job) (increase(plumeria_runs_failed_total[5m]) and on (job, instance) plumeria_jobs) > 0
         labels:
           severity: warning
         annotations:
@@ -180,7 +180,7 @@ groups:
       - alert: PlumeriaJobOverdue
         expr: >
           max by (job) (plumeria_jobs{state="overdue"}) > 0
-          or max by (job) (increase(plumeria_missed_starts_total[15m])) > 0
+          or max by (job) (increase(plumeria_missed_starts_total[15m]) and on (job, instance) plumeria_jobs) > 0
         for: 5m
         labels:
           severity: warning
