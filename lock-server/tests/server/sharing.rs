@@ -87,6 +87,33 @@ fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
 }
 
 #[test]
+fn a_lock_passes_in_order_between_the_clients_of_several_network_threads() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        let arguments = [cluster.arguments(1), vec!["--network-threads=2".to_owned()]].concat();
+        cluster.spawn_with(1, &arguments);
+        let mut holder = Client::open(&cluster, LONG).await;
+        token(&holder.acquire("a").await);
+        let mut waiters = Vec::new();
+        for _ in 0..30 {
+            let mut waiter = Client::open(&cluster, LONG).await;
+            assert_eq!(attach(&waiter.service, vec![proof(&waiter)]).await, Ok(vec![true]));
+            assert_eq!(waiter.acquire("a").await, Outcome::Queued);
+            waiters.push(waiter);
+        }
+        for next in waiters {
+            let (fetched, closed) = tokio::join!(
+                call(next.service.fetch_notices(context())),
+                call(holder.service.close(context(), holder.session))
+            );
+            closed.expect("an answer").expect("closed");
+            assert_eq!(fetched.expect("an answer").expect("it serves")[0].session, next.session);
+            holder = next;
+        }
+    });
+}
+
+#[test]
 fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_session() {
     run(async {
         let mut cluster = Cluster::stopped(1);

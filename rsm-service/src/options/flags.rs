@@ -143,7 +143,7 @@ settings! {
     #[arg(long, value_name = "N", hide = true)]
     max_connections: NonZeroUsize = input::text,
     /// Threads that serve clients beside the main thread, from 0 to 255 [default: half of the cores, at
-    /// most 8] [env: {variables}_NETWORK_THREADS].
+    /// most 8, and none with two cores] [env: {variables}_NETWORK_THREADS].
     #[arg(long, value_name = "N", hide = true)]
     network_threads: u8 = input::text,
     /// Address for GET /metrics (Prometheus), /healthz and /readyz. It needs no authentication and

@@ -37,7 +37,10 @@ pub(crate) fn resolve(flags: ServeFlags, file: Option<PathBuf>) -> Result<(Membe
 /// The other cores are for the replica, the log and the kernel. The replica limits the rate before eight
 /// threads do.
 fn default_network_threads() -> usize {
-    (std::thread::available_parallelism().map_or(1, NonZeroUsize::get) / 2).min(8)
+    match std::thread::available_parallelism().map_or(1, NonZeroUsize::get) {
+        ..=2 => 0,
+        cores => (cores / 2).min(8),
+    }
 }
 
 fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
