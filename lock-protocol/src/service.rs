@@ -124,7 +124,7 @@ pub trait LockService {
     async fn renew_waits(renew: RenewWaits) -> Result<RenewedWaits, Refusal>;
     /// Like `set_mark`, for a run with an outcome. Returns `None` and does nothing while a member may not
     /// know such runs. The client then uses `set_mark`.
-    async fn begin_run(run: BeginRun) -> Result<Option<Begun>, Refusal>;
+    async fn begin_run(run: BeginRun) -> Result<Option<Box<Begun>>, Refusal>;
     /// Records the outcome of a run. Returns false if the run has lost its lock, has another outcome, or
     /// is not stored any more.
     async fn end_run(end: EndRun) -> Result<bool, Refusal>;

@@ -277,7 +277,7 @@ fn runs(vectors: &mut Vectors) {
         "begin_run",
         Call::BeginRun { run: BeginRun { marks_on_success: true, reports_end: true, ..mark.into() } },
     );
-    let begun = |marked, latest| Answer::BeginRun(Ok(Some(Begun { marked, latest })));
+    let begun = |marked, latest| Answer::BeginRun(Ok(Some(Box::new(Begun { marked, latest }))));
     let running = Job { outcome: RunOutcome::Running, ended_ms: None, schedule: None, ..failed_job() };
     vectors.answer("begin_run", begun(Marked::Yours, None));
     vectors.answer("begin_run/taken", begun(Marked::Taken(failed_job().run), Some(failed_job())));

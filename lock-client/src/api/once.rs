@@ -272,7 +272,7 @@ fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -
 }
 
 /// The call counts as unknown until all members know it.
-async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Begun, CallError> {
+async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Box<Begun>, CallError> {
     let ask = |service: LockServiceClient| async move { service.begin_run(context(), begin.clone()).await };
     shared
         .call_revision(TEAM_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask)

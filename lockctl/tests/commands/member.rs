@@ -244,7 +244,7 @@ impl LockService for Member {
         Err(Refusal::Invalid("this server has no queues".into()))
     }
 
-    async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Begun>, Refusal> {
+    async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Box<Begun>>, Refusal> {
         Ok(None)
     }
 

@@ -153,10 +153,9 @@ impl Shared {
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
     {
         let last = Mutex::new(None);
-        let asking = self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last);
+        let asking = Box::pin(self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last));
         let limited = async {
             let limit = self.timeout(limit);
-            let asking = std::pin::pin!(asking);
             let ended = std::pin::pin!(self.ended());
             // The end comes first, because the connection may still serve other sessions.
             match self.within(limit, select(ended, asking)).await {

@@ -83,7 +83,7 @@ impl Sessionless {
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
     {
         let (last, waited) = (Mutex::new(None), limit + self.prober.timeout());
-        let answer = timeout(waited, self.calls().repeat(revision, permits, ask, sleep, &last)).await;
+        let answer = timeout(waited, Box::pin(self.calls().repeat(revision, permits, ask, sleep, &last))).await;
         answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }.into()))
     }
 

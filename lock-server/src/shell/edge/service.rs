@@ -232,9 +232,9 @@ impl LockService for Service {
         self.count(Request::Query, self.waits_of(session)).await
     }
 
-    async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Begun>, Refusal> {
+    async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Box<Begun>>, Refusal> {
         let begun = self.count(Request::SetMark, self.on_begin_run(run)).await?;
-        Ok(begun.inspect(|begun| self.edge.counters.marked(&begun.marked)))
+        Ok(begun.inspect(|begun| self.edge.counters.marked(&begun.marked)).map(Box::new))
     }
 
     async fn end_run(self, _: Context, end: EndRun) -> Result<bool, Refusal> {
@@ -381,9 +381,15 @@ impl Service {
         self.edge.check_owner(session, self.names.as_ref()).await
     }
 
-    /// Counts the request, and its refusal if there is one.
-    async fn count<T>(&self, request: Request, work: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+    /// Counts the request, and its refusal if there is one. Without the box, every call would take the
+    /// memory of the largest one.
+    fn count<T>(
+        &self,
+        request: Request,
+        work: impl Future<Output = Result<T, Refusal>>,
+    ) -> impl Future<Output = Result<T, Refusal>> {
         self.edge.counters.request(request);
-        self.edge.counters.answer(work.await)
+        let work = Box::pin(work);
+        async move { self.edge.counters.answer(work.await) }
     }
 }

@@ -128,7 +128,7 @@ impl LockService for Server {
         Ok(SessionWaits { version: WaitsVersion(0), below: RequestNumber(u64::MAX), waiting })
     }
 
-    async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Begun>, Refusal> {
+    async fn begin_run(self, _: Context, _: BeginRun) -> Result<Option<Box<Begun>>, Refusal> {
         Ok(None)
     }
 
