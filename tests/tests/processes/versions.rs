@@ -105,6 +105,7 @@ async fn until<T>(look: impl AsyncFn() -> Option<T>) -> T {
     tokio::time::timeout(DEADLINE, found).await.expect("the condition holds in time")
 }
 
+#[expect(clippy::disallowed_methods, reason = "real members compare a period with the time of day")]
 fn this_hour() -> Period {
     Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period")
 }

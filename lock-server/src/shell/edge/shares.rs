@@ -68,16 +68,18 @@ pub(super) enum Lane {
     Operator,
 }
 
+type Identity = Arc<str>;
+
 /// The shares of all connected identities.
 #[derive(Debug)]
 pub(super) struct Shares {
     /// Each identity with its number of connections.
-    identities: Mutex<BTreeMap<Arc<str>, (Arc<Share>, usize)>>,
+    identities: Mutex<BTreeMap<Identity, (Arc<Share>, usize)>>,
     connections: AtomicUsize,
     connections_max: usize,
     windows: [Window; 3],
     /// The identity of the latest op, and the different one before it, each with the time of its op.
-    latest: Mutex<[Option<(Arc<str>, Instant)>; 2]>,
+    latest: Mutex<[Option<(Identity, Instant)>; 2]>,
     /// See [`SHARED_STEP_US`].
     shared_ops: AtomicU32,
 }
