@@ -145,7 +145,8 @@ pub(crate) async fn accept_all<C: Clients>(listener: Listener, edge: Arc<Edge<C>
 async fn serve<C: Clients>(connection: Connection, place: Place<C>, runtime: Arc<tokio::runtime::Handle>) {
     let edge = &place.0;
     let peer = connection.peer();
-    let connection = match connection.into_this_runtime() {
+    let moved = if edge.network.is_home(&runtime) { Ok(connection) } else { connection.into_this_runtime() };
+    let connection = match moved {
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%peer, %error, "a connection cannot be served"),
     };

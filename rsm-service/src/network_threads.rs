@@ -49,6 +49,11 @@ impl NetworkThreads {
         &self.0.home
     }
 
+    /// Whether this result of [`NetworkThreads::choose`] is the member's own runtime.
+    pub(crate) fn is_home(&self, runtime: &Arc<Handle>) -> bool {
+        Arc::ptr_eq(runtime, &self.0.home)
+    }
+
     /// The runtime for a new connection. It counts the connection until the result is dropped.
     pub(crate) fn choose(&self) -> Arc<Handle> {
         let Runtimes { home, others } = &*self.0;
@@ -81,7 +86,7 @@ mod tests {
         let mut chosen: Vec<_> = (0..HOME_CONNECTIONS + 6).map(|_| threads.choose()).collect();
         assert!(threads.0.others.iter().all(|(runtime, _)| connections(runtime) == 2));
         chosen.remove(0);
-        assert!(Arc::ptr_eq(&threads.choose(), &threads.0.home));
+        assert!(threads.is_home(&threads.choose()));
     }
 
     #[tokio::test]
