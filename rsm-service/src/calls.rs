@@ -8,25 +8,32 @@
 //!
 //! A call that has arrived is started, also if the client has gone before it is read. See [`Draining`].
 
+mod dispatch;
 mod draining;
+mod span;
 
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
-use tarpc::ChannelError;
+use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel, Config, InFlightRequest};
+use tarpc::{ChannelError, RequestName, ServerError};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
+use tracing::Instrument;
 use wire::Connection;
 
+use self::dispatch::dispatch;
 use self::draining::Draining;
+use self::span::call_span;
 use crate::{ConnectionCounters, TurnedAway};
 
-/// Most calls under way on one connection. tarpc refuses more, and stops reading from a client that
-/// does not read.
+/// Most calls under way on one connection. The member refuses more, and stops reading from a
+/// client that does not read.
 const CALLS_MAX: usize = 256;
 /// Most calls under way on one connection whose answers are large, for example pages and parts of
 /// backups.
@@ -73,71 +80,88 @@ pub async fn serve_calls<Request, Response, Execution>(
     Response: Serialize + Send + 'static,
     Execution: Future<Output = ()> + Send + 'static,
 {
-    serve_waiting_calls(connection, counters, watch::Sender::new(()), execute).await;
-}
-
-/// Like [`serve_calls`], and drops `present` when the client has closed the connection. The connection ends
-/// only after all its calls, so a call that waits for an event must then end.
-pub async fn serve_waiting_calls<Request, Response, Execution>(
-    connection: Connection,
-    counters: &ConnectionCounters,
-    present: watch::Sender<()>,
-    execute: impl Fn(InFlightRequest<Request, Response>, Call) -> Execution,
-) where
-    Request: for<'a> Deserialize<'a> + Send + 'static,
-    Response: Serialize + Send + 'static,
-    Execution: Future<Output = ()> + Send + 'static,
-{
-    let peer = connection.peer();
-    let connection = connection.with_stall_limit(UNREAD_MAX);
-    if let Err(error) = serve_all(connection, present, execute).await
-        && let Some(reason) = fault_of(&error)
-    {
-        counters.turned_away(reason);
-        tracing::info!(%peer, %error, "a client's connection was closed");
-    }
-}
-
-async fn serve_all<Request, Response, Execution>(
-    connection: Connection,
-    present: watch::Sender<()>,
-    execute: impl Fn(InFlightRequest<Request, Response>, Call) -> Execution,
-) -> Result<(), ChannelError<io::Error>>
-where
-    Request: for<'a> Deserialize<'a> + Send + 'static,
-    Response: Serialize + Send + 'static,
-    Execution: Future<Output = ()> + Send + 'static,
-{
+    let (peer, transport) = (connection.peer(), transport(connection, watch::Sender::new(())));
     let config = Config { pending_response_buffer: ANSWERS_MAX };
-    let transport = Draining::new(wire::transport(connection), present);
-    let channel = BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX);
-    let mut requests = std::pin::pin!(channel.requests());
-    let places = Arc::new(Semaphore::new(LARGE_MAX));
-    let open = Arc::new(());
+    let mut requests = pin!(BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX).requests());
     // The calls run in this task. A task for each would add two turns of the runtime to a call.
-    let mut calls = FuturesUnordered::new();
-    loop {
+    let (mut calls, new_call) = (FuturesUnordered::new(), call_maker());
+    let error = loop {
         let request = tokio::select! {
             biased;
             Some(()) = calls.next() => continue,
             request = requests.next() => request,
         };
-        let Some(request) = request else { return Ok(()) };
-        let large = LargePlace { places: Arc::clone(&places), taken: Arc::default() };
-        let execution = execute(request?, Call { large: large.clone(), connection: Arc::downgrade(&open) });
-        // Boxed, because it is large and would be copied several times. The place is kept until the
-        // answer is sent, so that the next large answer is not made earlier.
-        calls.push(Box::pin(execution).map(move |()| drop(large)));
-    }
-}
-
-/// How the client violated the protocol; `None` if the connection just broke.
-fn fault_of(error: &ChannelError<io::Error>) -> Option<TurnedAway> {
+        let (request, call) = match request {
+            Some(Ok(request)) => (request, new_call()),
+            Some(Err(error)) => break error,
+            None => return,
+        };
+        // The place is kept until the answer is sent, so that the next large answer is not made earlier.
+        let large = call.large.clone();
+        calls.push(Box::pin(execute(request, call)).map(move |()| drop(large)));
+    };
     let (ChannelError::Read(cause)
     | ChannelError::Ready(cause)
     | ChannelError::Write(cause)
     | ChannelError::Flush(cause)
     | ChannelError::Close(cause)) = error;
+    report(counters, &peer, &cause);
+}
+
+/// Like [`serve_calls`], with less CPU time and memory for each connection. `answer` passes a request to
+/// [`tarpc::server::Serve::serve`].
+///
+/// It drops `present` when the client has closed the connection. The connection ends only after all its
+/// calls, so a call that waits for an event must then end.
+pub async fn answer_calls<In, Out, Answer>(
+    connection: Connection,
+    counters: &ConnectionCounters,
+    present: watch::Sender<()>,
+    answer: impl Fn(Context, In, Call) -> Answer,
+) where
+    In: for<'a> Deserialize<'a> + RequestName,
+    Out: Serialize,
+    Answer: Future<Output = Result<Out, ServerError>>,
+{
+    let (peer, new_call) = (connection.peer(), call_maker());
+    let start = |request: tarpc::Request<In>| {
+        let (request_id, span, call) = (request.id, call_span(&request), new_call());
+        let large = call.large.clone();
+        // Boxed, because it is large and would be copied several times.
+        let work = Box::pin(answer(request.context, request.message, call));
+        work.instrument(span).map(move |message| (tarpc::Response { request_id, message }, large))
+    };
+    if let Err(error) = dispatch(transport(connection, present), start).await {
+        report(counters, &peer, &error);
+    }
+}
+
+fn transport<In, Out>(connection: Connection, present: watch::Sender<()>) -> Draining<wire::Transport<In, Out>>
+where
+    In: for<'a> Deserialize<'a>,
+    Out: Serialize,
+{
+    Draining::new(wire::transport(connection.with_stall_limit(UNREAD_MAX)), present)
+}
+
+/// Makes the context for each call of one connection. The connection counts as open until this is dropped.
+fn call_maker() -> impl Fn() -> Call {
+    let (places, open) = (Arc::new(Semaphore::new(LARGE_MAX)), Arc::new(()));
+    move || Call {
+        large: LargePlace { places: Arc::clone(&places), taken: Arc::default() },
+        connection: Arc::downgrade(&open),
+    }
+}
+
+fn report(counters: &ConnectionCounters, peer: &str, error: &io::Error) {
+    if let Some(reason) = fault_of(error) {
+        counters.turned_away(reason);
+        tracing::info!(%peer, %error, "a client's connection was closed");
+    }
+}
+
+/// How the client violated the protocol; `None` if the connection just broke.
+fn fault_of(cause: &io::Error) -> Option<TurnedAway> {
     let cause = wire::innermost(cause);
     // An error of the operating system has a number. It means that the connection broke. Errors of
     // the codec and of the write timeout have no number.

@@ -55,7 +55,7 @@ mod standby;
 mod status;
 mod telemetry;
 
-pub use crate::calls::{Call, LargePlace, serve_calls, serve_waiting_calls};
+pub use crate::calls::{Call, LargePlace, answer_calls, serve_calls};
 pub use crate::certificate_files::CertsFlags;
 pub use crate::connections::{Clients, connections_max};
 pub use crate::data_dir::DataDir;

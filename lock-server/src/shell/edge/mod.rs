@@ -18,12 +18,10 @@ pub(crate) mod usage;
 
 use std::sync::Arc;
 
-use lock_protocol::{
-    About, LockCallbackClient, LockService, LockServiceRequest, LockServiceResponse, Refusal, SessionId,
-};
+use lock_protocol::{About, LockCallbackClient, LockService, Refusal, SessionId};
 use rsm::Handle;
-use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, serve_waiting_calls};
-use tarpc::server::InFlightRequest;
+use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, answer_calls};
+use tarpc::server::Serve;
 use tokio::sync::{Semaphore, watch};
 use tracing::Instrument;
 use wire::{Connection, Hello, Role};
@@ -134,12 +132,12 @@ impl Clients for Edge {
         let (connection, watcher) = (connection.with_read_share(share.reads()), Watcher::new(&self.watches));
         let (present, presence) = watch::channel(());
         let visitor = Arc::new(Visitor { presence, seat: self.seats.seat(), mailbox: Arc::default(), share, watcher });
-        let execute = |request: InFlightRequest<LockServiceRequest, LockServiceResponse>, call| {
+        let answer = |context, request, call| {
             let (edge, visitor) = (Arc::clone(self), Arc::clone(&visitor));
             let service = Service { edge, visitor, caller: caller.clone(), names: names.clone(), call };
-            request.execute(service.serve())
+            service.serve().serve(context, request)
         };
-        serve_waiting_calls(connection, &self.connections, present, execute).await;
+        answer_calls(connection, &self.connections, present, answer).await;
     }
 
     fn refresh(&self, all: bool) {

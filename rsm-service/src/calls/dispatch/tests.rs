@@ -1,0 +1,143 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use tarpc::serde_transport::Transport;
+use tokio::io::DuplexStream;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, yield_now};
+use wire::Postcard;
+
+use super::*;
+
+const LONG: Duration = Duration::from_secs(60);
+/// An answer of this size fills the transport and the pipe.
+const LARGE_BYTES: usize = 64 << 10;
+
+/// A request is the size of its answer. With `None`, the call waits at the gate and has an empty answer.
+type Message = ClientMessage<Option<usize>>;
+type Answer = Response<String>;
+
+struct Client {
+    transport: Transport<DuplexStream, Answer, Message, Postcard<Answer, Message>>,
+    /// Each call keeps a reference.
+    gate: Arc<Semaphore>,
+    server: JoinHandle<io::Result<()>>,
+}
+
+impl Client {
+    fn new() -> Self {
+        let ((near, far), gate) = (tokio::io::duplex(32 << 10), Arc::new(Semaphore::new(0)));
+        let weak = Arc::downgrade(&gate);
+        let start = move |request: Request<Option<usize>>| {
+            let gate = weak.upgrade().expect("the client exists");
+            async move {
+                if request.message.is_none() {
+                    gate.acquire().await.expect("it stays open").forget();
+                }
+                (Response { request_id: request.id, message: Ok("x".repeat(request.message.unwrap_or(0))) }, gate)
+            }
+        };
+        let server = tokio::spawn(dispatch(Transport::from((far, Postcard::default())), start));
+        Client { transport: Transport::from((near, Postcard::default())), gate, server }
+    }
+
+    async fn call(&mut self, id: u64, message: Option<usize>, time: Duration) {
+        let mut context = tarpc::context::current();
+        context.deadline = Instant::now() + time;
+        self.transport.send(ClientMessage::Request(Request { context, id, message })).await.expect("sent");
+    }
+
+    async fn cancel(&mut self, request_id: u64) {
+        let cancel = ClientMessage::Cancel { trace_context: Default::default(), request_id };
+        self.transport.send(cancel).await.expect("sent");
+    }
+
+    /// The id, and the size of the answer unless the call was refused.
+    async fn answer(&mut self) -> (u64, Option<usize>) {
+        let next = tokio::time::timeout(LONG / 4, self.transport.next()).await.expect("in time");
+        let answer = next.expect("still open").expect("an answer");
+        (answer.request_id, answer.message.ok().map(|text| text.len()))
+    }
+
+    async fn until(&self, holds: impl Fn(&Self) -> bool) {
+        let began = Instant::now();
+        while !holds(self) {
+            assert!(began.elapsed() < LONG / 4, "{} calls exist", self.calls());
+            yield_now().await;
+        }
+    }
+
+    fn calls(&self) -> usize {
+        Arc::strong_count(&self.gate) - 1
+    }
+}
+
+#[tokio::test]
+async fn a_call_beyond_the_limit_is_refused_and_a_cancel_makes_room_at_once() {
+    let (mut client, most) = (Client::new(), CALLS_MAX as u64);
+    for id in 0..=most {
+        client.call(id, None, LONG).await;
+    }
+    client.cancel(7).await;
+    client.call(7, Some(3), LONG).await;
+    assert_eq!((client.answer().await, client.answer().await), ((most, None), (7, Some(3))));
+    assert_eq!(client.calls(), CALLS_MAX - 1);
+}
+
+#[tokio::test]
+async fn a_call_with_the_id_of_an_unanswered_one_is_ignored() {
+    let mut client = Client::new();
+    for (id, size) in [(1, None), (1, Some(5)), (2, Some(2))] {
+        client.call(id, size, LONG).await;
+    }
+    assert_eq!(client.answer().await, (2, Some(2)));
+    client.gate.add_permits(1);
+    assert_eq!(client.answer().await, (1, Some(0)));
+}
+
+#[tokio::test]
+async fn each_call_is_dropped_at_its_own_deadline() {
+    let mut client = Client::new();
+    for (id, ms) in [(1, 1 << 45), (2, 40), (3, 0), (4, 20)] {
+        client.call(id, None, Duration::from_millis(ms)).await;
+    }
+    client.call(5, Some(1), LONG).await;
+    assert_eq!(client.answer().await, (5, Some(1)));
+    client.until(|client| client.calls() == 1).await;
+    client.gate.add_permits(1);
+    assert_eq!(client.answer().await, (1, Some(0)));
+}
+
+#[tokio::test]
+async fn calls_go_on_and_stay_limited_while_the_client_does_not_read() {
+    let (mut client, last) = (Client::new(), CALLS_MAX as u64 + 10);
+    client.call(0, Some(LARGE_BYTES), LONG).await;
+    client.call(1, Some(LARGE_BYTES), LONG).await;
+    client.cancel(1).await;
+    for id in 1..=last {
+        client.call(id, None, LONG).await;
+    }
+    client.gate.add_permits(last as usize);
+    client.until(|client| client.gate.available_permits() == 10).await;
+    assert_eq!(client.calls(), CALLS_MAX);
+    assert_eq!(client.answer().await, (0, Some(LARGE_BYTES)));
+    let mut answers = Vec::new();
+    for _ in 1..=last {
+        answers.push(client.answer().await);
+    }
+    answers.sort_unstable();
+    assert_eq!(answers, Vec::from_iter((1..=last).map(|id| (id, Some(0)))));
+}
+
+#[tokio::test]
+async fn a_client_that_has_closed_its_side_gets_all_answers() {
+    let mut client = Client::new();
+    client.call(1, None, LONG).await;
+    client.call(2, Some(LARGE_BYTES), LONG).await;
+    client.transport.close().await.expect("closed");
+    assert_eq!(client.answer().await, (2, Some(LARGE_BYTES)));
+    assert!(!client.server.is_finished());
+    client.gate.add_permits(1);
+    assert_eq!(client.answer().await, (1, Some(0)));
+    client.server.await.expect("no panic").expect("a normal end");
+}

@@ -1,0 +1,32 @@
+//! The span of a call. It has the target, name and fields of tarpc's span, so the same filters select both.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use opentelemetry::trace::{SpanContext, TraceContextExt, TraceState};
+use tarpc::{Request, RequestName};
+use tracing::Span;
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+
+/// A span shows a later deadline as this time from now. A client can name a year that has no text form.
+const DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Returns a child of the client's span.
+pub(super) fn call_span(request: &Request<impl RequestName>) -> Span {
+    let client = request.context.trace_context;
+    let time_left = || request.context.deadline.saturating_duration_since(Instant::now()).min(DEADLINE_MAX);
+    let span = tracing::info_span!(
+        target: "tarpc::server",
+        "RPC",
+        otel.name = request.message.name(),
+        otel.kind = "server",
+        rpc.trace_id = %client.trace_id,
+        rpc.deadline = %humantime::format_rfc3339(SystemTime::now() + time_left()),
+    );
+    if !span.is_disabled() {
+        let (trace, id, flags) = (client.trace_id.into(), client.span_id.into(), client.sampling_decision.into());
+        let parent = SpanContext::new(trace, id, flags, true, TraceState::NONE);
+        // An error means that no collector receives the span.
+        drop(span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent)));
+    }
+    span
+}
