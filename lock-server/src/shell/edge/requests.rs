@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use lock_protocol::{Command, Outcome, Refusal, Request, Submission, TEAM_REVISION};
+use rsm::Handle;
 
 use super::service::Service;
 use super::shares::Lane;
@@ -36,7 +37,7 @@ impl Service {
             _ => Some(Op::Request { session, floor, request }),
         };
         let commands: Vec<_> = requests.into_iter().zip(&denied).filter_map(op).map(|op| op.encode()).collect();
-        let executed = self.submit_all(lane, commands, has_release).await?;
+        let executed = answers::outcomes(self.with_room(lane, commands, has_release, Handle::submit_all).await?)?;
         let outcomes =
             if withdraws { after_withdrawals(denied, executed) } else { answers::in_place(denied, executed) };
         edge.counters.outcomes(&outcomes);
@@ -44,20 +45,28 @@ impl Service {
         Ok(outcomes)
     }
 
-    /// A client may exit as soon as its release is written (C2), which can cancel this call. So a release
-    /// that finds no room waits in a task. The backlog of the connection limits these tasks.
-    async fn submit_all(&self, lane: Lane, commands: Vec<Vec<u8>>, has_release: bool) -> Result<Vec<Outcome>, Refusal> {
-        let room = match has_release {
+    /// Calls `submit` when there is room for the commands, and waits for its reply.
+    ///
+    /// A client may exit as soon as its release is written (C2), which can cancel this call. So a call that
+    /// `frees` something and finds no room waits in a task. The backlog of the connection limits these tasks.
+    async fn with_room<R: Future<Output: Send> + Unpin + Send + 'static>(
+        &self,
+        lane: Lane,
+        commands: Vec<Vec<u8>>,
+        frees: bool,
+        submit: fn(&Handle, Vec<Vec<u8>>) -> R,
+    ) -> Result<R::Output, Refusal> {
+        let room = match frees {
             true => self.visitor.share.room(lane, &commands).now_or_never(),
             false => Some(self.visitor.share.room(lane, &commands).await),
         };
         if let Some(room) = room {
-            return answers::outcomes(room?.until(self.edge.handle.submit_all(commands)).await);
+            return Ok(room?.until(submit(&self.edge.handle, commands)).await);
         }
         let (visitor, handle) = (Arc::clone(&self.visitor), self.edge.handle.clone());
         let task = tokio::spawn(async move {
             let room = visitor.share.room(lane, &commands).await?;
-            answers::outcomes(room.until(handle.submit_all(commands)).await)
+            Ok(room.until(submit(&handle, commands)).await)
         });
         task.await.unwrap_or(Err(Refusal::ViewChanging))
     }
@@ -78,9 +87,9 @@ impl Service {
     pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
-        let command = commands::command(&op)?;
-        let room = self.visitor.share.room(lane_of(&op), std::slice::from_ref(&command)).await?;
-        room.until(self.edge.handle.submit(command, false)).await.map_err(answers::refusal_of)
+        let (lane, commands) = (lane_of(&op), vec![commands::command(&op)?]);
+        let submit = |handle: &Handle, mut commands: Vec<Vec<u8>>| handle.submit(commands.remove(0), false);
+        self.with_room(lane, commands, lane == Lane::Release, submit).await?.map_err(answers::refusal_of)
     }
 }
 
