@@ -190,7 +190,6 @@ func (c *Client) open() error {
 	// First, because the end of the session removes it again.
 	c.current.Store(s)
 	go s.stayConnected(s.attach(conn))
-	go s.keepTime()
 	return nil
 }
 

@@ -127,7 +127,7 @@ func (s *session) attach(conn *wire.Conn) *link {
 		close(s.linked)
 		conn.BeforeWrite(k.submit)
 		k.fetchNotices()
-		k.onTime()
+		s.keepTime()
 	}
 	return k
 }
@@ -289,8 +289,9 @@ func (k *link) keepAlive() {
 		s.pace.spread = shorter(longer(renewed.Spread, s.pace.spread/4*3), s.lease.length/5)
 		if renewed.IsCrowded {
 			s.evict(&s.cache.explicit, crowdedIdle)
-			s.settle()
 		}
+		// This saves an idle client a wake-up for each renewal.
+		s.keepTime()
 	})
 }
 

@@ -163,8 +163,13 @@ func (o *outbox) take(onlyFrees bool) []*request {
 // submit sends the requests that are due. The connection calls it before each write.
 func (k *link) submit() (written []chan struct{}) {
 	s := k.session
-	s.enter()
+	s.mu.Lock()
 	defer s.mu.Unlock()
+	// The write of a keep-alive does not end the rest of the timer.
+	if !s.outbox.hasDue() && len(s.outbox.again) == 0 {
+		return nil
+	}
+	s.onEntered()
 	limit := submissionsMax
 	if s.outbox.awaited.Load() > 0 {
 		limit = urgentSubmissionsMax

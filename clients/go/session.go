@@ -3,6 +3,7 @@ package plumeria
 import (
 	"container/list"
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -58,7 +59,7 @@ type session struct {
 	// Last error of a hook.
 	flushError error
 
-	// Wakes keepTime.
+	// Calls keepTime.
 	timer *time.Timer
 	// Whether the timer is set for longer than its usual interval.
 	isResting bool
@@ -75,7 +76,8 @@ type session struct {
 func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session {
 	s := &session{client: c, config: &c.config, id: id, nonce: nonce, lease: opened, isLive: true}
 	s.context, s.cancel = context.WithCancel(context.Background())
-	s.timer = time.NewTimer(0)
+	// The first link starts the timer.
+	s.timer = time.AfterFunc(math.MaxInt64, s.onTimer)
 	s.stepped.L, s.outbox.session = &s.mu, s
 	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
 	s.cache.winners, s.cache.score = map[string]struct{}{}, 1
@@ -86,6 +88,10 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 // renewal that arrives too late revives no guard (L10).
 func (s *session) enter() {
 	s.mu.Lock()
+	s.onEntered()
+}
+
+func (s *session) onEntered() {
 	s.now = s.config.clock()
 	if s.isResting {
 		s.setTimer(0)
@@ -228,6 +234,8 @@ func (s *session) end(cause error) {
 	s.lose(nil, cause.Error(), everyHold)
 	s.settle()
 	s.cancel()
+	s.isResting = false
+	s.timer.Stop()
 	if s.link != nil {
 		s.link.conn.Close(cause)
 		s.link = nil

@@ -2,27 +2,26 @@ package plumeria
 
 import "time"
 
-// keepTime does what depends only on time, until the session ends.
+func (s *session) onTimer() {
+	s.enter()
+	defer s.mu.Unlock()
+	s.keepTime()
+}
+
+// keepTime does what depends only on time, and plans its next step. It needs the mutex.
 func (s *session) keepTime() {
-	defer s.timer.Stop()
-	for {
-		select {
-		case <-s.timer.C:
-		case <-s.context.Done():
-			return
-		}
-		s.enter()
-		if s.link != nil {
-			s.link.onTime()
-		}
-		s.evictIdle()
-		s.cache.heat.onTime(s.now.mono)
-		s.settle()
-		s.replaceWaitingFlushers()
-		s.hasContexts = s.hasContexts && s.holds.Len() > 0
-		s.setTimer(s.rest())
-		s.mu.Unlock()
+	if s.ended != nil {
+		return
 	}
+	if s.link != nil {
+		s.link.onTime()
+	}
+	s.evictIdle()
+	s.cache.heat.onTime(s.now.mono)
+	s.settle()
+	s.replaceWaitingFlushers()
+	s.hasContexts = s.hasContexts && s.holds.Len() > 0
+	s.setTimer(s.rest())
 }
 
 // setTimer plans the next step of keepTime, after the usual interval or after a longer rest.
@@ -45,7 +44,7 @@ func (s *session) rest() time.Duration {
 	if s.refusesUsers != nil {
 		return 0
 	}
-	now, rest := s.now.mono, s.lease.tick()
+	now, rest := s.now.mono, s.lease.length/10
 	if oldest := s.cache.explicit.Front(); oldest != nil {
 		rest = shorter(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
 	}
@@ -57,9 +56,13 @@ func (s *session) rest() time.Duration {
 			return 0
 		}
 		rest = shorter(rest, k.nextKeepAlive()-now)
-		if until := k.untilSuspect(); until > 0 {
-			rest = shorter(rest, until)
+		if len(k.keepAlives)+len(k.submissions)+len(k.calls) == 0 {
+			return rest
 		}
+		if until := k.untilSuspect(); until > 0 {
+			return shorter(rest, until)
+		}
+		return shorter(rest, s.lease.tick())
 	}
 	return rest
 }

@@ -35,7 +35,7 @@ type Conn struct {
 
 	// The socket, and the stream on it, which differs with TLS.
 	socket, stream net.Conn
-	wake           chan struct{}
+	reader         *bufio.Reader
 	done           chan struct{}
 
 	mu          sync.Mutex
@@ -44,12 +44,17 @@ type Conn struct {
 	unanswered  map[uint64]func(*decoder)
 	beforeWrite func() []chan struct{}
 	err         error
+	// Whether a goroutine runs write. An idle connection has none.
+	isWriting bool
+	// Whether Wake was called since the last call of beforeWrite began.
+	isWoken bool
+	// Buffer of the previous write, for reuse.
+	spare []byte
 }
 
 func (c *Conn) start() {
-	c.wake, c.done, c.unanswered = make(chan struct{}, 1), make(chan struct{}), map[uint64]func(*decoder){}
+	c.done, c.unanswered = make(chan struct{}), map[uint64]func(*decoder){}
 	go func() { c.Close(c.read()) }()
-	go func() { c.Close(c.write()) }()
 }
 
 // Send starts a call and does not block. The connection's goroutine calls answered, unless the
@@ -64,8 +69,8 @@ func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) (id uint64) 
 			answered(answer, refusal)
 		}
 	}
+	c.startWriter()
 	c.mu.Unlock()
-	c.Wake()
 	return id
 }
 
@@ -81,7 +86,7 @@ func (c *Conn) Cancel(id uint64) bool {
 		e.uint(1)
 		e.untraced(id)
 	})
-	c.Wake()
+	c.startWriter()
 	return true
 }
 
@@ -121,9 +126,17 @@ func (c *Conn) BeforeWrite(add func() []chan struct{}) {
 
 // Wake causes a call of the function of BeforeWrite.
 func (c *Conn) Wake() {
-	select {
-	case c.wake <- struct{}{}:
-	default:
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isWoken = true
+	c.startWriter()
+}
+
+// startWriter needs the mutex.
+func (c *Conn) startWriter() {
+	if !c.isWriting {
+		c.isWriting = true
+		go c.write()
 	}
 }
 
@@ -149,39 +162,45 @@ func (c *Conn) Err() error {
 	return c.err
 }
 
-func (c *Conn) write() error {
-	var frames []byte
-	for {
-		select {
-		case <-c.wake:
-		case <-c.done:
-			return net.ErrClosed
-		}
-		c.mu.Lock()
+// write runs until nothing is left to write.
+func (c *Conn) write() {
+	c.mu.Lock()
+	for c.err == nil && (c.isWoken || len(c.unwritten) > 0) {
 		add := c.beforeWrite
+		c.isWoken = false
 		c.mu.Unlock()
-		var written []chan struct{}
-		if add != nil {
-			written = add()
+		if err := c.writeOnce(add); err != nil {
+			c.Close(err)
 		}
 		c.mu.Lock()
-		frames, c.unwritten = c.unwritten, frames[:0]
-		c.mu.Unlock()
-		if len(frames) > 0 {
-			if _, err := c.stream.Write(frames); err != nil {
-				return err
-			}
-		}
-		for _, channel := range written {
-			close(channel)
+	}
+	c.isWriting = false
+	c.mu.Unlock()
+}
+
+func (c *Conn) writeOnce(add func() []chan struct{}) error {
+	var written []chan struct{}
+	if add != nil {
+		written = add()
+	}
+	c.mu.Lock()
+	frames := c.unwritten
+	c.unwritten, c.spare = c.spare[:0], frames
+	c.mu.Unlock()
+	if len(frames) > 0 {
+		if _, err := c.stream.Write(frames); err != nil {
+			return err
 		}
 	}
+	for _, channel := range written {
+		close(channel)
+	}
+	return nil
 }
 
 func (c *Conn) read() error {
-	reader := bufio.NewReader(c.stream)
 	for {
-		frame, err := readFrame(reader)
+		frame, err := readFrame(c.reader)
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"crypto/tls"
@@ -19,6 +20,8 @@ const (
 	// First revision in which one connection carries requests and notices.
 	revisionMin = 4
 	roleClient  = 2
+	// Most answers fit into this buffer. The rest of a larger frame is read without it.
+	readBufferBytes = 1024
 )
 
 var (
@@ -90,8 +93,9 @@ func (c *Conn) greet(config *tls.Config) (err error) {
 		}
 		c.stream = stream
 	}
+	c.reader = bufio.NewReaderSize(c.stream, readBufferBytes)
 	if _, err = c.stream.Write(hello()); err == nil {
-		c.Welcome, err = readWelcome(c.stream)
+		c.Welcome, err = readWelcome(c.reader)
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
 	if alert := new(net.OpError); errors.As(err, &alert) && alert.Op == "remote error" {
