@@ -1,6 +1,6 @@
 """Waits for native operations in the way that Python waits for sockets.
 
-Signal handlers run during a wait, and gevent and eventlet can switch to another
+Signal handlers run within 50 ms, and gevent and eventlet can switch to another
 greenlet. Leaving a wait in any way cancels its operation.
 """
 
@@ -31,7 +31,14 @@ _GEVENT_READ = 1
 
 def wait(operation: Operation[T], sleep: Sleep | None = None) -> T:
     """Blocks until the operation has finished, and returns its result."""
-    result = wait_at_most(operation, None, sleep)
+    try:
+        # A doorbell costs eight system calls, so a short wait of a thread has none.
+        may_block = not (sleep or "gevent" in sys.modules or "eventlet" in sys.modules)
+        result = operation.wait_briefly() if may_block else None
+        result = result or wait_at_most(operation, None, sleep)
+    except BaseException:
+        operation.cancel()
+        raise
     assert result is not None
     return result[0]
 

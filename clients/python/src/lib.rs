@@ -4,9 +4,9 @@
 //!
 //! - Each call that can wait returns an `Operation`. Python polls it, and waits for the descriptor
 //!   of a `Doorbell` in between. So Ctrl-C, asyncio and gevent work as they do with sockets.
-//! - No Rust thread takes the GIL. A Python thread releases it inside Rust only for the wait after a
-//!   release, which lasts at most 1 s and holds no mutex of this module. So no mutex that only
-//!   Python threads use is locked at a fork, and the interpreter can end at any time.
+//! - No Rust thread takes the GIL. A Python thread releases it inside Rust only for the first 50 ms of
+//!   a wait, and for at most 1 s after a release. It then holds no mutex of this module. So no mutex
+//!   that only Python threads use is locked at a fork, and the interpreter can end at any time.
 #![forbid(unsafe_code)]
 
 mod acquire;

@@ -15,6 +15,9 @@ use pyo3::prelude::*;
 use crate::doorbell::Doorbell;
 use crate::errors::exception;
 
+/// Longest wait without a doorbell. Most answers of the cluster arrive within it.
+const BRIEF_WAIT: Duration = Duration::from_millis(50);
+
 /// Converts the result of a future while the GIL is held.
 type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
@@ -50,6 +53,16 @@ impl Operation {
         self.cancel();
         result.map(Some).map_err(exception)
     }
+
+    fn poll_for(&self, limit: Duration, park: impl Fn(Duration)) -> PyResult<Option<Conversion>> {
+        let (deadline, waker) = (Instant::now() + limit, Arc::new(Unpark(thread::current())).into());
+        loop {
+            match (self.poll_with(&waker)?, deadline.checked_duration_since(Instant::now())) {
+                (None, Some(left)) => park(left),
+                (finished, _) => return Ok(finished),
+            }
+        }
+    }
 }
 
 struct Unpark(Thread);
@@ -67,17 +80,17 @@ impl Operation {
         self.poll_with(&doorbell.waker(key)?)?.map(|convert| Ok((convert(py)?,))).transpose()
     }
 
+    /// Returns `(result,)`, or `None` after [`BRIEF_WAIT`]. Other threads run during the wait, but signal
+    /// handlers and greenlets of this thread do not.
+    fn wait_briefly(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
+        let finished = self.poll_for(BRIEF_WAIT, |left| py.detach(|| thread::park_timeout(left)))?;
+        finished.map(|convert| Ok((convert(py)?,))).transpose()
+    }
+
     /// Waits without releasing the GIL, and discards the result. This is for the end of the
     /// interpreter, when neither signal handlers nor an event loop can run.
     fn block(&self, limit_ms: u64) -> PyResult<()> {
-        let deadline = Instant::now() + Duration::from_millis(limit_ms);
-        let waker = Arc::new(Unpark(thread::current())).into();
-        while self.poll_with(&waker)?.is_none()
-            && let Some(left) = deadline.checked_duration_since(Instant::now())
-        {
-            thread::park_timeout(left);
-        }
-        Ok(())
+        self.poll_for(Duration::from_millis(limit_ms), thread::park_timeout).map(drop)
     }
 
     /// Drops the future. An acquire leaves the queue, and frees a lock that has just been granted.
