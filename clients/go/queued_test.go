@@ -71,6 +71,16 @@ func TestL11WithAnOlderMemberALostNoticeDoesNoHarmAndJobsRunOnce(t *testing.T) {
 	}
 }
 
+func TestL11WithAnOlderMemberALongLeaseDoesNotDelayTheNextRound(t *testing.T) {
+	c, name, n := commonCluster(t), t.Name(), network{revision: 5, filter: withoutNotices}
+	permit := must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
+	client := c.connect(t, Config{Dial: n.dial, Lease: time.Hour})
+	waiter := waitForPermits(t, client, name, 1)
+	untilQueuedPermits(t, client, 1)
+	check(t, permit.Release())
+	must(waiter.get())(t)
+}
+
 func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
 	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Minute}), 5000

@@ -56,6 +56,10 @@ func (s *session) rest() time.Duration {
 			return 0
 		}
 		rest = shorter(rest, k.nextKeepAlive()-now)
+		// Only a link to a member that cannot list waits has rounds (L11).
+		if s.waiting > 0 && k.waits.nextRound != 0 {
+			rest = shorter(rest, k.waits.nextRound-now)
+		}
 		if len(k.keepAlives)+len(k.submissions)+len(k.calls) == 0 {
 			return rest
 		}
