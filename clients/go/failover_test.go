@@ -144,6 +144,18 @@ func TestAnIdleSessionRestsUnlessAContextDependsOnItsTimer(t *testing.T) {
 	eventually(t, "the next rest", isResting)
 }
 
+func TestTheTimerOfAnEndedSessionStaysStopped(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
+	s := client.current.Load()
+	s.enter()
+	s.setTimer(time.Minute)
+	s.end(errClosed)
+	s.mu.Unlock()
+	// The timer can fire while another goroutine ends the session.
+	s.onTimer()
+	equal(t, s.timer.Stop(), false)
+}
+
 func TestTheMostUrgentLeaseThatCanBeSavedDialsFirst(t *testing.T) {
 	all, now := turns{running: turnsAtOnce}, time.Now()
 	tooLate, relaxed := all.join(now.Add(-time.Second)), all.join(now.Add(time.Hour))

@@ -1,0 +1,66 @@
+package wire
+
+import (
+	"bufio"
+	"net"
+	"testing"
+	"time"
+)
+
+const patience = time.Minute
+
+// piped returns a connection and the member's end of it.
+func piped(t *testing.T) (*Conn, net.Conn) {
+	near, far := net.Pipe()
+	far.SetDeadline(time.Now().Add(patience))
+	c := &Conn{socket: near, stream: near, reader: bufio.NewReader(near)}
+	c.start()
+	t.Cleanup(func() { c.Close(net.ErrClosed) })
+	return c, far
+}
+
+func awaitEndOfWriter(t *testing.T, c *Conn) {
+	t.Helper()
+	for began := time.Now(); time.Since(began) < patience; time.Sleep(time.Millisecond) {
+		c.mu.Lock()
+		isWriting := c.isWriting
+		c.mu.Unlock()
+		if !isWriting {
+			return
+		}
+	}
+	t.Fatal("the writer is still running")
+}
+
+func TestConcurrentCallsAreWrittenOnceAndThenTheWriterEnds(t *testing.T) {
+	c, member := piped(t)
+	seen := map[string]bool{}
+	for calls := 1; calls <= 30; calls++ {
+		for i := 0; i < calls; i++ {
+			go Send(c, Attach(uint64(100*calls+i), Uint128{}), func(bool, *Refusal) {})
+		}
+		for i := 0; i < calls; i++ {
+			frame, err := readFrame(member)
+			if err != nil || seen[string(frame)] {
+				t.Fatalf("missing or duplicate frame %x: %v", frame, err)
+			}
+			seen[string(frame)] = true
+		}
+		awaitEndOfWriter(t, c)
+	}
+}
+
+func TestAWakeDuringBeforeWriteCausesAnotherCallOfIt(t *testing.T) {
+	c, _ := piped(t)
+	calls := 0
+	c.BeforeWrite(func() []chan struct{} {
+		if calls++; calls == 1 {
+			c.Wake()
+		}
+		return nil
+	})
+	c.Wake()
+	if awaitEndOfWriter(t, c); calls != 2 {
+		t.Fatalf("got %d calls, want 2", calls)
+	}
+}
