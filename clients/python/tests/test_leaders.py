@@ -62,6 +62,27 @@ def test_a_close_ends_a_watch(client, name):
         waiting.result(PATIENCE)
 
 
+def test_a_signal_handler_that_ends_a_wait_loses_no_event(script):
+    program = script("""
+        import signal
+
+        def interrupt_and_acquire():
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+            client.lock(NAME).acquire()
+
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        client = plumeria.Client()
+        watch = client.watch(NAME)
+        next(watch)
+        try:
+            threading.Timer(0.01, interrupt_and_acquire).start()
+            next(watch)
+        except KeyboardInterrupt:
+            print(watch.poll(20).kind)
+    """)
+    assert program.finish() == ["granted"]
+
+
 def test_a_watch_reports_the_loss_of_its_session_and_goes_on(script, client, name):
     program = script("""
         client = plumeria.Client(lease=2)
