@@ -134,6 +134,30 @@ def test_a_program_that_ends_gives_its_locks_back(script, client, name, ending):
     assert is_free(client, name)
 
 
+def test_a_program_ends_while_daemon_threads_wait_in_native_code(script, client, name):
+    with client.lock(name):
+        program = script("""
+            class SlowExit:
+                def __del__(self, sleep=time.sleep):
+                    sleep(0.2)
+
+            def ask():
+                try:
+                    while True:
+                        client.lock(NAME).acquire(timeout=0.04)
+                except plumeria.Closed:
+                    pass
+
+            client = plumeria.Client()
+            client.connect()
+            # The waits end while the interpreter removes its modules.
+            sys.modules["slow_exit"] = SlowExit()
+            for _ in range(8):
+                threading.Thread(target=ask, daemon=True).start()
+        """)
+        assert program.finish() == []
+
+
 def test_a_program_that_ends_runs_its_hook(script, client, name):
     program = script("""
         client = plumeria.Client(lease=3600, on_revoke=lambda lock: print(lock.name))
