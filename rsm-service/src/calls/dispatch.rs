@@ -40,8 +40,8 @@ where
                 needs_flush = true;
             }
             let is_full = calls.under_way.len() >= CALLS_MAX;
-            // A further call needs room for its refusal.
-            if !is_open || is_full && transport.poll_ready_unpin(context)?.is_pending() {
+            // A further call needs room for its refusal, behind the answers that wait.
+            if !is_open || is_full && (!calls.answers.is_empty() || transport.poll_ready_unpin(context)?.is_pending()) {
                 break;
             }
             match transport.poll_next_unpin(context)? {
