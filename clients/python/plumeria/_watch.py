@@ -7,7 +7,7 @@ import types
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from plumeria._waiting import wait_async, wait_at_most
+from plumeria._waiting import wait, wait_async, wait_at_most
 
 if TYPE_CHECKING:
     from plumeria._native import Kind, LockRow
@@ -111,10 +111,7 @@ class Watch(_Watching):
 
     def __next__(self) -> WatchEvent:
         self._session.prepare()
-        # `wait` delays signal handlers. One that raises would discard a later event.
-        update = wait_at_most(self._native.next(), None)
-        assert update is not None
-        return self._apply(*update[0])
+        return self._apply(*wait(self._native.next()))
 
     def poll(self, timeout: float) -> WatchEvent | None:
         """Returns the next event, or None after `timeout` seconds."""

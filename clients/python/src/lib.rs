@@ -1,6 +1,6 @@
 //! The module `plumeria._native`, on which the Python package is built.
 //!
-//! This module calls no Python code, except for gevent's replacement of `threading.get_ident`:
+//! This module calls no Python code, except for signal handlers and gevent's replacement of `threading.get_ident`:
 //!
 //! - Each call that can wait returns an `Operation`. Python polls it, and waits for the descriptor
 //!   of a `Doorbell` in between. So Ctrl-C, asyncio and gevent work as they do with sockets.

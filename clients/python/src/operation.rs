@@ -54,11 +54,11 @@ impl Operation {
         result.map(Some).map_err(exception)
     }
 
-    fn poll_for(&self, limit: Duration, park: impl Fn(Duration)) -> PyResult<Option<Conversion>> {
+    fn poll_for(&self, limit: Duration, park: impl Fn(Duration) -> PyResult<()>) -> PyResult<Option<Conversion>> {
         let (deadline, waker) = (Instant::now() + limit, Arc::new(Unpark(thread::current())).into());
         loop {
             match (self.poll_with(&waker)?, deadline.checked_duration_since(Instant::now())) {
-                (None, Some(left)) => park(left),
+                (None, Some(left)) => park(left)?,
                 (finished, _) => return Ok(finished),
             }
         }
@@ -80,17 +80,25 @@ impl Operation {
         self.poll_with(&doorbell.waker(key)?)?.map(|convert| Ok((convert(py)?,))).transpose()
     }
 
-    /// Returns `(result,)`, or `None` after [`BRIEF_WAIT`]. Other threads run during the wait, but signal
-    /// handlers and greenlets of this thread do not.
+    /// Returns `(result,)`, or `None` after [`BRIEF_WAIT`]. Other threads run during the wait, but
+    /// greenlets of this thread do not. A signal does not shorten the wait.
     fn wait_briefly(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
-        let finished = self.poll_for(BRIEF_WAIT, |left| py.detach(|| thread::park_timeout(left)))?;
+        let finished = self.poll_for(BRIEF_WAIT, |left| {
+            py.detach(|| thread::park_timeout(left));
+            // A handler that raises must do so before the poll, or its exception would discard the result.
+            py.check_signals()
+        })?;
         finished.map(|convert| Ok((convert(py)?,))).transpose()
     }
 
     /// Waits without releasing the GIL, and discards the result. This is for the end of the
     /// interpreter, when neither signal handlers nor an event loop can run.
     fn block(&self, limit_ms: u64) -> PyResult<()> {
-        self.poll_for(Duration::from_millis(limit_ms), thread::park_timeout).map(drop)
+        let park = |left| {
+            thread::park_timeout(left);
+            Ok(())
+        };
+        self.poll_for(Duration::from_millis(limit_ms), park).map(drop)
     }
 
     /// Drops the future. An acquire leaves the queue, and frees a lock that has just been granted.
