@@ -6,6 +6,7 @@ func (s *session) onTimer() {
 	s.enter()
 	defer s.mu.Unlock()
 	s.keepTime()
+	s.replaceWaitingFlushers()
 }
 
 // keepTime does what depends only on time, and plans its next step. It needs the mutex.
@@ -19,7 +20,6 @@ func (s *session) keepTime() {
 	s.evictIdle()
 	s.cache.heat.onTime(s.now.mono)
 	s.settle()
-	s.replaceWaitingFlushers()
 	s.hasContexts = s.hasContexts && s.holds.Len() > 0
 	s.setTimer(s.rest())
 }
