@@ -38,8 +38,8 @@ const CALLS_MAX: usize = 256;
 /// Most calls under way on one connection whose answers are large, for example pages and parts of
 /// backups.
 const LARGE_MAX: usize = 8;
-/// Most finished answers that wait to be sent. The calls of further answers still count as under
-/// way.
+/// Most finished answers that wait to be sent in [`serve_calls`]. The calls of further answers still count
+/// as under way.
 const ANSWERS_MAX: usize = 32;
 /// Longest time in which a client may take no byte of an answer. After that, its connection is
 /// closed. A client that was only suspended reconnects.

@@ -4,7 +4,7 @@
 //! connection has to say what it is for within [`HELLO_TIMEOUT`], or twice that with TLS.
 //! With TLS, nothing is read before the certificate is checked. Some connections are reserved for
 //! members, so clients cannot use up all of them. If the task of a connection panics, it ends only
-//! that connection: tarpc, for example, panics at a deadline that is years ahead. All connections
+//! that connection: tarpc, for example, panics at a deadline that overflows. All connections
 //! end with the replica.
 
 use std::io;

@@ -10,12 +10,12 @@ use tokio::sync::watch;
 /// A transport that reports a closed connection only after its last message.
 ///
 /// A client may send a call, such as the release of a lock, and exit at once. The write of an earlier
-/// answer then fails, and tarpc would end without reading that call.
+/// answer then fails, and the member would end the connection without reading that call.
 pub(super) struct Draining<T> {
     transport: T,
     /// The error of a write after the client has gone. Later answers are discarded.
     gone: Option<io::Error>,
-    /// `None` when all messages were read. tarpc does not read again, so a write must report the error.
+    /// `None` when all messages were read. No read follows, so a write must report the error.
     present: Option<watch::Sender<()>>,
 }
 

@@ -1,7 +1,7 @@
 //! The handlers of client requests.
 //!
 //! Why it is right: a handler has no state. It submits ops, waits, and turns the replies into
-//! answers (see [`answers`]). tarpc may drop a handler at any point, but the ops that it submitted
+//! answers (see [`answers`]). A cancel may drop a handler at any point, but the ops that it submitted
 //! are executed anyway. Requests that the access rules or the owner of the session (`owners.rs`)
 //! forbid are refused here, before the log, so all members execute the same ops.
 
