@@ -17,8 +17,8 @@ pub(super) fn call_span(request: &Request<impl RequestName>) -> Span {
     let span = tracing::info_span!(
         target: "tarpc::server",
         "RPC",
-        otel.name = request.message.name(),
         otel.kind = "server",
+        rpc.method = request.message.name(),
         rpc.trace_id = %client.trace_id,
         rpc.deadline = %humantime::format_rfc3339(SystemTime::now() + time_left()),
     );
@@ -27,6 +27,7 @@ pub(super) fn call_span(request: &Request<impl RequestName>) -> Span {
         let parent = SpanContext::new(trace, id, flags, true, TraceState::NONE);
         // An error means that no collector receives the span.
         drop(span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent)));
+        tracing::debug!(target: "tarpc::server", parent: &span, id = request.id, "a call has arrived");
     }
     span
 }
