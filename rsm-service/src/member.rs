@@ -213,6 +213,7 @@ impl Member {
     /// The system cannot start a thread.
     pub fn start_network_threads(&mut self, count: usize) -> Result<NetworkThreads, ServeError> {
         self.network = NetworkThreads::start(count).map_err(ServeError::Thread)?;
+        tracing::info!(count, "network threads started");
         Ok(self.network.clone())
     }
 

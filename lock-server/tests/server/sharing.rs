@@ -87,10 +87,18 @@ fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
 }
 
 #[test]
+fn too_many_network_threads_are_refused_by_name() {
+    let mut member = crate::cluster::lock_server();
+    let output = member.args(Cluster::stopped(1).arguments(1)).arg("--network-threads=9").output().expect("it runs");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("network-threads is 9, but must be from 0 to 8"));
+}
+
+#[test]
 fn a_lock_passes_in_order_between_the_clients_of_several_network_threads() {
     run(async {
         let mut cluster = Cluster::stopped(1);
-        let arguments = [cluster.arguments(1), vec!["--network-threads=2".to_owned()]].concat();
+        let arguments = [cluster.arguments(1), vec!["--network-threads=8".to_owned()]].concat();
         cluster.spawn_with(1, &arguments);
         let mut holder = Client::open(&cluster, LONG).await;
         token(&holder.acquire("a").await);

@@ -142,10 +142,10 @@ settings! {
     // Only a program whose clients have sessions shows it.
     #[arg(long, value_name = "N", hide = true)]
     max_connections: NonZeroUsize = input::text,
-    /// Threads that serve clients beside the main thread, from 0 to 255 [default: half of the cores, at
-    /// most 8, and none with two cores] [env: {variables}_NETWORK_THREADS].
+    /// Threads that serve clients beside the main thread, from 0 to 8 [default: half of the cores,
+    /// and none with two cores] [env: {variables}_NETWORK_THREADS].
     #[arg(long, value_name = "N", hide = true)]
-    network_threads: u8 = input::text,
+    network_threads: usize = input::text,
     /// Address for GET /metrics (Prometheus), /healthz and /readyz. It needs no authentication and
     /// shows no names of {contents} [default: none] [env: {variables}_METRICS_LISTEN].
     #[arg(long, value_name = "ADDR")]

@@ -27,19 +27,29 @@ pub(crate) fn resolve(flags: ServeFlags, file: Option<PathBuf>) -> Result<(Membe
         Ok(Admission {
             access: access(flags)?,
             max_connections: flags.max_connections.map(NonZeroUsize::get),
-            network_threads: flags.network_threads.map_or_else(default_network_threads, usize::from),
+            network_threads: network_threads(flags.network_threads)?,
             history: HistorySettings::new(flags)?,
         })
     };
     PROGRAM.resolve(flags, file, admission)
 }
 
-/// The other cores are for the replica, the log and the kernel. The replica limits the rate before eight
-/// threads do.
+/// The replica limits the rate before this number of threads does. Each takes four of the file descriptors that
+/// a member keeps for itself.
+const NETWORK_THREADS_MAX: usize = 8;
+
+fn network_threads(wanted: Option<usize>) -> Result<usize, String> {
+    match wanted.unwrap_or_else(default_network_threads) {
+        count @ ..=NETWORK_THREADS_MAX => Ok(count),
+        count => Err(format!("network-threads is {count}, but must be from 0 to {NETWORK_THREADS_MAX}")),
+    }
+}
+
+/// The other cores are for the replica, the log and the kernel.
 fn default_network_threads() -> usize {
     match std::thread::available_parallelism().map_or(1, NonZeroUsize::get) {
         ..=2 => 0,
-        cores => (cores / 2).min(8),
+        cores => (cores / 2).min(NETWORK_THREADS_MAX),
     }
 }
 
