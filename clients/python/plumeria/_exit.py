@@ -72,6 +72,8 @@ class _LastStep:
 
     def __init__(self) -> None:
         self.sessions = sessions
+        # The program's variables can go first, and a dropped session waits only 50 ms.
+        self.kept = list(sessions)
 
     def __del__(self) -> None:
         for session in list(self.sessions):

@@ -134,3 +134,25 @@ def test_a_holder_and_a_follower_learn_that_the_cluster_hangs(name):
                 lock.acquire(blocking=False)
         until(lambda: watch.poll(PATIENCE).kind == "resumed")
         assert lock.acquire()
+
+
+def test_a_waiter_that_exits_while_the_primary_hangs_leaves_the_queue(script, name):
+    with Cluster(3) as own, plumeria.Client(own.endpoints) as client:
+        with client.lock(name):
+            program = script(f"""
+                import signal
+                signal.signal(signal.SIGINT, signal.default_int_handler)
+                # A busy machine can need more than the usual limit for a failover.
+                plumeria._exit._CONFIRM_MAX_MS = 20_000
+                client = plumeria.Client({own.endpoints}, lease=3600)
+                try:
+                    client.lock(NAME).acquire()
+                except KeyboardInterrupt:
+                    pass
+            """)
+            until(lambda: client.inspect(name).waiters)
+            pid = next(m["pid"] for m in members(own) if m["role"] == "primary")
+            with stopped(pid):
+                program.process.send_signal(signal.SIGINT)
+                assert program.finish() == []
+                assert not client.inspect(name).waiters
