@@ -15,6 +15,8 @@ const (
 	noticeGrace = 200 * time.Millisecond
 	// The client leaves a silent server long before this many keep-alives are unanswered.
 	keepAlivesMax = 8
+	// Longest interval between the renewals of a session that waits. Only they show that the primary hangs.
+	waitingRenewal = 3 * time.Second
 )
 
 // link is a session's connection to the primary. The session's mutex guards it.
@@ -231,6 +233,8 @@ func (k *link) nextKeepAlive() time.Duration {
 	case len(k.keepAlives) > 0:
 		// Without the spread, many clients would double the load of a primary that is slow already.
 		return last + length/10 + k.session.pace.spread
+	case k.session.waiting > 0:
+		return last + shorter(length/5, waitingRenewal)
 	default:
 		return last + length/5
 	}

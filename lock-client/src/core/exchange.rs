@@ -133,7 +133,7 @@ impl Exchange {
         if self.attach_ns.take_if(|attach_ns| now_ns >= *attach_ns).is_some() {
             connection.attach(self.session);
         }
-        if now_ns >= keep_alive_ns(&locks.session(), connection) {
+        if now_ns >= keep_alive_ns(locks, connection) {
             let floor = locks.outbox().floor();
             let mut session = locks.session();
             connection.renew(session.keep_alive(now, floor), session.lease(), now_ns);
@@ -307,12 +307,12 @@ impl Exchange {
             .into_iter()
             .flatten()
             .filter(|_| !self.is_blocked.contains(&true));
+        let always = self.next_sweep_ns(locks).min(keep_alive_ns(locks, connection));
         let session = locks.session();
         // A keep-alive is overdue only after its time, not at it.
         let overdue = session.overdue_ns().map(|overdue_ns| overdue_ns.saturating_add(1));
         let timeouts = [overdue, self.submit_timeout_ns(&session)].into_iter().flatten();
         let timeouts = timeouts.map(|timeout_ns| timeout_ns.saturating_add(nanoseconds(spread)));
-        let always = self.next_sweep_ns(locks).min(keep_alive_ns(&session, connection));
         calls.chain(timeouts).chain(self.attach_ns).chain(self.wait_check.round_ns).fold(always, u64::min)
     }
 
@@ -333,6 +333,9 @@ fn next_turn_ns(connection: &Connection, now_ns: u64, interval: Duration) -> u64
     connection.align(now_ns.saturating_add(nanoseconds(interval)), nanoseconds(interval))
 }
 
-fn keep_alive_ns(session: &Session, connection: &Connection) -> u64 {
-    connection.align(session.next_keep_alive_ns(), nanoseconds(session.lease()) / 5)
+fn keep_alive_ns(locks: &impl SharedSession, connection: &Connection) -> u64 {
+    let is_waiting = !locks.outbox().queued.is_empty();
+    let session = locks.session();
+    let interval_ns = session.renewal_interval_ns(is_waiting);
+    connection.align(session.keep_alive_after_ns(interval_ns), interval_ns)
 }

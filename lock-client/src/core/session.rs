@@ -197,7 +197,18 @@ impl Session {
     /// Boot time at which the next keep-alive is due, ns. The interval is a fifth of the lease, or
     /// a tenth while a keep-alive is unanswered.
     pub fn next_keep_alive_ns(&self) -> u64 {
-        let interval_ns = if self.sent.is_empty() { self.lease_ns / 5 } else { self.lease_ns / 10 };
+        self.keep_alive_after_ns(self.renewal_interval_ns(false))
+    }
+
+    /// Time between two keep-alives that are answered, ns. Only a keep-alive shows a queued waiter that its
+    /// primary hangs. So a session that waits renews at least as often as one with the default lease.
+    pub(crate) fn renewal_interval_ns(&self, is_waiting: bool) -> u64 {
+        (if is_waiting { self.lease_ns.min(nanoseconds(DEFAULT_LEASE)) } else { self.lease_ns }) / 5
+    }
+
+    /// Like [`Session::next_keep_alive_ns`], with a result of [`Session::renewal_interval_ns`].
+    pub(crate) fn keep_alive_after_ns(&self, interval_ns: u64) -> u64 {
+        let interval_ns = if self.sent.is_empty() { interval_ns } else { self.lease_ns / 10 };
         self.last_sent_ns.map_or(0, |sent_ns| sent_ns.saturating_add(interval_ns))
     }
 

@@ -69,8 +69,12 @@ fn revoke(token: u64) -> Vec<Notice> {
 impl Script {
     /// A session with a lease of 10 s (9 s without the margin), opened and connected at 100 s.
     fn new(limits: CacheLimits, flushes: bool) -> Self {
+        Script::with_lease(limits, flushes, 10_000)
+    }
+
+    fn with_lease(limits: CacheLimits, flushes: bool, lease_ms: u64) -> Self {
         let now = Clocks { boot_ns: 100_000 * MS, real_ns: 0 };
-        let opened = Opened { session: SESSION, lease_ms: 10_000 };
+        let opened = Opened { session: SESSION, lease_ms };
         let session = Session::opened(opened, now).expect("a lease that the protocol allows");
         let route = Route::new(vec![endpoint(1), endpoint(2), endpoint(3)]).expect("there are some");
         let client = SimulatedClient::new(now, (session, 1), endpoint(1), route, limits, flushes, None);

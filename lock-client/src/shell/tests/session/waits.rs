@@ -121,3 +121,20 @@ fn l11_an_older_member_is_asked_again_on_a_new_connection_and_after_three_second
         assert!(script.has('a') && script.lists() == 0);
     });
 }
+
+#[test]
+fn a_session_with_a_long_lease_renews_every_three_seconds_only_while_it_waits() {
+    let test = || {
+        let mut script = Script::with_lease(LIMITS, true, 3_600_000);
+        script.renew_newest(Vec::new());
+        script.run(4000);
+        assert!(script.stamps().is_empty());
+        script.queue();
+        script.renew_newest(Vec::new());
+        script.run(2900);
+        assert!(script.stamps().is_empty());
+        script.run(200);
+        assert_eq!(script.stamps().len(), 1);
+    };
+    shuttle::check_random(test, 1);
+}

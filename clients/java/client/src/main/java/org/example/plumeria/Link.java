@@ -26,6 +26,8 @@ final class Link {
     private static final int SUBMISSIONS_MAX = 4;
     /** The client leaves a silent member long before this many keep-alives are unanswered. */
     private static final int KEEP_ALIVES_MAX = 8;
+    /** Longest interval between the renewals of a session that waits. Only they show that the primary hangs. */
+    private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
 
     private static final long BUSY_PAUSE = 20 * Clerk.MS;
     private static final long MEMBERS_INTERVAL = 60 * Clerk.SECOND;
@@ -316,6 +318,9 @@ final class Link {
         }
         // Without the spread, many clients would double the load of a primary that is slow already.
         long interval = keepAlives.isEmpty() ? length / (clerk.isLive ? 5 : 10) : length / 10 + pace.spread;
+        if (keepAlives.isEmpty() && !clerk.waiters.isEmpty()) {
+            interval = Math.min(interval, WAITING_RENEWAL);
+        }
         if (keepAlives.size() < KEEP_ALIVES_MAX && now >= lastKeepAlive + interval) {
             keepAlive();
         }

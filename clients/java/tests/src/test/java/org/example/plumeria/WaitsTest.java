@@ -85,6 +85,35 @@ class WaitsTest {
         }
     }
 
+    private static String primaryPid() throws Exception {
+        String[] row = lockctl(cluster.endpoints(), "status")
+                .lines()
+                .filter(line -> line.contains(" primary "))
+                .findFirst()
+                .orElseThrow()
+                .strip()
+                .split(" +", -1);
+        return row[row.length - 1];
+    }
+
+    @Test
+    void aWaiterWithALongLeaseNoticesAHangingMember(Plumeria holder) throws Exception {
+        try (Guard held = holder.acquire("noticed");
+                Plumeria client = cluster.builder().lease(Duration.ofHours(1)).connect()) {
+            Future<Guard> waiter = client.request("noticed").acquireAsync();
+            String pid = primaryPid();
+            // The first renewal must be answered, because it would also show the outage.
+            Thread.sleep(2000);
+            run("sh", "-c", "kill -STOP " + pid);
+            try {
+                waitUntil(() -> client.state() == State.DISCONNECTED);
+            } finally {
+                run("sh", "-c", "kill -CONT " + pid);
+                waiter.cancel(false);
+            }
+        }
+    }
+
     @Test
     void aHangingMemberCostsTheReleasesOneWait() throws Exception {
         try (Plumeria client = cluster.builder().lease(Duration.ofMinutes(10)).connect()) {
@@ -92,15 +121,9 @@ class WaitsTest {
             for (int lock = 0; lock < 20; lock++) {
                 guards.add(client.acquire("hanging/" + lock));
             }
-            String[] row = lockctl(cluster.endpoints(), "status")
-                    .lines()
-                    .filter(line -> line.contains(" primary "))
-                    .findFirst()
-                    .orElseThrow()
-                    .strip()
-                    .split(" +", -1);
+            String pid = primaryPid();
             int slow = 0;
-            run("sh", "-c", "kill -STOP " + row[row.length - 1]);
+            run("sh", "-c", "kill -STOP " + pid);
             try {
                 for (Guard guard : guards) {
                     long began = System.nanoTime();
@@ -108,7 +131,7 @@ class WaitsTest {
                     slow += System.nanoTime() - began >= MILLISECONDS.toNanos(1000) ? 1 : 0;
                 }
             } finally {
-                run("sh", "-c", "kill -CONT " + row[row.length - 1]);
+                run("sh", "-c", "kill -CONT " + pid);
             }
             // A loaded host can delay a further one.
             assertTrue(slow == 1 || slow == 2, slow + " releases have waited");
