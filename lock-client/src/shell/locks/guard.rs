@@ -246,6 +246,7 @@ impl Drop for Upgrading {
 }
 
 impl Drop for LockGuard {
+    #[inline]
     fn drop(&mut self) {
         if self.counts {
             self.local.end(self.key, self.cache_mode);

@@ -140,12 +140,13 @@ impl LocalLock {
     pub(crate) fn start(self: &Arc<Self>, mode: Mode, cache_mode: CacheMode) -> Option<LockGuard> {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
-        let guard = LockGuard::new(Arc::clone(self), GuardKey { token, mode, term }, cache_mode);
-        match cache_mode {
-            // The drop of the guard ends the grant.
-            CacheMode::Hot | CacheMode::Never if self.is_token_read(token) => None,
-            _ => Some(guard),
+        let key = GuardKey { token, mode, term };
+        // Such a use must not share a token that was read. Its end gives up the grant.
+        if matches!(cache_mode, CacheMode::Hot | CacheMode::Never) && self.is_token_read(token) {
+            self.end(key, cache_mode);
+            return None;
         }
+        Some(LockGuard::new(Arc::clone(self), key, cache_mode))
     }
 
     fn start_in_core(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
