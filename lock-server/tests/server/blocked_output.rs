@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::cluster::metrics::{get, sample, watched};
-use crate::cluster::{Client, DEADLINE, directory, lock_server, run, signal};
+use crate::cluster::{Client, DEADLINE, context, directory, lock_server, run, signal};
 
 /// Kills its process when the test ends.
 struct Running(Child);
@@ -50,10 +50,11 @@ fn a_member_whose_stderr_is_full_serves_counts_dropped_lines_and_writes_its_last
         let mut member = Running(member.expect("it starts"));
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
         while sample(&get(ports[0], "/metrics").await.1, "plumeria_log_lines_dropped_total") == Some(0.0) {
-            for _ in 0..50 {
-                client.acquire("a").await;
-            }
+            // Each call logs a line, and these need no flush.
+            let calls = (0..200).map(|_| client.service.status(context()));
+            futures::future::try_join_all(calls).await.expect("it answers");
         }
+        client.acquire("a").await;
         signal(member.0.id(), Signal::TERM);
         let reading = std::thread::spawn(|| BufReader::new(reader).lines().map_while(Result::ok).collect::<Vec<_>>());
         assert_eq!(member.exit_code().await, Some(0));
