@@ -87,16 +87,11 @@ impl SharedReader {
             drop(ready!(Pin::new(payment).poll(cx)));
             self.payment = None;
         }
-        let (room, allowed) = (buf.remaining(), self.share.turn_bytes());
-        if room <= allowed {
-            ready!(read(cx, buf))?;
-        } else {
-            let mut part = ReadBuf::new(buf.initialize_unfilled_to(allowed));
-            ready!(read(cx, &mut part))?;
-            let bytes = part.filled().len();
-            buf.advance(bytes);
-        }
-        self.payment = self.share.pay(room - buf.remaining() + READ_BYTES);
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(buf.remaining().min(self.share.turn_bytes())));
+        ready!(read(cx, &mut part))?;
+        let bytes = part.filled().len();
+        buf.advance(bytes);
+        self.payment = self.share.pay(bytes + READ_BYTES);
         Poll::Ready(Ok(()))
     }
 }
