@@ -337,5 +337,5 @@ fn keep_alive_ns(locks: &impl SharedSession, connection: &Connection) -> u64 {
     let is_waiting = !locks.outbox().queued.is_empty();
     let session = locks.session();
     let interval_ns = session.renewal_interval_ns(is_waiting);
-    connection.align(session.keep_alive_after_ns(interval_ns), interval_ns)
+    connection.align(session.next_keep_alive_ns(interval_ns), interval_ns)
 }

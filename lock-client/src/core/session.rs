@@ -194,20 +194,15 @@ impl Session {
         self.silent = self.silent.saturating_add(1);
     }
 
-    /// Boot time at which the next keep-alive is due, ns. The interval is a fifth of the lease, or
-    /// a tenth while a keep-alive is unanswered.
-    pub fn next_keep_alive_ns(&self) -> u64 {
-        self.keep_alive_after_ns(self.renewal_interval_ns(false))
-    }
-
     /// Time between two keep-alives that are answered, ns. Only a keep-alive shows a queued waiter that its
     /// primary hangs. So a session that waits renews at least as often as one with the default lease.
     pub(crate) fn renewal_interval_ns(&self, is_waiting: bool) -> u64 {
         (if is_waiting { self.lease_ns.min(nanoseconds(DEFAULT_LEASE)) } else { self.lease_ns }) / 5
     }
 
-    /// Like [`Session::next_keep_alive_ns`], with a result of [`Session::renewal_interval_ns`].
-    pub(crate) fn keep_alive_after_ns(&self, interval_ns: u64) -> u64 {
+    /// Boot time at which the next keep-alive is due with this interval, ns. While a keep-alive is
+    /// unanswered, the interval is a tenth of the lease.
+    pub(crate) fn next_keep_alive_ns(&self, interval_ns: u64) -> u64 {
         let interval_ns = if self.sent.is_empty() { interval_ns } else { self.lease_ns / 10 };
         self.last_sent_ns.map_or(0, |sent_ns| sent_ns.saturating_add(interval_ns))
     }
@@ -309,12 +304,16 @@ pub(crate) mod tests {
     #[test]
     fn keep_alives_are_sent_every_fifth_of_the_lease_and_every_tenth_while_one_is_unanswered() {
         let mut session = session();
-        assert_eq!(session.next_keep_alive_ns(), 0, "one at once on a new connection");
+        assert_eq!(
+            session.next_keep_alive_ns(session.renewal_interval_ns(false)),
+            0,
+            "one at once on a new connection"
+        );
         let sent = session.keep_alive(at(102), RequestNumber(1));
-        assert_eq!(session.next_keep_alive_ns(), 103 * SECOND);
+        assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 103 * SECOND);
         assert_eq!(session.overdue_ns(), Some(104 * SECOND));
         session.on_renewed(sent.stamp, at(102));
-        assert_eq!(session.next_keep_alive_ns(), 104 * SECOND);
+        assert_eq!(session.next_keep_alive_ns(session.renewal_interval_ns(false)), 104 * SECOND);
         assert_eq!(session.overdue_ns(), None);
     }
 
