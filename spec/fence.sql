@@ -1,0 +1,109 @@
+-- The statements of the SQL fence. Each library has a copy, which tests/fencing/test_source.py compares with this file.
+--
+-- The table has one row for each lock (slot -1) and for each slot of a semaphore. Each holder raises `seen` to its
+-- token. A writer also raises `written`, and a shared holder passes 0 for it. A writer needs a token of at least
+-- `seen`, and a shared holder one of at least `written`. The row stays locked until the transaction ends.
+--
+-- A fenced transaction has these steps:
+--
+-- 1. Read the tokens, refuse an invalid lock and the token 0, and sort the rows by name and slot.
+-- 2. Begin the outermost transaction, and make an ORM forget the objects that it has loaded.
+-- 3. Raise each row, and refuse a token that is too small. Then check the locks again, because a later holder
+--    can have passed the fence in a transaction that rolled back.
+-- 4. Mark the transaction, run the application's code, and check the mark.
+-- 5. Commit, also if the code only read. Roll back after any failure.
+--
+-- A line with "name:" begins a statement, and lists its parameters.
+
+-- name: postgresql.create
+-- The advisory lock orders two roles that would each create a table in their own schema. Its key spells "plumeria".
+DO $$ DECLARE other TEXT; BEGIN
+    IF to_regclass('plumeria_fences') IS NOT NULL THEN RETURN; END IF;
+    PERFORM pg_advisory_xact_lock(8100978942446561633);
+    SELECT CAST(relnamespace AS regnamespace) INTO other FROM pg_catalog.pg_class
+        WHERE relname = 'plumeria_fences' AND relpersistence <> 't';
+    IF other IS NULL THEN
+        CREATE TABLE plumeria_fences (name TEXT NOT NULL, slot INTEGER NOT NULL,
+            seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot));
+    ELSIF to_regclass('plumeria_fences') IS NULL THEN
+        RAISE EXCEPTION USING MESSAGE = 'plumeria_fences exists in the schema ' || other
+            || ', and all holders must use one table. Grant access to it, and add '
+            || 'its schema to search_path. For a tenant with separate data, name '
+            || 'the schema when you create the table';
+    END IF;
+EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL;
+END $$;
+
+-- name: postgresql.create_in_schema
+-- The library replaces {schema} with a quoted identifier.
+CREATE TABLE IF NOT EXISTS {schema}.plumeria_fences (name TEXT NOT NULL, slot INTEGER NOT NULL,
+    seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot));
+
+-- name: postgresql.raise (name, slot, token, written)
+-- A separate SELECT could scan the table, so that serializable transactions under different locks would conflict.
+-- The mark is the id of the transaction.
+INSERT INTO plumeria_fences AS f (name, slot, seen, written) VALUES (?, ?, ?, ?)
+ON CONFLICT (name, slot) DO UPDATE SET seen = GREATEST(f.seen, excluded.seen),
+    written = GREATEST(f.written, excluded.written)
+RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark;
+
+-- name: postgresql.check
+-- It returns another mark or NULL in another transaction, and fails with SQLSTATE 25P02 in an aborted one.
+SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark;
+
+-- name: mysql.find
+-- CREATE needs a privilege and commits, even if the table exists. So it runs only if this returns 0.
+SELECT COUNT(*) AS found FROM information_schema.tables
+WHERE table_schema = DATABASE() AND table_name = 'plumeria_fences';
+
+-- name: mysql.create
+-- MySQL compares text without regard to case, accents or trailing spaces.
+CREATE TABLE IF NOT EXISTS plumeria_fences (name VARBINARY(255) NOT NULL, slot INTEGER NOT NULL,
+    seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB;
+
+-- name: mysql.outermost
+-- BEGIN would commit an open transaction. This fails in one with error 1568, and leaves it open.
+SET TRANSACTION READ WRITE;
+
+-- name: mysql.lock (name, slot)
+-- It runs for all rows before the first SELECT makes a snapshot. It must not change a row, because a transaction
+-- sees its own changes in any snapshot.
+INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0)
+ON DUPLICATE KEY UPDATE slot = slot;
+
+-- name: mysql.read (name, slot)
+SELECT name, seen, written, uses, @@autocommit AS autocommit,
+    (SELECT COUNT(*) FROM information_schema.tables WHERE engine = 'InnoDB'
+        AND table_schema = DATABASE() AND table_name = 'plumeria_fences') AS is_innodb
+FROM plumeria_fences WHERE name = ? AND slot = ?;
+
+-- name: mysql.raise (token, written, name, slot, uses)
+-- An UPDATE reads the newest row. So it changes no row if the snapshot lacks an earlier fenced transaction.
+UPDATE plumeria_fences SET seen = GREATEST(seen, ?), written = GREATEST(written, ?), uses = uses + 1
+WHERE name = ? AND slot = ? AND uses = ?;
+
+-- name: mysql.mark
+SAVEPOINT plumeria_fenced;
+
+-- name: mysql.check
+-- It fails with error 1305 if the transaction has ended.
+RELEASE SAVEPOINT plumeria_fenced;
+
+-- name: sqlite.create
+CREATE TABLE IF NOT EXISTS plumeria_fences (name TEXT NOT NULL, slot INTEGER NOT NULL,
+    seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot));
+
+-- name: sqlite.raise (name, slot, token, written)
+-- RETURNING would need SQLite 3.35.
+INSERT INTO plumeria_fences AS f (name, slot, seen, written) VALUES (?, ?, ?, ?)
+ON CONFLICT (name, slot) DO UPDATE SET seen = MAX(f.seen, excluded.seen), written = MAX(f.written, excluded.written);
+
+-- name: sqlite.read (name, slot)
+SELECT name, seen, written FROM plumeria_fences WHERE name = ? AND slot = ?;
+
+-- name: sqlite.mark
+SAVEPOINT plumeria_fenced;
+
+-- name: sqlite.check
+-- It fails with "no such savepoint" if the transaction has ended.
+RELEASE SAVEPOINT plumeria_fenced;
