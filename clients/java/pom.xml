@@ -86,6 +86,7 @@
       <id>lint</id>
       <modules>
         <module>bench</module>
+        <module>sqltest</module>
       </modules>
       <build>
         <plugins>
@@ -119,6 +120,12 @@
       <id>bench</id>
       <modules>
         <module>bench</module>
+      </modules>
+    </profile>
+    <profile>
+      <id>sqltest</id>
+      <modules>
+        <module>sqltest</module>
       </modules>
     </profile>
   </profiles>

@@ -45,6 +45,16 @@
       <version>${shedlock.version}</version>
       <optional>true</optional>
     </dependency>
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-orm</artifactId>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>org.hibernate.orm</groupId>
+      <artifactId>hibernate-core</artifactId>
+      <optional>true</optional>
+    </dependency>
     <!-- The compiler reads these annotations in Spring's class Health. -->
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
