@@ -6,7 +6,7 @@ use std::time::Duration;
 use rsm::Status;
 
 use crate::shell::application::Pulse;
-use crate::shell::edge::seats::Seats;
+use crate::shell::edge::limits::seats::Seats;
 
 /// A reason for which the primary refuses new sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use futures::FutureExt;
 use lock_protocol::{Command, Outcome, Refusal, Request, Submission, TEAM_REVISION};
 use rsm::Handle;
 
+use super::limits::shares::Lane;
 use super::service::Service;
-use super::shares::Lane;
 use crate::core::machine::Op;
 use crate::core::primary::{answers, commands};
 

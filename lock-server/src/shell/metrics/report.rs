@@ -15,7 +15,7 @@ use super::usage::UsageReport;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
-use crate::shell::edge::usage::Resources;
+use crate::shell::edge::limits::usage::Resources;
 use crate::shell::history::History;
 
 /// The page leaves out the machine's metrics if the replica thread does not answer within this

@@ -7,7 +7,7 @@ use rsm_service::Page;
 
 use super::families::{QUOTA_USED, RESOURCE_LIMIT, RESOURCE_USED};
 use crate::shell::application::LockApplication;
-use crate::shell::edge::usage::{Resources, StateUse};
+use crate::shell::edge::limits::usage::{Resources, StateUse};
 
 /// Values of the label `resource` for the fields of [`Amounts`].
 pub(super) const QUOTA_RESOURCES: &[&str] = &["sessions", "lock_entries", "watches", "marks"];

@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use wire::ReadShare;
 
-use super::QUERIES_MAX;
+use crate::shell::edge::QUERIES_MAX;
 
 /// A larger op counts as several, so that the windows also limit memory.
 const OP_BYTES: usize = 64;
@@ -59,7 +59,7 @@ const FEW_CONNECTIONS: usize = 8;
 
 /// Calls wait only for calls of the same lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(crate) enum Lane {
     /// Calls that can take something.
     Acquire,
     /// Calls that only free something.
@@ -72,7 +72,7 @@ type Identity = Arc<str>;
 
 /// The shares of all connected identities.
 #[derive(Debug)]
-pub(super) struct Shares {
+pub(crate) struct Shares {
     /// Each identity with its number of connections.
     identities: Mutex<BTreeMap<Identity, (Arc<Share>, usize)>>,
     connections: AtomicUsize,
@@ -97,7 +97,7 @@ struct Share {
 
 /// The share of one connection.
 #[derive(Debug)]
-pub(super) struct ConnectionShare {
+pub(crate) struct ConnectionShare {
     all: Arc<Shares>,
     share: Arc<Share>,
     windows: [Window; 3],
@@ -106,7 +106,7 @@ pub(super) struct ConnectionShare {
 
 /// Room for the ops of one call.
 #[derive(Debug)]
-pub(super) struct Room<'a> {
+pub(crate) struct Room<'a> {
     all: &'a Shares,
     permits: [OwnedSemaphorePermit; 3],
 }
@@ -118,7 +118,7 @@ struct Window {
 }
 
 impl Shares {
-    pub(super) fn new(connections_max: usize) -> Arc<Self> {
+    pub(crate) fn new(connections_max: usize) -> Arc<Self> {
         Arc::new(Shares {
             identities: Mutex::default(),
             connections: AtomicUsize::new(0),
@@ -130,7 +130,7 @@ impl Shares {
     }
 
     /// Keeps the last connections for identities that have few, such as operators.
-    pub(super) fn admit(&self, identity: &str) -> Result<(), String> {
+    pub(crate) fn admit(&self, identity: &str) -> Result<(), String> {
         let own = self.identities.lock().get(identity).map_or(0, |(_, connections)| *connections);
         let unreserved = self.connections_max - self.connections_max / RESERVE_PART;
         match own < FEW_CONNECTIONS || self.connections.load(Relaxed) < unreserved {
@@ -142,7 +142,7 @@ impl Shares {
     }
 
     /// Adds a connection until the result is dropped.
-    pub(super) fn join(self: &Arc<Self>, identity: Option<Arc<str>>) -> ConnectionShare {
+    pub(crate) fn join(self: &Arc<Self>, identity: Option<Arc<str>>) -> ConnectionShare {
         self.connections.fetch_add(1, Relaxed);
         let share = match identity {
             None => Share::new(None, ALONE_TURN_BYTES),
@@ -173,7 +173,7 @@ impl Shares {
     }
 
     /// Name, use and limit of the connections and of the member's windows.
-    pub(super) fn resources(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
+    pub(crate) fn resources(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
         let lanes = ["acquire_queue", "release_queue", "operator_queue"].into_iter().zip(&self.windows);
         lanes.map(|(name, window)| (name, window.used(), window.size as usize)).chain([(
             "connections",
@@ -203,7 +203,7 @@ impl Share {
 }
 
 impl ConnectionShare {
-    pub(super) fn reads(&self) -> Arc<ReadShare> {
+    pub(crate) fn reads(&self) -> Arc<ReadShare> {
         Arc::clone(&self.share.reads)
     }
 
@@ -211,7 +211,7 @@ impl ConnectionShare {
     ///
     /// # Errors
     /// Too many ops of this connection wait already.
-    pub(super) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room<'_>, Refusal> {
+    pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room<'_>, Refusal> {
         let ops = commands.iter().map(|command| command.len().div_ceil(OP_BYTES)).sum::<usize>();
         let (ops, lane) = (ops.min(BACKLOG_OPS as usize) as u32, lane as usize);
         let busy = |_| Refusal::Busy(format!("{BACKLOG_OPS} requests of this connection wait"));
@@ -225,7 +225,7 @@ impl ConnectionShare {
     }
 
     /// Whether the identity is near its quota. All its connections together look at most once a second.
-    pub(super) async fn is_crowded(&self, look: impl Future<Output = Option<bool>>) -> bool {
+    pub(crate) async fn is_crowded(&self, look: impl Future<Output = Option<bool>>) -> bool {
         let (crowded, now) = (&self.share.crowded, Instant::now());
         if crowded.lock().0.is_none_or(|looked| now - looked >= Duration::from_secs(1)) {
             crowded.lock().0 = Some(now);
@@ -236,7 +236,7 @@ impl ConnectionShare {
     }
 
     /// Waits until the identity may have another query under way.
-    pub(super) async fn query_turn(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn query_turn(&self) -> OwnedSemaphorePermit {
         self.share.queries.take(QUERY_OPS, self.allowed_ops()).await
     }
 
@@ -292,7 +292,7 @@ impl Window {
 
 impl Room<'_> {
     /// Keeps the room until the reply comes, even if the call is cancelled: its ops stay in the queue.
-    pub(super) async fn until<R: Future + Unpin + Send + 'static>(self, reply: R) -> R::Output {
+    pub(crate) async fn until<R: Future + Unpin + Send + 'static>(self, reply: R) -> R::Output {
         let is_calm = self.all.windows.iter().map(Window::used).sum::<usize>() <= CALM_OPS;
         let (began, mut submitted) = (Instant::now(), Submitted(None));
         let (reply, _) = submitted.0.insert((reply, self.permits));

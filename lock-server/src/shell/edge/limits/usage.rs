@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use lock_protocol::{Amounts, IDENTITY_MAX_BYTES, IdentityUse, PAGE_MAX_ENTRIES, Page, Refusal, ResourceUse, Usage};
 
-use super::access::{Access, Action, check_size};
 use super::seats::Seats;
-use super::service::Service;
 use super::shares::Shares;
 use crate::core::machine::Machine;
 use crate::core::primary::{RetryerEvent, RevokerEvent};
 use crate::shell::application::LockApplication;
+use crate::shell::edge::access::{Access, Action, check_size};
+use crate::shell::edge::service::Service;
 use crate::shell::outlet::{EVENTS_MAX, Outlet};
 use crate::shell::watches::Watches;
 
 /// The tables and queues outside the replicated state.
 pub(crate) struct Resources {
     pub(crate) seats: Arc<Seats>,
-    pub(super) shares: Arc<Shares>,
+    pub(crate) shares: Arc<Shares>,
     watches: Arc<Watches>,
     revoker: Outlet<RevokerEvent>,
     retryer: Outlet<RetryerEvent>,
@@ -88,7 +88,7 @@ impl Resources {
 impl Service {
     /// Whether the identity uses more than three quarters of its lock entries. Its clients then give back
     /// idle cached locks, as in a crowded cluster.
-    pub(super) async fn is_near_quota(&self) -> bool {
+    pub(crate) async fn is_near_quota(&self) -> bool {
         let Some(most) = self.caller.quota().lock_entries else { return false };
         let identity = self.caller.identity();
         let look = move |application: &mut LockApplication| {
@@ -98,7 +98,7 @@ impl Service {
     }
 
     /// A client that may not list all locks sees only its own identity.
-    pub(super) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
+    pub(crate) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
         self.caller.may_anything("read the usage")?;
         check_size("an identity", after.as_deref().unwrap_or_default(), IDENTITY_MAX_BYTES)?;
         let own = self.caller.may(Action::List, "").is_err().then(|| self.caller.identity());

@@ -12,7 +12,7 @@ use lock_protocol::Refusal;
 use parking_lot::Mutex;
 
 /// Time for which a new primary keeps seats free for the sessions that existed before.
-pub(super) const RETURN_TIME: Duration = Duration::from_secs(5);
+pub(crate) const RETURN_TIME: Duration = Duration::from_secs(5);
 /// Connections that a new primary takes over in a millisecond, with time left for other work.
 const CONNECTIONS_PER_MS: usize = 6;
 /// The same with TLS, whose handshake is most of the work.
@@ -31,7 +31,7 @@ pub(crate) struct Seats {
 
 /// The seat of one connection, which may not be taken yet.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(crate) struct Seat {
     seats: Arc<Seats>,
     is_taken: AtomicBool,
     /// Number of opens that were not refused.
@@ -51,7 +51,7 @@ impl Seats {
         Arc::new(Seats { most, admitting: Mutex::new(()), taken: AtomicUsize::new(0), attached: AtomicUsize::new(0) })
     }
 
-    pub(super) fn seat(self: &Arc<Self>) -> Seat {
+    pub(crate) fn seat(self: &Arc<Self>) -> Seat {
         Seat {
             seats: Arc::clone(self),
             is_taken: AtomicBool::new(false),
@@ -66,12 +66,12 @@ impl Seats {
     }
 
     /// Name, use and limit.
-    pub(super) fn resource(&self) -> (&'static str, usize, usize) {
+    pub(crate) fn resource(&self) -> (&'static str, usize, usize) {
         ("seats", self.taken.load(Relaxed), self.most)
     }
 
     /// See [`lock_protocol::Load::spread_ms`].
-    pub(super) fn spread_ms(&self, has_tls: bool) -> u32 {
+    pub(crate) fn spread_ms(&self, has_tls: bool) -> u32 {
         let per_ms = if has_tls { TLS_CONNECTIONS_PER_MS } else { CONNECTIONS_PER_MS };
         u32::try_from(self.taken.load(Relaxed) / per_ms).unwrap_or(u32::MAX)
     }
@@ -82,7 +82,7 @@ impl Seat {
     ///
     /// # Errors
     /// All seats are taken, or are kept for sessions that have not come back yet.
-    pub(super) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
+    pub(crate) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
         let Seats { most, taken, attached, admitting } = &*self.seats;
         let _alone = admitting.lock();
         if self.is_taken.load(Relaxed) {
@@ -104,14 +104,14 @@ impl Seat {
     }
 
     /// An open was refused after [`Seat::take_for_open`]. A connection without a session gives its seat back.
-    pub(super) fn refused(&self) {
+    pub(crate) fn refused(&self) {
         if self.opens.fetch_sub(1, Relaxed) == 1 && self.attached.load(Relaxed) == 0 {
             self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);
         }
     }
 
     /// Takes the seat for this number of existing sessions, even beyond the limit.
-    pub(super) fn take_for(&self, sessions: usize) {
+    pub(crate) fn take_for(&self, sessions: usize) {
         if !self.is_taken.swap(true, Relaxed) {
             self.seats.taken.fetch_add(1, Relaxed);
         }
