@@ -10,9 +10,9 @@ use std::{env, fs, io};
 use lock_protocol::{LockServiceRequest as Call, LockServiceResponse as Answer, *};
 use tarpc::{ClientMessage, Response, ServerError};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/go/internal/wire/testdata/vectors.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/vectors.txt");
 /// Calls that the libraries for Go and Java do not make.
-const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operator-vectors.txt");
+const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/operator-vectors.txt");
 const HEADER: &str = "\
 # Frames of the client protocol, written by lock-protocol/tests/vectors.rs.
 # Each line has a name and a whole frame in hexadecimal. The comment above it shows the message.

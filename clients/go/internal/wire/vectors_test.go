@@ -156,7 +156,7 @@ func (v vector) call() anyCall { return calls[strings.Split(v.name, "/")[0]] }
 
 // vectors reads the frames that a test of the Rust types has written.
 func vectors(t testing.TB) (all []vector) {
-	text, err := os.ReadFile("testdata/vectors.txt")
+	text, err := os.ReadFile("../../../../spec/vectors.txt")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -86,7 +86,7 @@ class VectorsTest {
 
     @BeforeEach
     void read() throws IOException {
-        for (String line : Files.readAllLines(Path.of("../../go/internal/wire/testdata/vectors.txt"))) {
+        for (String line : Files.readAllLines(Path.of("../../../spec/vectors.txt"))) {
             if (!line.isEmpty() && !line.startsWith("#")) {
                 vectors.put(
                         line.substring(0, line.indexOf(' ')),
