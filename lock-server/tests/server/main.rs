@@ -8,7 +8,6 @@ mod blocked_output;
 mod break_points;
 mod cluster;
 mod command_line;
-mod go_client;
 mod gone_client;
 mod health;
 mod hostile;

@@ -1,6 +1,6 @@
 //! Tests the library against real members. With the arguments of `lock-server`, this program is that server.
 //!
-//! The conformance suite covers the blocking form further: see clients/binding/tests/libraries.
+//! The conformance suite covers the blocking form further: see tests/libraries.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Runs tests/conformance for each library. `cargo test -p lock-binding conformance_go` selects one.
+//! Runs tests/conformance for each library. `cargo test -p library-tests conformance_go` selects one.
 //!
 //! A lock gets hot only if its round trips are fast. So these tests must not run beside the other suites.
 

@@ -1,6 +1,6 @@
 //! Runs the tests of the libraries for Python and Node, against the native modules that Cargo has
 //! just built, the conformance suite for all libraries, and the samples of the docs.
-//! `cargo test -p lock-binding node_` selects one language.
+//! `cargo test -p library-tests node_` selects one language.
 //!
 //! Under the names `lock-server` and `lockctl`, this program is those programs. Both libraries share
 //! it, because it takes long to link.
@@ -15,11 +15,12 @@ use std::{env, fs, io};
 use libtest_mimic::{Arguments, Completion, Failed};
 
 mod conformance;
+mod go;
 mod interface;
 mod java;
 mod node;
 mod python;
-#[path = "../../../rust/examples/driver.rs"]
+#[path = "../../clients/rust/examples/driver.rs"]
 mod rust_driver;
 mod samples;
 mod tutorial;
@@ -48,7 +49,7 @@ fn main() -> ExitCode {
             let mut arguments = Arguments::from_args();
             arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
             let trials = conformance::trials().chain(interface::trials()).chain(python::trials()).chain(node::trials());
-            let trials = trials.chain(samples::trials()).chain([java::trial(), tutorial::trial()]);
+            let trials = trials.chain(samples::trials()).chain([go::trial(), java::trial(), tutorial::trial()]);
             libtest_mimic::run(&arguments, trials.collect()).exit_code()
         }
     }
