@@ -1,16 +1,13 @@
-//! Tests that need more than one crate: simulator, lab, fault campaign, model checks and
-//! benchmarks.
+//! Tests that need more than one crate: simulator, lab, fault campaign and model checks.
 
 pub mod campaign;
 pub mod lab;
 pub mod linearizability;
 pub mod model;
 pub mod program;
-pub mod restart_bench;
 pub mod rolling_upgrade;
-pub mod scale_bench;
 pub mod simulator;
-pub mod watch_bench;
+pub mod watch_load;
 
 /// Compiles the example of the page about recovery groups.
 #[cfg(doctest)]

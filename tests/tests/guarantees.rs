@@ -159,6 +159,8 @@ fn every_source_file_that_a_page_names_exists() {
         "yfs/",
         "tests/",
         "contrib/",
+        "bench/",
+        "spec/",
     ];
     let is_source =
         |word: &&str| FOLDERS.iter().any(|folder| word.starts_with(folder)) && !word.contains([' ', '*', '{']);

@@ -8,6 +8,10 @@ use std::path::{Path, PathBuf};
 const ALLOWED: &[(&str, &[&str])] = &[
     ("test-size", &[]),
     ("library-tests", &[]),
+    (
+        "plumeria-bench",
+        &["lock-client", "lock-protocol", "nvm-log", "plumeria-tests", "rsm", "test-bucket", "test-cluster", "wire"],
+    ),
     ("test-cluster", &["lock-protocol", "wire"]),
     ("test-bucket", &["test-cluster"]),
     ("bug-switch", &[]),

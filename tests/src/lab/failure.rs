@@ -31,7 +31,7 @@ pub fn run_test<T>(test: impl Future<Output = Checked<T>>) -> T {
 }
 
 /// An error of the servers.
-pub(crate) fn wrong<T>(text: impl Into<String>) -> Checked<T> {
+pub fn wrong<T>(text: impl Into<String>) -> Checked<T> {
     Err(Failure::Wrong(text.into()))
 }
 

@@ -34,13 +34,13 @@ impl Cluster {
     }
 
     /// The directory for [`client_tls`], if the members use TLS.
-    pub(crate) fn certificates(&self) -> Option<PathBuf> {
+    pub fn certificates(&self) -> Option<PathBuf> {
         self.tls.as_ref().map(|_| self.launcher.dir.path().join(DIR))
     }
 }
 
 /// Reads the clients' certificate from the directory of [`Cluster::certificates`].
-pub(crate) fn client_tls(dir: &Path) -> Checked<Tls> {
+pub fn client_tls(dir: &Path) -> Checked<Tls> {
     Tls::client(files(dir, CLIENT)).map_err(|error| Failure::Wrong(error.to_string()))
 }
 

@@ -2,7 +2,6 @@
 //! only one program at a time.
 
 mod backup;
-mod benchmark;
 mod campaign;
 mod features;
 mod hosts;

@@ -1,9 +1,9 @@
-//! Watches of real clusters. `tests/watch-bench` measures more of the same.
+//! Watches of real clusters. `bench/run watch` measures more of the same.
 
 use std::path::Path;
 
 use plumeria_tests::lab::{Checked, Cluster, run_test, views};
-use plumeria_tests::watch_bench::{End, leaders, stream};
+use plumeria_tests::watch_load::{End, leaders, stream};
 
 async fn start() -> Checked<Cluster> {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 3)?;

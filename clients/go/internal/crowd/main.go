@@ -1,5 +1,5 @@
-// Command crowd runs many clients with one lock each, for tests/scale-bench.
-// tests/src/scale_bench/crowd_process.rs describes its input and output.
+// Command crowd runs many clients with one lock each, for bench/run scale.
+// bench/src/scale_bench/crowd_process.rs describes its input and output.
 //
 // Usage: crowd CLIENTS LEASE_MS SPACING_US
 //

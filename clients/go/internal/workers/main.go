@@ -1,5 +1,5 @@
-// Command workers is the worker program in Go for tests/worker-bench. Each connection has a goroutine.
-// tests/comparison/src/workers.rs describes its arguments and its output.
+// Command workers is the worker program in Go for bench/run worker. Each connection has a goroutine.
+// bench/comparison/src/workers.rs describes its arguments and its output.
 package main
 
 import (
@@ -57,7 +57,7 @@ func onPlumeria(endpoints []string) func(string) {
 	}
 }
 
-// onValkey sends the same commands as tests/comparison/src/systems/valkey.rs.
+// onValkey sends the same commands as bench/comparison/src/systems/valkey.rs.
 func onValkey(endpoint string, isReplicated bool) func(string) {
 	socket, err := net.Dial("tcp", endpoint)
 	check(err)

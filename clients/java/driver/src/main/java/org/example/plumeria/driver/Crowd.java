@@ -19,7 +19,7 @@ import org.example.plumeria.Guard;
 import org.example.plumeria.Plumeria;
 
 /**
- * Runs many clients with one lock each, for tests/scale-bench. tests/src/scale_bench/crowd_process.rs describes its
+ * Runs many clients with one lock each, for bench/run scale. bench/src/scale_bench/crowd_process.rs describes its
  * input and output. The addresses and the files for TLS come from the variables of lockctl.
  */
 public final class Crowd {

@@ -1,0 +1,208 @@
+//! Measures many clients, and many locks. See [`plumeria_bench::scale_bench`].
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand, ValueEnum};
+use plumeria_bench::scale_bench::{
+    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_crowd_process, run_many_clients,
+    run_one_client, run_scale, run_teams, table,
+};
+use plumeria_tests::lab::{Failure, last_words};
+use plumeria_tests::program;
+use test_cluster::machine::Machine;
+
+/// Makes the load generator lighter. Its thousands of clients gain from huge pages.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Fills a cluster of three with sessions and held locks. Measures their cost, and the gap when the
+/// primary changes.
+#[derive(Debug, Parser)]
+#[command(args_conflicts_with_subcommands = true)]
+struct Arguments {
+    #[command(subcommand)]
+    role: Option<Role>,
+    /// Cases to run. By default, all. The case `locks` takes ten minutes, and each other one up to four.
+    #[arg(long = "case", value_name = "CASE", value_delimiter = ',', value_enum)]
+    cases: Vec<Case>,
+    /// Another number of clients or sessions for all cases but `one`, `locks` and `teams`.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
+    clients: Option<u64>,
+    /// Implementation of the clients. Go and Java run only the cases `clients`, `tls`, `limit` and `thousand`, and
+    /// do not change the page.
+    #[arg(long, value_enum, default_value = "rust")]
+    library: Library,
+    /// The many clients acquire nothing while the primary fails, and each failure lasts a lease. Their table in the
+    /// page does not change.
+    #[arg(long)]
+    idle: bool,
+    /// Folder with lock-server and lockctl of an earlier release, for the case `one`.
+    #[arg(long)]
+    former: Option<PathBuf>,
+    /// Number of sessions in the case `locks`.
+    #[arg(long, default_value_t = 1000)]
+    sessions: u64,
+    /// Number of locks that each session holds.
+    #[arg(long, default_value_t = 1000)]
+    locks_each: u64,
+    /// Number of locks of the session that expires.
+    #[arg(long, default_value_t = 100_000)]
+    doomed_locks: u64,
+    /// Lease of the sessions, in seconds.
+    #[arg(long, default_value_t = 15)]
+    lease_seconds: u64,
+    /// Log size of each member, in MiB.
+    #[arg(long, default_value_t = 64)]
+    log_mib: u64,
+    /// Duration of each CPU measurement, and of the acquires beside snapshots, in seconds.
+    #[arg(long, default_value_t = 30)]
+    watch_seconds: u64,
+    /// Number of hand-overs and of restarts of the primary, each with one client and with all.
+    #[arg(long, default_value_t = 20)]
+    hand_overs: u64,
+    /// Number of times that the primary is killed, and that it is stopped, with all clients. By default
+    /// 0 for `limit`, and otherwise 5.
+    #[arg(long)]
+    kills: Option<u64>,
+    /// Pause before each change of the primary, in seconds.
+    #[arg(long, default_value_t = 3)]
+    pause_seconds: u64,
+    /// Page whose tables are replaced: one each by the cases `one` and `locks`, and one if all other cases run.
+    #[arg(long)]
+    page: Option<PathBuf>,
+    /// Lock server to test. By default, lock-server beside this program. The case `one` uses lockctl beside it.
+    #[arg(long)]
+    server: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Case {
+    /// 15,000 clients with a connection each. The primary is killed and stopped.
+    Clients,
+    /// The same with 5,000 clients and TLS.
+    Tls,
+    /// 100,000 sessions on 100 connections. The primary is idle, killed and stopped.
+    Shared,
+    /// 10,000 clients, of which the members accept half.
+    Limit,
+    /// 1,000 clients. The primary is killed.
+    Thousand,
+    /// One client, compared with the release in --former.
+    One,
+    /// 1,000 sessions with a million locks.
+    Locks,
+    /// A quiet client beside a greedy one, with TLS and quotas. It takes three times --watch-seconds.
+    Teams,
+}
+
+#[derive(Debug, Subcommand)]
+enum Role {
+    /// A process with many sessions.
+    #[command(hide = true)]
+    Crowd(CrowdFlags),
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let outcome = match &arguments.role {
+        Some(Role::Crowd(flags)) => run_crowd_process(flags),
+        None => run(&arguments),
+    };
+    program::ended("scale-bench", outcome)
+}
+
+fn run(arguments: &Arguments) -> Result<(), String> {
+    if let Some(case) = arguments.cases.iter().find(|case| !arguments.includes(**case)) {
+        return Err(format!("the case `{case:?}` needs --library rust").to_lowercase());
+    }
+    let scale = arguments.scale()?;
+    let (machine, runtime) = (Machine::look(), program::runtime()?);
+    let load = format!("three members, all clients on the same machine, a log of {} MiB", scale.log_mib);
+    let mut outcomes = Vec::new();
+    let mut report = |outcome: Outcome| {
+        eprintln!("{}", outcome.line());
+        outcomes.push(outcome);
+    };
+    let clients = |default| arguments.clients.unwrap_or(default);
+    let many = [
+        (Case::Clients, ManyClients::own_connections(clients(15_000))),
+        (Case::Tls, ManyClients::with_tls(clients(5000))),
+        (Case::Shared, ManyClients::shared_connections(clients(100_000))),
+        (Case::Limit, ManyClients::beyond_limit(clients(10_000))),
+        (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),
+    ];
+    for (_, case) in many.iter().filter(|(case, _)| arguments.includes(*case)) {
+        let case = case.clone().times(arguments.kills).library(arguments.library).idle(arguments.idle);
+        runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(explained)?;
+    }
+    if !outcomes.is_empty() {
+        let page = arguments
+            .page
+            .as_deref()
+            .filter(|_| !arguments.idle && many.iter().all(|(case, _)| arguments.includes(*case)));
+        println!("{}", goal_table(&machine, &load, &outcomes));
+        let rows: Vec<Row> = outcomes.into_iter().map(|Outcome { what, figure, .. }| Row { what, figure }).collect();
+        publish(&table(&machine, &load, &rows), page, "clients")?;
+    }
+    match (&arguments.former, scale.server.parent()) {
+        _ if !arguments.includes(Case::One) => {}
+        (Some(former), Some(new)) => {
+            let outcomes = runtime.block_on(run_one_client(&scale, former, new)).map_err(explained)?;
+            println!("{}", goal_table(&machine, &load, &outcomes));
+        }
+        _ => println!("SKIPPED: the case `one` (it needs --former)"),
+    }
+    if arguments.includes(Case::Teams) {
+        let outcomes = runtime.block_on(run_teams(&scale)).map_err(explained)?;
+        println!("{}", goal_table(&machine, &load, &outcomes));
+    }
+    if arguments.includes(Case::Locks) {
+        let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);
+        let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(explained)?;
+        let table = table(&machine, &load, &rows);
+        println!("{table}");
+        publish(&table, arguments.page.as_deref(), "scale")?;
+    }
+    Ok(())
+}
+
+impl Arguments {
+    fn includes(&self, case: Case) -> bool {
+        let suits_all = matches!(case, Case::Clients | Case::Tls | Case::Limit | Case::Thousand);
+        (suits_all || self.library == Library::Rust) && (self.cases.is_empty() || self.cases.contains(&case))
+    }
+
+    fn scale(&self) -> Result<Scale, String> {
+        let server = match &self.server {
+            Some(server) => program::server(Some(server))?,
+            None => program::beside("lock-server")?,
+        };
+        Ok(Scale {
+            server,
+            sessions: self.sessions,
+            locks_each: self.locks_each,
+            doomed_locks: self.doomed_locks,
+            lease: Duration::from_secs(self.lease_seconds),
+            log_mib: self.log_mib,
+            watch: Duration::from_secs(self.watch_seconds),
+            hand_overs: self.hand_overs,
+            kills: self.kills.unwrap_or(5),
+            pause: Duration::from_secs(self.pause_seconds),
+        })
+    }
+}
+
+fn explained(failure: Failure) -> String {
+    format!("{failure}\n{}", last_words())
+}
+
+/// Writes a table between the page's markers of this name.
+fn publish(table: &str, page: Option<&Path>, name: &str) -> Result<(), String> {
+    let Some(page) = page else { return Ok(()) };
+    let failed = |error: std::io::Error| format!("{}: {error}", page.display());
+    let text = page_with(&std::fs::read_to_string(page).map_err(failed)?, name, table);
+    let text = text.ok_or_else(|| format!("{}: the page has no marker <!-- {name} -->", page.display()))?;
+    std::fs::write(page, text).map_err(failed)
+}

@@ -1,0 +1,91 @@
+//! Measures how long the expiry of a session with very many locks takes, and how it affects another
+//! client.
+
+use std::time::{Duration, Instant};
+
+use lock_protocol::{Activity, LockServiceClient, Query, QueryAnswer};
+use wire::{Hello, Role};
+
+use super::probe::{Probe, ms};
+use super::run::Scale;
+use super::sessions::{prefix, session, take};
+use super::table::Row;
+use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
+
+const LEASE: Duration = Duration::from_secs(5);
+/// Number of the session, for its lock names. No other session uses it.
+const NUMBER: u64 = 9999;
+/// Pause between two queries.
+const LOOK: Duration = Duration::from_millis(2);
+/// Deadline from the session's last renewal until its last lock is free.
+const EXPIRY_MAX: Duration = Duration::from_secs(120);
+const CALL_MAX: Duration = Duration::from_secs(10);
+
+pub(super) async fn expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Checked<Vec<Row>> {
+    let doomed = session(&cluster.endpoints(), "doomed".into(), LEASE).await?;
+    take(&doomed, NUMBER, scale.doomed_locks).await?;
+    let primary = dial(&cluster.endpoint(primary)).await?;
+    let probe = Probe::start(&cluster.endpoints())?;
+    let before = look(&primary).await?;
+    doomed.abandon();
+    let deadline = Instant::now() + EXPIRY_MAX;
+    let mut begun = None;
+    let (took, mark) = loop {
+        let now = look(&primary).await?;
+        if now.expired > before.expired && begun.is_none() {
+            // Includes the acquire that is under way.
+            begun = Some((Instant::now(), probe.mark().saturating_sub(1)));
+        }
+        match begun {
+            Some((at, mark)) if are_free(&primary).await? => break (at.elapsed(), mark),
+            _ if Instant::now() > deadline => {
+                return wrong(format!("before an expiry {before:?}, long after it {now:?}"));
+            }
+            _ => tokio::time::sleep(LOOK).await,
+        }
+    };
+    let meanwhile = probe.since(mark).await?;
+    probe.stop()?;
+    let locks = scale.doomed_locks;
+    Ok(vec![
+        Row::new(format!("expiry of a session with {locks} locks, until the last is free"), ms(took)),
+        Row::new("acquires of another client meanwhile", meanwhile.tail()),
+    ])
+}
+
+/// Connects as a client without a session.
+async fn dial(endpoint: &str) -> Checked<LockServiceClient> {
+    let failed = |error: String| Failure::Wrong(format!("{endpoint}: {error}"));
+    let address = endpoint.parse().map_err(|error: wire::EndpointError| failed(error.to_string()))?;
+    let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
+    let dialled = wire::dial(&address, &hello, CALL_MAX).await;
+    let (connection, _, _) = dialled.map_err(|error| failed(error.to_string()))?;
+    Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
+}
+
+/// Whether no lock of the expired session is held.
+async fn are_free(primary: &LockServiceClient) -> Checked<bool> {
+    let query = Query::Locks { prefix: prefix(NUMBER), after: None, limit: 1 };
+    match primary.query(tarpc::context::current(), query).await {
+        Ok(Ok(QueryAnswer::Locks { entries, .. })) => Ok(entries.is_empty()),
+        other => Err(Failure::Wrong(format!("the primary does not list its locks: {other:?}"))),
+    }
+}
+
+/// Reads the number of locks and sessions, and repeats the query if the primary is too busy.
+async fn look(primary: &LockServiceClient) -> Checked<Activity> {
+    let deadline = Instant::now() + CALL_MAX;
+    loop {
+        match primary.activity(tarpc::context::current()).await {
+            Ok(Some(activity)) => return Ok(activity),
+            Ok(None) if Instant::now() < deadline => {}
+            Ok(None) => return Err(Failure::Wrong("the primary has no time to say what it holds".into())),
+            Err(error) => return Err(Failure::Wrong(format!("the primary does not answer: {error}"))),
+        }
+    }
+}
+
+/// Number of sessions and locks that this member reports.
+pub(super) async fn holdings(cluster: &Cluster, id: u64) -> Checked<Activity> {
+    look(&dial(&cluster.endpoint(id)).await?).await
+}

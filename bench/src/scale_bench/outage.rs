@@ -1,0 +1,115 @@
+//! Measures how long clients get nothing when the primary changes.
+//!
+//! The gap is the longest acquire of a client that does nothing else. The measurement begins before
+//! the change is requested and ends after it. Other delays can only make the gap longer.
+
+use std::time::Instant;
+
+use lock_client::{MemberChange, change_members};
+use rustix::process::Signal;
+
+use super::probe::{Latencies, Probe};
+use super::run::{REPLICAS, Scale};
+use super::sessions::Sessions;
+use super::table::Row;
+use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, views, wrong};
+
+/// Largest number of refused requests. A change is refused if another view came first.
+const REFUSED_MAX: u64 = 10;
+
+/// Kind of change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// `lockctl members promote`.
+    Promote,
+    /// SIGTERM and a new start, as in a rolling restart.
+    Restart,
+    /// SIGKILL and a new start.
+    Kill,
+    /// SIGSTOP until the clients are served, then SIGCONT. The connections stay open, as when a
+    /// virtual machine is paused.
+    Hang,
+}
+
+impl Change {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Change::Promote => "hand-over by command",
+            Change::Restart => "clean stop of the primary (rolling restart)",
+            Change::Kill => "SIGKILL of the primary",
+            Change::Hang => "SIGSTOP of the primary",
+        }
+    }
+}
+
+/// All members serve, with any primary.
+pub(super) fn anywhere() -> Expected {
+    views(1..=u64::MAX, 1..=REPLICAS)
+}
+
+/// Changes the primary several times and returns the measured rows.
+pub(super) async fn outages(
+    cluster: &mut Cluster,
+    mut sessions: Option<&mut Sessions>,
+    change: Change,
+    scale: &Scale,
+    who: &str,
+) -> Checked<Vec<Row>> {
+    let times = scale.times(change);
+    let probe = Probe::start(&cluster.endpoints())?;
+    let (mut gaps, mut all_served) = (Vec::new(), Vec::new());
+    let mut refused = 0;
+    while (gaps.len() as u64) < times {
+        cluster.agree(&anywhere()).await?;
+        tokio::time::sleep(scale.pause).await;
+        let primary = cluster.agree(&anywhere()).await?.primary;
+        let mark = probe.mark();
+        let began = Instant::now();
+        if let Some(why) = make(cluster, primary, change).await? {
+            refused += 1;
+            match refused > REFUSED_MAX {
+                true => return wrong(format!("no other member becomes primary: {why}")),
+                false => continue,
+            }
+        }
+        if let Some(sessions) = sessions.as_deref_mut() {
+            sessions.is_served().await?;
+            all_served.push(began.elapsed());
+        }
+        gaps.push(probe.since(mark).await?.longest());
+        match change {
+            Change::Promote => {}
+            Change::Restart | Change::Kill => cluster.launch(primary)?,
+            Change::Hang => cluster.signal(primary, Signal::CONT)?,
+        }
+    }
+    probe.stop()?;
+    cluster.agree(&anywhere()).await?;
+    let mut rows = Vec::new();
+    if times > 0 {
+        let name = change.name();
+        rows.push(Row::new(format!("{name}, gap of service, {who}"), Latencies::new(gaps).middle_and_worst()));
+        if sessions.is_some() {
+            let what = format!("{name}, until each of the sessions was granted a lock");
+            rows.push(Row::new(what, Latencies::new(all_served).middle_and_worst()));
+        }
+    }
+    Ok(rows)
+}
+
+/// Changes the primary. Returns the reason if it was refused.
+async fn make(cluster: &mut Cluster, primary: u64, change: Change) -> Checked<Option<String>> {
+    match change {
+        Change::Kill => cluster.stop(primary, Blow::Kill).await.map(|()| None),
+        Change::Hang => cluster.signal(primary, Signal::STOP).map(|()| None),
+        Change::Restart => cluster.stop(primary, Blow::Term).await.map(|()| None),
+        Change::Promote => {
+            let change = MemberChange::Promote { member: primary % REPLICAS + 1 };
+            Ok(match change_members(&cluster.endpoint(primary), None, change).await {
+                Ok(Ok(_)) => None,
+                Ok(Err(refusal)) => Some(refusal.to_string()),
+                Err(error) => Some(error.to_string()),
+            })
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! A client that acquires one lock after the other and measures each acquire.
+//!
+//! It has its own thread and waits only for the service. A measurement ends only when an acquire
+//! that began within it or later has been answered. Therefore it misses no delay.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use lock_client::Mode;
+use lock_client::blocking::LockClient;
+
+use plumeria_tests::lab::{Checked, Failure};
+
+/// Longer than any measurement.
+const LEASE: Duration = Duration::from_secs(60);
+const CONNECT_MAX: Duration = Duration::from_secs(30);
+/// Timeout of an acquire.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// Size of its cache.
+const KEPT: usize = 64;
+
+/// The client.
+#[derive(Debug)]
+pub(super) struct Probe {
+    shared: Arc<Shared>,
+    thread: JoinHandle<Checked<()>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    stop: AtomicBool,
+    /// Duration of each acquire.
+    latencies: Mutex<Vec<Duration>>,
+}
+
+impl Probe {
+    /// Connects and starts the measurement.
+    pub(super) fn start(endpoints: &[String]) -> Checked<Probe> {
+        let builder = LockClient::builder(endpoints).name("probe").lease(LEASE).connect_timeout(CONNECT_MAX);
+        let client = LockClient::connect(builder.cache(KEPT, LEASE))?;
+        let shared = Arc::new(Shared::default());
+        let of_thread = Arc::clone(&shared);
+        let thread = std::thread::Builder::new().name("probe".into()).spawn(move || of_thread.run(&client))?;
+        Ok(Probe { shared, thread })
+    }
+
+    /// Begin of a measurement, for [`Probe::since`].
+    pub(super) fn mark(&self) -> usize {
+        self.shared.count()
+    }
+
+    /// Ends a measurement. Includes the acquire that is under way, and one more.
+    pub(super) async fn since(&self, mark: usize) -> Checked<Latencies> {
+        let (enough, until) = (self.shared.count() + 2, Instant::now() + ANSWER_MAX);
+        while self.shared.count() < enough {
+            if self.thread.is_finished() || Instant::now() > until {
+                return Err(Failure::Wrong(format!("the probe was not granted a lock within {ANSWER_MAX:?}")));
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Ok(Latencies::new(self.shared.latencies()[mark..].to_vec()))
+    }
+
+    /// Ends the probe.
+    pub(super) fn stop(self) -> Checked<()> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.thread.join().map_err(|_| Failure::Wrong("the probe's thread panicked".into()))?
+    }
+}
+
+impl Shared {
+    fn run(&self, client: &LockClient) -> Checked<()> {
+        while !self.stop.load(Ordering::Relaxed) {
+            let began = Instant::now();
+            drop(client.acquire_timeout(format!("probe/{}", self.count()), Mode::Exclusive, ANSWER_MAX)?);
+            self.latencies().push(began.elapsed());
+        }
+        Ok(client.close()?)
+    }
+
+    fn latencies(&self) -> std::sync::MutexGuard<'_, Vec<Duration>> {
+        self.latencies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn count(&self) -> usize {
+        self.latencies().len()
+    }
+}
+
+/// Durations in ascending order.
+#[derive(Clone, Debug)]
+pub(super) struct Latencies(Vec<Duration>);
+
+impl Latencies {
+    pub(super) fn new(mut times: Vec<Duration>) -> Latencies {
+        times.sort_unstable();
+        Latencies(times)
+    }
+
+    /// The quantile at `share`, or zero without measurements.
+    pub(super) fn at(&self, share: f64) -> Duration {
+        let last = self.0.len().saturating_sub(1);
+        self.0.get(((self.0.len() as f64 * share) as usize).min(last)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn longest(&self) -> Duration {
+        self.at(1.0)
+    }
+
+    /// Median, 99th percentile and maximum, for many measurements.
+    pub(super) fn tail(&self) -> String {
+        let [middle, most, longest] = [self.at(0.5), self.at(0.99), self.longest()].map(ms);
+        format!("p50 {middle}, p99 {most}, longest {longest} of {}", self.0.len())
+    }
+
+    /// Median and maximum, for few measurements.
+    pub(super) fn middle_and_worst(&self) -> String {
+        format!("median {}, worst {} of {}", ms(self.at(0.5)), ms(self.longest()), self.0.len())
+    }
+}
+
+/// A duration in ms.
+pub(super) fn ms(time: Duration) -> String {
+    let ms = time.as_secs_f64() * 1e3;
+    if ms < 10.0 { format!("{ms:.1} ms") } else { format!("{ms:.0} ms") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_percentile_is_one_of_the_measured_times() {
+        let times = Latencies::new((1..=100).rev().map(Duration::from_millis).collect());
+        assert_eq!(
+            [times.at(0.0), times.at(0.5), times.at(0.99), times.longest()].map(|time| time.as_millis()),
+            [1, 51, 100, 100]
+        );
+        assert_eq!(Latencies::new(Vec::new()).longest(), Duration::ZERO);
+        assert_eq!(times.middle_and_worst(), "median 51 ms, worst 100 ms of 100");
+    }
+}

@@ -1,0 +1,197 @@
+//! The case with many locks: runs its measurements in order.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use lock_client::{LockClient, Mode};
+
+use super::expiry::{expiry, holdings};
+use super::outage::{Change, anywhere, outages};
+use super::probe::Probe;
+use super::sessions::Sessions;
+use super::table::Row;
+use super::usage::{Idle, memory_bytes, snapshots};
+use plumeria_tests::lab::{Checked, Cluster, Failure};
+
+/// Number of members.
+pub(super) const REPLICAS: u64 = 3;
+/// Concurrent acquires of the load that causes snapshots.
+const LOAD: u64 = 16;
+/// Cache size of that load.
+const LOAD_KEPT: usize = 512;
+const LOAD_LEASE: Duration = Duration::from_secs(60);
+/// Longest time for which that load continues without a snapshot.
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// Size of the benchmark.
+#[derive(Clone, Debug)]
+pub struct Scale {
+    /// The lock server.
+    pub server: PathBuf,
+    /// Number of sessions.
+    pub sessions: u64,
+    /// Locks held by each session.
+    pub locks_each: u64,
+    /// Locks of the session that expires.
+    pub doomed_locks: u64,
+    /// The sessions' lease.
+    pub lease: Duration,
+    /// Log size in MiB.
+    pub log_mib: u64,
+    /// Duration of each CPU measurement, and shortest duration of the acquires beside snapshots.
+    pub watch: Duration,
+    /// Number of hand-overs and of clean restarts, each with one client and with all.
+    pub hand_overs: u64,
+    /// Number of times that the primary is killed, and that it is stopped, with all clients.
+    pub kills: u64,
+    /// Pause before each change of the primary. A member that has just started takes no part in
+    /// replacing a primary.
+    pub pause: Duration,
+}
+
+impl Scale {
+    pub(super) fn times(&self, change: Change) -> u64 {
+        match change {
+            Change::Promote | Change::Restart => self.hand_overs,
+            Change::Kill | Change::Hang => self.kills,
+        }
+    }
+}
+
+/// Runs all measurements on a new cluster. `report` receives each figure as soon as it is known.
+///
+/// # Errors
+/// The service violated its promise.
+pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<Vec<Row>> {
+    let mut cluster = start(&scale.server, scale.log_mib, |_| Ok(()))?;
+    let mut rows = Vec::new();
+    let mut add = |new: Vec<Row>| {
+        new.iter().for_each(&mut *report);
+        rows.extend(new);
+    };
+    let primary = cluster.agree(&anywhere()).await?.primary;
+    add(vec![Idle::watch(&cluster, primary, scale.watch).await?.row("without sessions")]);
+    // With one client, only planned changes are measured here. The comparison with other lock
+    // services measures failures of the primary.
+    for change in [Change::Promote, Change::Restart] {
+        add(outages(&mut cluster, None, change, scale, "one client").await?);
+    }
+    let mut sessions = fill(scale, &cluster, &mut add).await?;
+    add(beside_snapshots(scale, &cluster).await?);
+    let primary = cluster.agree(&anywhere()).await?.primary;
+    add(expiry(scale, &cluster, primary).await?);
+    let who = format!("{} sessions", sessions.len());
+    for change in [Change::Promote, Change::Restart, Change::Kill, Change::Hang] {
+        add(outages(&mut cluster, Some(&mut sessions), change, scale, &who).await?);
+    }
+    all_is_held(scale, &cluster, &sessions).await?;
+    sessions.abandon();
+    Ok(rows)
+}
+
+/// Starts three members, after `configure` has changed their settings.
+pub(super) fn start(
+    server: &Path,
+    log_mib: u64,
+    configure: impl FnOnce(&mut Cluster) -> Checked<()>,
+) -> Checked<Cluster> {
+    let mut cluster = Cluster::new(server, Cluster::loopback(REPLICAS)?)?;
+    cluster.omit_break_points();
+    cluster.set_log_mib(log_mib);
+    configure(&mut cluster)?;
+    (1..=REPLICAS).try_for_each(|id| cluster.launch(id))?;
+    Ok(cluster)
+}
+
+/// Opens the sessions with all their locks, and measures memory and CPU with and without them.
+async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) -> Checked<Sessions> {
+    let primary = cluster.agree(&anywhere()).await?.primary;
+    let empty = memory_bytes(cluster, primary).await?;
+    let sessions = Sessions::connect(&cluster.endpoints(), scale.sessions, scale.lease)?;
+    let open = memory_bytes(cluster, primary).await?;
+    let idle = Idle::watch(cluster, primary, scale.watch).await?;
+    let (count, locks) = (sessions.len(), sessions.len() * scale.locks_each);
+    add(vec![
+        Row::new(
+            format!("memory of the primary for each of {count} sessions, with its connections"),
+            format!("{} KiB", open.saturating_sub(empty) / count.max(1) / 1024),
+        ),
+        idle.row(&format!("{count} idle sessions without locks, lease {:?}", scale.lease)),
+    ]);
+    let began = Instant::now();
+    sessions.take(scale.locks_each).await?;
+    let took = began.elapsed();
+    let agreed = cluster.agree(&anywhere()).await?;
+    let idle = Idle::watch(cluster, agreed.primary, scale.watch).await?;
+    let mut backup = 0;
+    for id in (1..=REPLICAS).filter(|id| *id != agreed.primary) {
+        backup = backup.max(memory_bytes(cluster, id).await?);
+    }
+    let primary = memory_bytes(cluster, agreed.primary).await?;
+    let memory = [("the primary", primary), ("a backup", backup)].map(|(member, full)| {
+        Row::new(
+            format!("memory of {member} for each of {locks} held locks, its copies of log and snapshot included"),
+            format!("{} bytes ({} MiB in all)", full.saturating_sub(open) / locks.max(1), full >> 20),
+        )
+    });
+    add(memory.into());
+    add(vec![
+        Row::new(
+            format!("to take {locks} locks, one by one"),
+            format!("{:.1} s, {:.0} acquires/s", took.as_secs_f64(), locks as f64 / took.as_secs_f64()),
+        ),
+        idle.row(&format!("{count} idle sessions with all their locks, lease {:?}", scale.lease)),
+    ]);
+    Ok(sessions)
+}
+
+/// Measures the acquires of one client while load causes snapshots of all held locks.
+async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>> {
+    let primary = cluster.agree(&anywhere()).await?.primary;
+    let (before, _) = snapshots(cluster, primary)?;
+    let builder = LockClient::builder(cluster.endpoints()).name("load").lease(LOAD_LEASE);
+    let load = builder.cache(LOAD_KEPT, LOAD_LEASE).connect().await?;
+    let probe = Probe::start(&cluster.endpoints())?;
+    let (mark, started) = (probe.mark(), Instant::now());
+    let acquire = async |number: u64| {
+        let guard = load.acquire(format!("load/{number}"), Mode::Exclusive).await;
+        guard.map(drop).map_err(Failure::from)
+    };
+    let mut numbers = 0..;
+    // A slow machine needs several periods to fill the log.
+    loop {
+        let until = Instant::now() + scale.watch;
+        let period = numbers.by_ref().take_while(|_| Instant::now() < until);
+        stream::iter(period).map(&acquire).buffer_unordered(LOAD as usize).try_collect::<()>().await?;
+        if snapshots(cluster, primary)?.0 > before || started.elapsed() >= SNAPSHOT_WAIT_MAX {
+            break;
+        }
+    }
+    let latencies = probe.since(mark).await?;
+    probe.stop()?;
+    load.close().await?;
+    let (after, seconds) = snapshots(cluster, primary)?;
+    if after == before {
+        eprintln!("not measured: acquires beside snapshots, because none was taken; use a smaller --log-mib");
+        return Ok(Vec::new());
+    }
+    Ok(vec![Row::new(
+        format!("acquires under load while {} snapshots were taken, the last in {seconds:.1} s", after - before),
+        latencies.tail(),
+    )])
+}
+
+/// Checks that no session has lost a lock.
+async fn all_is_held(scale: &Scale, cluster: &Cluster, sessions: &Sessions) -> Checked<()> {
+    let primary = cluster.settle(&anywhere()).await?.primary;
+    let held = holdings(cluster, primary).await?;
+    let locks = sessions.len() * scale.locks_each + sessions.extra_locks();
+    if held.sessions != sessions.len() || held.locks != locks {
+        let (sessions, ours) = (sessions.len(), held);
+        return Err(Failure::Wrong(format!(
+            "{sessions} sessions should hold {locks} locks, the service knows {ours:?}"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Many sessions that hold many locks.
+//!
+//! Each session keeps its locks in its cache, which is large enough for all of them. At the end the
+//! service reports how many locks are held.
+
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use lock_client::{LOCKS_MAX, LockClient, Mode};
+use rustix::process::setpriority_process;
+
+use plumeria_tests::lab::{Checked, Failure};
+
+const CONNECT_MAX: Duration = Duration::from_secs(60);
+/// Timeout of an acquire.
+const ANSWER_MAX: Duration = Duration::from_secs(120);
+/// No cached lock is released because of its age.
+const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Priority (nice value) of the sessions' threads. The members normally have 0.
+pub(super) const GIVES_WAY: i32 = 15;
+/// Sessions that are opened at a time.
+const OPENING: usize = 8;
+/// Sessions that acquire locks at a time.
+const TAKING: usize = 16;
+/// Concurrent acquires of each session.
+const IN_FLIGHT: usize = 64;
+
+/// The sessions.
+#[derive(Debug)]
+pub(super) struct Sessions {
+    sessions: Vec<LockClient>,
+    rounds: u64,
+}
+
+impl Sessions {
+    /// Opens `count` sessions. Their threads have a low priority, because real clients run on other
+    /// machines.
+    pub(super) fn connect(endpoints: &[String], count: u64, lease: Duration) -> Checked<Sessions> {
+        let opened = std::thread::scope(|scope| scope.spawn(|| open_giving_way(endpoints, count, lease)).join());
+        let sessions = opened.map_err(|_| Failure::Wrong("the thread that opens sessions panicked".into()))??;
+        Ok(Sessions { sessions, rounds: 0 })
+    }
+
+    /// Each session acquires and keeps this many locks.
+    pub(super) async fn take(&self, locks_each: u64) -> Checked<()> {
+        let each = (0..).zip(&self.sessions).map(|(number, session)| take(session, number, locks_each));
+        stream::iter(each).buffer_unordered(TAKING).try_collect().await
+    }
+
+    /// All sessions acquire one more lock at the same time. Returns when each has been served.
+    pub(super) async fn is_served(&mut self) -> Checked<()> {
+        self.rounds += 1;
+        let each = self
+            .sessions
+            .iter()
+            .map(|session| take_one(session, format!("round-{}/{}", self.rounds, session.session())));
+        futures::future::try_join_all(each).await.map(drop)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.sessions.len() as u64
+    }
+
+    /// Locks acquired by [`Sessions::is_served`].
+    pub(super) fn extra_locks(&self) -> u64 {
+        self.rounds * self.len()
+    }
+
+    /// Drops the sessions without closing them, because the cluster ends.
+    pub(super) fn abandon(self) {
+        self.sessions.iter().for_each(LockClient::abandon);
+    }
+}
+
+/// Opens `count` sessions whose threads have a low priority. Call it on a new thread, because it
+/// lowers the priority of the calling thread. On Linux, threads started from there inherit it.
+fn open_giving_way(endpoints: &[String], count: u64, lease: Duration) -> Checked<Vec<LockClient>> {
+    if let Err(error) = setpriority_process(None, GIVES_WAY) {
+        eprintln!("the sessions' threads do not give way: {error}");
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let one = |number| session(endpoints, format!("sessions-{number}"), lease);
+    runtime.block_on(stream::iter(0..count).map(one).buffer_unordered(OPENING).try_collect())
+}
+
+/// Opens a session that keeps all its locks.
+pub(super) async fn session(endpoints: &[String], name: String, lease: Duration) -> Checked<LockClient> {
+    let builder = LockClient::builder(endpoints).name(name).lease(lease).connect_timeout(CONNECT_MAX);
+    Ok(builder.cache(LOCKS_MAX, IDLE_MAX).connect().await?)
+}
+
+/// Acquires `locks` locks with names of 32 bytes.
+pub(super) async fn take(session: &LockClient, number: u64, locks: u64) -> Checked<()> {
+    let each = (0..locks).map(|lock| take_one(session, format!("{}{lock:014}", prefix(number))));
+    stream::iter(each).buffer_unordered(IN_FLIGHT).try_collect().await
+}
+
+/// Common beginning of the names that [`take`] acquires for this session.
+pub(super) fn prefix(number: u64) -> String {
+    format!("volume-{number:04}/inode/")
+}
+
+async fn take_one(session: &LockClient, name: String) -> Result<(), Failure> {
+    session.acquire_timeout(name, Mode::Exclusive, ANSWER_MAX).await.map(drop).map_err(Failure::from)
+}

@@ -1,0 +1,52 @@
+//! Small runs of the scale benchmark. `bench/run scale` measures the published figures.
+//!
+//! They use the `lock-server` beside the benchmark, so build that first.
+
+use std::process::Command;
+
+use plumeria_tests::program::expect_success;
+
+#[test]
+#[ignore = "slow, so .ci/full runs it"]
+fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let page = dir.path().join("page.md");
+    std::fs::write(&page, "above\n<!-- scale -->\n<!-- end of scale -->\nbelow\n").expect("a page");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
+    command.arg("--case=locks");
+    command.args(["--sessions=8", "--locks-each=100", "--doomed-locks=2000", "--lease-seconds=60", "--log-mib=4"]);
+    command.args(["--watch-seconds=1", "--hand-overs=1", "--kills=1", "--pause-seconds=1", "--page"]).arg(&page);
+    expect_success(&mut command);
+    let page = std::fs::read_to_string(&page).expect("the page");
+    assert!(page.starts_with("above\n<!-- scale -->\n") && page.ends_with("<!-- end of scale -->\nbelow\n"), "{page}");
+    for what in [
+        "CPU of the primary, 8 idle sessions with all their locks",
+        "for each of 800 held locks",
+        "acquires under load while",
+        "expiry of a session with 2000 locks",
+        "hand-over by command, gap of service, one client",
+        "rolling restart), gap of service, 8 sessions",
+        "SIGKILL of the primary, until each of the sessions was granted a lock",
+    ] {
+        assert!(page.contains(what), "no figure for '{what}': {page}");
+    }
+}
+
+#[test]
+#[ignore = "slow, so .ci/full runs it"]
+fn small_crowds_keep_their_locks_and_clients_beyond_the_limit_are_refused() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
+    command.args(["--case=clients,tls,shared,limit", "--clients=200", "--kills=1"]);
+    command.args(["--watch-seconds=1", "--pause-seconds=1"]);
+    let table = expect_success(&mut command);
+    let row = |what: &str| table.lines().find(|line| line.contains(what)).unwrap_or_else(|| panic!("{what}: {table}"));
+    for case in
+        ["200 clients", "200 clients with TLS", "200 sessions on 1 connections", "200 clients with a limit of 100"]
+    {
+        assert!(row(&format!("{case}, start")).ends_with("| yes |"), "{table}");
+        for signal in ["SIGKILL", "SIGSTOP"] {
+            assert!(!row(&format!("{case}, {signal}")).contains("failed"), "{table}");
+        }
+        assert!(row(&format!("{case}, at the end")).ends_with("| yes |"), "{table}");
+    }
+}
