@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Statuses of all running members, once all answer.
-    pub async fn answering(&self) -> Checked<BTreeMap<u64, MemberStatus>> {
+    pub(crate) async fn answering(&self) -> Checked<BTreeMap<u64, MemberStatus>> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let statuses = self.statuses().await;
