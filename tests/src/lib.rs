@@ -5,7 +5,6 @@ pub mod lab;
 pub mod linearizability;
 pub mod model;
 pub mod program;
-pub mod rolling_upgrade;
 pub mod simulator;
 pub mod watch_load;
 

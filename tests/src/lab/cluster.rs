@@ -166,11 +166,6 @@ impl Cluster {
         }
     }
 
-    /// Sets the lock server for the following starts.
-    pub fn set_server(&mut self, server: &Path) {
-        self.launcher.program.server = server.to_path_buf();
-    }
-
     /// Starts the members without the port for break points, which the server that ships lacks.
     pub fn omit_break_points(&mut self) {
         self.break_points = false;

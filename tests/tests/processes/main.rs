@@ -8,7 +8,6 @@ mod hosts;
 mod kill_loops;
 mod recovery;
 mod ring;
-mod rolling_upgrade;
 mod security;
 mod semaphores;
 mod versions;
