@@ -10,7 +10,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("library-tests", &[]),
     (
         "plumeria-bench",
-        &["lock-client", "lock-protocol", "nvm-log", "plumeria-tests", "rsm", "test-bucket", "test-cluster", "wire"],
+        &[
+            "lock-client",
+            "lock-protocol",
+            "lock-server",
+            "nvm-log",
+            "plumeria-tests",
+            "rsm",
+            "test-bucket",
+            "test-cluster",
+            "wire",
+        ],
     ),
     ("test-cluster", &["lock-protocol", "wire"]),
     ("test-bucket", &["test-cluster"]),

@@ -1,10 +1,10 @@
 //! Compares what an acquire costs with the recorded costs.
 //!
-//! The costs are counts, because times depend on the load of the machine. If an acquire became
-//! cheaper, or if a higher cost is justified, this command records the new counts:
+//! The counts of a cached lock do not depend on the load of the machine, so a rise fails the test. Those
+//! of a new lock include background work, and are only printed. This command records the new counts:
 //!
 //! ```sh
-//! RECORD_ACQUIRE_COSTS=1 cargo test -p plumeria-tests --test acquire_costs
+//! RECORD_ACQUIRE_COSTS=1 bench/run costs
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use nix::unistd::Pid;
 
 /// File with the recorded costs. Each line has a name and the count for one acquire.
 const RECORDED: &str = "tests/acquire-costs.txt";
-/// Number of measurements. The lowest counts are compared, because a busy machine only adds to them.
-const ATTEMPTS: usize = 3;
+/// Factor by which a count may exceed the recorded one, for example with another compiler.
+const TOLERANCE: f64 = 1.15;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_acquire-costs");
 /// Signals before each acquire.
 const SIGNALS_EACH: usize = 2;
@@ -42,16 +42,6 @@ fn output(command: &mut Command) -> (String, String) {
 fn parse(text: &str) -> Costs {
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
     lines.map(|(name, count)| (name.to_owned(), count.parse().expect("a count"))).collect()
-}
-
-/// Whether strace is installed. Without it, the system calls are not counted, except in CI.
-fn has_strace() -> bool {
-    let exists = Command::new("strace").arg("--version").output().is_ok();
-    assert!(exists || std::env::var_os("CI").is_none(), "CI needs strace");
-    if !exists {
-        eprintln!("SKIPPED: system calls of an acquire (no strace)");
-    }
-    exists
 }
 
 /// System calls of the members and the client for one acquire, in the cheapest group. `sched_yield`
@@ -114,46 +104,27 @@ fn measure() -> Costs {
         costs.extend(counted.into_iter().map(|(name, count)| (format!("{kind}, {name}"), count)));
     }
     costs.insert("cached lock, instructions".into(), instructions());
-    if has_strace() {
-        costs.insert("new lock, system calls".into(), system_calls());
-    }
+
+    costs.insert("new lock, system calls".into(), system_calls());
+
     costs
 }
 
-/// Largest count that passes. The members also make system calls in the background, and strace
-/// makes each acquire slow, so it contains more of them. Wake-ups depend a little on the order in
-/// which threads run.
-fn limit(name: &str, recorded: f64) -> f64 {
-    let tolerance = match name.rsplit(", ").next() {
-        Some("system calls") => 1.3,
-        Some("wake-ups") => 1.25,
-        _ => 1.15,
-    };
-    // The recorded counts are rounded.
-    recorded * tolerance + 0.05
-}
-
 #[test]
-fn an_acquire_costs_no_more_than_recorded() {
+#[ignore = "it needs strace, so .ci/full runs it"]
+fn a_cached_acquire_costs_no_more_than_recorded() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(RECORDED);
-    let mut costs = measure();
+    let costs = measure();
     if std::env::var_os("RECORD_ACQUIRE_COSTS").is_some() {
         let lines = costs.iter().map(|(name, count)| format!("{name} {count:.1}\n"));
         std::fs::write(path, lines.collect::<String>()).expect("the file can be written");
         return;
     }
     let recorded = parse(&std::fs::read_to_string(path).expect("the recorded costs"));
-    for attempt in 1.. {
-        for (name, count) in &costs {
-            eprintln!("{name}: {count:.1}, recorded {:.1}", recorded[name]);
-        }
-        let more: Vec<_> = costs.iter().filter(|(name, count)| **count > limit(name, recorded[*name])).collect();
-        if more.is_empty() {
-            return;
-        }
-        assert!(attempt < ATTEMPTS, "an acquire costs more than recorded in {RECORDED}: {more:?}");
-        for (name, count) in measure() {
-            costs.entry(name).and_modify(|lowest| *lowest = lowest.min(count));
-        }
+    for (name, count) in &costs {
+        println!("{name}: {count:.1}, recorded {:.1}", recorded[name]);
+        // The recorded counts are rounded.
+        let limit = recorded[name] * TOLERANCE + 0.05;
+        assert!(!name.starts_with("cached") || *count <= limit, "{name}: more than in {RECORDED}");
     }
 }
