@@ -101,7 +101,7 @@ pub(crate) fn a_commit_whose_folder_is_not_flushed_is_uncertain(setup: Setup) {
     let mut strace = Command::new("strace");
     strace.args(["-f", "-etrace=fsync", "-einject=fsync:error=EIO:when=1", "-p", &client.pid().to_string(), "-P"]);
     let Ok(mut strace) = strace.arg(entry.parent().expect("a folder")).stderr(Stdio::piped()).spawn() else {
-        return eprintln!("SKIPPED: a_commit_whose_folder_is_not_flushed_is_uncertain (no strace)");
+        return test_size::skip("a_commit_whose_folder_is_not_flushed_is_uncertain (no strace)");
     };
     let mut lines = BufReader::new(strace.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     if lines.any(|line| line.contains(" attached")) {
@@ -109,7 +109,7 @@ pub(crate) fn a_commit_whose_folder_is_not_flushed_is_uncertain(setup: Setup) {
         assert!(answer.starts_with("Uncertain"), "{answer}");
         assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b"), "a=2 b=2");
     } else {
-        eprintln!("SKIPPED: a_commit_whose_folder_is_not_flushed_is_uncertain (strace may not attach)");
+        test_size::skip("a_commit_whose_folder_is_not_flushed_is_uncertain (strace may not attach)");
     }
     drop(client);
     strace.wait().expect("it ends with the client");

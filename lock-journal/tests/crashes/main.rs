@@ -100,9 +100,6 @@ fn main() -> ExitCode {
         });
         trials.push(trial.with_ignored_flag(!cfg!(feature = "s3-tests")));
     }
-    if !cfg!(feature = "s3-tests") {
-        eprintln!("SKIPPED: the tests s3::* (they need the feature s3-tests and SeaweedFS)");
-    }
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(THREADS);
     libtest_mimic::run(&arguments, trials).exit_code()

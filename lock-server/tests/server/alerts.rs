@@ -16,9 +16,9 @@ const ALERT_TESTS: &str = include_str!("../../../contrib/prometheus/alerts-test.
 const DASHBOARD: &str = include_str!("../../../contrib/grafana/plumeria.json");
 
 /// Runs a file with tests of rules.
-fn promtool(test: &str, file: &Path) {
+fn promtool(file: &Path) {
     match Command::new("promtool").args(["test", "rules"]).arg(file).output() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => eprintln!("SKIPPED: {test} (no promtool)"),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => test_size::skip("no promtool"),
         output => {
             let output = output.expect("it runs");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
@@ -48,7 +48,7 @@ fn each_alert_fires_in_its_situation_and_only_then() {
         assert!(guide.contains(&format!("| `{alert}` |")), "{alert} is not in the guide");
     }
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/prometheus/alerts-test.yaml");
-    promtool("each_alert_fires_in_its_situation_and_only_then", &file);
+    promtool(&file);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn the_queries_of_the_dashboard_are_valid_and_a_cluster_that_is_down_does_not_se
         json!([{ "interval": "1m", "input_series": input, "promql_expr_test": checks }]),
     );
     std::fs::write(&file, json!({ "tests": tests }).to_string()).expect("written");
-    promtool("the_queries_of_the_dashboard_are_valid_and_a_cluster_that_is_down_does_not_serve", &file);
+    promtool(&file);
 }
 
 #[test]

@@ -517,7 +517,7 @@ fn a_command_that_is_stopped_without_a_terminal_is_reported() {
 #[test]
 fn a_lock_is_held_while_processes_survive_sigkill() {
     if !geteuid().is_root() {
-        return eprintln!("SKIPPED: only root can start a process that takes no signal of ours");
+        return test_size::skip("only root can start a process that takes no signal of ours");
     }
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");

@@ -19,7 +19,7 @@ impl Stage {
         let shared = Path::new("/dev/shm");
         let memory = match mode {
             Durability::Ring if !shared.is_dir() => {
-                eprintln!("SKIPPED: {mode} (no /dev/shm)");
+                test_size::skip("no /dev/shm");
                 return None;
             }
             Durability::Ring => tempfile::tempdir_in(shared),

@@ -22,7 +22,7 @@ impl Stage {
     async fn with_logs_of(count: u64, log_bytes: u64) -> Option<Stage> {
         let shared = Path::new("/dev/shm");
         if !shared.is_dir() {
-            eprintln!("SKIPPED: no /dev/shm");
+            test_size::skip("no /dev/shm");
             return None;
         }
         let dir = tempfile::tempdir().expect("a directory");

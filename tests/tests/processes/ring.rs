@@ -10,7 +10,7 @@ use rsm::Durability;
 /// shared memory.
 async fn start_with_mirrors() -> Checked<Option<(Cluster, Keeper)>> {
     if !has_shared_memory() {
-        eprintln!("SKIPPED: no shared memory");
+        test_size::skip("no shared memory");
         return Ok(None);
     }
     let server = Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"));

@@ -34,10 +34,10 @@ pub(crate) fn running_server() -> Arc<S3Server> {
     server
 }
 
-/// Whether a long test with a server can run.
+/// Whether a test with a server can run.
 pub(crate) fn can_run(test: &str) -> bool {
     if test_bucket::program().is_none() {
-        eprintln!("SKIPPED {test}: it needs `weed`, the program of SeaweedFS, in PATH");
+        test_size::skip("it needs `weed`, the program of SeaweedFS, in PATH");
         return false;
     }
     can_run_long(test)

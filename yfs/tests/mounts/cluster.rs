@@ -36,9 +36,8 @@ pub(crate) struct Cluster {
 pub(crate) fn can_mount(test: &str) -> bool {
     let has_fuse = std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok();
     let can_mount = has_fuse && rustix::process::geteuid().is_root();
-    assert!(can_mount || std::env::var_os("CI").is_none(), "CI must be root and have /dev/fuse");
     if !can_mount {
-        eprintln!("SKIPPED {test}: it needs root and /dev/fuse");
+        test_size::skip("it needs root and /dev/fuse");
     }
     can_mount
 }
@@ -233,15 +232,6 @@ impl Drop for Process {
         drop(self.0.kill());
         drop(self.0.wait());
     }
-}
-
-/// Like [`can_mount`], for a test that runs only in the long form.
-pub(crate) fn can_run_long(test: &str) -> bool {
-    let is_long = test_size::short_or_long(false, true);
-    if !is_long {
-        eprintln!("SKIPPED {test}: it needs PLUMERIA_LONG_TESTS=1");
-    }
-    is_long && can_mount(test)
 }
 
 /// A further mount of a cluster, which a test can kill or cut off from the store. Drop it before the

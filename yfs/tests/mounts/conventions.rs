@@ -93,6 +93,6 @@ fn an_ordinary_user_removes_privileges_by_writing_and_sees_no_trusted_attributes
     let mut python = Command::new("/usr/bin/python3");
     match as_nobody(python.args(["-Ic", "import os; print(*os.listxattr('file'))"]), &dir) {
         Ok(names) => assert_eq!(names, "user.public\n"),
-        Err(error) => eprintln!("SKIPPED the names of trusted attributes: /usr/bin/python3: {error}"),
+        Err(error) => test_size::skip(&format!("the names of trusted attributes: /usr/bin/python3: {error}")),
     }
 }

@@ -1,7 +1,5 @@
 //! `lockctl serve`: its answers, the example programs of its documentation, and its web page.
 
-use std::io::Write;
-
 mod answers;
 mod browser;
 pub(crate) mod caller;
@@ -23,9 +21,7 @@ fn has(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let exists = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
     if !exists {
-        let test = std::thread::current().name().unwrap_or_default().to_owned();
-        // The test harness hides the output of `eprintln!`.
-        writeln!(std::io::stderr(), "skipped {test}, because this host has no {program}").ok();
+        test_size::skip(&format!("no {program}"));
     }
     exists
 }

@@ -1,10 +1,28 @@
-//! Chooses between the short and the long run of a test.
+//! Chooses between the short and the long run of a test, and reports a test that cannot run.
 //!
 //! `cargo test` makes the short runs. `tests/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
 //! ones.
+
+use std::io::Write;
+use std::panic::Location;
 
 /// Returns the value for this run, for example a number of seeds.
 pub fn short_or_long<T>(short: T, long: T) -> T {
     let is_long = std::env::var_os("PLUMERIA_LONG_TESTS").is_some_and(|value| !value.is_empty() && value != "0");
     if is_long { long } else { short }
+}
+
+/// Reports that the calling test cannot make all its checks on this machine. Rust's test harness
+/// has no such result, so `tests/run` reads this line and counts the test as skipped, not as passed.
+///
+/// # Panics
+/// The variable `CI` is set. CI must run each test.
+#[track_caller]
+pub fn skip(reason: &str) {
+    assert!(std::env::var_os("CI").is_none(), "CI must not skip a test: {reason}");
+    let (thread, caller) = (std::thread::current(), Location::caller().to_string());
+    // Only the standard harness names a thread after its test.
+    let test = thread.name().filter(|name| *name != "main").unwrap_or(&caller);
+    // The harness hides the output of `eprintln!`.
+    std::io::stderr().write_all(format!("\nSKIPPED test {test}: {reason}\n").as_bytes()).expect("stderr is open");
 }
