@@ -66,8 +66,8 @@ fn assert_has_other_blocks(dir: &Path, number: u64, damaged: usize) {
     }
 }
 
-fn store_with_backup(test: &str, files: u64) -> Option<(Cluster, PathBuf)> {
-    let cluster = can_mount(test).then(|| Cluster::without_bucket(&ONE))?;
+fn store_with_backup(files: u64) -> Option<(Cluster, PathBuf)> {
+    let cluster = can_mount().then(|| Cluster::without_bucket(&ONE))?;
     write(&cluster.mount(1), 0..files);
     let backup = cluster.dir().join("backup");
     assert_eq!(back_up(&cluster, &backup).0, 0);
@@ -76,7 +76,7 @@ fn store_with_backup(test: &str, files: u64) -> Option<(Cluster, PathBuf)> {
 
 #[test]
 fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup() {
-    let Some((cluster, backup)) = store_with_backup("a damaged extent of a backup", 20) else { return };
+    let Some((cluster, backup)) = store_with_backup(20) else { return };
     flip(&extent_of(&backup, 7), 5);
     ["file-system", "extents/id"].into_iter().for_each(|name| flip(&backup.join(name), 7));
     let (restored, result) = restore(&backup);
@@ -95,7 +95,7 @@ fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup()
 
 #[test]
 fn the_file_of_another_extent_in_a_backup_is_found_and_repaired() {
-    let Some((cluster, backup)) = store_with_backup("another extent in a backup", 2) else { return };
+    let Some((cluster, backup)) = store_with_backup(2) else { return };
     fs::copy(extent_of(&backup, 0), extent_of(&backup, 1)).expect("copied");
     assert_names_only(&verify(&backup), "/1");
     assert_eq!((back_up(&cluster, &backup).0, verify(&backup).0), (0, 0));
@@ -103,7 +103,7 @@ fn the_file_of_another_extent_in_a_backup_is_found_and_repaired() {
 
 #[test]
 fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_kept() {
-    let Some((cluster, backup)) = store_with_backup("a backup of a damaged store", 3) else { return };
+    let Some((cluster, backup)) = store_with_backup(3) else { return };
     fs::create_dir(cluster.mount(1).join("new")).expect("created");
     write(&cluster.mount(1).join("new"), 3..6);
     fs::remove_file(cluster.mount(1).join("0"))
@@ -126,7 +126,7 @@ fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_ke
 
 #[test]
 fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_that_it_uses() {
-    if !can_mount("damaged blocks in all copies") {
+    if !can_mount() {
         return;
     }
     let mut cluster = Cluster::without_bucket(&["--mounts", "1"]);
@@ -159,8 +159,9 @@ fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_tha
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
-    let Some(server) = bucket::own_server("a backup of a damaged bucket") else { return };
+    let Some(server) = bucket::own_server() else { return };
     let flags = ["--bucket", "s3://test", "--endpoint", &server.endpoint()];
     let (cluster, objects) = (Cluster::without_bucket(&[&ONE[..], &flags].concat()), Objects::of(&server));
     write(&cluster.mount(1), 0..3);
@@ -189,7 +190,7 @@ fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
 
 #[test]
 fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
-    let Some((cluster, backup)) = store_with_backup("a damaged inner page of a backup", 40) else { return };
+    let Some((cluster, backup)) = store_with_backup(40) else { return };
     flip_inner_keys(&backup.join("state.redb"), &[1, 0, 0, 0]);
     let (restored, result) = restore(&backup);
     assert_has(&restored.mount(1), 0..40);
@@ -199,7 +200,7 @@ fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
 
 #[test]
 fn a_backup_without_the_page_of_its_root_directory_is_restored_with_the_other_files() {
-    let Some((_cluster, backup)) = store_with_backup("a lost page of a backup", 40) else { return };
+    let Some((_cluster, backup)) = store_with_backup(40) else { return };
     let path = backup.join("state.redb");
     let bytes = fs::read(&path).expect("read");
     // This leaf begins with the head, whose key has one byte, and the root's inode.
@@ -220,7 +221,7 @@ fn a_backup_without_the_page_of_its_root_directory_is_restored_with_the_other_fi
 
 #[test]
 fn a_backup_of_6184f6a8_is_verified_and_restored() {
-    if can_mount("a backup of 6184f6a8") {
+    if can_mount() {
         let dir = unpack("backup-6184f6a8");
         assert_eq!(verify(&dir.path().join("backup")), (0, "no errors\n".into()));
         let (restored, (status, _)) = restore(&dir.path().join("backup"));
@@ -232,7 +233,7 @@ fn a_backup_of_6184f6a8_is_verified_and_restored() {
 /// The fixture has labelled extents, two patches in its database, and a third one only in its log.
 #[test]
 fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
-    if !can_mount("a store of format 3") {
+    if !can_mount() {
         return;
     }
     let (copy, mut data) = (unpack("store-format-3"), repeated("patched", 3 * BLOCK));
@@ -250,7 +251,7 @@ fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
 
 #[test]
 fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
-    if !can_mount("a backup of an older copy") {
+    if !can_mount() {
         return;
     }
     let [newer, older] = [(); 2].map(|()| Cluster::start_in(unpack("store-6184f6a8"), &ONE));
@@ -267,7 +268,7 @@ fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
 
 #[test]
 fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
-    if !can_mount("patches in a backup") {
+    if !can_mount() {
         return;
     }
     let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &ONE);

@@ -13,7 +13,7 @@ use object_store::{ClientOptions, ObjectStore, ObjectStoreExt};
 use rustix::process::{Pid, Signal, kill_process};
 use test_bucket::S3Server;
 
-use crate::cluster::{Cluster, Mount, can_run_long, wait_until, yfs_command};
+use crate::cluster::{Cluster, Mount, can_mount, wait_until, yfs_command};
 use crate::link::Link;
 use crate::space::random_bytes;
 
@@ -35,17 +35,17 @@ pub(crate) fn running_server() -> Arc<S3Server> {
 }
 
 /// Whether a test with a server can run.
-pub(crate) fn can_run(test: &str) -> bool {
+pub(crate) fn can_run() -> bool {
     if test_bucket::program().is_none() {
         test_size::skip("it needs `weed`, the program of SeaweedFS, in PATH");
         return false;
     }
-    can_run_long(test)
+    can_mount()
 }
 
 /// Starts a server for one test, if that can run.
-pub(crate) fn own_server(test: &str) -> Option<S3Server> {
-    can_run(test).then(|| S3Server::start(&std::env::temp_dir()))
+pub(crate) fn own_server() -> Option<S3Server> {
+    can_run().then(|| S3Server::start(&std::env::temp_dir()))
 }
 
 /// The test's own access to the bucket.
@@ -85,8 +85,9 @@ pub(crate) fn store(path: &Path, data: &[u8]) -> std::io::Result<()> {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
-    let Some(server) = own_server("data in a bucket") else { return };
+    let Some(server) = own_server() else { return };
     let (cluster, objects) = (Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]), Objects::of(&server));
     let [old, new] = [1, 2].map(|seed| random_bytes(seed, 2 * MIB));
     store(&cluster.mount(1).join("old"), &old).expect("stored");
@@ -143,8 +144,9 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
-    let Some(server) = own_server("an outage of the bucket") else { return };
+    let Some(server) = own_server() else { return };
     let link = Link::to(server.endpoint().trim_start_matches("http://"));
     let endpoint = format!("http://{}", link.address);
     let cluster = Cluster::without_bucket(&["--replicas", "1", "--bucket", "s3://test", "--endpoint", &endpoint]);

@@ -25,8 +25,8 @@ pub(crate) struct Disturbed {
 
 impl Disturbed {
     /// `None` if the test cannot run.
-    pub(crate) fn start(test: &str, mounts: &str) -> Option<Self> {
-        let server = bucket::can_run(test).then(bucket::running_server)?;
+    pub(crate) fn start(mounts: &str) -> Option<Self> {
+        let server = bucket::can_run().then(bucket::running_server)?;
         let (proxy, prefix) = (Proxy::before(&server.endpoint()), test.replace(' ', "-"));
         let (bucket, endpoint) = (format!("s3://test/{prefix}"), proxy.endpoint());
         let arguments = ["--replicas", "1", "--mounts", mounts, "--bucket", &bucket, "--endpoint", &endpoint];
@@ -72,8 +72,9 @@ fn is_no_space(result: io::Result<()>) -> bool {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
-    let Some(test) = Disturbed::start("a silent upload", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     // In the second round, the other mount can still read the bucket.
     for (round, mut silent) in [("one", 1), ("all", u32::MAX)] {
         test.proxy.set_rule(move |request| {
@@ -93,8 +94,9 @@ fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_read_without_an_answer_is_repeated() {
-    let Some(test) = Disturbed::start("a silent read", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     for (seed, fault) in (0..).zip([Fault::Hang, Fault::StallAnswer]) {
         let data = random_bytes(seed, MIB / 4);
         store(&test.path(1, "file"), &data).expect("stored");
@@ -105,8 +107,9 @@ fn a_read_without_an_answer_is_repeated() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn quick_failures_do_not_prolong_the_wait_for_a_silent_request() {
-    let Some(test) = Disturbed::start("quick failures and a silent read", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     let data = random_bytes(1, MIB / 16);
     store(&test.path(1, "file"), &data).expect("stored");
     let mut faults = [Fault::Drop, Fault::Drop, Fault::Drop, Fault::Hang].repeat(2).into_iter();
@@ -117,8 +120,9 @@ fn quick_failures_do_not_prolong_the_wait_for_a_silent_request() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_slow_answer_that_makes_progress_is_not_repeated() {
-    let Some(test) = Disturbed::start("a slow read", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     let data = random_bytes(1, MIB / 4);
     store(&test.path(1, "file"), &data).expect("stored");
     let is_read = |request: &Request| request.method == "GET" && is_extent(&request.target);
@@ -128,8 +132,9 @@ fn a_slow_answer_that_makes_progress_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
-    let Some(test) = Disturbed::start("a full bucket", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     let data = random_bytes(1, 2 * MIB);
     store(&test.path(1, "old"), &data).expect("stored");
     test.proxy.set_rule(|request| is_upload(request).then_some(Fault::FULL));
@@ -148,8 +153,9 @@ fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn small_files_work_while_the_bucket_is_down() {
-    let Some(test) = Disturbed::start("a bucket that is down", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     test.proxy.set_rule(|_| Some(Fault::Hang));
     let data = random_bytes(1, 80 << 10);
     for line in data.chunks(1 << 10) {
@@ -171,8 +177,9 @@ fn small_files_work_while_the_bucket_is_down() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn small_writes_to_a_large_file_need_no_bucket() {
-    let Some(test) = Disturbed::start("patches", "2") else { return };
+    let Some(test) = Disturbed::start("2") else { return };
     let mut data = random_bytes(1, MIB);
     store(&test.path(1, "file"), &data).expect("stored");
     test.proxy.set_rule(|_| Some(Fault::Hang));
@@ -187,8 +194,9 @@ fn small_writes_to_a_large_file_need_no_bucket() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
-    let Some(test) = Disturbed::start("new keys", "1") else { return };
+    let Some(test) = Disturbed::start("1") else { return };
     let keys = test.cluster.dir().join("keys");
     let valid = fs::read_to_string(bucket::CREDENTIALS).expect("read");
     fs::write(&keys, &valid).expect("written");
@@ -217,8 +225,9 @@ fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_server_without_delete_objects_can_be_used() {
-    let Some(test) = Disturbed::start("no DeleteObjects", "1") else { return };
+    let Some(test) = Disturbed::start("1") else { return };
     test.proxy.set_rule(|request| (request.method == "POST").then_some(Fault::Refuse(400, "NotImplemented")));
     store(&test.path(1, "file"), &random_bytes(1, 3 * MIB)).expect("stored");
     assert!(test.extents() >= 3);

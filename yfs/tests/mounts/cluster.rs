@@ -33,7 +33,7 @@ pub(crate) struct Cluster {
 }
 
 /// Whether mounts are possible here. If not, the test is skipped, except in CI.
-pub(crate) fn can_mount(test: &str) -> bool {
+pub(crate) fn can_mount() -> bool {
     let has_fuse = std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok();
     let can_mount = has_fuse && rustix::process::geteuid().is_root();
     if !can_mount {
@@ -69,8 +69,8 @@ pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
 
 impl Cluster {
     /// Starts one lock server, a store with one member, and a mount. `None` without permission to mount.
-    pub(crate) fn small(test: &str) -> Option<Self> {
-        can_mount(test).then(|| Cluster::start(&["--replicas", "1", "--mounts", "1"]))
+    pub(crate) fn small() -> Option<Self> {
+        can_mount().then(|| Cluster::start(&["--replicas", "1", "--mounts", "1"]))
     }
 
     /// Starts `yfs dev` with these arguments.

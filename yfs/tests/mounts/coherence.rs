@@ -20,7 +20,7 @@ pub(crate) fn with_mounts(test: &str, run: impl FnOnce([PathBuf; 2])) {
         fs::create_dir(&mounts[0]).expect("created");
         return run(mounts.try_into().expect("two mounts"));
     }
-    if can_mount(test) {
+    if can_mount() {
         let cluster = Cluster::start(&["--replicas", "1"]);
         run([cluster.mount(1), cluster.mount(2)]);
         assert_eq!(cluster.check(), "no errors\n");

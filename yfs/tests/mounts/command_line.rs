@@ -39,7 +39,7 @@ fn variables_are_read_as_env_files_leave_them() {
 /// The log is a closed pipe, which has the same effect as a full disk, or a full pipe.
 #[test]
 fn a_mount_whose_log_cannot_be_written_goes_on() {
-    if !can_mount("a_mount_whose_log_cannot_be_written_goes_on") {
+    if !can_mount() {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
@@ -65,7 +65,7 @@ fn a_mount_whose_log_cannot_be_written_goes_on() {
 
 #[test]
 fn mount_reports_a_second_mount_and_replaces_one_whose_process_was_killed() {
-    if !can_mount("mount_reports_a_second_mount_and_replaces_one_whose_process_was_killed") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--mounts", "1", "--replicas", "1"]);

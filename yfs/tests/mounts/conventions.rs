@@ -66,7 +66,7 @@ fn as_nobody(command: &mut Command, dir: &Path) -> std::io::Result<String> {
 
 #[test]
 fn an_ordinary_user_removes_privileges_by_writing_and_sees_no_trusted_attributes() {
-    let Some(cluster) = Cluster::small("privileges") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).expect("changed");
     let (dir, file) = (cluster.mount(1), cluster.mount(1).join("file"));
     // Revision 2 of the format, with CAP_NET_RAW.

@@ -13,8 +13,8 @@ use crate::cluster::{Cluster, Mount, can_mount, wait_until};
 
 /// A store with one replica, whose two mounts have a lease of one second. `None` without permission
 /// to mount.
-fn with_short_lease(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
-    can_mount(what).then(|| {
+fn with_short_lease() -> Option<(Cluster, [PathBuf; 2])> {
+    can_mount().then(|| {
         let cluster = Cluster::start(&["--replicas", "1", "--lease", "1"]);
         let mounts = [1, 2].map(|number| cluster.mount(number));
         (cluster, mounts)
@@ -23,7 +23,7 @@ fn with_short_lease(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
 
 #[test]
 fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced() {
-    let Some((cluster, [dead, living])) = with_short_lease("the files of a dead mount") else { return };
+    let Some((cluster, [dead, living])) = with_short_lease() else { return };
     fs::write(living.join("other"), "before").expect("written");
     let mut file = File::create(dead.join("file")).expect("created");
     file.write_all(b"synced").expect("written");
@@ -38,7 +38,7 @@ fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced()
 #[test]
 fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
     // The oldest session recovers, which is that of the cluster's own mount.
-    let Some(cluster) = Cluster::small("recovery by a third mount") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let (dead, living) = (Mount::start(&cluster, "dead", &["--lease", "2"]), Mount::start(&cluster, "living", &[]));
     fs::create_dir(dead.dir.join("d")).and_then(|()| fs::write(dead.dir.join("d/f"), "old")).expect("written");
     fs::remove_file(dead.dir.join("d/f")).expect("removed");
@@ -54,7 +54,7 @@ fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
 
 #[test]
 fn a_mount_that_was_paused_for_longer_than_its_lease_changes_nothing() {
-    let Some((cluster, [paused, living])) = with_short_lease("a paused mount") else { return };
+    let Some((cluster, [paused, living])) = with_short_lease() else { return };
     fs::write(living.join("file"), "before").expect("written");
     // This change is only in the memory of the first mount when it is paused.
     fs::write(paused.join("file"), "late").expect("written");
@@ -69,7 +69,7 @@ fn a_mount_that_was_paused_for_longer_than_its_lease_changes_nothing() {
 
 #[test]
 fn programs_can_read_while_their_mount_loses_its_session() {
-    let Some((cluster, [paused, living])) = with_short_lease("reading without a session") else { return };
+    let Some((cluster, [paused, living])) = with_short_lease() else { return };
     let is_over = AtomicBool::new(false);
     let repeat = |act: &dyn Fn()| {
         while !is_over.load(Ordering::Relaxed) {
@@ -95,7 +95,7 @@ fn programs_can_read_while_their_mount_loses_its_session() {
 
 #[test]
 fn the_file_system_survives_the_crash_of_any_server() {
-    if !can_mount("the crash of any server") {
+    if !can_mount() {
         return;
     }
     for server in ["locks 1", "store 1", "store 2"].into_iter().take(test_size::short_or_long(2, 3)) {
@@ -115,7 +115,7 @@ fn the_file_system_survives_the_crash_of_any_server() {
 
 #[test]
 fn synced_files_survive_the_crash_of_everything_and_the_loss_of_a_member() {
-    if !can_mount("the crash of everything") {
+    if !can_mount() {
         return;
     }
     let mut cluster = Cluster::start(&[]);

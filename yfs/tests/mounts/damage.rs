@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use test_bucket::S3Server;
 
 use crate::bucket;
-use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until, yfs_command};
+use crate::cluster::{Cluster, Process, can_mount, wait_until, yfs_command};
 use crate::space::random_bytes;
 
 /// Size of the smallest file that has an extent.
@@ -84,15 +84,16 @@ fn wait_for_checkpoint(cluster: &Cluster, id: usize, prefix: &[u8]) {
 }
 
 /// Starts a store with one member on a bucket, if that is possible.
-fn with_bucket(test: &str) -> Option<(Cluster, Arc<S3Server>)> {
-    let server = (can_run_long(test) && bucket::can_run(test)).then(bucket::running_server)?;
+fn with_bucket() -> Option<(Cluster, Arc<S3Server>)> {
+    let server = bucket::can_run().then(bucket::running_server)?;
     let endpoint = server.endpoint();
     Some((Cluster::without_bucket(&[&ONE[..], &["--bucket", "s3://test", "--endpoint", &endpoint]].concat()), server))
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
-    let Some((mut cluster, _server)) = with_bucket("a damaged inner page") else { return };
+    let Some((mut cluster, _server)) = with_bucket() else { return };
     write(&cluster.mount(1), 0..300);
     wait_for_checkpoint(&cluster, 1, &[2, 0, 0, 0]);
     cluster.signal("mount 1", Signal::KILL);
@@ -115,8 +116,9 @@ fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache() {
-    if !can_run_long("damage behind the cache") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::without_bucket(&["--mounts", "1"]);
@@ -135,8 +137,9 @@ fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache()
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn an_unused_extent_stays_until_a_second_member_agrees() {
-    if !can_run_long("the agreement on a deletion") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::without_bucket(&["--mounts", "1"]);
@@ -155,7 +158,7 @@ fn an_unused_extent_stays_until_a_second_member_agrees() {
 
 #[test]
 fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
-    if !can_mount("the last copy") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::without_bucket(&["--mounts", "1"]);
@@ -185,7 +188,7 @@ fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
 
 #[test]
 fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced() {
-    if !can_mount("the file of another extent") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::without_bucket(&[]);
@@ -206,7 +209,7 @@ fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced()
 
 #[test]
 fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
-    if !can_mount("an old copy of a member") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::without_bucket(&["--mounts", "1"]);
@@ -226,8 +229,9 @@ fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_original() {
-    let Some((mut cluster, server)) = with_bucket("an old copy of a store") else { return };
+    let Some((mut cluster, server)) = with_bucket() else { return };
     let swap = |dir: &Path| {
         let [used, other] = ["store-1", "other"].map(|name| dir.join(name));
         rustix::fs::renameat_with(rustix::fs::CWD, used, rustix::fs::CWD, other, rustix::fs::RenameFlags::EXCHANGE)
@@ -316,7 +320,7 @@ fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
 #[test]
 fn random_flips_in_the_files_of_one_member_lose_nothing() {
     const FILES: u64 = 40;
-    if !can_mount("random flips") {
+    if !can_mount() {
         return;
     }
     let flips = std::env::var("YFS_FLIPS").map(|count| count.parse().expect("YFS_FLIPS is a number"));

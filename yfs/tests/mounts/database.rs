@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::cluster::{Cluster, Process, can_mount, can_run_long, wait_until, yfs_command};
+use crate::cluster::{Cluster, Process, can_mount, wait_until, yfs_command};
 
 /// A store that commit 51de296 has written: a snapshot, and log entries after it.
-pub(crate) fn old_store(test: &str) -> Option<Cluster> {
-    can_mount(test)
+pub(crate) fn old_store() -> Option<Cluster> {
+    can_mount()
         .then(|| Cluster::start_in(unpack("store-51de296"), &["--replicas", "1", "--mounts", "1", "--lease", "1"]))
 }
 
@@ -74,7 +74,7 @@ fn assert_has_files(dir: &Path, count: usize) {
 
 #[test]
 fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
-    let Some(mut cluster) = old_store("the upgrade of a store of 51de296") else { return };
+    let Some(mut cluster) = old_store() else { return };
     assert_has_old_files(&cluster);
     assert_eq!(cluster.status()["format"], 1);
     let database = cluster.dir().join("store-1/state.redb");
@@ -118,7 +118,7 @@ fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
 
 #[test]
 fn a_store_of_6184f6a8_opens_with_its_database() {
-    if !can_mount("a store of 6184f6a8") {
+    if !can_mount() {
         return;
     }
     let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &["--replicas", "1", "--mounts", "1"]);
@@ -131,9 +131,10 @@ fn a_store_of_6184f6a8_opens_with_its_database() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
-    for delay_ms in (0..60).step_by(6).take_while(|_| can_run_long("an upgrade that is killed at any time")) {
-        let Some(mut cluster) = old_store("an upgrade that is killed at any time") else { return };
+    for delay_ms in (0..60).step_by(6) {
+        let Some(mut cluster) = old_store() else { return };
         let mut yfs = yfs_command();
         let upgrading = Process(
             yfs.args(["upgrade", "--store", cluster.addresses().0]).stdout(Stdio::null()).spawn().expect("started"),
@@ -146,8 +147,9 @@ fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
-    if !can_run_long("members that copy the database") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&[]);

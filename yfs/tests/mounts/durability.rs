@@ -18,8 +18,8 @@ type Case<'a> = (&'a str, &'a [&'a str], &'a (dyn Fn(&Path, &Path) + Sync));
 
 /// For each case, starts a mount with the case's options, lets the case write the file `file`, and
 /// kills the mount. The file must survive.
-fn survives_a_kill(test: &str, cases: &[Case<'_>]) {
-    let Some(cluster) = Cluster::small(test) else { return };
+fn survives_a_kill(cases: &[Case<'_>]) {
+    let Some(cluster) = Cluster::small() else { return };
     let (cluster, living) = (&cluster, &cluster.mount(1));
     cases.iter().for_each(|(name, ..)| fs::create_dir(living.join(name)).expect("created"));
     std::thread::scope(|scope| {
@@ -46,64 +46,52 @@ fn synchronous_writes_survive_a_kill_of_the_mount() {
         let mut file = create(path, flags);
         TEXT.chunks(1).for_each(|byte| file.write_all(byte).expect("written"));
     };
-    survives_a_kill(
-        "synchronous writes",
-        &[
-            ("o-sync", &[], &|own, _| write(own, libc::O_SYNC)),
-            ("o-dsync", &[], &|own, _| write(own, libc::O_DSYNC | libc::O_APPEND)),
-            ("rwf-dsync", &[], &|own, _| {
-                pwritev2(create(own, 0), &[IoSlice::new(TEXT)], 0, ReadWriteFlags::DSYNC).expect("written");
-            }),
-        ],
-    );
+    survives_a_kill(&[
+        ("o-sync", &[], &|own, _| write(own, libc::O_SYNC)),
+        ("o-dsync", &[], &|own, _| write(own, libc::O_DSYNC | libc::O_APPEND)),
+        ("rwf-dsync", &[], &|own, _| {
+            pwritev2(create(own, 0), &[IoSlice::new(TEXT)], 0, ReadWriteFlags::DSYNC).expect("written");
+        }),
+    ]);
 }
 
 #[test]
 fn the_options_sync_and_dirsync_store_each_change_before_it_returns() {
-    survives_a_kill(
-        "the options sync and dirsync",
-        &[
-            ("sync", &["--options", "sync"], &|own, _| {
-                fs::write(own, [TEXT, b" and more"].concat()).expect("written");
-                File::options().write(true).open(own).and_then(|file| file.set_len(TEXT.len() as u64)).expect("cut");
-            }),
-            ("dirsync", &["--options", "dirsync"], &|own, _| {
-                fs::write(own.with_extension("new"), TEXT).expect("written");
-                fs::rename(own.with_extension("new"), own).expect("renamed");
-            }),
-        ],
-    );
+    survives_a_kill(&[
+        ("sync", &["--options", "sync"], &|own, _| {
+            fs::write(own, [TEXT, b" and more"].concat()).expect("written");
+            File::options().write(true).open(own).and_then(|file| file.set_len(TEXT.len() as u64)).expect("cut");
+        }),
+        ("dirsync", &["--options", "dirsync"], &|own, _| {
+            fs::write(own.with_extension("new"), TEXT).expect("written");
+            fs::rename(own.with_extension("new"), own).expect("renamed");
+        }),
+    ]);
 }
 
 #[test]
 fn fsync_covers_the_writes_of_another_mount() {
-    survives_a_kill(
-        "fsync on another mount",
-        &[("other", &[], &|own, other| {
-            let mut file = create(own, 0);
-            let reader = File::open(other).expect("opened");
-            file.write_all(TEXT).expect("written");
-            drop(file);
-            reader.sync_all().expect("synced");
-        })],
-    );
+    survives_a_kill(&[("other", &[], &|own, other| {
+        let mut file = create(own, 0);
+        let reader = File::open(other).expect("opened");
+        file.write_all(TEXT).expect("written");
+        drop(file);
+        reader.sync_all().expect("synced");
+    })]);
 }
 
 #[test]
 fn fsync_of_the_root_directory_covers_the_whole_mount() {
-    survives_a_kill(
-        "fsync of the root directory",
-        &[("root", &[], &|own, _| {
-            let root = File::open(own.ancestors().nth(2).expect("the root")).expect("opened");
-            fs::write(own, TEXT).expect("written");
-            root.sync_all().expect("synced");
-        })],
-    );
+    survives_a_kill(&[("root", &[], &|own, _| {
+        let root = File::open(own.ancestors().nth(2).expect("the root")).expect("opened");
+        fs::write(own, TEXT).expect("written");
+        root.sync_all().expect("synced");
+    })]);
 }
 
 #[test]
 fn a_loss_is_reported_once_to_each_open_file() {
-    let Some(cluster) = Cluster::small("a loss") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let mount = Mount::start(&cluster, "paused", &["--lease", "2"]);
     let [path, closed, intact] = ["file", "closed", "intact"].map(|name| mount.dir.join(name));
     let (mut writer, mut earlier, intact) = (create(&path, 0), create(&closed, 0), create(&intact, 0));
@@ -135,7 +123,7 @@ fn a_loss_is_reported_once_to_each_open_file() {
 /// The script runs in a mount namespace of its own, where the helpers are installed.
 #[test]
 fn umount_returns_when_the_changes_are_stored() {
-    let Some(cluster) = Cluster::small("umount") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let [helpers, dir] = ["sbin", "helper"].map(|name| cluster.dir().join(name));
     [&helpers, &dir].into_iter().for_each(|dir| fs::create_dir(dir).expect("created"));
     for name in ["mount.yfs", "umount.yfs"] {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::process::Signal;
 
 use crate::bucket::store;
-use crate::cluster::{Cluster, Process, can_run_long, wait_until, yfs_command};
+use crate::cluster::{Cluster, Process, can_mount, wait_until, yfs_command};
 use crate::space::random_bytes;
 
 const SIZE: u64 = 1_500_000;
@@ -21,8 +21,9 @@ fn new_address(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn all_members_are_exchanged_while_the_file_system_is_mounted() {
-    if !can_run_long("changes of the members") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1"]);
@@ -70,8 +71,9 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() {
-    if !can_run_long("an early removal") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
@@ -84,8 +86,9 @@ fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() 
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
-    if !can_run_long("backup and restore") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
@@ -161,8 +164,9 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_store_with_a_witness_keeps_format_1_and_the_witness_deletes_unused_extents() {
-    if !can_run_long("a witness") {
+    if !can_mount() {
         return;
     }
     // Only the lock server of this cluster is used.

@@ -10,20 +10,14 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::Signal;
-use test_size::short_or_long;
 
 use crate::cluster::{Cluster, Mount, can_mount, wait_until};
 use crate::coherence::with_mounts;
 use crate::open_files::{open, set_lock};
 
-/// A small cluster for a test that takes too long for the short run.
-fn in_long_run(test: &str) -> Option<Cluster> {
-    short_or_long(false, true).then(|| Cluster::small(test)).flatten()
-}
-
 #[test]
 fn a_mount_that_cannot_reach_the_store_gives_way_to_one_that_can() {
-    let Some(cluster) = Cluster::small("a mount without the store") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let isolated = Mount::start(&cluster, "isolated", &[]);
     let mut file = open(&isolated.dir.join("file"));
     file.write_all(b"stored").and_then(|()| file.sync_all()).expect("synced");
@@ -36,8 +30,9 @@ fn a_mount_that_cannot_reach_the_store_gives_way_to_one_that_can() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
-    let Some(cluster) = in_long_run("an outage of the store") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let [writing, reading] = ["writing", "reading"].map(|name| Mount::start(&cluster, name, &[]));
     let [changed, clean] = ["changed", "clean"].map(|name| open(&writing.dir.join(name)));
     let reader = open(&reading.dir.join("clean"));
@@ -59,8 +54,9 @@ fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_store_that_answers_slowly_is_usable() {
-    let Some(cluster) = in_long_run("a slow store") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let slow = Mount::start(&cluster, "slow", &[]);
     let mut file = open(&slow.dir.join("file"));
     slow.link.set_delay_ms(3500);
@@ -69,7 +65,7 @@ fn a_store_that_answers_slowly_is_usable() {
 
 #[test]
 fn a_mount_that_is_stopped_without_the_store_is_recovered() {
-    let Some(cluster) = Cluster::small("a stop without the store") else { return };
+    let Some(cluster) = Cluster::small() else { return };
     let mut stopped = Mount::start(&cluster, "stopped", &[]);
     let [holder, waiter] = [&stopped.dir, &cluster.mount(1)].map(|dir| open(&dir.join("file")));
     flock(&holder, FlockOperation::LockExclusive).expect("locked");
@@ -107,7 +103,7 @@ impl Drop for Disk {
 
 #[test]
 fn a_full_member_stops_no_writes_and_removes_extents_before_it_copies() {
-    if !can_mount("a full member") {
+    if !can_mount() {
         return;
     }
     let mut cluster = Cluster::without_bucket(&["--mounts", "1"]);

@@ -452,16 +452,17 @@ fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
 #[test]
 fn random_calls_and_kills_give_the_results_of_a_local_folder() {
     for seed in variable("YFS_TEST_SEED").map_or(1..=short_or_long(1, 2), |seed| seed..=seed) {
-        let Some(cluster) = Cluster::small("random calls") else { return };
+        let Some(cluster) = Cluster::small() else { return };
         run(&cluster, None, seed);
     }
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn random_calls_with_bucket_faults_give_the_results_of_a_local_folder() {
     let end = Instant::now() + Duration::from_secs(variable("YFS_TEST_SECONDS").unwrap_or(0));
     for seed in variable("YFS_TEST_SEED").unwrap_or(1).. {
-        let Some(test) = Disturbed::start("random calls with bucket faults", "1") else { return };
+        let Some(test) = Disturbed::start("1") else { return };
         run(&test.cluster, Some(&test.proxy), seed);
         assert_eq!(test.cluster.ask(&["check", "--data"]), "no errors\n");
         let counts = test.proxy.counts();

@@ -9,7 +9,7 @@ use rand_pcg::Pcg64;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
-use crate::cluster::{Cluster, Mount, can_mount, can_run_long, wait_until};
+use crate::cluster::{Cluster, Mount, can_mount, wait_until};
 
 const BLOCK: u64 = 16 << 10;
 const MIB: u64 = 1 << 20;
@@ -25,8 +25,9 @@ fn punch(file: &File, offset: u64, length: u64) {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn holes_stay_holes_and_a_listing_survives_changes() {
-    if !can_run_long("holes") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1"]);
@@ -67,9 +68,10 @@ fn holes_stay_holes_and_a_listing_survives_changes() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
     const FILE_MIB: u64 = 640;
-    if !can_run_long("the cache of a large file") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
@@ -89,9 +91,10 @@ fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
     const GIB: u64 = 1 << 30;
-    if !can_run_long("a huge file") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
@@ -128,7 +131,7 @@ fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
 
 #[test]
 fn large_writes_from_an_unaligned_buffer_make_about_one_extent_each() {
-    if !can_mount("unaligned writes") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
@@ -143,8 +146,9 @@ fn large_writes_from_an_unaligned_buffer_make_about_one_extent_each() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
-    if !can_run_long("data that has to move") {
+    if !can_mount() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1"]);
@@ -182,8 +186,9 @@ fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
 }
 
 #[test]
+#[ignore = "slow, so tests/long runs it"]
 fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
-    if !can_run_long("damaged extents") {
+    if !can_mount() {
         return;
     }
     let mut cluster = Cluster::without_bucket(&["--mounts", "1"]);
