@@ -4,13 +4,12 @@
 //! Time is a counter, because only the order of calls and returns matters.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check, key_value};
+use plumeria_tests::linearizability::{Action, Answer, History, Operation, check, key_value};
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
 use rsm::{Handle, Kind, MemberId, Node, NodeSettings, Rejection};
@@ -20,7 +19,11 @@ use wire::{Endpoint, Listener};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 6;
+/// Keys that are in use at one time.
 const KEYS: u64 = 2;
+/// Calls and returns after which the clients take new keys. This bounds the search for each key,
+/// however many operations a run makes.
+const TICKS_PER_KEY: u64 = 100;
 /// Number of crashes.
 const CRASHES: u64 = 3;
 /// Answered operations before the first crash, between two crashes, and after the last one.
@@ -143,7 +146,7 @@ impl Client {
         let mut recorded = Recorded::new();
         let mut seen: BTreeMap<u64, Option<String>> = BTreeMap::new();
         while !*self.stops.borrow() {
-            let key = chance.next_u64() % KEYS;
+            let key = self.clock.load(Ordering::SeqCst) / TICKS_PER_KEY * KEYS + chance.next_u64() % KEYS;
             let value = Some(format!("{}-{}", self.number, recorded.len()));
             let action = match chance.next_u64() % 4 {
                 0 => Action::Put(value),
@@ -215,12 +218,6 @@ fn answers_are_linearizable_while_primaries_crash() {
         let history = tokio::time::timeout(DEADLINE, crashes(dir.path())).await.expect("in time");
         assert!(history.len() as u64 >= (CRASHES + 1) * OPERATIONS, "{} operations", history.len());
         println!("{} operations", history.len());
-        match check(&history) {
-            // On a slow machine, more operations overlap.
-            Err(violation @ Violation::Undecided { .. }) => {
-                writeln!(std::io::stderr(), "SKIPPED: the order of a history: {violation}").expect("stderr is open");
-            }
-            checked => checked.unwrap_or_else(|violation| panic!("{violation}")),
-        }
+        check(&history).unwrap_or_else(|violation| panic!("{violation}"));
     });
 }

@@ -149,9 +149,11 @@ fn an_unused_extent_stays_until_a_second_member_agrees() {
     fs::remove_file(cluster.mount(1).join("0")).and_then(|()| File::open(cluster.mount(1))?.sync_all()).expect("ok");
     sleep(DELAY / 3);
     [2, 3].into_iter().for_each(|id| cluster.kill_member(id));
-    let is_in_time = began.elapsed() < DELAY;
+    if began.elapsed() >= DELAY {
+        return test_size::skip("the other members lived long enough to agree");
+    }
     sleep(DELAY + DELAY / 3);
-    assert!(cluster.extents(1).len() == 1 || !is_in_time);
+    assert_eq!(cluster.extents(1).len(), 1);
     let _member = cluster.start_member(2);
     wait_until("the extent is deleted", || cluster.extents(1).is_empty());
 }

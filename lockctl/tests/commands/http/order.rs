@@ -92,7 +92,10 @@ fn a_wait_that_ends_during_an_outage_does_not_report_the_lock_as_in_use() {
         // On a busy machine, the outage can begin so late that the cluster's last report still counts.
         let is_late = sent.elapsed() > Duration::from_secs(3);
         let (status, answer) = waiting.join().expect("an answer");
-        assert!(status == 503 || is_late, "{status} {answer}");
+        if is_late && status == 409 {
+            return test_size::skip("the outage began too late");
+        }
+        assert_eq!(status, 503, "{answer}");
     });
 }
 
