@@ -161,8 +161,9 @@ fn processes_that_the_command_left_end_before_the_lock_is_released() {
     assert_eq!(cluster.control.holders("l"), 0);
 }
 
+/// A command gets SIGTERM only while its lock is valid. The tests in run/schedule.rs check the exact times.
 #[test]
-fn l22_a_command_that_takes_no_sigterm_is_dead_before_the_lease_is_over() {
+fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let (file, termed) = (directory.path().join("pid"), directory.path().join("termed"));
@@ -171,14 +172,12 @@ fn l22_a_command_that_takes_no_sigterm_is_dead_before_the_lease_is_over() {
         termed.display(),
         file.display()
     );
-    let lease = Duration::from_secs(3);
-    let mut command = lockctl(&endpoints(&cluster), &["run", "--lease", "3s", "l", "--", "sh", "-c", &script]);
+    let mut command =
+        lockctl(&endpoints(&cluster), &["run", "--lease", "8s", "--grace", "3s", "l", "--", "sh", "-c", &script]);
     let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");
     let grandchild = pid_in(&file);
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    let frozen = Instant::now();
     until("the command's group is dead", || !runs(grandchild));
-    assert!(frozen.elapsed() < lease, "{:?}", frozen.elapsed());
     assert!(termed.exists(), "SIGTERM came first");
     cluster.control.freeze.store(false, Ordering::SeqCst);
     assert_eq!(exit_of(&mut child), Some(76));
@@ -204,17 +203,18 @@ fn l22_a_command_ends_in_time_although_stderr_is_blocked() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
-    let script = format!("echo $$ > {}; while :; do sleep 0.02; done", file.display());
+    let termed = directory.path().join("termed");
+    let script = format!("trap 'echo > {}' TERM; echo $$ > {}; sleep 600 & wait", termed.display(), file.display());
     let (_reader, mut full) = std::io::pipe().expect("a pipe");
     // This fills the pipe.
     full.write_all(&[b'x'; 65_536]).expect("it has room");
-    let mut command = lockctl(&endpoints(&cluster), &["run", "--lease", "3s", "l", "--", "sh", "-c", &script]);
+    let mut command =
+        lockctl(&endpoints(&cluster), &["run", "--lease", "8s", "--grace", "3s", "l", "--", "sh", "-c", &script]);
     let mut child = command.stderr(full).spawn().expect("it starts");
     let pid = pid_in(&file);
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    let frozen = Instant::now();
     until("the command is dead", || !runs(pid));
-    assert!(frozen.elapsed() < Duration::from_secs(3), "{:?}", frozen.elapsed());
+    assert!(termed.exists(), "SIGTERM came while the lock was valid");
     cluster.control.freeze.store(false, Ordering::SeqCst);
     assert_eq!(exit_of(&mut child), Some(76));
 }

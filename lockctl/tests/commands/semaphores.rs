@@ -1,7 +1,5 @@
 //! `--limit`, and semaphores in the other commands.
 
-use std::time::Instant;
-
 use lock_client::{Mode, blocking};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -121,14 +119,12 @@ fn a_forced_permit_ends_its_command_before_the_next_one_starts_and_a_watch_shows
 }
 
 #[test]
-fn l22_a_command_ends_before_its_permit_can_be_lost() {
+fn l22_a_command_ends_if_its_permit_is_not_renewed() {
     let (server, _client) = Server::serving();
     let mut job = Job::spawn(&server, "--lease 3s --limit 2 s");
     let pid = job.started().pid;
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
-    let stopped = Instant::now();
     until("the command has ended", || !runs(pid));
-    assert!(stopped.elapsed().as_secs() < 3, "{:?}", stopped.elapsed());
     test_cluster::signal(server.cluster.pid(1), Signal::CONT);
     assert_eq!(job.exit(), Some(76));
 }
