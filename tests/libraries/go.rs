@@ -8,7 +8,7 @@ use std::process::Command;
 use libtest_mimic::{Completion, Failed, Trial};
 use test_size::short_or_long;
 
-use crate::{CHECKOUT, PATH, run, skipped};
+use crate::{CHECKOUT, PATH, completed, run, skipped};
 
 pub(crate) fn trial() -> Trial {
     Trial::ignorable_test("go_library", test)
@@ -21,6 +21,11 @@ fn test() -> Result<Completion, Failed> {
     let mut go = Command::new("go");
     go.current_dir(Path::new(CHECKOUT).join("clients/go")).env("PATH", &*PATH).env_remove("PLUMERIA_SERVER");
     let race = short_or_long(std::env::var_os("CI").is_some(), true).then_some("-race");
-    run(go.args(["test", "-count=1", "./..."]).args(race))?;
-    Ok(Completion::Completed)
+    let output = run(go.args(["test", "-v", "-count=1", "./..."]).args(race))?;
+    let passed = output.matches("--- PASS: ").count();
+    if passed == 0 {
+        return Err(format!("no test has passed:\n{output}").into());
+    }
+    println!("go_library: {passed} passed");
+    completed(output.lines().filter_map(|line| line.trim_start().strip_prefix("--- SKIP: ")))
 }

@@ -1,11 +1,12 @@
-//! Runs the tests of the Java library with Maven.
+//! Runs the tests of the Java library with Maven. `JAVA` selects the program that runs them.
 
 use std::path::Path;
 use std::process::Command;
+use std::{env, fs};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use crate::{CHECKOUT, PATH, run, skipped};
+use crate::{CHECKOUT, PATH, completed, empty_folder, run, skipped};
 
 pub(crate) fn trial() -> Trial {
     Trial::ignorable_test("java_library", test)
@@ -15,12 +16,33 @@ fn test() -> Result<Completion, Failed> {
     if let Err(reason) = run(Command::new("mvn").arg("--version")).and(run(Command::new("javac").arg("-version"))) {
         return skipped(&reason);
     }
+    let reports = Path::new(CHECKOUT).join("clients/java/tests/target/surefire-reports");
+    empty_folder(&reports)?;
     // tests/build-drivers compiles in the same folders, and takes the same lock.
     let mut maven = Command::new("flock");
     maven.args(["pom.xml", "mvn", "--batch-mode", "--no-transfer-progress", "test"]);
+    maven.args(env::var("JAVA").ok().map(|java| format!("-Djvm={java}")));
     let output = run(maven.current_dir(Path::new(CHECKOUT).join("clients/java")).env("PATH", &*PATH))?;
     for line in output.lines().filter(|line| line.contains("Tests run:")) {
         println!("java_library: {line}");
     }
-    Ok(Completion::Completed)
+    let mut xml = String::new();
+    for file in fs::read_dir(reports)?.flatten().filter(|file| file.path().extension().is_some_and(|it| it == "xml")) {
+        xml += &fs::read_to_string(file.path())?;
+    }
+    let cases: Vec<&str> = xml.split("<testcase name=\"").skip(1).collect();
+    if cases.is_empty() {
+        return Err(format!("Maven ran no test:\n{output}").into());
+    }
+    let mut skips = Vec::new();
+    for case in cases.into_iter().filter(|case| case.contains("<skipped")) {
+        let name = case.split('"').next().unwrap_or_default();
+        // .ci/full runs these with the newest Java.
+        if case.contains("need Java") {
+            println!("java_library: excluded: {name} needs a later Java");
+        } else {
+            skips.push(name);
+        }
+    }
+    completed(skips.into_iter())
 }

@@ -1,8 +1,7 @@
-//! Runs the tests of the libraries for Python and Node, against the native modules that Cargo has
-//! just built, the conformance suite for all libraries, and the samples of the docs.
-//! `cargo test -p library-tests node_` selects one language.
+//! Runs the tests of the libraries for Python, Node, Go and Java, the conformance suite, and the samples
+//! of the docs. They use the native modules that Cargo has just built. `tests/run node` selects one language.
 //!
-//! Under the names `lock-server` and `lockctl`, this program is those programs. Both libraries share
+//! Under the names `lock-server` and `lockctl`, this program is those programs. All suites share
 //! it, because it takes long to link.
 
 use std::env::consts::{DLL_PREFIX, DLL_SUFFIX};
@@ -48,8 +47,10 @@ fn main() -> ExitCode {
         _ => {
             let mut arguments = Arguments::from_args();
             arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
-            let trials = conformance::trials().chain(interface::trials()).chain(python::trials()).chain(node::trials());
-            let trials = trials.chain(samples::trials()).chain([go::trial(), java::trial(), tutorial::trial()]);
+            // The longest suites start first.
+            let trials = [java::trial(), go::trial()].into_iter().chain(conformance::trials());
+            let trials = trials.chain(interface::trials()).chain(python::trials()).chain(node::trials());
+            let trials = trials.chain(samples::trials()).chain([tutorial::trial()]);
             libtest_mimic::run(&arguments, trials.collect()).exit_code()
         }
     }
@@ -65,7 +66,28 @@ fn native_module(name: &str) -> PathBuf {
 
 /// The result of a suite whose tools are missing. CI must have them.
 fn skipped(reason: &str) -> Result<Completion, Failed> {
-    if env::var_os("CI").is_some() { Err(reason.into()) } else { Ok(Completion::ignored_with(reason)) }
+    if env::var_os("CI").is_some() {
+        Err(reason.into())
+    } else {
+        Ok(Completion::ignored_with(format!("SKIPPED: {reason}")))
+    }
+}
+
+/// The result of a suite without a failure. It has passed only if it skipped no test.
+fn completed<'a>(skips: impl Iterator<Item = &'a str>) -> Result<Completion, Failed> {
+    let skips: Vec<&str> = skips.map(str::trim).collect();
+    if skips.is_empty() { Ok(Completion::Completed) } else { skipped(&skips.join("; ")) }
+}
+
+/// The names of the suites in a folder of the checkout: the parts of its file names between a prefix and a suffix.
+fn suites(folder: &str, prefix: &str, suffix: &str) -> Vec<String> {
+    let files = fs::read_dir(Path::new(CHECKOUT).join(folder)).expect("the folder exists").flatten();
+    let mut names: Vec<String> = files
+        .filter_map(|file| Some(file.file_name().to_str()?.strip_prefix(prefix)?.strip_suffix(suffix)?.to_owned()))
+        .collect();
+    assert!(!names.is_empty(), "{folder} has no tests");
+    names.sort();
+    names
 }
 
 fn run(command: &mut Command) -> Result<String, String> {

@@ -7,10 +7,7 @@ use std::{env, fs, io};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use crate::{CHECKOUT, PATH, copy_files, native_module, run, skipped};
-
-const SUITES: [&str; 10] =
-    ["frameworks", "processes", "cluster", "contract", "locks", "web-locks", "leaders", "jobs", "testing", "guide"];
+use crate::{CHECKOUT, PATH, completed, copy_files, native_module, run, skipped, suites};
 
 /// A copy of the package with its native module and its tests, or why Node cannot run them.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
@@ -21,7 +18,8 @@ static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
 
 pub(crate) fn trials() -> impl Iterator<Item = Trial> {
     let name = |suite: &str| format!("node_{}", suite.replace('-', "_"));
-    SUITES.into_iter().map(move |suite| Trial::ignorable_test(name(suite), move || test(suite)))
+    let suites = suites("clients/node/tests", "", ".test.mjs");
+    suites.into_iter().map(move |suite| Trial::ignorable_test(name(&suite), move || test(&suite)))
 }
 
 fn node() -> Command {
@@ -42,7 +40,8 @@ fn test(suite: &str) -> Result<Completion, Failed> {
     let output = run(command.current_dir(place).env("PATH", &*PATH).env("CHECKOUT", CHECKOUT).env("NO_COLOR", "1"))?;
     let totals = output.lines().filter_map(|line| line.strip_prefix("ℹ "));
     println!("node_{suite}: {}", totals.collect::<Vec<_>>().join(", "));
-    Ok(Completion::Completed)
+    // The reporter marks a skipped test with this sign.
+    completed(output.lines().filter_map(|line| line.trim_start().strip_prefix('﹣')))
 }
 
 fn install() -> io::Result<PathBuf> {

@@ -9,10 +9,8 @@ use std::{env, fs, io};
 use libtest_mimic::{Completion, Failed, Trial};
 use test_size::short_or_long;
 
-use crate::{CHECKOUT, PATH, copy_files, empty_folder, native_module, run, skipped};
+use crate::{CHECKOUT, PATH, completed, copy_files, empty_folder, native_module, run, skipped, suites};
 
-const SUITES: [&str; 10] =
-    ["processes", "contract", "locks", "holds", "asyncio", "cluster", "leaders", "jobs", "guide", "helpers"];
 /// Suites that run the tests of other projects, or need large packages.
 const LONG_SUITES: [&str; 3] = ["tooz", "cpython", "servers"];
 
@@ -26,7 +24,9 @@ const ENTRY_POINTS: &str = "[pytest11]\nplumeria = plumeria.pytest_plugin\n\
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(prepare);
 
 pub(crate) fn trials() -> impl Iterator<Item = Trial> {
-    let short = SUITES.map(|suite| Trial::ignorable_test(format!("python_{suite}"), move || pytest(suite)));
+    let mut short = suites("clients/python/tests", "test_", ".py");
+    short.retain(|suite| suite != FRAMEWORKS && !LONG_SUITES.contains(&suite.as_str()));
+    let short = short.into_iter().map(|suite| Trial::ignorable_test(format!("python_{suite}"), move || pytest(&suite)));
     let skip: fn(&str) -> _ = |_| Ok(Completion::ignored_with("runs with PLUMERIA_LONG_TESTS=1"));
     let run = short_or_long(skip, pytest);
     let long = LONG_SUITES.map(|suite| Trial::ignorable_test(format!("python_long_{suite}"), move || run(suite)));
@@ -34,7 +34,7 @@ pub(crate) fn trials() -> impl Iterator<Item = Trial> {
         true => pytest(FRAMEWORKS),
         false => Ok(Completion::ignored_with("runs with PLUMERIA_FRAMEWORK_TESTS=1")),
     });
-    short.into_iter().chain(long).chain([frameworks])
+    short.chain(long).chain([frameworks])
 }
 
 fn wants_frameworks() -> bool {
@@ -58,11 +58,13 @@ fn pytest(suite: &str) -> Result<Completion, Failed> {
     // Each test program would compile its imports again without a cache, and the checkout must stay clean.
     command.env("PYTHONPYCACHEPREFIX", place.join("cache")).env_remove("PYTHONDONTWRITEBYTECODE");
     let output = run(&mut command)?;
-    // These lines name the skipped tests, and count the others.
-    for line in output.lines().filter(|line| line.starts_with("SKIPPED")).chain(output.lines().last()) {
+    // A test of another project that does not apply to this library is excluded on each machine.
+    let skips = output.lines().filter_map(|line| line.strip_prefix("SKIPPED "));
+    let (excluded, skips): (Vec<_>, Vec<_>) = skips.partition(|line| line.contains(": excluded: "));
+    for line in excluded.into_iter().chain(output.lines().last()) {
         println!("python_{suite}: {line}");
     }
-    Ok(Completion::Completed)
+    completed(skips.into_iter())
 }
 
 fn prepare() -> Result<PathBuf, String> {
