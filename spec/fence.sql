@@ -52,7 +52,8 @@ RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark;
 SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark;
 
 -- name: mysql.find
--- CREATE needs a privilege and commits, even if the table exists. So it runs only if this returns 0.
+-- CREATE fails with error 1142 for lack of the privilege, even if the table exists. This tells whether it exists.
+-- It must not run otherwise, because it can begin a transaction.
 SELECT COUNT(*) AS found FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name = 'plumeria_fences';
 

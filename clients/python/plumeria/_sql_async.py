@@ -1,0 +1,128 @@
+"""Runs the steps of the SQL fence on an asynchronous connection to PostgreSQL."""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+from plumeria._sql_drivers import (
+    END_IT_FIRST,
+    OPEN_IN_LIBPQ,
+    packages_of,
+    positional,
+    refuse_pipeline,
+)
+from plumeria._sql_fence import ENCLOSED, ENDED, Result, Steps, T, UnsafeTransaction
+
+
+class AsyncDatabase(abc.ABC):
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    @abc.abstractmethod
+    async def run(self, statement: str, values: Mapping[str, object]) -> Result: ...
+
+    @abc.abstractmethod
+    def transaction(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """The outermost transaction. Refuses an open one, and leaves it untouched.
+
+        A cancellation during BEGIN closes the connection. Both drivers would otherwise
+        stay in that transaction, and never commit the program's later statements.
+        """
+
+    async def perform(self, work: Steps[T]) -> T:
+        try:
+            statement = next(work)
+            while True:
+                try:
+                    result = await self.run(*statement)
+                except Exception as error:
+                    statement = work.throw(error)
+                else:
+                    statement = work.send(result)
+        except StopIteration as end:
+            outcome: T = end.value
+            return outcome
+
+
+class _Psycopg(AsyncDatabase):
+    async def run(self, statement: str, values: Mapping[str, object]) -> Result:
+        async with self.connection.cursor(row_factory=lambda _: tuple) as cursor:
+            await cursor.execute(*positional(statement, values, "%s"))
+            rows = await cursor.fetchall() if cursor.description else []
+            return Result(rows, cursor.rowcount)
+
+    @contextlib.asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        db = self.connection
+        refuse_pipeline(db)
+        if db.info.transaction_status in OPEN_IN_LIBPQ:
+            raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
+        had_autocommit, has_begun = db.autocommit, False
+        await db.set_autocommit(False)
+        try:
+            async with db.transaction():
+                has_begun = True
+                yield
+                return
+            # That block has swallowed `psycopg.Rollback`.
+            raise UnsafeTransaction(ENDED)
+        except asyncio.CancelledError:
+            if not has_begun:
+                await db.close()
+            raise
+        finally:
+            # A broken connection must not hide the outcome of the transaction.
+            with contextlib.suppress(Exception):
+                await db.set_autocommit(had_autocommit)
+
+
+class _Asyncpg(AsyncDatabase):
+    async def run(self, statement: str, values: Mapping[str, object]) -> Result:
+        text, parameters = positional(statement, values, "${}")
+        rows = [tuple(row) for row in await self.connection.fetch(text, *parameters)]
+        return Result(rows, len(rows))
+
+    @contextlib.asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        db = self.connection
+        if not db.is_closed() and db.is_in_transaction():
+            raise UnsafeTransaction(ENCLOSED + "remove the enclosing transaction()")
+        transaction = db.transaction()
+        try:
+            await transaction.start()
+        except asyncio.CancelledError:
+            db.terminate()
+            raise
+        try:
+            yield
+        except BaseException:
+            with contextlib.suppress(Exception):
+                await transaction.rollback()
+            raise
+        await transaction.commit()
+
+
+def async_driver(connection: object) -> AsyncDatabase:
+    packages = packages_of(connection)
+    if "asyncpg" in packages and hasattr(connection, "transaction"):
+        return _Asyncpg(connection)
+    is_async = hasattr(connection, "__aenter__")
+    if "psycopg" in packages and is_async and hasattr(connection, "transaction"):
+        return _Psycopg(connection)
+    raise TypeError(
+        "pass one asynchronous connection of psycopg, asyncpg or SQLAlchemy, or an "
+        f"AsyncSession, not {type(connection).__name__}"
+    )
+
+
+def async_sqlalchemy(connection: Any) -> Any:
+    """The `AsyncSession` or `AsyncConnection` behind the object, or None."""
+    if "sqlalchemy" not in packages_of(connection):
+        return None
+    # An `async_scoped_session` has a registry, which returns the current session.
+    owner = connection.registry() if hasattr(connection, "registry") else connection
+    return owner if hasattr(owner, "run_sync") else None

@@ -1,0 +1,222 @@
+"""Runs the steps of the SQL fence on a connection of a blocking driver."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from plumeria import _sql_fence as steps
+from plumeria._sql_fence import Dialect, Passage, Result, Steps, T, UnsafeTransaction
+
+END_IT_FIRST = "call commit() or rollback() first, also after a read"
+# Values of libpq's PQtransactionStatus: active, in a transaction, and in a failed one.
+OPEN_IN_LIBPQ = (1, 2, 3)
+_PARAMETER = re.compile(r":(\w+)")
+# By the package of a driver, or by the name that Django or SQLAlchemy gives a database.
+DIALECTS: dict[str, Dialect] = {
+    "postgresql": "postgresql",
+    "psycopg": "postgresql",
+    "psycopg2": "postgresql",
+    "mysql": "mysql",
+    "mariadb": "mysql",
+    "pymysql": "mysql",
+    "MySQLdb": "mysql",
+    "sqlite": "sqlite",
+    "sqlite3": "sqlite",
+}
+
+
+class Database:
+    """A DB-API connection. The subclasses can also own a transaction."""
+
+    def __init__(self, connection: Any, dialect: Dialect) -> None:
+        self.connection = connection
+        self.dialect = dialect
+        self.placeholder = "?" if dialect == "sqlite" else "%s"
+
+    def run(self, statement: str, values: Mapping[str, object]) -> Result:
+        with contextlib.closing(self.connection.cursor()) as cursor:
+            # In sqlite3 and psycopg 3, the program may have chosen rows of any class.
+            if self.dialect == "sqlite":
+                cursor.row_factory = None
+            elif hasattr(cursor, "pgresult"):
+                cursor.row_factory = lambda _: tuple
+            cursor.execute(*positional(statement, values, self.placeholder))
+            found = cursor.fetchall() if cursor.description else []
+            rows = [tuple(r.values() if isinstance(r, Mapping) else r) for r in found]
+            return Result(rows, cursor.rowcount)
+
+    def perform(self, work: Steps[T]) -> T:
+        try:
+            statement = next(work)
+            while True:
+                try:
+                    result = self.run(*statement)
+                except Exception as error:
+                    statement = work.throw(error)
+                else:
+                    statement = work.send(result)
+        except StopIteration as end:
+            outcome: T = end.value
+            return outcome
+
+    def driver_connection(self) -> Any:
+        return self.connection
+
+    def is_open(self) -> bool:
+        """Whether the connection has a transaction."""
+        if self.dialect == "mysql":
+            return self.perform(steps.is_open_in_mysql())
+        if self.dialect == "sqlite":
+            return bool(self.driver_connection().in_transaction)
+        refuse_pipeline(self.driver_connection())
+        return self.driver_connection().info.transaction_status in OPEN_IN_LIBPQ
+
+    def keeps_row_locked(self, passage: Passage) -> bool:
+        """Whether the statements of the fence ran in a transaction."""
+        if self.dialect == "postgresql":
+            return self.perform(steps.has_mark(self.dialect, passage))
+        if self.dialect == "mysql" and not passage.autocommit:
+            return True
+        return self.is_open()
+
+    def present(self, claims: list[steps.Claim]) -> Passage:
+        refuse_pipeline(self.driver_connection())
+        return self.perform(steps.present(self.dialect, claims))
+
+    def transaction(self) -> contextlib.AbstractContextManager[None]:
+        """The outermost transaction. Refuses an open one, and leaves it untouched."""
+        raise TypeError(
+            f"fenced() cannot begin a transaction on {type(self.connection).__name__}; "
+            "pass the driver's own connection, or use it through SQLAlchemy"
+        )
+
+    def before_block(self, passage: Passage) -> None:
+        self.perform(steps.mark(self.dialect))
+
+    def after_block(self, passage: Passage) -> None:
+        if not self.perform(steps.has_mark(self.dialect, passage)):
+            raise UnsafeTransaction(steps.ENDED)
+
+
+class _Driver(Database):
+    """Turns autocommit off, so that statements after a stray commit can roll back."""
+
+    remedy = END_IT_FIRST
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        if self.is_open():
+            raise UnsafeTransaction(steps.ENCLOSED + self.remedy)
+        had_autocommit = self.has_autocommit()
+        try:
+            if had_autocommit:
+                self.set_autocommit(False)
+            with self.block():
+                yield
+        finally:
+            # A broken connection must not hide the outcome of the transaction.
+            with contextlib.suppress(Exception):
+                # In MySQL and SQLite, the change would commit an open transaction.
+                if had_autocommit and not self.is_open():
+                    self.set_autocommit(True)
+
+    @contextlib.contextmanager
+    def block(self) -> Iterator[None]:
+        try:
+            self.begin()
+            yield
+            self.end("commit")
+        except BaseException:
+            with contextlib.suppress(Exception):
+                self.end("rollback")
+            raise
+
+    def begin(self) -> None:
+        """Without autocommit, the first statement begins a transaction."""
+
+    def end(self, verb: str) -> None:
+        getattr(self.connection, verb)()
+
+    def has_autocommit(self) -> bool:
+        return bool(self.connection.autocommit)
+
+    def set_autocommit(self, is_on: bool) -> None:
+        self.connection.autocommit = is_on
+
+
+class _Psycopg(_Driver):
+    @contextlib.contextmanager
+    def block(self) -> Iterator[None]:
+        # Its own block refuses commit() and rollback() before they take effect.
+        with self.connection.transaction():
+            yield
+            return
+        # That block has swallowed `psycopg.Rollback`.
+        raise UnsafeTransaction(steps.ENDED)
+
+
+class _Mysql(_Driver):
+    def has_autocommit(self) -> bool:
+        return bool(self.connection.get_autocommit())
+
+    def set_autocommit(self, is_on: bool) -> None:
+        self.connection.autocommit(is_on)
+
+
+class _Sqlite(_Driver):
+    remedy = "call commit() or rollback() first, and connect without autocommit=False"
+
+    def begin(self) -> None:
+        self.run("BEGIN IMMEDIATE", {})
+
+    def end(self, verb: str) -> None:
+        # The methods do nothing on a connection with autocommit=True.
+        self.run(verb, {})
+
+    def has_autocommit(self) -> bool:
+        return self.connection.isolation_level is None
+
+    def set_autocommit(self, is_on: bool) -> None:
+        self.connection.isolation_level = None if is_on else "DEFERRED"
+
+
+# By the package of the connection's class.
+DRIVERS: dict[str, type[Database]] = {
+    "psycopg": _Psycopg,
+    "psycopg2": _Driver,
+    "pymysql": _Mysql,
+    "MySQLdb": _Mysql,
+    "sqlite3": _Sqlite,
+}
+
+
+def packages_of(connection: object) -> list[str]:
+    """The packages of an object's class and of its base classes."""
+    return [base.__module__.partition(".")[0] for base in connection.__class__.__mro__]
+
+
+def dialect_of(name: str) -> Dialect:
+    if name not in DIALECTS:
+        raise TypeError(f"fences need postgresql, mysql or sqlite, not {name!r}")
+    return DIALECTS[name]
+
+
+def positional(
+    statement: str, values: Mapping[str, object], placeholder: str
+) -> tuple[str, tuple[object, ...]]:
+    """Replaces each `:name` with the placeholder, in which `{}` is the position."""
+    positions = itertools.count(1)
+    text = _PARAMETER.sub(lambda _: placeholder.format(next(positions)), statement)
+    return text, tuple(values[key] for key in _PARAMETER.findall(statement))
+
+
+def refuse_pipeline(connection: object) -> None:
+    """A pipeline delays results, and looks like a transaction even with autocommit."""
+    if getattr(getattr(connection, "pgconn", None), "pipeline_status", 0):
+        raise UnsafeTransaction(
+            "the connection is in pipeline mode; call db.pipeline() after the fence"
+        )

@@ -1,0 +1,284 @@
+"""The steps of the SQL fence, without I/O. spec/fence.sql describes them.
+
+Each generator yields statements and receives their results, so blocking and
+asynchronous drivers share it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Iterable, Mapping
+from typing import Any, Literal, NamedTuple, TypeVar
+
+from plumeria import _sql_statements as sql
+from plumeria._native import Held, Revocation
+from plumeria.errors import InvalidArgument, LockLost, PlumeriaError
+
+Dialect = Literal["postgresql", "mysql", "sqlite"]
+
+
+class StaleToken(LockLost):
+    """The lock is invalid, and a later holder has passed the fence."""
+
+    __module__ = "plumeria.sql"
+    name: str
+    token: int
+    greatest: int
+
+
+class TokenRegressed(PlumeriaError):
+    """The fence has a greater token than a valid lock. An operator must act."""
+
+    __module__ = "plumeria.sql"
+    name: str
+    token: int
+    greatest: int
+
+
+class UnsafeTransaction(PlumeriaError):
+    """A fence would not protect this transaction. The message names the remedy."""
+
+    __module__ = "plumeria.sql"
+
+
+class Result(NamedTuple):
+    rows: list[tuple[Any, ...]]
+    row_count: int
+
+
+T = TypeVar("T")
+# Yields a statement with the values of its `:name` parameters. The yield returns the
+# result, or raises the driver's error.
+Steps = Generator[tuple[str, Mapping[str, object]], Result, T]
+
+# Slot in the row of a lock. A semaphore of the same name has the slots from 0.
+_NO_SLOT = -1
+# Error numbers of MySQL.
+_ACCESS_DENIED = 1142
+_NO_SUCH_SAVEPOINT = 1305
+_IN_TRANSACTION = 1568
+# SQLSTATE of PostgreSQL for a statement after a failed one.
+_IN_FAILED_TRANSACTION = "25P02"
+
+ENCLOSED = (
+    "a transaction is already open, so the lock could be released before its commit; "
+    "the fenced transaction must be the outermost one: "
+)
+ENDED = (
+    "the fenced transaction ended inside its block, so the statements after that point "
+    "had no fence and may have been committed; remove the commit, rollback or (in "
+    "MySQL) DDL statement from the block, and let database errors leave it"
+)
+ABORTED = (
+    "a statement failed inside the fenced transaction, so nothing was committed; let "
+    "the error leave the block, or put the statement into a savepoint"
+)
+_OLD_SNAPSHOT = (
+    "this transaction has read before the fence, and its snapshot lacks a later "
+    "transaction under the lock; roll back, and call fence() first in a new transaction"
+)
+_WRONG_TABLE = (
+    "the table plumeria_fences must keep names of 255 bytes apart byte by byte, have "
+    "the primary key (name, slot), and in MySQL use InnoDB; "
+    "plumeria.sql.create_table() has the right definition"
+)
+
+
+class Claim(NamedTuple):
+    """What one holder presents to the database."""
+
+    held: Held | Revocation
+    name: str
+    slot: int
+    token: int
+    is_reader: bool
+
+    def values(self) -> dict[str, object]:
+        written = 0 if self.is_reader else self.token
+        return dict(name=self.name, slot=self.slot, token=self.token, written=written)
+
+
+class Passage(NamedTuple):
+    """What the database has said about a transaction that passed the fence."""
+
+    # Id of the transaction in PostgreSQL.
+    mark: str | None = None
+    # Setting of the connection in MySQL.
+    autocommit: bool = False
+
+
+def claims_of(locks: Iterable[Held | Revocation]) -> list[Claim]:
+    """Refuses invalid locks. The order of the rows avoids deadlocks in the database."""
+    return sorted(map(_claim, locks), key=lambda claim: (claim.name, claim.slot))
+
+
+def _claim(held: Held | Revocation) -> Claim:
+    if not hasattr(held, "token"):
+        raise TypeError(
+            "a fence needs the `held` of `with client.lock(...) as held`, or "
+            f"`*held.values()` for a set, not {type(held).__name__}"
+        )
+    # The token comes first: a token that is read after the release may be shared.
+    token, slot = held.token, getattr(held, "slot", _NO_SLOT)
+    if not isinstance(held, Revocation):
+        held.check()
+    if token == 0:
+        raise _lost(held, "has token 0, because the program read its token too late")
+    return Claim(held, held.name, slot, token, slot == _NO_SLOT and held.shared)
+
+
+def _lost(held: Held | Revocation, reason: str) -> LockLost:
+    error = LockLost(f'the lock "{held.name}" {reason}')
+    error.name = held.name
+    return error
+
+
+def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
+    """Locks and raises the rows. Raises unless all claims pass and are still valid."""
+    if dialect == "mysql":
+        passage = yield from _present_in_mysql(claims)
+    else:
+        passage = yield from _present_by_upsert(dialect, claims)
+    # A later holder may have read in a transaction whose rollback removed its token.
+    for claim in claims:
+        if not isinstance(claim.held, Revocation):
+            claim.held.check()
+        elif claim.held.valid_for <= 0:
+            raise _lost(claim.held, "ended before its revoke hook passed the fence")
+    return passage
+
+
+def _present_by_upsert(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
+    """PostgreSQL and SQLite. They refuse the upsert if the snapshot is too old."""
+    mark = None
+    for claim in claims:
+        if dialect == "sqlite":
+            yield sql.SQLITE_RAISE, claim.values()
+            found = yield sql.SQLITE_READ, claim.values()
+            _, seen, written = _own_row(found, claim)
+        else:
+            found = yield sql.POSTGRESQL_RAISE, claim.values()
+            _, seen, written, mark = _own_row(found, claim)
+        _judge(claim, seen, written)
+    return Passage(mark)
+
+
+def _present_in_mysql(claims: list[Claim]) -> Steps[Passage]:
+    """MySQL and MariaDB. They write to the newest row, but may read from a snapshot.
+
+    Each fenced transaction increments `uses`. So the snapshot contains all earlier
+    fenced transactions exactly if it shows the same `uses` as the newest row.
+    """
+    # Bytes do not depend on the character set of the connection.
+    rows = [(claim, claim.values() | {"name": claim.name.encode()}) for claim in claims]
+    for _, values in rows:
+        yield sql.MYSQL_LOCK, values
+    for claim, values in rows:
+        found = yield sql.MYSQL_READ, values
+        if not found.rows:
+            _own_row((yield f"{sql.MYSQL_READ} FOR UPDATE", values), claim)
+            raise UnsafeTransaction(_OLD_SNAPSHOT)
+        _, seen, written, uses, autocommit, is_innodb = _own_row(found, claim)
+        if not is_innodb:
+            raise UnsafeTransaction(_WRONG_TABLE)
+        _judge(claim, seen, written)
+        updated = yield sql.MYSQL_RAISE, values | {"uses": uses}
+        if updated.row_count != 1:
+            raise UnsafeTransaction(_OLD_SNAPSHOT)
+    return Passage(autocommit=bool(autocommit))
+
+
+def _own_row(result: Result, claim: Claim) -> tuple[Any, ...]:
+    """The only row. Its first column must be the name, or two locks share a fence."""
+    if [row[0] for row in result.rows] not in ([claim.name], [claim.name.encode()]):
+        raise UnsafeTransaction(_WRONG_TABLE)
+    return result.rows[0]
+
+
+def _judge(claim: Claim, seen: int, written: int) -> None:
+    """Raises if a conflicting holder with a greater token has passed the fence."""
+    held, name, token = claim.held, claim.name, claim.token
+    greatest = written if claim.is_reader else seen
+    if greatest <= token:
+        return
+    # A lock that is valid after the refusal was valid at the refusal.
+    is_valid = held.valid_for > 0 if isinstance(held, Revocation) else held.valid
+    start = f'the fence of "{name}" has token {greatest}'
+    error: StaleToken | TokenRegressed
+    if is_valid:
+        error = TokenRegressed(
+            f"{start}, but this lock is valid and has token {token}. If the lock "
+            "cluster lost its data, its tokens started again: replace it with "
+            '"lock-server restore --token-floor N", where N is the greatest value of '
+            "plumeria_fences.seen. Other causes: two clusters use this table, or an "
+            'operator has just run "lockctl force-release --now"'
+        )
+    else:
+        error = StaleToken(f"{start}, so the lock with token {token} has passed on")
+    error.name, error.token, error.greatest = name, token, greatest
+    raise error
+
+
+def mark(dialect: Dialect) -> Steps[None]:
+    """Marks the transaction. In PostgreSQL, its id is the mark."""
+    if dialect != "postgresql":
+        yield sql.SAVEPOINT_MARK, {}
+
+
+def has_mark(dialect: Dialect, passage: Passage) -> Steps[bool]:
+    """Whether the marked transaction is still open. Raises if it cannot commit."""
+    try:
+        if dialect == "postgresql":
+            found = yield sql.POSTGRESQL_CHECK, {}
+            return found.rows == [(passage.mark,)]
+        yield sql.SAVEPOINT_CHECK, {}
+    except Exception as error:
+        if _has_code(error, _IN_FAILED_TRANSACTION):
+            raise UnsafeTransaction(ABORTED) from error
+        if _has_code(error, _NO_SUCH_SAVEPOINT) or "no such savepoint" in str(error):
+            return False
+        raise
+    return True
+
+
+def is_open_in_mysql() -> Steps[bool]:
+    """Whether the connection has a transaction. Its drivers cannot tell."""
+    try:
+        yield sql.MYSQL_OUTERMOST, {}
+    except Exception as error:
+        if _has_code(error, _IN_TRANSACTION):
+            return True
+        raise
+    return False
+
+
+def create(dialect: Dialect, schema: str | None) -> Steps[None]:
+    """Creates the table, unless the connection already reaches one."""
+    if schema is not None:
+        if dialect != "postgresql":
+            raise InvalidArgument("schema= is only for PostgreSQL")
+        # Drivers would read other characters, such as % and :, as placeholders.
+        if not re.fullmatch(r"[\w-]+", schema):
+            raise InvalidArgument(f"schema= takes letters, digits, _ and -: {schema!r}")
+        yield sql.POSTGRESQL_CREATE_IN_SCHEMA.format(schema=f'"{schema}"'), {}
+    elif dialect == "postgresql":
+        yield sql.POSTGRESQL_CREATE, {}
+    elif dialect == "sqlite":
+        yield sql.SQLITE_CREATE, {}
+    else:
+        try:
+            yield sql.MYSQL_CREATE, {}
+        except Exception as error:
+            if not _has_code(error, _ACCESS_DENIED):
+                raise
+            found = yield sql.MYSQL_FIND, {}
+            if found.rows == [(0,)]:
+                raise
+
+
+def _has_code(error: BaseException, code: int | str) -> bool:
+    """Django and SQLAlchemy keep the driver's error as the cause of their own."""
+    states = (getattr(error, name, None) for name in ("sqlstate", "pgcode"))
+    if code in (*error.args[:1], *states):
+        return True
+    return error.__cause__ is not None and _has_code(error.__cause__, code)

@@ -1,0 +1,158 @@
+"""Runs the steps of the SQL fence in the transactions of Django and SQLAlchemy."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from plumeria._sql_drivers import END_IT_FIRST, Database, dialect_of
+from plumeria._sql_fence import (
+    ENCLOSED,
+    ENDED,
+    Claim,
+    Passage,
+    Result,
+    UnsafeTransaction,
+)
+
+_ENCLOSED_IN_DJANGO = ENCLOSED + (
+    "remove the enclosing atomic(), and leave AUTOCOMMIT on; with ATOMIC_REQUESTS, "
+    "decorate the view with @transaction.non_atomic_requests"
+)
+_MARKED_FOR_ROLLBACK = (
+    "a failed statement or set_rollback() has marked the fenced transaction for "
+    "rollback; let an error leave the block, or use a savepoint with a nested atomic()"
+)
+_AUTOCOMMIT = (
+    "the connection commits each statement at once, so a fence would protect nothing; "
+    "use an engine whose isolation_level is not AUTOCOMMIT"
+)
+_CHANGED_OBJECTS = (
+    "the session has changed objects that it read before the fence; read and change "
+    "them after the fence"
+)
+_SEVERAL_BINDS = (
+    "the session has several binds, and one call reaches only one database; for each, "
+    "give fenced() a session with only that bind, or give fence() "
+    'session.connection(bind_arguments={"mapper": YourClass})'
+)
+
+
+class Django(Database):
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection, dialect_of(connection.vendor))
+        self.placeholder = "%s"
+
+    def driver_connection(self) -> Any:
+        return self.connection.connection
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        atomic = importlib.import_module("django.db.transaction").atomic
+        db = self.connection
+        if not db.in_atomic_block and (not db.get_autocommit() or self.is_open()):
+            raise UnsafeTransaction(_ENCLOSED_IN_DJANGO)
+        with contextlib.ExitStack() as stack:
+            try:
+                # A durable block refuses any enclosing one, except that of a TestCase.
+                stack.enter_context(atomic(using=db.alias, durable=True))
+            except RuntimeError as error:
+                raise UnsafeTransaction(_ENCLOSED_IN_DJANGO) from error
+            yield
+
+    def after_block(self, passage: Passage) -> None:
+        if self.connection.needs_rollback:
+            raise UnsafeTransaction(_MARKED_FOR_ROLLBACK)
+        super().after_block(passage)
+
+
+class Alchemy(Database):
+    """A `Connection` or `Session` of SQLAlchemy. It must see the statements, to commit
+    them. Sessions keep the objects that they have loaded, also before the fence."""
+
+    def __init__(self, owner: Any) -> None:
+        # A call of a `scoped_session` returns the current session.
+        owner = owner() if callable(owner) else owner
+        self.is_session = hasattr(owner, "expire_all")
+        self.bind = _only_bind(owner) if self.is_session else owner
+        super().__init__(owner, dialect_of(self.bind.dialect.name))
+
+    def core(self) -> Any:
+        """The `Connection`. A session begins a transaction to get one."""
+        return self.connection.connection() if self.is_session else self.connection
+
+    def run(self, statement: str, values: Mapping[str, object]) -> Result:
+        text = importlib.import_module("sqlalchemy").text(statement)
+        result = self.core().execute(text, dict(values))
+        rows = [tuple(row) for row in result] if result.returns_rows else []
+        return Result(rows, result.rowcount)
+
+    def driver_connection(self) -> Any:
+        return self.core().connection.driver_connection
+
+    def unchanged_sessions(self) -> list[Any]:
+        owner = self.connection
+        sessions = [owner] if self.is_session else _sessions_of(owner)
+        if any(session.dirty or session.deleted for session in sessions):
+            raise UnsafeTransaction(_CHANGED_OBJECTS)
+        return sessions
+
+    def present(self, claims: list[Claim]) -> Passage:
+        sessions = self.unchanged_sessions()
+        passage = super().present(claims)
+        for session in sessions:
+            session.expire_all()
+        return passage
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        # A session joins the transaction of a `Connection` that is its bind.
+        for owner in (self.connection, self.bind):
+            if hasattr(owner, "in_transaction") and owner.in_transaction():
+                raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
+        # The rollback after a later refusal would discard the changes.
+        self.unchanged_sessions()
+        with self.connection.begin() as self.begun:
+            yield
+
+    def before_block(self, passage: Passage) -> None:
+        if self.dialect == "postgresql":
+            # Asking the driver saves a round trip.
+            has_begun = not getattr(self.core().connection, "autocommit", False)
+        else:
+            has_begun = self.keeps_row_locked(passage)
+        if not has_begun:
+            raise UnsafeTransaction(_AUTOCOMMIT)
+        super().before_block(passage)
+
+    def after_block(self, passage: Passage) -> None:
+        if not self.begun.is_active:
+            raise UnsafeTransaction(ENDED)
+        if self.is_session:
+            self.connection.flush()
+        super().after_block(passage)
+
+
+def _only_bind(session: Any) -> Any:
+    """The engine or connection of a `Session` that has one database."""
+    # The attribute is private before SQLAlchemy 2.1.
+    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    if len({bind.engine for bind in (session.bind, *binds.values()) if bind}) > 1:
+        raise UnsafeTransaction(_SEVERAL_BINDS)
+    return session.get_bind()
+
+
+def _sessions_of(connection: Any) -> list[Any]:
+    """The sessions that use a `Connection`. SQLAlchemy has no public way to ask."""
+    registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", None)
+    # valuerefs() makes a copy, so other threads can create sessions meanwhile.
+    sessions = [reference() for reference in registry.valuerefs()] if registry else []
+
+    def uses_it(session: Any) -> bool:
+        begun = getattr(session.get_transaction(), "_connections", None) or ()
+        return session.bind is connection or connection in begun
+
+    return [session for session in sessions if session is not None and uses_it(session)]
