@@ -8,7 +8,10 @@ import pytest
 import plumeria
 import servers
 import stores
+from adapters import wants_all
 from holders import Holder
+
+collect_ignore = [] if wants_all() else ["test_applications.py"]
 
 
 def pytest_configure():
@@ -90,7 +93,7 @@ def race(start, cluster, client):
     """Pauses one holder until a second one has the lock. Returns both, after their end.
 
     With `overlap`, the second holder has read but not written when the first continues.
-    With `locks_row`, a holder that is past its start blocks the other one in the store.
+    A holder that pauses before its commit blocks the other one in the store.
     """
 
     def take_lock_away():
@@ -99,14 +102,14 @@ def race(start, cluster, client):
             token = f"--token={holder.token}"
             cluster.lockctl("force-release", "--now", token, "accounts/7")
 
-    def race(recipe, pause, overlap, locks_row=False):
+    def race(recipe, pause, overlap):
         first = start(recipe, pause)
         first.wait_until_paused()
         take_lock_away()
         second = start(recipe, "write" if overlap else None)
-        second.run_as_far_as_possible(locks_row and pause != "start")
+        second.run_as_far_as_possible(pause == "commit")
         first.process.send_signal(signal.SIGCONT)
-        first.run_as_far_as_possible(locks_row and pause == "start" and overlap)
+        first.run_as_far_as_possible(False)
         second.finish()
         first.finish()
         return first, second

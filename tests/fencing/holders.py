@@ -20,11 +20,11 @@ SHORT_LEASE = 3
 BLOCKED = 1
 
 
-def block(heading, language="python"):
-    """The first block of code below a heading of the guide."""
+def block(heading, language="python", number=0):
+    """A block of code below a heading of the guide."""
     page = (ROOT / "docs/guides/fencing.md").read_text()
     section = page[page.index(f"# {heading}\n") :]
-    return re.search(f"```{language}\n(.*?)```", section, re.DOTALL)[1]
+    return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)[number]
 
 
 @dataclass(frozen=True)
@@ -54,18 +54,6 @@ class Recipe:
 
     def command(self, path):
         return [sys.executable, "-u", path]
-
-
-class NodeRecipe(Recipe):
-    suffix = "mjs"
-    stop = "process.kill(process.pid, 'SIGSTOP');"
-    mark = "console.log('holding');"
-
-    def complete(self, text, lease):
-        return text
-
-    def command(self, path):
-        return ["node", path]
 
 
 class ShellRecipe(Recipe):

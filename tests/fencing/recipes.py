@@ -1,23 +1,45 @@
 """The recipes of the guide, with the lines at which their holders pause."""
 
-from holders import NodeRecipe, Recipe, ShellRecipe, block
+from holders import Recipe, ShellRecipe, block
 
-SQL = {"start": "fence(db, ", "read": "SELECT balance", "write": "UPDATE accounts"}
+# A pause before the first block and one before the commit need lines of their own.
+POSTGRESQL = (
+    Recipe(
+        block("SQL databases"),
+        {"start": "# start", "write": "price = 10", "commit": "# commit"},
+    )
+    .changed("as held:\n", "as held:\n    pass  # start\n")
+    .changed("price])\n", "price])\n        pass  # commit\n")
+)
+# The guide's advice for MySQL: connect inside the lock, and set a timeout.
+MYSQL = Recipe(
+    """
+import pymysql, plumeria
+from plumeria.sql import create_table, fenced
 
-
-def with_commit(heading):
-    """The block commits at its end, so a pause before that needs a line of its own."""
-    line = "[balance - 10])\n"
-    recipe = Recipe(block(heading), SQL | {"commit": "pass  # commit"})
-    return recipe.changed(line, f"{line}        pass  # commit\n")
-
-
-MYSQL = Recipe(block("MySQL and MariaDB"), SQL | {"commit": "db.commit()"})
+client = plumeria.Client()
+with client.lock("accounts/7") as held:
+    db = pymysql.connect(read_default_file=os.environ["MYSQL_OPTIONS_FILE"])
+    cursor = db.cursor()
+    cursor.execute("SET wait_timeout = 30")
+    create_table(db)
+    with fenced(db, held):  # start
+        cursor.execute("SELECT balance FROM accounts")
+        (balance,) = cursor.fetchone()
+    with fenced(db, held):  # write
+        cursor.execute("UPDATE accounts SET balance = %s", [balance - 10])
+        pass  # commit
+    print("done")
+""",
+    {pause: f"# {pause}" for pause in POSTGRESQL.pauses},
+)
 RECIPES = {
-    "postgresql": with_commit("PostgreSQL"),
+    "postgresql": POSTGRESQL,
     "mysql": MYSQL,
     "mariadb": MYSQL,
-    "sqlite": with_commit("SQLite"),
+    "sqlite": POSTGRESQL.changed('url = os.environ["DATABASE_URL"]', "import sqlite3")
+    .changed("psycopg.connect(url, autocommit=True)", 'sqlite3.connect("bank.db", 60)')
+    .changed("%s", "?"),
     "valkey": Recipe(
         block("Redis and Valkey"), {"start": '"GET"]', "write": '"SET", balance'}
     ),
@@ -36,16 +58,13 @@ class RetryRecipe(Recipe):
 
 
 # The pause "committed" is after the commit and before the release.
-RETRY = RetryRecipe(
-    block("PostgreSQL").partition("with client.lock")[0]
-    + block("Retry")
-    + "print('done')",
-    {"start": "fence(db, ", "write": "UPDATE accounts", "committed": "# committed"},
-).changed(
-    "        break",
-    "            db.commit()\n            pass  # committed\n        break",
-)
-NODE = NodeRecipe(
-    block("Node", "js"),
-    SQL | {"start": "'BEGIN'", "commit": "'COMMIT'"},
+RETRY = (
+    RetryRecipe(
+        block("SQL databases").partition("with client.lock")[0]
+        + block("Retry")
+        + "print('done')",
+        {"start": "# start", "write": "UPDATE accounts", "committed": "# committed"},
+    )
+    .changed(", fenced(db, held):", ":\n          with fenced(db, held):  # start")
+    .changed("        break", "          pass  # committed\n        break")
 )

@@ -13,6 +13,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,12 +27,12 @@ class Missing(Exception):
     """A program is not installed."""
 
 
-def until(condition: Callable[[], object], what: str) -> None:
+def until(condition: Callable[[], object], what: str, interval: float = 0.1) -> None:
     deadline = time.monotonic() + PATIENCE
     while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {PATIENCE} s for {what}")
-        time.sleep(0.1)
+        time.sleep(interval)
 
 
 def find(*names: str, folders: tuple[str, ...] = ("/usr/sbin",)) -> str:
@@ -130,6 +131,35 @@ def postgresql() -> Iterator[str]:
             psycopg.connect(url).close()
 
         with _serve(command, log, probe, signal.SIGQUIT, user=user):
+            yield url
+
+
+@contextlib.contextmanager
+def pgbouncer(target: str) -> Iterator[str]:
+    """Pools the transactions to the URL of `postgresql`. Returns the pool's URL."""
+    import psycopg
+
+    command = [find("pgbouncer"), "pgbouncer.ini"]
+    command += ["--user=nobody"] if os.geteuid() == 0 else []
+    with _folder("pgbouncer") as folder:
+        (port,) = free_ports(1)
+        settings = [
+            "[databases]",
+            f"* = host=127.0.0.1 port={urllib.parse.urlsplit(target).port} user=test",
+            "[pgbouncer]",
+            "listen_addr = 127.0.0.1",
+            f"listen_port = {port}",
+            "unix_socket_dir =",
+            "auth_type = any",
+            "pool_mode = transaction",
+            # Consecutive transactions then use different connections to the server.
+            "min_pool_size = 3",
+            "server_round_robin = 1",
+            "ignore_startup_parameters = extra_float_digits",
+        ]
+        (folder / "pgbouncer.ini").write_text("\n".join(settings))
+        url = f"postgresql://test@127.0.0.1:{port}/postgres"
+        with _serve(command, folder / "log", lambda: psycopg.connect(url).close()):
             yield url
 
 

@@ -41,6 +41,7 @@ class Postgresql(Sql):
     dialect = "postgresql"
 
     def prepare(self):
+        self.url = self.address
         return {"DATABASE_URL": self.address}
 
     def open(self, autocommit):
@@ -51,6 +52,7 @@ class Mysql(Sql):
     dialect = "mysql"
 
     def prepare(self):
+        self.url = "mysql://{user}@{host}:{port}/{database}".format(**self.address)
         options = "".join(f"{key}={value}\n" for key, value in self.address.items())
         (self.folder / "my.cnf").write_text(f"[client]\n{options}")
         return {"MYSQL_OPTIONS_FILE": str(self.folder / "my.cnf")}
@@ -64,6 +66,7 @@ class Sqlite(Sql):
 
     def prepare(self):
         self.address = str(self.folder / "bank.db")
+        self.url = f"sqlite://{self.address}"
         return {}
 
     def open(self, autocommit):

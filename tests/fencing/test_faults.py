@@ -58,10 +58,10 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
             holder.finish()
             return holder
 
-        for _ in range(20):
-            assert locks.lockctl("run", "accounts/7", "--", "true").returncode == 0
         assert withdraw().finish()
 
+        # As if the clock had been wrong: only the floor is above this token.
+        store.run(f"UPDATE plumeria_fences SET seen = {2**51}")
         locks.lose_all_data()
         locks.start()
         locks.wait_until_ready()
@@ -70,8 +70,6 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
         assert "TokenRegressed" in refused.output
         assert "lock-server restore --token-floor N" in refused.output
 
-        # As if the clock had been wrong: only the floor is above this token.
-        store.run(f"UPDATE plumeria_fences SET seen = {2**51}")
         ((greatest,),) = store.run("SELECT MAX(seen) FROM plumeria_fences")
         locks.lose_all_data()
         command = block("After the loss of a cluster", "sh").strip()

@@ -1,21 +1,36 @@
 """Each recipe of the guide keeps all confirmed updates, wherever its holder pauses."""
 
-import os
 import shutil
-import subprocess
 import time
-from pathlib import Path
+from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 
-from holders import ROOT, SHORT_LEASE, Recipe, block, insert
+from holders import SHORT_LEASE, Recipe, block
 from plumeria.sql import create_table
-from recipes import NODE, RECIPES, RETRY, SHELL
+from recipes import RECIPES, RETRY, SHELL
 from servers import until
 
-FILES = Path(os.environ["FENCING_FILES"])
-# Pauses at which the holder has the row of the fence locked.
-IN_TRANSACTION = ("read", "write", "commit")
+
+def prepare_for_psql(store):
+    if not shutil.which("psql"):
+        pytest.skip("the recipe for a shell: no psql")
+    create_table(store.admin)
+
+
+@contextmanager
+def short_timeouts(store):
+    """New connections to PostgreSQL have the guide's settings, with 3 s for 10 s."""
+    if store.dialect != "postgresql":
+        yield
+        return
+    settings = block("End a paused transaction", "sql")
+    store.run(settings.replace("ROLE app", "ROLE test").replace("'10s'", "'3s'"))
+    try:
+        yield
+    finally:
+        store.run("ALTER ROLE test RESET ALL")
 
 
 def cases(recipe):
@@ -35,8 +50,8 @@ def check(store, first, second, is_first_refused):
     indirect=["store"],
 )
 def test_a_paused_holder_loses_no_update(store, race, kind, pause, overlap):
-    can_block = hasattr(store, "dialect") and pause in IN_TRANSACTION
-    first, second = race(RECIPES[kind], pause, overlap, hasattr(store, "dialect"))
+    can_block = pause == "commit"
+    first, second = race(RECIPES[kind], pause, overlap)
     check(store, first, second, not can_block)
     if not can_block:
         refusals = ("LockLost", "the fence", "greater token", "PreconditionFailed")
@@ -44,21 +59,20 @@ def test_a_paused_holder_loses_no_update(store, race, kind, pause, overlap):
 
 
 @pytest.mark.parametrize(
-    "store, kind, timeout",
+    "store, recipe",
     [
-        ("postgresql", "postgresql", "'10s'"),
-        ("mysql", "mysql", "= 30"),
-        ("mariadb", "mariadb", "= 30"),
+        ("postgresql", RECIPES["postgresql"]),
+        ("mysql", RECIPES["mysql"]),
+        ("mariadb", RECIPES["mariadb"]),
     ],
     indirect=["store"],
 )
-def test_the_timeout_ends_the_transaction_of_a_paused_holder(
-    store, start, kind, timeout
-):
-    shorter = RECIPES[kind].changed(timeout, "'5s'" if "s" in timeout else "= 5")
-    first = start(shorter, "commit", SHORT_LEASE)
-    first.wait_until_paused()
-    second = start(RECIPES[kind])
+def test_the_timeout_ends_the_transaction_of_a_paused_holder(store, start, recipe):
+    shorter = replace(recipe, text=recipe.text.replace("= 30", "= 5"))
+    with short_timeouts(store):
+        first = start(shorter, "commit", SHORT_LEASE)
+        first.wait_until_paused()
+    second = start(recipe)
     assert second.finish(), second.output
     check(store, first, second, True)
     assert "InterfaceError" not in first.output
@@ -78,8 +92,9 @@ def test_the_wait_for_the_lock_can_exceed_the_timeout_of_mysql(store, start, cli
 def test_a_retry_withdraws_once(store, start, pause):
     store.run("DROP TABLE IF EXISTS payments")
     store.run("CREATE TABLE payments (id UUID PRIMARY KEY)")
-    first = start(RETRY.changed("'10s'", "'3s'"), pause, SHORT_LEASE)
-    first.wait_until_paused()
+    with short_timeouts(store):
+        first = start(RETRY, pause, SHORT_LEASE)
+        first.wait_until_paused()
     second = start(RECIPES["postgresql"])
     assert second.finish(), second.output
     assert first.finish(), (first.process.returncode, first.output)
@@ -90,9 +105,7 @@ def test_a_retry_withdraws_once(store, start, pause):
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("pause, overlap", cases(SHELL))
 def test_a_paused_script_loses_no_update(store, start, pause, overlap):
-    if not shutil.which("psql"):
-        pytest.skip("the recipe for a shell: no psql")
-    store.run(block("Other languages", "sql"))
+    prepare_for_psql(store)
     first = start(SHELL, pause, SHORT_LEASE)
     first.wait_until_paused()
     second = start(SHELL, "write" if overlap else None)
@@ -114,135 +127,19 @@ def test_the_script_of_redis_tells_the_greatest_tokens_apart(store, start):
     assert [withdraw(2**53 - n) for n in (2, 1, 2)] == [True, True, False]
 
 
-@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
-def test_the_table_of_the_guide_is_that_of_the_helper(store):
-    columns = """SELECT column_name, data_type, is_nullable
-        FROM information_schema.columns
-        WHERE table_name = 'plumeria_fences' ORDER BY ordinal_position"""
-    store.run(block("Other languages", "sql"))
-    of_guide = store.run(columns)
-    store.run("DROP TABLE plumeria_fences")
-    create_table(store.admin)
-    assert store.run(columns) == of_guide != []
-
-
-@pytest.fixture(scope="session")
-def node_modules():
-    if not (shutil.which("node") and shutil.which("npm")):
-        pytest.skip("the recipe for Node: no node or npm")
-    modules = FILES / "node/node_modules"
-    if not (modules / "pg").exists():
-        install = ["npm", "install", "--silent", "--prefix", modules.parent, "pg@8"]
-        subprocess.run(install, check=True)
-    package = modules / "plumeria"
-    shutil.copytree(ROOT / "clients/node", package, dirs_exist_ok=True)
-    native = Path(os.environ["LOCK_BIN"], "libplumeria_node.so")
-    shutil.copy(native, package / "plumeria.node")
-    return modules
-
-
-@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
-@pytest.mark.parametrize("pause, overlap", cases(NODE))
-def test_a_paused_holder_in_node_loses_no_update(
-    store, race, node_modules, tmp_path, pause, overlap
-):
-    (tmp_path / "node_modules").symlink_to(node_modules)
-    store.run(block("Other languages", "sql"))
-    can_block = pause in IN_TRANSACTION
-    first, second = race(NODE, pause, overlap, locks_row=True)
-    check(store, first, second, not can_block)
-    assert can_block or "has a greater token" in first.output
-
-
-@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
-def test_a_program_in_node_survives_the_timeout_of_its_transaction(
-    store, start, node_modules, tmp_path
-):
-    (tmp_path / "node_modules").symlink_to(node_modules)
-    store.run(block("Other languages", "sql"))
-    slow_call = "await new Promise((resolve) => db.once('end', resolve));"
-    recipe = NODE.changed("10_000", "1000")
-    recipe = recipe.changed("const { rows }", f"{slow_call} const {{ rows }}")
-    handler = "}).catch(() => console.log('handled'));\nawait db.end"
-    holder = start(recipe.changed("});\nawait db.end", handler))
+@pytest.mark.parametrize(
+    "store, recipe, token, refusal",
+    [
+        ("valkey", RECIPES["valkey"], "held.token", "STALE"),
+        ("s3", RECIPES["s3"], "held.token", "greater token"),
+        ("postgresql", SHELL, "$LOCK_TOKEN", "no rows returned"),
+    ],
+    indirect=["store"],
+)
+def test_an_unused_fence_refuses_token_0(store, start, recipe, token, refusal):
+    if recipe is SHELL:
+        prepare_for_psql(store)
+    holder = start(replace(recipe, text=recipe.text.replace(token, "0")))
     assert not holder.finish()
-    assert "handled" in holder.output.splitlines(), holder.output
+    assert refusal in holder.output
     assert store.balance() == 100
-
-
-RUST_MANIFEST = """
-[package]
-name = "recipe"
-edition = "2024"
-[dependencies]
-postgres = "0.19"
-[profile.dev]
-debug = false
-[workspace]
-"""
-RUST_MAIN = """
-fn pause(at: &str) {
-    if std::env::var("PAUSE").is_ok_and(|chosen| chosen == at) {
-        let process = std::process::id().to_string();
-        let stop = ["-c", "kill -STOP $0", &process];
-        std::process::Command::new("sh").args(stop).status().unwrap();
-    }
-}
-
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let url = std::env::var("DATABASE_URL")?;
-    let mut db = postgres::Client::connect(&url, postgres::NoTls)?;
-    println!("holding");
-    withdraw(&mut db, "accounts/7", std::env::var("TOKEN")?.parse()?)?;
-    println!("done");
-    Ok(())
-}
-"""
-RUST_PAUSES = {
-    "start": "db.transaction()",
-    "read": "SELECT balance",
-    "write": "UPDATE accounts",
-    "commit": "commit()",
-}
-
-
-@pytest.fixture(scope="session")
-def rust_program():
-    if not shutil.which("cargo"):
-        pytest.skip("the recipe for Rust: no cargo")
-    text = block("Rust", "rust")
-    for pause, line in RUST_PAUSES.items():
-        text = insert(text, line, f'pause("{pause}");')
-    crate = FILES / "rust"
-    (crate / "src").mkdir(parents=True, exist_ok=True)
-    (crate / "Cargo.toml").write_text(RUST_MANIFEST)
-    (crate / "src/main.rs").write_text(text + RUST_MAIN)
-    subprocess.run(
-        ["cargo", "build", "-q", "--target-dir=target"], cwd=crate, check=True
-    )
-    return crate / "target/debug/recipe"
-
-
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
-@pytest.mark.parametrize("overlap", [False, True])
-@pytest.mark.parametrize("pause", RUST_PAUSES)
-def test_a_paused_holder_in_rust_loses_no_update(
-    store, race, rust_program, pause, overlap
-):
-    """The recipe is a function of the token, so this test chooses the tokens."""
-
-    tokens = iter([33, 34])
-
-    class RustRecipe(Recipe):
-        def source(self, pause, lease):
-            return f"PAUSE={pause} TOKEN={next(tokens)} exec '{rust_program}'"
-
-        def command(self, path):
-            return ["sh", path]
-
-    store.run(block("Other languages", "sql"))
-    can_block = pause in IN_TRANSACTION
-    first, second = race(RustRecipe("", {}), pause, overlap, locks_row=True)
-    check(store, first, second, not can_block)
-    assert can_block or "has a greater token" in first.output

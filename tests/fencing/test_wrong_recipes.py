@@ -9,7 +9,6 @@ from stores import SQL
 
 MYSQL = 'db = pymysql.connect(read_default_file=os.environ["MYSQL_OPTIONS_FILE"])'
 CONNECT = {
-    "postgresql": "db = psycopg.connect(url, autocommit=True)",
     "mysql": f"{MYSQL}; create_table(db)",
     "mariadb": f"{MYSQL}; create_table(db)",
 }
@@ -25,6 +24,7 @@ def sql_recipe(kind, body):
     """A recipe with the imports of the guide. `run` commits nothing."""
     opening = RECIPES[kind].text.partition("with client.lock")[0]
     text = f"""{opening}
+from plumeria.sql import fence
 {CONNECT.get(kind, "")}
 cursor = db.cursor()
 def run(statement):

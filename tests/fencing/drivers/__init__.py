@@ -1,0 +1,99 @@
+"""Programs that run the fenced call of one adapter, as test_scenarios.py commands.
+
+Each module of this package stands for a language. Its `ADAPTERS` maps the name of each
+adapter to its dialects, and `command(adapter)` builds the program and returns its
+command. The program reads LOCK_ENDPOINTS and DATABASE_URL. PGBOUNCER=1 means that it
+must not keep prepared statements. It answers each line of stdin with one line: `ok`,
+`ok VALUE`, `unsupported`, or `error KIND MESSAGE`. The kinds are lost, regressed,
+unsafe and other. An error leaves the block, so its answer is that of the fenced call.
+
+    reset             Replace the connection or session.
+    lock NAME         Acquire a lock exclusively.
+    unlock            Release it, and ignore a loss.
+    begin [LEVEL]     Make the fenced call, and answer from inside its block.
+    read, write N     Use the balance of account 7, through an ORM's entity if possible.
+    sql STATEMENT     Run a statement.
+    try STATEMENT     Run a statement, and swallow its error.
+    commit, rollback  Call the adapter's own method.
+    end               Return from the block.
+    throw             Leave the block with an error whose text is "thrown".
+    cancel            Cancel the block in the way of the language.
+    enclose           Open an ordinary transaction in the way of the adapter.
+
+`APPLICATIONS` and `application(name)` do the same for test_applications.py.
+"""
+
+from __future__ import annotations
+
+import select
+import subprocess
+from urllib.parse import urlsplit
+
+from proxy import Gate, Proxy
+from servers import PATIENCE, clean_environment
+
+
+class Refused(Exception):
+    """The driver has answered with an error. The text is `KIND MESSAGE`."""
+
+
+class Unsupported(Exception):
+    """A program cannot express the command with this adapter."""
+
+
+class Driver:
+    """A running driver. It reaches a database server through a proxy of its own."""
+
+    def __init__(self, command: list[str], url: str, **variables: str) -> None:
+        port = urlsplit(url).port
+        self.proxy = Proxy(port) if port else None
+        if self.proxy:
+            url = url.replace(f":{port}/", f":{self.proxy.port}/")
+        self.gate = Gate()
+        self.has_lock = False
+        self.process = subprocess.Popen(
+            command,
+            env=clean_environment(DATABASE_URL=url, **variables),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+        )
+
+    def __call__(self, *lines: str) -> list[int]:
+        """Sends the lines up to the first error. Returns the values of the answers."""
+        stdin, stdout = self.process.stdin, self.process.stdout
+        assert stdin and stdout
+        values = []
+        for line in lines:
+            if not self.proxy:
+                self.gate.step()
+            stdin.write(f"{line}\n".encode())
+            assert select.select([stdout], [], [], PATIENCE)[0], f"no answer to {line}"
+            status, _, rest = stdout.readline().decode().strip().partition(" ")
+            print(f"{self.process.pid}: {line} -> {status} {rest}")
+            if status == "error":
+                raise Refused(rest)
+            if status == "unsupported":
+                raise Unsupported(line)
+            assert status == "ok", f"the driver ended or gave a wrong answer to {line}"
+            values += [int(rest)] if line == "read" else []
+        return values
+
+    def start_over(self, name: str) -> None:
+        if self.has_lock:
+            self("unlock")
+        self("reset", f"lock {name}")
+        self.has_lock = True
+
+    def pause_after(self, steps: int) -> Gate:
+        """A step is a round trip. With SQLite, it is a line."""
+        self.gate = Gate(steps)
+        if self.proxy:
+            self.proxy.gate = self.gate
+        return self.gate
+
+    def close(self) -> None:
+        with self.process:
+            self.process.kill()
+        if self.proxy:
+            self.proxy.close()

@@ -1,0 +1,306 @@
+"""The driver of the scenarios for Python. drivers/__init__.py has its protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import os
+import sys
+from importlib import import_module
+from typing import Any
+from urllib.parse import urlsplit
+
+import plumeria
+from plumeria.sql import TokenRegressed, UnsafeTransaction, fenced
+
+URL = os.environ["DATABASE_URL"]
+PARTS = urlsplit(URL)
+IS_POOLED = "PGBOUNCER" in os.environ
+PSYCOPG = {"prepare_threshold": None} if IS_POOLED else {}
+# Arguments of a framework's connections, by dialect.
+OPTIONS: dict[str, dict[str, Any]] = {
+    "postgresql": PSYCOPG,
+    "mysql": {},
+    "sqlite": {"timeout": 60},
+}
+KINDS = {
+    plumeria.LockLost: "lost",
+    TokenRegressed: "regressed",
+    UnsafeTransaction: "unsafe",
+}
+
+
+async def done(result: Any) -> Any:
+    """The result of a blocking or an asynchronous call."""
+    return await result if inspect.isawaitable(result) else result
+
+
+class Adapter:
+    """A DB-API connection. Each method can be blocking or asynchronous."""
+
+    db: Any
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def connect(self) -> Any:
+        if self.name == "sqlite3":
+            return import_module("sqlite3").connect(PARTS.path, 60)
+        if self.name == "psycopg2":
+            return import_module("psycopg2").connect(URL)
+        if self.name == "psycopg":
+            return import_module("psycopg").connect(URL, **PSYCOPG)
+        if self.name == "psycopg_async":
+            return import_module("psycopg").AsyncConnection.connect(URL, **PSYCOPG)
+        driver = import_module("MySQLdb" if self.name == "mysqlclient" else "pymysql")
+        return driver.connect(
+            host=PARTS.hostname, port=PARTS.port, user=PARTS.username, database="bank"
+        )
+
+    async def isolate(self, level: str) -> None:
+        if PARTS.scheme == "mysql":
+            await self.sql(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
+        elif self.name == "psycopg2":
+            self.db.set_session(isolation_level=level)
+        else:
+            levels = import_module("psycopg").IsolationLevel
+            db = self.db.cursor().connection
+            await done(db.set_isolation_level(levels[level.replace(" ", "_")]))
+
+    async def sql(self, statement: str) -> Any:
+        cursor = self.db.cursor()
+        await done(cursor.execute(statement))
+        return (await done(cursor.fetchall()))[0][0] if cursor.description else None
+
+    async def read(self) -> Any:
+        return await self.sql("SELECT balance FROM accounts WHERE id = 7")
+
+    async def write(self, balance: str) -> None:
+        await self.sql(f"UPDATE accounts SET balance = {balance} WHERE id = 7")
+
+    async def enclose(self) -> None:
+        """The next statement opens a transaction."""
+
+    async def finish(self, verb: str) -> None:
+        await done(getattr(self.db, verb)())
+
+
+class Asyncpg(Adapter):
+    def connect(self) -> Any:
+        size = 0 if IS_POOLED else 100
+        return import_module("asyncpg").connect(URL, statement_cache_size=size)
+
+    async def isolate(self, level: str) -> None:
+        await self.sql(f"SET default_transaction_isolation = '{level}'")
+
+    async def sql(self, statement: str) -> Any:
+        if not statement.startswith("SELECT"):
+            await self.db.execute(statement)
+            return None
+        # PgBouncer could otherwise prepare and run it on different connections.
+        async with self.db.transaction() if IS_POOLED else contextlib.nullcontext():
+            return await self.db.fetchval(statement)
+
+    async def enclose(self) -> None:
+        await self.sql("BEGIN")
+
+    async def finish(self, verb: str) -> None:
+        await self.sql(verb)
+
+
+class Django(Adapter):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        import django
+        from django.conf import settings
+        from django.db import models
+
+        # The event loop has only one task.
+        os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"
+        database = {
+            "ENGINE": "django.db.backends." + PARTS.scheme.replace("sqlite", "sqlite3"),
+            "HOST": PARTS.hostname,
+            "PORT": PARTS.port,
+            "USER": PARTS.username,
+            "NAME": PARTS.path[1:] if PARTS.port else PARTS.path,
+            "OPTIONS": OPTIONS[PARTS.scheme],
+        }
+        settings.configure(DATABASES={"default": database})
+        django.setup()
+
+        class Account(models.Model):
+            balance = models.BigIntegerField()
+
+            class Meta:
+                app_label, db_table = "bank", "accounts"
+
+        self.account = Account
+        self.enclosing: Any = None
+
+    def connect(self) -> Any:
+        return import_module("django.db").connection
+
+    async def read(self) -> Any:
+        return self.account.objects.get(id=7).balance
+
+    async def write(self, balance: str) -> None:
+        self.account(id=7, balance=int(balance)).save()
+
+    async def enclose(self) -> None:
+        self.enclosing = import_module("django.db.transaction").atomic()
+        self.enclosing.__enter__()
+
+    async def finish(self, verb: str) -> None:
+        if not self.enclosing:
+            return await super().finish(verb)
+        self.db.set_rollback(verb == "rollback")
+        self.enclosing.__exit__(None, None, None)
+        self.enclosing = None
+
+
+class Core(Adapter):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        import sqlalchemy
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        drivers = {"postgresql": "psycopg", "mysql": "pymysql", "sqlite": "pysqlite"}
+        create: Any = sqlalchemy.create_engine
+        if "async" in name:
+            create, drivers["sqlite"] = create_async_engine, "aiosqlite"
+            # SQLAlchemy names the prepared statements of asyncpg.
+            drivers["postgresql"] = "psycopg" if IS_POOLED else "asyncpg"
+        url = URL.replace(":", f"+{drivers[PARTS.scheme]}:", 1).replace("///", "////")
+        self.engine = create(url, connect_args=OPTIONS[PARTS.scheme])
+
+    def connect(self) -> Any:
+        return self.engine.connect()
+
+    async def isolate(self, level: str) -> None:
+        self.db.execution_options(isolation_level=level)
+
+    async def sql(self, statement: str) -> Any:
+        text = import_module("sqlalchemy").text(statement)
+        result = await done(self.db.execute(text))
+        return result.scalar() if result.returns_rows else None
+
+
+class Session(Core):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        from sqlalchemy import BigInteger, Integer, orm
+
+        class Base(orm.DeclarativeBase):
+            pass
+
+        class Account(Base):
+            __tablename__ = "accounts"
+            id = orm.mapped_column(Integer, primary_key=True)
+            balance = orm.mapped_column(BigInteger)
+
+        self.account = Account
+
+    def connect(self) -> Any:
+        from sqlalchemy import orm
+        from sqlalchemy.ext.asyncio import AsyncSession
+
+        kind = AsyncSession if "async" in self.name else orm.Session
+        return kind(self.engine, expire_on_commit=False)
+
+    async def isolate(self, level: str) -> None:
+        engine = getattr(self.engine, "sync_engine", self.engine)
+        session = getattr(self.db, "sync_session", self.db)
+        session.bind = engine.execution_options(isolation_level=level)
+
+    async def read(self) -> Any:
+        # The session keeps an object only while the program refers to it.
+        self.loaded = await done(self.db.get(self.account, 7))
+        return self.loaded.balance
+
+    async def write(self, balance: str) -> None:
+        await self.read()
+        self.loaded.balance = int(balance)
+
+
+ADAPTERS = {
+    "asyncpg": Asyncpg,
+    "django": Django,
+    "sqlalchemy": Session,
+    "sqlalchemy_async": Session,
+    "sqlalchemy_core": Core,
+}
+
+
+class Interpreter:
+    def __init__(self, name: str) -> None:
+        self.adapter = ADAPTERS.get(name, Adapter)(name)
+        self.is_async = "async" in name
+        self.client = plumeria.Client()
+        self.lock = contextlib.ExitStack()
+
+    async def serve(self) -> None:
+        for line in sys.stdin:
+            try:
+                await self.answer(line)
+            except (Exception, asyncio.CancelledError, KeyboardInterrupt) as error:
+                kind = next((KINDS[k] for k in KINDS if isinstance(error, k)), "other")
+                print("error", kind, *repr(error).split(), flush=True)
+
+    async def answer(self, line: str) -> None:
+        verb, _, argument = line.strip().partition(" ")
+        adapter, value = self.adapter, ""
+        match verb:
+            case "reset":
+                with contextlib.suppress(Exception):
+                    await done(adapter.db.close())
+                adapter.db = await done(adapter.connect())
+            case "lock":
+                self.held = self.lock.enter_context(self.client.lock(argument))
+            case "unlock":
+                with contextlib.suppress(plumeria.LockLost):
+                    self.lock.close()
+            case "begin":
+                await self.call(argument.upper())
+            case "read":
+                value = await adapter.read()
+            case "write":
+                await adapter.write(argument)
+            case "sql":
+                await adapter.sql(argument)
+            case "try":
+                with contextlib.suppress(Exception):
+                    await adapter.sql(argument)
+            case "commit" | "rollback":
+                await adapter.finish(verb)
+            case "enclose":
+                await adapter.enclose()
+            case "throw":
+                raise ValueError("thrown")
+            case "cancel" if self.is_async and (task := asyncio.current_task()):
+                task.cancel()
+                await asyncio.Event().wait()
+            case "cancel":
+                raise KeyboardInterrupt
+            case _:
+                sys.exit(f"unknown command: {line}")
+        print("ok", value, flush=True)
+
+    async def call(self, level: str) -> None:
+        if level:
+            await self.adapter.isolate(level)
+        if self.is_async:
+            async with fenced(self.adapter.db, self.held):
+                await self.block()
+        else:
+            with fenced(self.adapter.db, self.held):
+                await self.block()
+
+    async def block(self) -> None:
+        print("ok", flush=True)
+        while (line := sys.stdin.readline()) != "end\n":
+            await self.answer(line)
+
+
+if __name__ == "__main__":
+    asyncio.run(Interpreter(sys.argv[1]).serve())

@@ -1,0 +1,292 @@
+"""Mistakes and faults around `plumeria.sql.fenced` that only Python can express."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import asyncpg
+import psycopg
+import pytest
+from sqlalchemy import NullPool, orm
+from sqlalchemy.ext import asyncio as async_orm
+
+import plumeria
+from holders import ROOT
+from plumeria.sql import StaleToken, UnsafeTransaction, create_table, fence, fenced
+from proxy import Gate, Proxy
+from servers import PATIENCE, LockCluster, clean_environment, until
+from stores import Sql
+from test_helper import Account, Paused, engine, on, passes, url
+
+
+@pytest.fixture(autouse=True)
+def table(store: Sql) -> None:
+    create_table(store.admin)
+
+
+def enter(db: object, *locks: Any) -> None:
+    with fenced(db, *locks):
+        pass
+
+
+both_calls = pytest.mark.parametrize("call", [fence, enter])
+
+
+@on()
+@both_calls
+def test_an_unused_fence_refuses_token_0(store: Sql, call: Callable[..., None]) -> None:
+    for shared in (False, True):
+        with pytest.raises(plumeria.LockLost, match="token 0"):
+            call(store.connect(), Paused(0, shared=shared))
+
+
+@on("postgresql")
+@both_calls
+def test_a_holder_is_refused_although_a_later_reader_has_rolled_back(
+    store: Sql, client: plumeria.Client, name: str, call: Callable[..., None]
+) -> None:
+    proxy = store.closes(Proxy(store.admin.info.port))
+    slow = store.closes(psycopg.connect(store.url, port=proxy.port))
+    proxy.gate = Gate(0)
+    with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+        stack.callback(proxy.gate.opened.set)
+        with client.lock(name) as held:
+            late = pool.submit(call, slow, held)
+            assert proxy.gate.reached.wait(PATIENCE)
+        with client.lock(name) as held, orm.Session(engine(store)) as session:
+            fence(session, held)
+    assert isinstance(late.exception(), plumeria.LockLost)
+
+
+@on("sqlite")
+def test_a_revoke_hook_passes_only_until_it_ends(
+    store: Sql, client: plumeria.Client, cluster: LockCluster, name: str
+) -> None:
+    db, passed = store.connect(), []
+
+    def flush(revocation: plumeria.Revocation) -> None:
+        with fenced(db, revocation):
+            passed.append(revocation)
+
+    with plumeria.Client(cluster.endpoints.split(","), on_revoke=flush) as caching:
+        with caching.lock(name):
+            pass
+        with client.lock(name), pytest.raises(plumeria.LockLost, match="revoke hook"):
+            enter(db, *passed)
+
+
+@on()
+def test_both_calls_share_the_rows_of_several_locks(store: Sql) -> None:
+    db = store.connect()
+    with fenced(db, Paused(34, "b"), Paused(34, "a")):
+        fence(db, Paused(34, "c"))
+    assert not any(passes(db, Paused(33, name)) for name in "abc")
+    with pytest.raises(StaleToken):
+        enter(db, Paused(35, "a"), Paused(33, "c"))
+    assert passes(db, Paused(34, "a"))
+
+
+@on()
+def test_autocommit_is_off_only_in_the_block(store: Sql) -> None:
+    db = store.connect(autocommit=True)
+    with (
+        pytest.raises(UnsafeTransaction, match="remove the commit"),
+        fenced(db, Paused(33)),
+    ):
+        store.run("COMMIT", db)
+        store.run("UPDATE accounts SET balance = 1", db)
+    with fenced(db, Paused(33)):
+        store.run("UPDATE accounts SET balance = balance + 1", db)
+    store.run("UPDATE accounts SET balance = balance + 1", db)
+    assert store.balance() == 102
+
+
+@on("mysql", "mariadb")
+def test_an_insert_after_truncate_does_not_commit(store: Sql) -> None:
+    db = store.connect(autocommit=True)
+    with pytest.raises(UnsafeTransaction, match="DDL"), fenced(db, Paused(33)):
+        store.run("TRUNCATE accounts", db)
+        store.run("INSERT INTO accounts VALUES (7, 1)", db)
+    assert store.run("SELECT * FROM accounts") == []
+
+
+@on()
+def test_no_savepoint_or_fenced_block_can_precede_the_fence(store: Sql) -> None:
+    db = store.connect()
+    with fenced(db, Paused(33)), pytest.raises(UnsafeTransaction, match="outermost"):
+        enter(db, Paused(33))
+    with pytest.raises(UnsafeTransaction, match="outermost|remove the commit"):
+        store.run("SAVEPOINT earlier", db)
+        with fenced(db, Paused(33)):
+            store.run("ROLLBACK TO SAVEPOINT earlier", db)
+
+
+@on("postgresql")
+def test_the_quiet_rollback_of_psycopg_is_reported(store: Sql) -> None:
+    async def roll_back() -> None:
+        async with (
+            await psycopg.AsyncConnection.connect(store.url) as db,
+            fenced(db, Paused(33)),
+        ):
+            raise psycopg.Rollback
+
+    with pytest.raises(UnsafeTransaction, match="rollback"):
+        asyncio.run(roll_back())
+    with (
+        pytest.raises(UnsafeTransaction, match="rollback"),
+        fenced(store.connect(), Paused(33)),
+    ):
+        raise psycopg.Rollback
+
+
+@on("postgresql")
+def test_wrong_calls_name_the_right_one(store: Sql) -> None:
+    db = store.connect()
+
+    async def mix_up() -> None:
+        async with asyncpg.create_pool(store.url, min_size=1) as pool:
+            for wrong in (db, pool, orm.Session(engine(store))):
+                with pytest.raises(TypeError, match="one asynchronous connection"):
+                    async with fenced(wrong, Paused(33)):
+                        pass
+            async with pool.acquire() as connection:
+                with pytest.raises(TypeError, match="async with"):
+                    enter(connection, Paused(33))
+
+    asyncio.run(mix_up())
+    with pytest.warns(RuntimeWarning, match="with fenced"):
+        fenced(db, Paused(33))
+    block = fenced(db, Paused(33))
+    with block, pytest.raises(RuntimeError, match="again"), block:
+        pass
+    with db.pipeline(), pytest.raises(UnsafeTransaction, match="pipeline"):
+        enter(db, Paused(33))
+
+
+@on()
+def test_sqlalchemy_is_refused_before_an_unsafe_block_runs(store: Sql) -> None:
+    connection = store.closes(engine(store).connect())
+    connection.begin()
+    changed = store.closes(orm.Session(engine(store), expire_on_commit=False))
+    account = changed.get(Account, 7)
+    changed.commit()
+    account.balance = 50
+    unsafe = {
+        "AUTOCOMMIT": orm.Session(engine(store, isolation_level="AUTOCOMMIT")),
+        "outermost": orm.Session(connection),
+        "outermost|changed objects": changed,
+    }
+    for message, session in unsafe.items():
+        with (
+            pytest.raises(UnsafeTransaction, match=message),
+            fenced(session, Paused(33)),
+        ):
+            pytest.fail("the block has run")
+    changed.commit()
+    assert store.balance() == 50
+
+
+@on("postgresql")
+def test_scoped_sessions_and_asynchronous_connections_commit(store: Sql) -> None:
+    async def work() -> None:
+        pool = async_orm.create_async_engine(url(store), poolclass=NullPool)
+        sessions = async_orm.async_sessionmaker(pool)
+        scoped = async_orm.async_scoped_session(sessions, asyncio.current_task)
+        async with (
+            pool.connect() as db,
+            fenced(db, Paused(33, "b")),
+            fenced(scoped, Paused(33, "c")),
+        ):
+            (await scoped.get(Account, 7)).balance += 1
+
+    enter(orm.scoped_session(orm.sessionmaker(engine(store))), Paused(33, "a"))
+    asyncio.run(work())
+    assert store.run("SELECT seen FROM plumeria_fences") == [(33,)] * 3
+    assert store.balance() == 101
+
+
+@on("postgresql")
+@pytest.mark.parametrize(
+    "connect",
+    [asyncpg.connect, psycopg.AsyncConnection.connect],
+    ids=["asyncpg", "psycopg"],
+)
+@pytest.mark.parametrize("steps", range(4))
+def test_a_cancellation_in_any_statement_leaves_no_transaction(
+    store: Sql, connect: Any, steps: int
+) -> None:
+    port = store.admin.info.port
+    proxy = store.closes(Proxy(port))
+    busy = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'cancelled' "
+    busy += "AND state <> 'idle'"
+
+    async def use(db: object) -> None:
+        async with fenced(db, Paused(33)):
+            pass
+
+    async def cancel() -> None:
+        address = store.url.replace(f":{port}/", f":{proxy.port}/")
+        db = await connect(f"{address}?application_name=cancelled")
+        await use(db)
+        proxy.gate = Gate(steps)
+        task = asyncio.create_task(use(db))
+        assert await asyncio.to_thread(proxy.gate.reached.wait, PATIENCE)
+        task.cancel()
+        proxy.gate.opened.set()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        await asyncio.to_thread(until, lambda: not store.run(busy), "the rollback")
+        await db.close()
+
+    asyncio.run(cancel())
+    assert passes(store.connect(), Paused(34))
+
+
+DJANGO = """
+import pytest, unittest
+from django.test import Client, TestCase
+from django_bank import *
+from plumeria.sql import UnsafeTransaction
+
+urlpatterns.append(path("atomic", lambda request: deposit(request, 9)))
+
+def post(number):
+    with pytest.raises(UnsafeTransaction, match="non_atomic_requests"):
+        Client().post("/atomic")
+    assert Client().post(f"/deposits/{number}").status_code == 200
+
+post(1)
+with client.lock("accounts/7") as held:
+    with pytest.raises(UnsafeTransaction, match="set_rollback"):
+        with fenced(connection, held):
+            transaction.set_rollback(True)
+
+class InTestCase(TestCase):
+    def test(self):
+        post(2)
+        assert Account.objects.get().balance == 102
+
+unittest.main()
+"""
+
+
+@on("postgresql")
+def test_django_refuses_atomic_requests_but_not_a_test_case(
+    store: Sql, cluster: LockCluster
+) -> None:
+    store.run("DROP TABLE IF EXISTS deposits")
+    store.run("CREATE TABLE deposits (id INTEGER PRIMARY KEY)")
+    variables = clean_environment(
+        **store.variables, LOCK_ENDPOINTS=cluster.endpoints, LEASE_SECONDS="15"
+    )
+    folder = ROOT / "tests/fencing/applications"
+    subprocess.run(
+        [sys.executable, "-c", DJANGO], cwd=folder, env=variables, check=True
+    )
+    assert store.balance() == 101
