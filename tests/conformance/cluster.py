@@ -53,12 +53,13 @@ class Cluster:
         self.log = folder / f"member-{host}.log"
         self.process: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> Cluster:
+    def start(self, tokens: str = "clock") -> Cluster:
         flags = ["--id=1", f"--cluster=1={self.address}", f"--data-dir={self.data}"]
         flags += ["--allow-volatile", "--log-mib=4"]
         with self.log.open("ab") as log:
             command = [program("lock-server"), *flags]
-            self.process = subprocess.Popen(command, stderr=log, env=environment())
+            variables = environment() | {"LOCK_SERVER_TOKENS": tokens}
+            self.process = subprocess.Popen(command, stderr=log, env=variables)
         wait_until("the member serves", lambda: self._run("locks").returncode == 0)
         return self
 
@@ -71,11 +72,19 @@ class Cluster:
         assert self.process
         self.process.send_signal(signal.SIGSTOP)
 
-    def replace(self) -> None:
+    def resume(self) -> None:
+        assert self.process
+        self.process.send_signal(signal.SIGCONT)
+
+    def force(self, name: str, token: int) -> None:
+        result = self._run("force-release", "--now", f"--token={token}", name)
+        assert result.returncode == 0, result.stderr
+
+    def replace(self, tokens: str = "clock") -> None:
         """Starts another cluster at the same address."""
         self.kill()
         shutil.rmtree(self.data)
-        self.start()
+        self.start(tokens)
 
     def holders(self, name: str) -> list[Any]:
         return self._parties("locks", name, "holders")

@@ -90,6 +90,9 @@ class Driver:
     def logged(self) -> list[str]:
         return self.log.read_text(errors="replace").splitlines()
 
+    def has_logged(self, words: str) -> bool:
+        return any(words in line for line in self.logged())
+
     def sockets(self) -> list[str]:
         """The inodes of its TCP sockets.
 

@@ -8,18 +8,20 @@ import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
+import blocks
 import kills
 import scenarios
 from stage import stage
 
 # Most scenarios wait for timeouts and leases.
 SCENARIOS_AT_ONCE = 4
+FUNCTIONS = vars(blocks) | vars(scenarios)
 
 
 def passes(driver: str, name: str) -> bool:
     with stage(driver) as made:
         try:
-            getattr(scenarios, name)(made)
+            FUNCTIONS[name](made)
         except Exception:
             print(f"FAILED {name}\n{traceback.format_exc()}{made.client_logs()}")
             return False
@@ -37,7 +39,7 @@ def main() -> int:
         with stage(arguments.driver) as made:
             kills.measure(made, arguments.kills)
         return 0
-    names = [name for name in vars(scenarios) if re.match(r"(c\d+|calls)_", name)]
+    names = [name for name in FUNCTIONS if re.match(r"(c\d+|calls)_", name)]
     names = [n for n in names if any(part in n for part in arguments.parts or [""])]
     if not names:
         parser.error("no scenario has such a name")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
+import time
 from collections import Counter
 
 # Numbers of calls.
@@ -23,6 +24,8 @@ class Relay:
         self._listener = socket.create_server((host, 0))
         self.address = f"{host}:{self._listener.getsockname()[1]}"
         self.answers: Counter[int] = Counter()
+        # Delay of each answer to a submission.
+        self.delay_s = 0.0
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
@@ -34,6 +37,8 @@ class Relay:
             while True:
                 client, _ = self._listener.accept()
                 ends = client, socket.create_connection(self._member)
+                for end in ends:
+                    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 for work in (self._pass_calls, self._pass_answers):
                     threading.Thread(target=work, args=ends, daemon=True).start()
 
@@ -53,6 +58,8 @@ class Relay:
                 # The number of the call follows the id and one further byte.
                 at = next(i for i, byte in enumerate(body) if byte < 0x80) + 2
                 self.answers[body[at]] += 1
+                if body[at] == SUBMIT and self.delay_s:
+                    time.sleep(self.delay_s)
                 if body[at] == FETCH_NOTICES:
                     body = body[: at + 1] + b"\0\0"
                 client.sendall(len(body).to_bytes(4, "big") + body)

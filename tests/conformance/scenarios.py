@@ -21,15 +21,21 @@ WAITS = {
 }
 
 
-def heat(stage: Stage, client: Driver, name: str) -> None:
-    """Uses a lock in a loop, until most uses need no request."""
+def heat(stage: Stage, name: str) -> Driver:
+    """Returns a client that has used a lock in a loop, until it was cached.
 
-    def is_cached() -> bool:
-        before = stage.cluster.ops()
-        client.use(name, 1000)
-        return stage.cluster.ops() - before < 500
-
-    wait_until("a hot lock is cached", is_cached)
+    A slow machine does not reach 100 uses in a second. A lock also gets hot if its
+    users mostly wait for the cluster, so the relay delays the answers until they do.
+    """
+    relay, uses = stage.relay(), 250
+    client = stage.client(endpoints=relay.address)
+    for delay_s in (0, 0.005, 0.025, 0.1):
+        relay.delay_s, before = delay_s, relay.answers[SUBMIT]
+        client.use(name, uses)
+        if relay.answers[SUBMIT] - before < uses:
+            relay.delay_s = 0
+            return client
+    raise AssertionError("each use of a hot lock made a request")
 
 
 def occupy(client: Driver) -> list[int]:
@@ -50,7 +56,7 @@ def c1_a_lock_that_is_used_ten_times_is_not_cached(stage: Stage) -> None:
 
 
 def c1_a_hot_lock_is_cached_and_given_back_after_a_rest(stage: Stage) -> None:
-    heat(stage, stage.client(), "a")
+    heat(stage, "a")
     wait_until("the lock is free", lambda: not stage.cluster.holders("a"))
 
 
@@ -88,9 +94,7 @@ def c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> None:
 
 
 def c3_each_use_that_reads_its_token_has_a_new_one(stage: Stage) -> None:
-    client = stage.client()
-    heat(stage, client, "a")
-    tokens = client.use("a", 300, "token")
+    tokens = heat(stage, "a").use("a", 300, "token")
     assert len(tokens) == 300 and tokens == sorted(set(tokens))
 
 
@@ -101,6 +105,24 @@ def c3_a_local_waiter_does_not_inherit_a_token_that_was_read(stage: Stage) -> No
     time.sleep(0.3)
     client.release(first)
     assert int(client.expect(second, "granted")[0]) > token
+
+
+def c3_a_late_read_gives_no_token_of_another_use(stage: Stage) -> None:
+    client = heat(stage, "a")
+    word, *tokens = client.ask("late", "a", 250)
+    if word == "unsupported":
+        return
+    older, last, later = map(int, tokens)
+    assert older < last < later
+    if older == 0:
+        wait_until("a warning", lambda: client.has_logged("token 0"))
+
+
+def c3_a_late_read_gives_a_token_that_no_other_use_had(stage: Stage) -> None:
+    word, *tokens = stage.client().ask("late", "a", 2)
+    if word != "unsupported":
+        older, last, later = map(int, tokens)
+        assert 0 < older < last < later
 
 
 def c3_with_explicit_caching_uses_share_the_token(stage: Stage) -> None:
@@ -143,6 +165,21 @@ def c4_a_client_moves_to_a_replaced_cluster_after_its_lease(stage: Stage) -> Non
     wait_until("a grant", lambda: client.ask(*WAITS["lock"](5000))[0] == "granted")
     assert not client.is_valid(held)
     assert any("cluster" in line for line in client.logged())
+
+
+def c4_a_client_refuses_a_cluster_with_smaller_tokens(stage: Stage) -> None:
+    client = stage.client(lease_ms=SHORT_LEASE_MS)
+    for _ in range(100):
+        client.release(client.acquire("a")[0])
+    stage.cluster.replace(tokens="counter")
+
+    def is_refused() -> bool:
+        answer = client.ask(*WAITS["lock"](5000))
+        assert "unavailable" in kinds(answer)
+        return "lock-server restore" in " ".join(answer)
+
+    wait_until("the error names the remedy", is_refused)
+    wait_until("the next call fails, too", is_refused)
 
 
 def c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
@@ -233,6 +270,26 @@ def c7_waits_that_timed_out_leave_the_queues(stage: Stage) -> None:
     wait_until("no waiter is left", lambda: not cluster.waiters("a"))
     wait_until("no waiter is left", lambda: not cluster.waiters("a", "semaphores"))
     assert not cluster.holders("b")
+
+
+def c7_readers_go_on_after_a_writer_has_given_up(stage: Stage) -> None:
+    client, writer = stage.client(lease_ms=15_000), stage.client()
+    first = client.send("acquire", "a", "shared", -1)
+    client.expect(first, "granted")
+    writer.send(*WAITS["lock"](-1))
+
+    def is_revoked() -> bool:
+        reader = client.send("acquire", "a", "shared", 0)
+        if (answer := client.answer(reader))[0] == "granted":
+            client.release(reader)
+        return answer == ["timeout"]
+
+    wait_until("the writer stops new readers", is_revoked)
+    # This wait spans a renewal, which must not end a revoke that is still due.
+    assert kinds(client.ask("acquire", "a", "shared", 4500)) == {"in-use"}
+    writer.ask("close")
+    client.expect(client.send("acquire", "a", "shared", -1), "granted")
+    assert client.is_valid(first)
 
 
 def c8_another_thread_waits_for_a_hold_and_can_end_it(stage: Stage) -> None:
