@@ -133,6 +133,7 @@
 //!   locks. A `withheld_ms` is the time for which a lock is blocked.
 #![forbid(unsafe_code)]
 
+mod added;
 mod backup;
 mod command;
 mod compat;
@@ -156,6 +157,7 @@ mod value;
 mod waits;
 mod watch;
 
+pub use added::{AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level};
 pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
 pub use compat::*;

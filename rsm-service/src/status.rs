@@ -71,12 +71,25 @@ impl MemberWatch {
         // A backup that serves leaves this report to its primary.
         let outdated =
             slots.filter(|_| status.is_primary || !status.serving).filter_map(|slot| handle.why_outdated(slot.member));
+        let lost = handle.lost_commit().map(|entry| {
+            format!(
+                "committed entries are lost (up to op {}), so a lock may have had two holders: check the protected \
+                 data, then restart this member to clear this report",
+                entry.op
+            )
+        });
         MemberStatus {
             id: status.identity.member.0,
             cluster: status.view.as_ref().map_or(0, |view| view.cluster.0),
             role: own_role(&status),
             serving: status.serving,
-            waits_for: status.waits_for.iter().cloned().chain(outdated).reduce(|all, next| format!("{all}; {next}")),
+            waits_for: status
+                .waits_for
+                .iter()
+                .cloned()
+                .chain(outdated)
+                .chain(lost)
+                .reduce(|all, next| format!("{all}; {next}")),
             view: status.view.as_ref().map(|view| summary(view, &unreachable)),
             applied_op: status.executed_op,
             commit_op: status.commit_op,

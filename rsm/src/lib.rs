@@ -76,7 +76,8 @@
 //! - **S8.** A restarted primary never resumes its view, so each op number of a view is assigned
 //!   once. (`replica/start.rs`, `replica/normal.rs`)
 //! - **S9.** Only committed entries are executed, in order and once. Replicas that executed the
-//!   same ops have the same state. (`replica/execution.rs`)
+//!   same ops have the same state. A member stops at an op that it does not know.
+//!   (`replica/execution.rs`)
 //! - **S10.** A member that has lost part of its store repairs it completely or starts as a new
 //!   incarnation. A cluster is created only if all configured members agree.
 //!   (`replica/bootstrap.rs`, `repair.rs`)
@@ -97,6 +98,7 @@
 //!   to accept the loss.
 //! - A member that starts from an older copy of its store has forgotten acknowledgements and votes.
 //!   It catches up with a serving primary. A view change before that can lose committed entries.
+//!   A member that knew of their commit reports that, see [`Handle::lost_commit`].
 //! - An even number of members tolerates no more failures than one member less.
 //! - A learner becomes a voter as soon as it has caught up. An operator can remove it, but cannot
 //!   delay it.
@@ -144,7 +146,7 @@ pub use crate::core::replica::timeless;
 pub use crate::core::ring::{MemoryId, Mirror, Ring, RingMember, RingMessage, RingOutput};
 pub use shell::{
     Backend, BreakPoint, CopyAnswer, CopyRequest, Durability, FormatError, Handle, MemberService, Node, NodeSettings,
-    PeerError, Replies, Reply, Snapshots, StartError, Statistics, highest_op, make_restored_store,
+    PeerError, Replies, Reply, Snapshots, StartError, Statistics, highest_op, make_restored_store, read_store,
 };
 
 /// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
@@ -165,5 +167,5 @@ pub mod storage {
 }
 
 pub use crate::core::running_hash::RunningHash;
-pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine};
+pub use crate::core::state_machine::{Application, SnapshotPart, StateMachine, ViewStart};
 pub use crate::core::view::{Kind, MEMBERS_MAX, Slot, SlotState, View};

@@ -28,7 +28,8 @@ pub const VERSION: u16 = 1;
 ///   database of a yfs store
 /// - 5: patches in a yfs store
 /// - 6: quotas, outcomes of runs, the history, and renewals that check waits
-pub const REVISION: u32 = 6;
+/// - 7: tokens from the time of day, the clocks of members, and added calls
+pub const REVISION: u32 = 7;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
 /// socket.

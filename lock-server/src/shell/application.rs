@@ -5,19 +5,20 @@
 //! derives the effects again from the state. The ticker needs only the latest value of [`Pulse`],
 //! which cannot be lost.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use lock_protocol::{Listed, Listing, LocksPage, ReadLocks, Refusal};
-use rsm::{Application, SnapshotPart, StateMachine};
+use lock_protocol::{CLOCK_REVISION, Level, Listed, Listing, LocksPage, ReadLocks, Refusal};
+use rsm::{Application, SnapshotPart, StateMachine, ViewStart};
 use tokio::sync::watch;
 
 use crate::core::history::Standing;
-use crate::core::machine::Machine;
+use crate::core::machine::{AddedOp, Machine, Reply};
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::edge::features;
 use crate::shell::history::{History, Recording};
 use crate::shell::metrics::Counters;
+use crate::shell::options::creation::Creation;
 use crate::shell::outlet::Outlet;
 use crate::shell::watches::Watches;
 
@@ -26,6 +27,9 @@ use crate::shell::watches::Watches;
 pub struct LockApplication {
     machine: Machine,
     outlets: Outlets,
+    creation: Creation,
+    /// See [`StateMachine::unknown_op`].
+    unknown_op: Option<u64>,
     /// Number of times that this member began to serve.
     terms: u64,
     /// `None` if the history is off.
@@ -75,15 +79,24 @@ pub(crate) struct Outlets {
 
 impl LockApplication {
     /// An empty machine.
-    pub(crate) fn new(outlets: Outlets) -> Self {
+    pub(crate) fn new(creation: Creation, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
-        LockApplication { machine, outlets, terms: 0, recording }
+        LockApplication { machine, outlets, creation, unknown_op: None, terms: 0, recording }
     }
 
     /// The lock machine.
     pub(crate) fn machine(&self) -> &Machine {
         &self.machine
+    }
+
+    /// The features that this member's state has enabled.
+    pub(crate) fn level(&self) -> Level {
+        let mut level = Level::default();
+        level.oldest_version = features::first_version_with(self.machine.needed_revision()).into();
+        level.has_clock_tokens = self.machine.has_clock_tokens();
+        level.can_upgrade = !level.has_clock_tokens && self.creation.wants_clock_tokens();
+        level
     }
 
     /// See [`Watches::read`].
@@ -139,7 +152,16 @@ impl LockApplication {
 
 impl StateMachine for LockApplication {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
-        self.machine.apply(op, command)
+        static MALFORMED: LazyLock<Vec<u8>> = LazyLock::new(|| Reply::Malformed.encode());
+        let reply = self.machine.apply(op, command);
+        if reply == *MALFORMED {
+            self.unknown_op.get_or_insert(op);
+        }
+        reply
+    }
+
+    fn unknown_op(&self) -> Option<u64> {
+        self.unknown_op
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -178,6 +200,16 @@ impl Application for LockApplication {
 
     fn revision_of_command(&self, command: &[u8]) -> u32 {
         features::revision_of_command(&self.machine, command)
+    }
+
+    fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
+        let is_new = self.machine.applied() == 0 && start.lowest_revision >= CLOCK_REVISION;
+        (self.machine.has_clock_tokens() || (is_new && self.creation.wants_clock_tokens()))
+            .then(|| AddedOp::RaiseTokens { floor: start.majority_time_us }.encode())
+    }
+
+    fn may_bootstrap(&self) -> bool {
+        self.creation.may_bootstrap()
     }
 
     fn serving(&mut self) {

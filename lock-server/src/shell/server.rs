@@ -71,7 +71,7 @@ impl Server {
 
 /// Starts a lock server.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
-    let Admission { access, max_connections, network_threads, history } = admission;
+    let Admission { access, max_connections, network_threads, history, creation } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
@@ -82,14 +82,17 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let (retryer, retryer_inlet) = outlet();
     let counters = Arc::new(Counters::default());
     let watches = Arc::new(Watches::default());
-    let application = LockApplication::new(Outlets {
-        pulse: pulse_sender,
-        revoker: revoker.clone(),
-        retryer: retryer.clone(),
-        counters: Arc::clone(&counters),
-        watches: Arc::clone(&watches),
-        history: Arc::clone(&history),
-    });
+    let application = LockApplication::new(
+        creation,
+        Outlets {
+            pulse: pulse_sender,
+            revoker: revoker.clone(),
+            retryer: retryer.clone(),
+            counters: Arc::clone(&counters),
+            watches: Arc::clone(&watches),
+            history: Arc::clone(&history),
+        },
+    );
     let resources = Resources::new(&seats, &watches, &revoker, &retryer, access.clone());
     let families = LockFamilies {
         counters: Arc::clone(&counters),

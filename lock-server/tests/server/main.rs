@@ -11,6 +11,7 @@ mod command_line;
 mod gone_client;
 mod health;
 mod hostile;
+mod lost_data;
 mod members;
 mod opentelemetry;
 mod operations;

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use wire::input::{self, find_character, line_of, or_variable};
 
 use crate::member::list_warning;
@@ -28,13 +28,30 @@ impl Program {
         file: Option<PathBuf>,
         own: impl FnOnce(&ServeFlags) -> Result<T, String>,
     ) -> Result<(MemberSettings, T), String> {
+        self.resolve_with_keys(flags, file, &[], |flags, _: IgnoredAny| own(flags))
+    }
+
+    /// Like [`Program::resolve`], for a program with settings beside [`ServeFlags`]. `own` also gets the
+    /// values of these `keys` in the file, or the default without a file.
+    ///
+    /// # Errors
+    /// One line with the cause and the remedy.
+    pub fn resolve_with_keys<Keys: DeserializeOwned + Default, T>(
+        &self,
+        flags: ServeFlags,
+        file: Option<PathBuf>,
+        keys: &[&str],
+        own: impl FnOnce(&ServeFlags, Keys) -> Result<T, String>,
+    ) -> Result<(MemberSettings, T), String> {
         let flags = flags.or_environment(self)?;
         let file = or_variable(file, &self.variable("CONFIG"), input::path)?;
-        let flags = match &file {
-            Some(path) => flags.or(self.read_toml(path)?),
-            None => flags,
+        let (in_file, values) = match &file {
+            Some(path) => self.parse_toml(path, |text| {
+                Ok((part_of(text, |key| !keys.contains(&key))?, part_of(text, |key| keys.contains(&key))?))
+            })?,
+            None => Default::default(),
         };
-        flags.settings(self, own).map_err(|line| match file {
+        flags.or(in_file).settings(self, |flags| own(flags, values)).map_err(|line| match file {
             Some(path) => format!("{}: {line}", path.display()),
             None => line,
         })
@@ -45,9 +62,13 @@ impl Program {
     /// # Errors
     /// One line with the file, the line in it and the cause.
     pub fn read_toml<T: DeserializeOwned>(&self, path: &Path) -> Result<T, String> {
+        self.parse_toml(path, |text| toml::from_str(text))
+    }
+
+    fn parse_toml<T>(&self, path: &Path, parse: impl Fn(&str) -> Result<T, toml::de::Error>) -> Result<T, String> {
         let at = path.display();
         let text = input::read_text(path, FILE_MAX_BYTES).map_err(|problem| format!("{at}: {problem}"))?;
-        toml::from_str(&text).map_err(|error| {
+        parse(&text).map_err(|error| {
             let start = error.span().map_or(0, |span| span.start);
             let number = line_of(text.as_bytes(), start);
             let code = without_strings(text.lines().nth(number - 1).unwrap_or_default());
@@ -86,6 +107,14 @@ impl MemberSettings {
             node.durability,
         )
     }
+}
+
+/// Reads some keys of a TOML text.
+fn part_of<T: DeserializeOwned>(text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<T, toml::de::Error> {
+    let mut table = toml::de::DeTable::parse(text)?;
+    let entries = std::mem::take(table.get_mut()).into_iter();
+    table.get_mut().extend(entries.filter(|(key, _)| is_wanted(key.get_ref())));
+    T::deserialize(toml::de::Deserializer::from(table))
 }
 
 /// Returns a line of TOML without its comment. The characters of its strings are replaced by

@@ -182,7 +182,7 @@ mod tests {
     fn full_ss_uses_files_even_on_a_file_system_in_memory() {
         let shared = Path::new(SHARED_MEMORY);
         if !is_in_memory(shared) {
-            eprintln!("SKIPPED: {SHARED_MEMORY} is not in memory");
+            test_size::skip("/dev/shm is not in memory");
             return;
         }
         let backend = |mode| {

@@ -12,6 +12,13 @@ pub trait StateMachine {
     /// Executes a command and returns the answer. It must accept any bytes and never panic.
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8>;
 
+    /// The first op whose command [`StateMachine::apply`] did not know. The member then stops, because
+    /// other members may have executed that command (S9). So a program must submit only commands that
+    /// it knows. The default is `None`.
+    fn unknown_op(&self) -> Option<u64> {
+        None
+    }
+
     /// The whole state. The bytes must depend only on the executed ops.
     fn snapshot(&self) -> Vec<u8>;
 
@@ -88,7 +95,8 @@ pub trait Application: StateMachine + Any + Send {
     fn executed(&mut self);
 
     /// The [`wire::REVISION`] that a member needs for the present state. This member exchanges no
-    /// messages with older ones, so they get no ops and count as down.
+    /// messages with older ones, so they get no ops and count as down. It also marks its store, so that
+    /// an older program refuses it.
     fn needed_revision(&self) -> u32 {
         0
     }
@@ -99,4 +107,26 @@ pub trait Application: StateMachine + Any + Send {
         let _ = command;
         0
     }
+
+    /// A command that precedes all others of this view. The primary asks once in each view, when it has
+    /// executed the earlier views and the first command arrives. The default is `None`.
+    fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
+        let _ = start;
+        None
+    }
+
+    /// Whether this member helps to create a cluster if all stores are empty (S10). The default is `true`.
+    fn may_bootstrap(&self) -> bool {
+        true
+    }
+}
+
+/// What a primary knows about the members before the first command of its view.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ViewStart {
+    /// See [`crate::Handle::majority_time_us`].
+    pub majority_time_us: u64,
+    /// The lowest [`wire::REVISION`] with which a member has first answered this process.
+    pub lowest_revision: u32,
 }

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use crate::{Application, Entry, Payload, SnapshotPart, StateMachine};
+use crate::{Application, Entry, Payload, SnapshotPart, StateMachine, ViewStart};
 
 /// The application of a member.
 pub(super) struct AnyApplication(Box<dyn Application>);
@@ -30,6 +30,19 @@ impl AnyApplication {
         self.0.executed();
     }
 
+    pub(super) fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
+        self.0.first_command(start)
+    }
+
+    pub(super) fn may_bootstrap(&self) -> bool {
+        self.0.may_bootstrap()
+    }
+
+    /// The revision that a member needs for the state alone.
+    pub(super) fn state_revision(&self) -> u32 {
+        self.0.needed_revision()
+    }
+
     /// The revision that a member needs for the state and for these entries.
     pub(super) fn needed_revision<'a>(&self, entries: impl Iterator<Item = &'a Arc<Entry>>) -> u32 {
         let commands = entries.flat_map(|entry| match &entry.payload {
@@ -43,6 +56,10 @@ impl AnyApplication {
 impl StateMachine for AnyApplication {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         self.0.apply(op, command)
+    }
+
+    fn unknown_op(&self) -> Option<u64> {
+        self.0.unknown_op()
     }
 
     fn snapshot(&self) -> Vec<u8> {

@@ -131,8 +131,12 @@ impl Makes {
             snapshot_every_bytes: settings.snapshot_every_bytes,
             log_capacity_bytes: usize::try_from(self.log_bytes).unwrap_or(usize::MAX),
         };
-        Replica::new(core_settings, stored, application, rand::random(), self.clock.now())
-            .map_err(|problem| StartError::Content { dir: settings.data_dir.clone(), problem })
+        let mut replica = Replica::new(core_settings, stored, application, rand::random(), self.clock.now())
+            .map_err(|problem| StartError::Content { dir: settings.data_dir.clone(), problem })?;
+        if !replica.machine().may_bootstrap() {
+            replica.forbid_bootstrap();
+        }
+        Ok(replica)
     }
 
     fn repair(&self, damaged: Damaged) -> Result<Repair, StartError> {

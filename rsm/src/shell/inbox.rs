@@ -6,7 +6,7 @@
 //! without a deadlock.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::Thread;
 
@@ -14,6 +14,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::commit_note::CommitNote;
 use super::statistics::Counts;
 use crate::core::limits::WAITING_MAX_COMMANDS;
 use crate::shell::storage::mirror_copy::LogCopy;
@@ -104,6 +105,9 @@ pub(super) struct Inbox {
     ending: AtomicU8,
     fault: Mutex<Option<String>>,
     dropped_messages: AtomicU64,
+    /// The revision that the store must name before its next records.
+    pub(super) needed_revision: AtomicU32,
+    pub(super) commit_note: CommitNote,
     pub(super) counts: Counts,
 }
 
@@ -122,6 +126,8 @@ impl Inbox {
             ending: AtomicU8::new(Ending::Running as u8),
             fault: Mutex::new(None),
             dropped_messages: AtomicU64::new(0),
+            needed_revision: AtomicU32::new(0),
+            commit_note: CommitNote::default(),
             counts: Counts::default(),
         };
         (inbox, receiver)

@@ -15,6 +15,7 @@ use wire::{Endpoint, Tls};
 use super::any_application::AnyApplication;
 use super::assembly::{Core, Found, Makes, Opened, Parts, Supervisor, repaired, spawn, writer};
 use super::break_point::{BreakPoint, BreakPoints};
+use super::commit_note;
 use super::handle::{Ended, Handle, Shared};
 use super::inbox::{Ending, Inbox};
 use super::mirroring::RingPart;
@@ -263,6 +264,7 @@ impl Node {
             break_points: Arc::clone(&break_points),
             peers: Peers::default(),
             revisions: Default::default(),
+            clocks: Default::default(),
             serving_view: Default::default(),
             tls: settings.tls.clone(),
         });
@@ -270,6 +272,10 @@ impl Node {
         let (primary_sender, last_primary) = watch::channel(None);
         let (ended_sender, ended) = watch::channel(None);
         runtime.spawn(until_the_end(replaced::watch(Arc::clone(&context), status.clone()), ended.clone()));
+        // The other modes exist to keep commits away from the disk.
+        if !is_volatile {
+            runtime.spawn(until_the_end(commit_note::keep_in(&settings.data_dir, Arc::clone(&inbox)), ended.clone()));
+        }
         let links = links(&settings, core.status().view.as_ref(), &context, runtime, ended.clone());
         let shared = Shared {
             clock,

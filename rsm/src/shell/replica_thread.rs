@@ -5,6 +5,7 @@
 //! of that output is sent. A message waits until its record is durable. Messages whose record is
 //! durable already are sent first, before new records are written.
 
+mod application;
 mod break_points;
 
 use std::collections::BTreeMap;
@@ -102,6 +103,10 @@ pub(super) struct ThreadState {
     /// The span of the view in which the last round ran.
     span: Option<(u64, Span)>,
     serving: bool,
+    /// The last view in which this member has accepted a command.
+    opened_view: u64,
+    /// The revision of the state when a snapshot was last requested because of it.
+    snapshot_revision: u32,
     blocking_flushes: BlockingFlushes,
     snapshot_timer: SnapshotTimer,
     /// Callers that wait for a snapshot, each with the entry that it must include.
@@ -208,11 +213,13 @@ impl<S: RecordStore> ReplicaThread<S> {
             }
             Request::Submit { command, urgent, reply } => {
                 self.watch_arming();
+                self.submit_first_command();
                 let tag = self.state.waiters.one(reply);
                 self.step(Input::Submit { tag, command, urgent });
             }
             Request::SubmitAll { commands, reply } => {
                 self.watch_arming();
+                self.submit_first_command();
                 let first = self.state.waiters.all(commands.len(), reply);
                 for (tag, command) in (first..).zip(commands) {
                     self.step(Input::Submit { tag, command, urgent: false });
@@ -311,6 +318,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     fn settle_replica(&mut self, now: Micros) {
+        self.mark_revision_by_snapshot();
         let before = self.replica.uncommitted_ops();
         if before > CALM_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
             return self.replica.settle_without_entries(now, &mut self.state.output);
@@ -352,15 +360,6 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.state.waiters.answer_change(tag, answer);
         }
         true
-    }
-
-    /// Excludes the members that are too old for the state or for new entries, before these are sent.
-    fn require_revision(&self, records: &[Record]) {
-        let entries = records.iter().filter_map(|record| match record {
-            Record::Append(entry) => Some(entry),
-            _ => None,
-        });
-        self.links.revisions().require(self.replica.machine().needed_revision(entries));
     }
 
     /// Adapts the timers after this thread has flushed a control record itself.
@@ -407,23 +406,6 @@ impl<S: RecordStore> ReplicaThread<S> {
         control_changed
     }
 
-    fn tell_application(&mut self, serving: Option<bool>, executed_ops: u64) {
-        let application = self.replica.machine_mut();
-        // The stop comes first, even if the replica stopped and started to serve in one round.
-        if serving.is_some() && self.state.serving {
-            self.state.serving = false;
-            application.stopped_serving();
-        }
-        if executed_ops > 0 && self.state.serving {
-            application.executed();
-        }
-        if serving == Some(true) {
-            self.state.serving = true;
-            tracing::info!(view = self.state.view, "serving as primary");
-            application.serving();
-        }
-    }
-
     /// Publishes the status: at once if another thread may wait for the change, otherwise from time
     /// to time.
     fn publish(&mut self, changed: bool) {
@@ -431,6 +413,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         if changed || now - self.state.status_at >= STATUS_MAX_AGE {
             self.state.status_at = now;
             self.writer.report(&self.inbox);
+            self.inbox.commit_note.follow(&self.replica);
             self.status.send_if_modified(|published| self.replica.update_status(Arc::make_mut(published)));
             let status = self.status.borrow();
             self.catch_up.look(&status);

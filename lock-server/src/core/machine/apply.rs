@@ -9,7 +9,7 @@ use rsm::{RunningHash, SnapshotPart, StateMachine};
 use super::effects::Effects;
 use super::limits::Limits;
 use super::marks::Marks;
-use super::op::{Op, Reply};
+use super::op::{AddedOp, Op, Reply};
 use super::owners::quota_reached;
 use super::permits::PermitStatistics;
 use super::semaphores::Semaphores;
@@ -30,6 +30,8 @@ pub struct Machine {
     pub(super) limits: Limits,
     /// The last op executed. Ops at or below it are not executed again.
     pub(super) applied: u64,
+    /// See `tokens.rs`. `None` before the first raise.
+    pub(super) token_offset: Option<u64>,
     pub(super) hash: RunningHash,
     pub(super) time: ServiceTime,
     /// Service time from which sessions can be opened, µs; see `restored.rs`.
@@ -60,16 +62,18 @@ impl Machine {
         Machine { limits, ..Machine::default() }
     }
 
-    /// The last op executed; 0 before the first.
+    /// Number of the last executed op, including [`Machine::token_offset`]; 0 before the first.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
     /// The shortest lease of all sessions, which determines the tick interval. `None` without
-    /// sessions. A restored cluster that still waits needs ticks even without sessions. For such a
-    /// cluster, this is the longest possible lease.
+    /// sessions. Service time must also run while a restored cluster waits, or a mark can expire.
+    /// Without sessions, this is then the longest possible lease.
     pub fn shortest_lease(&self) -> Option<Duration> {
-        self.sessions.shortest_lease().or_else(|| self.waits_after_restore().map(|_| LEASE_MAX))
+        self.sessions
+            .shortest_lease()
+            .or_else(|| (self.waits_after_restore().is_some() || self.marks.can_expire()).then_some(LEASE_MAX))
     }
 
     /// Whether there are sessions, including dead ones that are not swept yet.
@@ -243,6 +247,7 @@ impl Machine {
 
 impl StateMachine for Machine {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
+        let op = op.saturating_add(self.token_offset());
         assert!(op < OP_END, "op {op} is not below 2^53");
         if op <= self.applied {
             return Reply::Replayed.encode();
@@ -254,7 +259,10 @@ impl StateMachine for Machine {
                 self.assign();
                 reply
             }
-            Err(_) => Reply::Malformed,
+            Err(_) => match AddedOp::decode(command) {
+                Ok(AddedOp::RaiseTokens { floor }) => self.on_raise_tokens(floor),
+                Err(_) => Reply::Malformed,
+            },
         };
         let reply = reply.encode();
         self.hash.absorb(op, command, &reply);

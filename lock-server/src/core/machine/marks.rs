@@ -71,6 +71,11 @@ impl Marks {
         self.by_expiry.first().filter(|(expires_us, _)| *expires_us <= now_us).map(|(_, name)| name)
     }
 
+    /// Whether a mark waits for service time. Those of jobs with a schedule do not.
+    pub(super) fn can_expire(&self) -> bool {
+        self.first_due(u64::MAX - 1).is_some()
+    }
+
     /// The marks with this prefix behind a name.
     pub(super) fn behind(&self, prefix: &str, after: Option<&LockName>) -> impl Iterator<Item = &StoredMark> {
         let start = first_name(prefix, after.map_or(Unbounded, Excluded));

@@ -27,8 +27,8 @@
 //!
 //! **Locks.** An acquire that conflicts joins the end of the lock's queue. A change that frees the
 //! lock grants it to the head of the queue in the same op. Shared acquires wait behind an exclusive
-//! one. The fencing token of a grant is the number of the op that made it. A shared holder can
-//! become exclusive if no other session holds the lock or waits for it. Otherwise the upgrade is
+//! one. The fencing token of a grant is the number of the op that made it (see `tokens.rs`).
+//! A shared holder can become exclusive if no other session holds the lock or waits for it. Otherwise the upgrade is
 //! refused at once, because two holders that wait for each other to release would wait for ever.
 //!
 //! **Force.** An operator can take a lock by its fencing token. The lock stays blocked until its
@@ -103,6 +103,7 @@ mod steps;
 mod sweep;
 mod table;
 mod time;
+mod tokens;
 mod values;
 mod versioned;
 mod waits;
@@ -117,7 +118,7 @@ pub use compat::KeptCounts;
 pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
-pub use op::{FormatError, Op, Reply};
+pub use op::{AddedOp, FormatError, Op, Reply};
 pub(crate) use owners::{QUOTA_REFUSAL, quota_reached};
 pub(crate) use permits::PermitStatistics;
 pub use retained::RetainedCounts;

@@ -3,7 +3,7 @@
 //! Both consist of a byte for the format version and one postcard value. Logs and snapshots are
 //! read by later versions, so the enums are append-only: the number of a variant is its position.
 //! Tests compare their bytes with fixed values. Bytes that are not decoded completely are refused,
-//! so an op that this version knows only in part has no effect.
+//! so a member stops at an op that this version knows only in part.
 
 use lock_protocol::{
     BeginRun, Begun, DeletedMarks, EndRun, Evicted, FencingToken, ForceRelease, ForcedGrant, LockName, Mark, Marked,
@@ -15,8 +15,22 @@ use serde::{Deserialize, Serialize};
 
 /// The version byte before each op and reply.
 const FORMAT: u8 = 1;
+/// The version byte before an [`AddedOp`].
+const ADDED_FORMAT: u8 = 2;
 
-/// A command in the replicated log. Append-only.
+/// A command in the replicated log that came after [`Op`]. Append-only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedOp {
+    /// Makes all later fencing tokens greater than `floor`, and enables [`lock_protocol::CLOCK_REVISION`].
+    /// Reply: `Enabled`.
+    RaiseTokens {
+        /// A time of day in µs since 1970. A value of 2^52 or more raises nothing.
+        floor: u64,
+    },
+}
+
+/// A command in the replicated log. Programs match all its variants, so new ones belong in [`AddedOp`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Opens a session, or finds the live session with the same nonce. Reply: `Opened` or `Busy`.
@@ -153,7 +167,7 @@ pub enum Op {
     },
 }
 
-/// The reply to an op. Append-only.
+/// The reply to an op. Like [`Op`], it cannot grow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// To `Open` and `OpenWith`.
@@ -266,7 +280,7 @@ impl Op {
 
     /// The op as it is written to the log.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        encode(FORMAT, self)
     }
 
     /// Decodes an op. Allocates at most one megabyte and a small multiple of the input's size.
@@ -274,14 +288,29 @@ impl Op {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(bytes)
+        decode(FORMAT, bytes)
+    }
+}
+
+impl AddedOp {
+    /// The op as it is written to the log.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(ADDED_FORMAT, self)
+    }
+
+    /// Decodes an op.
+    ///
+    /// # Errors
+    /// See [`FormatError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        decode(ADDED_FORMAT, bytes)
     }
 }
 
 impl Reply {
     /// The reply as bytes.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        encode(FORMAT, self)
     }
 
     /// Decodes a reply.
@@ -289,19 +318,19 @@ impl Reply {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(bytes)
+        decode(FORMAT, bytes)
     }
 }
 
-fn encode(value: &impl Serialize) -> Vec<u8> {
+fn encode(format: u8, value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64);
-    bytes.push(FORMAT);
+    bytes.push(format);
     postcard::to_extend(value, bytes).expect("postcard fails only for sequences of unknown length")
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
+fn decode<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, FormatError> {
     match bytes.split_first() {
-        Some((&FORMAT, body)) => match postcard::take_from_bytes(body) {
+        Some((&found, body)) if found == format => match postcard::take_from_bytes(body) {
             Ok((value, [])) => Ok(value),
             _ => Err(FormatError::Damaged),
         },

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use lock_protocol::{Amounts, Command, LockName, Mode, Outcome, PERMIT_REVISION, SessionId, TEAM_REVISION};
+use lock_protocol::{
+    Amounts, CLOCK_REVISION, Command, LockName, Mode, Outcome, PERMIT_REVISION, SessionId, TEAM_REVISION,
+};
 
 use super::Machine;
 use super::limits::{PERMIT_ENTRIES, PLACE_ENTRIES};
@@ -59,6 +61,7 @@ impl Machine {
     /// The [`wire::REVISION`] that a member needs to execute the ops and read the snapshots (L36).
     pub fn needed_revision(&self) -> u32 {
         match () {
+            () if self.has_clock_tokens() => CLOCK_REVISION,
             () if self.has_teams_enabled => TEAM_REVISION,
             () if self.has_permits_enabled => PERMIT_REVISION,
             () => u32::from(self.has_published),

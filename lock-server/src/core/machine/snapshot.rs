@@ -19,7 +19,7 @@
 //!
 //! # Formats
 //!
-//! There are five formats, and a member writes the oldest one that can express the state. So members
+//! There are six formats, and a member writes the oldest one that can express the state. So members
 //! of two releases can work together and exchange snapshots, and a downgrade is possible, until a
 //! client uses a feature that needs the newer format. The state alone determines the format, so all
 //! members write the same bytes.
@@ -54,6 +54,7 @@ use super::sessions::{Session, Sessions};
 use super::statistics::Statistics;
 use super::table::Table;
 use super::time::ServiceTime;
+use super::tokens::FLOOR_END;
 use super::versioned::Object;
 use crate::mutant::{self, Mutant};
 
@@ -73,6 +74,8 @@ pub(super) enum Format {
     V8,
     /// Can also express the owners of sessions and marks, and the outcomes of runs.
     V9,
+    /// Can also express the offset of the tokens, which follows the numbers of permits and marks.
+    V10,
 }
 
 impl Format {
@@ -83,6 +86,7 @@ impl Format {
             Format::V7 => 7,
             Format::V8 => 8,
             Format::V9 => 9,
+            Format::V10 => 10,
         };
         let mut magic = [number; 8];
         magic[..7].copy_from_slice(&MAGIC_NAME);
@@ -90,7 +94,7 @@ impl Format {
     }
 
     fn of(magic: [u8; 8]) -> Result<Format, SnapshotError> {
-        [Format::V3, Format::V6, Format::V7, Format::V8, Format::V9]
+        [Format::V3, Format::V6, Format::V7, Format::V8, Format::V9, Format::V10]
             .into_iter()
             .find(|format| format.magic() == magic)
             .ok_or(SnapshotError::Magic)
@@ -143,6 +147,9 @@ impl Machine {
 
     /// The oldest format that can express the state.
     fn snapshot_format(&self) -> Format {
+        if self.has_clock_tokens() {
+            return Format::V10;
+        }
         if self.has_teams_enabled {
             return Format::V9;
         }
@@ -173,6 +180,9 @@ impl Machine {
         if format >= Format::V8 {
             let (permits, marks) = (self.semaphores.permits.len() as u64, self.mark_count() as u64);
             put(&mut bytes, &CountsRecord { permits, marks });
+        }
+        if format >= Format::V10 {
+            put(&mut bytes, &self.token_offset());
         }
         bytes
     }
@@ -226,6 +236,8 @@ impl Machine {
         let format = Format::of(*magic)?;
         let header: HeaderRecord = take(&mut rest)?;
         let counts: CountsRecord = if format >= Format::V8 { take(&mut rest)? } else { CountsRecord::default() };
+        let token_offset: Option<u64> = (format >= Format::V10).then(|| take(&mut rest)).transpose()?;
+        check(token_offset < Some(header.applied.min(FLOOR_END)), "the offset of its tokens is too large")?;
         check(header.applied < 1 << 53, "its op number is too large")?;
         let time = ServiceTime(header.time_us);
         check(may_wait(opens_from_us, time, header.sessions), "it waits after a restore, and has sessions")?;
@@ -235,14 +247,14 @@ impl Machine {
         for _ in 0..header.sessions {
             let mut record = match format {
                 Format::V3 => SessionRecordV6::from(take::<SessionRecordV3>(&mut rest)?),
-                Format::V6 | Format::V7 | Format::V8 | Format::V9 => take(&mut rest)?,
+                Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 => take(&mut rest)?,
             };
             let v3 = &mut record.v3;
             check(last < Some(v3.id), "sessions are out of order")?;
             last = Some(v3.id);
             forced.extend(std::mem::take(&mut v3.forced).into_iter().map(|forced| (v3.id, forced)));
             let (id, mut session) = record.check(&header)?;
-            if format == Format::V9 {
+            if format >= Format::V9 {
                 let OwnerRecord { owner, parent, is_evicted } = take(&mut rest)?;
                 check(parent < Some(id), "a session is older than its parent")?;
                 (session.owner, session.parent, session.is_evicted) =
@@ -258,7 +270,7 @@ impl Machine {
             let (name, lock) = match format {
                 Format::V3 => take::<LockRecord<WaiterRecordV3>>(&mut rest)?.check(&header, &mut sessions)?,
                 Format::V6 => take::<LockRecord<WaiterRecordV6>>(&mut rest)?.check(&header, &mut sessions)?,
-                Format::V7 | Format::V8 | Format::V9 => {
+                Format::V7 | Format::V8 | Format::V9 | Format::V10 => {
                     take::<LockRecordV7>(&mut rest)?.check(&header, &mut sessions)?
                 }
             };
@@ -292,6 +304,7 @@ impl Machine {
         *self = Machine {
             limits: Limits { entries: self.limits.entries, ..header.limits },
             applied: header.applied,
+            token_offset,
             hash: RunningHash(header.hash),
             time,
             opens_from_us,
@@ -324,9 +337,11 @@ impl Object<SessionId> for Session {
         }
         match format {
             Format::V3 => put(bytes, &v3),
-            Format::V6 | Format::V7 | Format::V8 | Format::V9 => put(bytes, &SessionRecordV6::of(v3, self)),
+            Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 => {
+                put(bytes, &SessionRecordV6::of(v3, self))
+            }
         }
-        if format == Format::V9 {
+        if format >= Format::V9 {
             put(bytes, &OwnerRecord { owner: self.owner.clone(), parent: self.parent, is_evicted: self.is_evicted });
         }
     }
@@ -341,7 +356,7 @@ impl Object<LockName> for Lock {
         match format {
             Format::V3 => put(bytes, &LockRecord::of(name, self, WaiterRecordV3::of)),
             Format::V6 => put(bytes, &LockRecord::of(name, self, WaiterRecordV6::of)),
-            Format::V7 | Format::V8 | Format::V9 => put(bytes, &LockRecordV7::of(name, self)),
+            Format::V7 | Format::V8 | Format::V9 | Format::V10 => put(bytes, &LockRecordV7::of(name, self)),
         }
     }
 }

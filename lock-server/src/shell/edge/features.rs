@@ -5,18 +5,20 @@
 //! `rsm` excludes a member that later appears with an older revision.
 //!
 //! A cluster whose first members all have this version has no earlier one to go back to, so it
-//! records the revision at once.
+//! records the revision at once. In any other cluster, only the operator enables a revision from 7 on.
 
 use std::time::{Duration, Instant};
 
-use lock_protocol::{PERMIT_REVISION, Refusal, TEAM_REVISION};
+use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, Level, PERMIT_REVISION, Refusal, TEAM_REVISION};
 use rsm::{Handle, MemberId};
 use tokio::sync::watch;
 
 use super::Edge;
+use super::access::Action;
 use super::service::Service;
-use crate::core::machine::{Machine, Op};
-use crate::shell::application::Pulse;
+use crate::core::machine::{AddedOp, Machine, Op};
+use crate::core::primary::answers;
+use crate::shell::application::{LockApplication, Pulse};
 
 /// How long the first use waits for a member to connect.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -37,6 +39,9 @@ pub(crate) async fn enable_in_new_cluster(handle: Handle, mut pulse: watch::Rece
 
 /// See [`rsm::Application::revision_of_command`].
 pub(crate) fn revision_of_command(machine: &Machine, command: &[u8]) -> u32 {
+    if let Ok(AddedOp::RaiseTokens { .. }) = AddedOp::decode(command) {
+        return CLOCK_REVISION;
+    }
     if machine.needed_revision() >= TEAM_REVISION {
         return TEAM_REVISION;
     }
@@ -47,11 +52,23 @@ pub(crate) fn revision_of_command(machine: &Machine, command: &[u8]) -> u32 {
     }
 }
 
+/// The oldest version of the server that has this revision.
+pub(crate) fn first_version_with(revision: u32) -> &'static str {
+    match revision {
+        0 => "0.1.0",
+        1..PERMIT_REVISION => "0.1.1",
+        PERMIT_REVISION..TEAM_REVISION => "0.1.2",
+        TEAM_REVISION => "0.1.3",
+        CLOCK_REVISION.. => "0.1.4",
+    }
+}
+
 impl Edge {
     /// Whether the cluster began with this revision or has had an op of it, so that such an op prevents
     /// no downgrade.
     pub(super) fn uses_revision(&self, revision: u32) -> bool {
-        self.pulse.borrow().revision >= revision || self.handle.founding_revision() >= Some(revision)
+        self.pulse.borrow().revision >= revision
+            || (revision <= TEAM_REVISION && self.handle.founding_revision() >= Some(revision))
     }
 
     /// Whether an op of this revision may enter the log now.
@@ -69,6 +86,34 @@ impl Edge {
 }
 
 impl Service {
+    pub(super) async fn on_added(&self, call: AddedCall) -> Result<AddedAnswer, Refusal> {
+        match call {
+            AddedCall::Level => self.level().await.map(AddedAnswer::Level),
+            AddedCall::Upgrade => self.upgrade().await.map(AddedAnswer::Level),
+            _ => Err(Refusal::Invalid("this member does not know the call".into())),
+        }
+    }
+
+    async fn level(&self) -> Result<Level, Refusal> {
+        let _turn = self.query_turn().await;
+        let level = self.edge.handle.visit(|application: &mut LockApplication| application.level()).await;
+        level.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
+    }
+
+    async fn upgrade(&self) -> Result<Level, Refusal> {
+        self.caller.may(Action::Members, "")?;
+        self.check_revision(CLOCK_REVISION, "the new features").await?;
+        match self.level().await? {
+            level if level.has_clock_tokens => return Ok(level),
+            level if level.can_upgrade => {}
+            _ => return Err(Refusal::Invalid("the primary has the setting tokens = counter; remove it first".into())),
+        }
+        let raise = AddedOp::RaiseTokens { floor: self.edge.handle.majority_time_us() };
+        self.edge.handle.submit(raise.encode(), false).await.map_err(answers::refusal_of)?;
+        tracing::warn!(client = %self.caller, "an operator has enabled clock tokens: older versions refuse this cluster");
+        self.level().await
+    }
+
     /// Returns [`Refusal::Invalid`] if a member may not know the ops of this revision. `features` names
     /// them for people, in the plural.
     pub(super) async fn check_revision(&self, revision: u32, features: &str) -> Result<(), Refusal> {

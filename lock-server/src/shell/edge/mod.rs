@@ -16,7 +16,8 @@ mod sessions;
 
 use std::sync::Arc;
 
-use lock_protocol::{About, LockCallbackClient, LockService, Refusal, SessionId};
+use futures::{FutureExt, TryFutureExt};
+use lock_protocol::{About, Extended, LockCallbackClient, LockService, Refusal, SessionId};
 use rsm::Handle;
 use rsm_service::{Clients, ConnectionCounters, MemberWatch, TurnedAway, answer_calls};
 use tarpc::server::Serve;
@@ -133,7 +134,12 @@ impl Clients for Edge {
         let answer = |context, request, call| {
             let (edge, visitor) = (Arc::clone(self), Arc::clone(&visitor));
             let service = Service { edge, visitor, caller: caller.clone(), names: names.clone(), call };
-            service.serve().serve(context, request)
+            match request {
+                Extended::Base(request) => service.serve().serve(context, request).map_ok(Extended::Base).left_future(),
+                Extended::Added(call) => {
+                    Box::pin(async move { Ok(Extended::Added(service.on_added(call).await)) }).right_future()
+                }
+            }
         };
         answer_calls(connection, &self.connections, present, answer).await;
     }

@@ -4,6 +4,8 @@ rsm_service::families! {
     TERMS: Counter "terms_total" "Number of times that the member began to serve as primary.";
     SESSIONS: Gauge "sessions" "Sessions, including those that have ended and are not cleaned up yet.";
     SHORTEST_LEASE: Gauge "shortest_lease_seconds" "Shortest lease of all sessions, or 0 without sessions.";
+    CLOCK_TOKENS: Gauge "clock_tokens" "1 if each view raises the fencing tokens to the time of day.";
+    TOKENS_AHEAD: Gauge "tokens_ahead_seconds" "Time by which the newest fencing token is ahead of the majority's clocks, or 0; only from the primary.";
     LOCKS: Gauge "locks" "Locks that are held or waited for.";
     WAITERS: Gauge "waiters" "Acquires that wait, over all locks.";
     DEAD_SESSIONS: Gauge "dead_sessions" "Dead sessions with retained locks, by what these wait for: the end of a lock delay, the end of a recovery, or a session that can recover them.";

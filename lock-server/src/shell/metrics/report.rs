@@ -40,6 +40,8 @@ struct MachineReport {
     locks: usize,
     retained: RetainedCounts,
     terms: u64,
+    has_clock_tokens: bool,
+    newest_token: u64,
     semaphores: (usize, PermitCounts),
     marks: usize,
     oldest_permit_wait: Duration,
@@ -56,6 +58,8 @@ impl Families for LockFamilies {
                 locks: application.machine().lock_count(),
                 retained: application.machine().retained_counts(),
                 terms: application.terms(),
+                has_clock_tokens: application.machine().has_clock_tokens(),
+                newest_token: application.machine().applied(),
                 semaphores: application.machine().semaphore_counts(),
                 marks: application.machine().mark_count(),
                 oldest_permit_wait: application.machine().oldest_permit_wait(),
@@ -66,14 +70,21 @@ impl Families for LockFamilies {
                 timeout(VISIT_TIMEOUT, oldest_revoke(handle)),
                 timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources))
             );
+            let mut pulse = *self.pulse.borrow();
             if let Ok(Some(report)) = report {
                 machine(page, &report);
+                page.value(&CLOCK_TOKENS, u8::from(report.has_clock_tokens));
+                let time_us = (report.has_clock_tokens && pulse.serving.is_some()).then(|| handle.majority_time_us());
+                let ahead_us = time_us.map_or(0, |time_us| report.newest_token.saturating_sub(time_us));
+                page.value(&TOKENS_AHEAD, Duration::from_micros(ahead_us).as_secs());
+                // The ticker also has a lease while only marks wait for service time.
+                pulse.shortest_lease.take_if(|_| report.sessions == 0);
             }
             if let Ok(Some(oldest)) = oldest {
                 page.value(&OLDEST_REVOKE, oldest.as_secs_f64());
             }
-            page.value(&SHORTEST_LEASE, self.pulse.borrow().shortest_lease.unwrap_or_default().as_secs_f64());
-            let term = self.pulse.borrow().serving.map(|serving| serving.term);
+            page.value(&SHORTEST_LEASE, pulse.shortest_lease.unwrap_or_default().as_secs_f64());
+            let term = pulse.serving.map(|serving| serving.term);
             page.labelled(&JOBS, "state", self.jobs.counts(handle, term).await.into_iter().flatten());
             if let Ok(Some(usage)) = usage {
                 usage.write(page);
@@ -132,6 +143,7 @@ fn machine(page: &mut Page, report: &MachineReport) {
         marks,
         oldest_permit_wait,
         permits,
+        ..
     } = report;
     page.value(&TERMS, terms);
     page.value(&SESSIONS, sessions);

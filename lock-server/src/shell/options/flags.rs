@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use rsm_service::{CertsFlags, ServeFlags, path};
 
+use crate::shell::options::creation::{Creation, Tokens};
 use crate::shell::program::restore::{RestoreFlags, ShowFlags};
 
 /// Run a member of a Plumeria cluster, a replicated lock service.
@@ -23,6 +24,8 @@ pub(crate) struct Flags {
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) serve: ServeFlags,
+    #[command(flatten)]
+    pub(crate) creation: Creation,
 }
 
 #[derive(Debug, Subcommand)]
@@ -76,6 +79,10 @@ pub(crate) struct DevFlags {
     /// the command's status.
     #[arg(long, value_name = "CMD")]
     pub(crate) exec: Option<String>,
+    /// Fencing tokens of a new cluster. With counter, they begin at 1 at each start, so a database that
+    /// has seen earlier tokens refuses them [default: clock].
+    #[arg(long, value_name = "clock|counter")]
+    pub(crate) tokens: Option<Tokens>,
     /// Restart a member when it dies.
     #[arg(long)]
     pub(crate) restart: bool,

@@ -71,7 +71,9 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
 impl Cluster {
     async fn run(&mut self, flags: &DevFlags, signals: &mut StopSignals) -> Result<ExitCode, String> {
         for id in 1..=self.endpoints.len() {
-            self.processes.start(&PROGRAM, &format!("member {id}"), self.arguments(id))?;
+            let mut arguments = self.arguments(id);
+            arguments.extend(flags.tokens.map(|tokens| format!("--tokens={tokens}")));
+            self.processes.start(&PROGRAM, &format!("member {id}"), arguments)?;
         }
         let statuses = tokio::select! {
             statuses = self.wait_until_all_serve() => statuses?,

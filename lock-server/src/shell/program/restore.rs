@@ -8,8 +8,8 @@
 //!
 //! - the op of the backup, and the highest op in each old store that the operator names. These
 //!   stores know the grants after the backup.
-//! - the time of this host in µs since 1970. A cluster begins at op 1 or, if it was restored, at
-//!   the time of its restore. It executes less than a million ops per second, so its ops stay below
+//! - the time of this host in µs since 1970. A cluster's numbers jump at most to the time of
+//!   day. It executes less than a million ops per second, so its ops stay below
 //!   the time. If the clock is right, no old store is needed.
 //! - `--token-floor`, for an operator who knows that the clock is wrong.
 //!
@@ -47,8 +47,9 @@ use lock_protocol::{BackupHeader, Listed, Listing, LockEntry, LockName, Mark, PA
 use rsm::{Kind, StateMachine};
 use rsm_service::{ServeFlags, make_new_files_private, path};
 
-use crate::core::machine::{Machine, Op};
+use crate::core::machine::{AddedOp, Machine, Op};
 use crate::shell::backup::now_us;
+use crate::shell::options::creation::Creation;
 use crate::shell::options::settings;
 use crate::shell::program::PROGRAM;
 
@@ -80,6 +81,8 @@ pub(crate) struct RestoreFlags {
     max_lease: Duration,
     #[command(flatten)]
     serve: ServeFlags,
+    #[command(flatten)]
+    creation: Creation,
 }
 
 /// `lock-server show`.
@@ -119,21 +122,29 @@ pub(crate) fn show(flags: &ShowFlags) -> ExitCode {
 }
 
 fn restored(flags: RestoreFlags) -> Result<String, String> {
-    let RestoreFlags { file, config, old_data_dir, token_floor, max_lease, serve } = flags;
-    let (settings, _) = settings::resolve(serve, config)?;
+    let RestoreFlags { file, config, old_data_dir, token_floor, max_lease, serve, creation } = flags;
+    let (settings, admission) = settings::resolve(serve, creation, config)?;
     make_new_files_private();
     let (bytes, at) = file.as_ref().map_or_else(
         || Ok((nothing(), "an empty state".to_owned())),
         |file| read(file).map(|bytes| (bytes, file.display().to_string())),
     )?;
     let (header, state) = BackupHeader::read(&bytes).map_err(|error| format!("{at}: {error}"))?;
-    let old_ops = old_data_dir.iter().map(|dir| rsm::highest_op(dir).map_err(|error| error.to_string()));
+    let old_ops = old_data_dir.iter().map(|dir| highest_token(dir));
     let old_op = old_ops.collect::<Result<Vec<_>, _>>()?.into_iter().max().unwrap_or_default();
+    let mut old = Machine::default();
+    old.restore(state).map_err(|problem| format!("{at}: {problem}"))?;
+    let old_op = old_op.max(old.applied());
+    drop(old);
     let op = last_op_before(&header, old_op, token_floor, now_us())?;
     let mut machine = Machine::restored(state, op, max_lease).map_err(|problem| format!("{at}: {problem}"))?;
     // Like any new cluster, it has all features, even while a member is down.
     let op = op + 1;
-    machine.apply(op, &Op::EnableTeams.encode());
+    let has_clock_tokens = admission.creation.wants_clock_tokens();
+    machine.apply(
+        op,
+        &if has_clock_tokens { AddedOp::RaiseTokens { floor: 0 }.encode() } else { Op::EnableTeams.encode() },
+    );
     let node = &settings.node;
     let cluster = rsm::make_restored_store(node, op, &machine.snapshot()).map_err(|error| error.to_string())?;
     let wait = humantime::format_duration(machine.waits_after_restore().unwrap_or_default());
@@ -152,6 +163,13 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
         node.cluster,
         node.member,
     ))
+}
+
+/// Returns a number that no token in this data directory exceeds.
+fn highest_token(dir: &Path) -> Result<u64, String> {
+    let stored = rsm::read_store(dir).map_err(|error| error.to_string())?;
+    let offset = Machine::token_offset_in(&stored).map_err(|problem| format!("{}: {problem}", dir.display()))?;
+    Ok(rsm::highest_op(dir).map_err(|error| error.to_string())?.saturating_add(offset))
 }
 
 /// Returns the backup of an empty cluster.

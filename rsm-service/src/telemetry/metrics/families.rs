@@ -20,6 +20,8 @@ families! {
     SERVING: Gauge "serving" "1 if the member serves: as a primary that answers, or as a backup that hears from one.";
     READY: Gauge "ready" "1 if /readyz answers 200.";
     ROLE: Gauge "role" "1 for the member's role in its view, 0 for the others.";
+    CLUSTER_INFO: Gauge "cluster_info" "Always 1. The label has the cluster's id, which changes when a cluster is created or restored.";
+    LOST_COMMITS: Gauge "lost_commits" "1 if the member has found since its start that the cluster has lost committed entries.";
     VIEW: Gauge "view" "Number of the last view that the member knows; 0 before the cluster is bootstrapped.";
     VIEW_CHANGES: Counter "view_changes_total" "Views that the member has learned of.";
     MEMBERS: Gauge "members" "Members of the view: in sync, syncing, learners, and those that this member has not heard for 10 s.";

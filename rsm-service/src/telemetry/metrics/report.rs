@@ -126,6 +126,12 @@ impl<F: Families> Probe<F> {
         let role = own_role(&status);
         page.value(&SERVING, u8::from(status.serving));
         page.labelled(&ROLE, "role", ROLES.map(|(other, name)| (name, u8::from(other == role))));
+        page.labelled(
+            &CLUSTER_INFO,
+            "cluster_id",
+            status.view.iter().map(|view| (format!("{:032x}", view.cluster.0), 1)),
+        );
+        page.value(&LOST_COMMITS, u8::from(handle.lost_commit().is_some()));
         page.value(&VIEW, view_number(&status));
         page.value(&VIEW_CHANGES, statistics.views);
         page.labelled(&MEMBERS, "standing", members(handle, &status, &self.watch));

@@ -29,6 +29,11 @@ const BOOTSTRAP_PATIENCE: u64 = 20;
 const JOIN_PATIENCE: u64 = 2;
 
 impl<M: StateMachine> Replica<M> {
+    /// Lets this member only join an existing cluster. A new one needs all members, so none is created.
+    pub(crate) fn forbid_bootstrap(&mut self) {
+        self.may_bootstrap = false;
+    }
+
     pub(super) fn tick_bootstrap(&mut self, now: Micros, out: &mut Output) {
         let retransmit = self.settings.timing.retransmit;
         let own = self.settings.founding.clone();
@@ -87,7 +92,7 @@ impl<M: StateMachine> Replica<M> {
     fn bootstrap_if_all_agree(&mut self, now: Micros, out: &mut Output) {
         let own = &self.settings.founding;
         let me = self.identity;
-        if self.creator() != Some(me.member) {
+        if self.creator() != Some(me.member) || !self.may_bootstrap {
             return;
         }
         let Role::Bootstrapping(bootstrap) = &self.role else { return };
@@ -151,6 +156,7 @@ impl<M: StateMachine> Replica<M> {
         let is_first = view.number == 1 && self.creator() == Some(from.member);
         if !same_members
             || !is_first
+            || !self.may_bootstrap
             || !view.is_well_formed()
             || !view.lists(self.identity.member, self.identity.incarnation)
         {
@@ -228,7 +234,11 @@ impl<M: StateMachine> Replica<M> {
         if 2 * witnesses >= own.members.len() {
             return format!("{witnesses} of {} members are witnesses: fewer than half may be", own.members.len());
         }
-        if silent.is_empty() {
+        if silent.is_empty() && !self.may_bootstrap {
+            "the data directories of all members are empty, and no-bootstrap forbids a new cluster: check the volumes, \
+             or restore a backup; for a first start, leave out no-bootstrap"
+                .into()
+        } else if silent.is_empty() {
             "all members are new: creating the cluster".into()
         } else {
             format!(

@@ -109,12 +109,19 @@ impl<M: StateMachine> Replica<M> {
         if self.is_witness() {
             return; // A witness has no state (S13).
         }
-        while self.state.executed < self.log.commit() {
+        while self.state.executed < self.log.commit() && self.state.machine.unknown_op().is_none() {
             let Some(entry) = self.log.next(self.state.executed).cloned() else { break };
             if entry.viewstamp > self.log.commit() {
                 break;
             }
             self.execute_entry(&entry, out);
+            if let Some(op) = self.state.machine.unknown_op() {
+                let line = format!(
+                    "op {op} is committed, but this version does not know it: start this member with the newest \
+                     version that has run in the cluster"
+                );
+                return self.fail(line, out);
+            }
         }
         self.serve_if_barrier_is_executed(out);
     }
@@ -126,6 +133,9 @@ impl<M: StateMachine> Replica<M> {
         {
             for (op, command) in (entry.first_op()..).zip(commands) {
                 let answer = self.state.machine.apply(op, command);
+                if self.state.machine.unknown_op().is_some() {
+                    return;
+                }
                 if let Role::Primary(primary) = &mut self.role
                     && let Some(tag) = primary.tags.remove(&op)
                 {

@@ -103,6 +103,8 @@ pub struct Replica<M> {
 
     /// The proposed view 1 of a new cluster, until it is decided.
     bootstrap_view: Option<View>,
+    /// Whether this member proposes and stores a view 1.
+    may_bootstrap: bool,
     /// Promises, votes and the last decided view. `None` until this member knows a decided view.
     paxos: Option<paxos::Node<View>>,
     /// Last view of this run that listed this store. If a later view replaces the store, the member

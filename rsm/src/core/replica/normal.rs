@@ -215,6 +215,11 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.hear_primary(now);
+        let base = self.log.base();
+        let mut theirs = entries.iter().map(|entry| entry.viewstamp).chain([previous]);
+        if let Some(conflicting) = theirs.find(|theirs| theirs.view > base.view && theirs.op <= base.op) {
+            return self.fail_for_lost_entries(conflicting, out);
+        }
         // Entries up to the start of this log are committed, so the primary's log has them too.
         if !self.log.contains(previous) && previous.op > self.log.base().op {
             let view = self.view_number();
@@ -271,18 +276,22 @@ impl<M: StateMachine> Replica<M> {
     /// Removes the entries above a viewstamp, because the primary's log has others there.
     fn cut_after(&mut self, viewstamp: Viewstamp, conflicting: Viewstamp, out: &mut Output) -> Option<()> {
         if viewstamp.op < self.state.executed().op {
-            self.fail(
-                format!(
-                    "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops",
-                    self.state.executed()
-                ),
-                out,
-            );
+            self.fail_for_lost_entries(conflicting, out);
             return None;
         }
         self.log.truncate_after(viewstamp);
         self.persist(Record::TruncateAfter { op: viewstamp.op }, out);
         Some(())
+    }
+
+    fn fail_for_lost_entries(&self, conflicting: Viewstamp, out: &mut Output) {
+        let line = format!(
+            "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops: \
+             committed entries are lost, probably because another member started from an older copy of its data; \
+             check the data that the locks protect, and start this member with an empty directory",
+            self.state.executed()
+        );
+        self.fail(line, out);
     }
 
     /// Acknowledges the log to the primary, if there is more to acknowledge than last time.

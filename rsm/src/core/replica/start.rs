@@ -64,6 +64,7 @@ impl<M: StateMachine> Replica<M> {
             random: Random::new(seed),
             role: Role::Outsider { asked_at: None, refused: None },
             bootstrap_view: control.founding,
+            may_bootstrap: true,
             paxos: control.config.map(|config| paxos::Node::new(identity.member.0, identity.incarnation.0, config)),
             listed_in: None,
             contacts: Contacts::default(),

@@ -1,11 +1,11 @@
-//! What a member reports about itself. No decision depends on it.
+//! What a member reports about itself. No decision of the protocol depends on it.
 
 use std::collections::BTreeMap;
 
 use super::Replica;
 use super::normal::has_room;
 use super::roles::Role;
-use crate::{StateMachine, Status, View};
+use crate::{StateMachine, Status, View, Viewstamp};
 
 impl Status {
     /// Whether the view lists this member's store as in sync. It does not while the store is new,
@@ -36,6 +36,17 @@ impl<M: StateMachine> Replica<M> {
         let has_changed = !is_same_view || *status != next;
         *status = Status { view, ..next };
         has_changed
+    }
+
+    /// The number of the view, if this member is its primary and accepts commands.
+    pub(crate) fn served_view(&self) -> Option<u64> {
+        matches!(&self.role, Role::Primary(primary) if primary.is_serving).then(|| self.view_number())
+    }
+
+    /// Whether the committed log has passed this entry without containing it. An entry that a snapshot
+    /// covers does not count as lost.
+    pub(crate) fn has_lost(&self, entry: Viewstamp) -> bool {
+        self.log.commit() >= entry && self.log.base().op <= entry.op && !self.log.contains(entry)
     }
 
     fn status_without_view(&self) -> Status {

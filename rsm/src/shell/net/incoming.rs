@@ -151,7 +151,10 @@ impl Incoming {
         while let Some(message) = messages.next().await {
             match message {
                 Ok(_) if self.is_outdated(from) => break,
-                Ok((cluster, message)) => self.context.deliver(cluster, from, message),
+                Ok((cluster, message, reading)) => {
+                    self.context.clocks.note(from.member, &reading);
+                    self.context.deliver(cluster, from, message);
+                }
                 Err(error) if is_gone(&error) => return Ok(()),
                 Err(error) => return Err(PeerError::Garbage { member: from.member, problem: chain(&error) }),
             }

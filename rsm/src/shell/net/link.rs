@@ -23,11 +23,12 @@ use wire::{Endpoint, Expected, Hello, Role, Tls};
 
 use crate::shell::break_point::{BreakPoint, BreakPoints};
 use crate::shell::inbox::{Inbox, Request};
+use crate::shell::net::clocks::Clocks;
 use crate::shell::net::outbox::{Outbox, REVISION_MIN, StreamEnd};
 use crate::shell::net::peers::{Peer, Peers};
 use crate::shell::net::revisions::Revisions;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
-use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View};
+use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View, ViewStart};
 
 /// Maximum number of unanswered calls.
 const CALLS_MAX: usize = 8;
@@ -71,6 +72,7 @@ pub(crate) struct LinkContext {
     pub(crate) break_points: Arc<BreakPoints>,
     pub(crate) peers: Peers,
     pub(crate) revisions: Revisions,
+    pub(crate) clocks: Clocks,
     /// The last view in which this member has served. A majority has stored it.
     pub(crate) serving_view: Mutex<Option<View>>,
     pub(crate) tls: Option<Tls>,
@@ -188,6 +190,11 @@ impl Links {
 
     pub(crate) fn revisions(&self) -> &Revisions {
         &self.context.revisions
+    }
+
+    pub(crate) fn view_start(&self, view: &View) -> ViewStart {
+        let majority_time_us = self.context.clocks.majority_time_us(view, self.context.identity().member);
+        ViewStart { majority_time_us, lowest_revision: self.revisions().lowest() }
     }
 
     pub(crate) fn set_serving_view(&self, view: &View) {

@@ -1,5 +1,6 @@
 //! Connections between members.
 
+pub(crate) mod clocks;
 pub(crate) mod incoming;
 pub(crate) mod link;
 pub(crate) mod outbox;

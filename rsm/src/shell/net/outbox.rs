@@ -19,11 +19,12 @@ use wire::Connection;
 
 use crate::core::limits::MESSAGE_MAX_BYTES;
 use crate::shell::inbox::size_bytes;
+use crate::shell::net::clocks::time_of_day_us;
 use crate::{Envelope, Incarnation};
 
 /// First [`wire::REVISION`] whose members accept [`MESSAGES_FOLLOW`].
 pub(crate) const REVISION_MIN: u32 = 2;
-/// An empty frame. After it, each frame is a cluster's id and a message, and there are no answers.
+/// An empty frame. After it, each frame is a cluster's id, a message and the sender's time, and there are no answers.
 pub(crate) const MESSAGES_FOLLOW: [u8; 4] = [0; 4];
 /// Maximum number of waiting messages. More are dropped.
 const WAITING_MAX_MESSAGES: usize = 1024;
@@ -192,7 +193,8 @@ impl MessageStream {
     }
 
     fn add(&mut self, envelope: &Envelope) {
-        if let Err(error) = wire::add_frame(&mut self.frames, &(envelope.cluster, &envelope.message)) {
+        if let Err(error) = wire::add_frame(&mut self.frames, &(envelope.cluster, &envelope.message, time_of_day_us()))
+        {
             tracing::warn!(%error, "dropped a message that does not fit into a frame");
         }
     }

@@ -65,6 +65,11 @@ impl Revisions {
         }
     }
 
+    /// See [`crate::ViewStart::lowest_revision`].
+    pub(super) fn lowest(&self) -> u32 {
+        self.members.lock().values().map(|seen| seen.first).fold(wire::REVISION, u32::min)
+    }
+
     pub(super) fn current(&self, member: MemberId) -> Option<u32> {
         self.members.lock().get(&member)?.current
     }

@@ -42,6 +42,7 @@ fn context_of(member: u64, cluster: u128) -> (Arc<LinkContext>, Receiver<Request
         break_points: Arc::new(BreakPoints::default()),
         peers: Peers::default(),
         revisions: Default::default(),
+        clocks: Default::default(),
         serving_view: Default::default(),
         tls: None,
     };

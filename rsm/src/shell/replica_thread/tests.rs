@@ -78,6 +78,7 @@ fn bench_of(slots: Vec<Slot>) -> Bench {
         break_points: Arc::clone(&break_points),
         peers: Peers::default(),
         revisions: Default::default(),
+        clocks: Default::default(),
         serving_view: Default::default(),
         tls: None,
     };

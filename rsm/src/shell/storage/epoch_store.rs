@@ -53,6 +53,10 @@ impl RecordStore for EpochStore {
         self.0.set(control)
     }
 
+    fn require_revision(&mut self, revision: u32) -> Result<(), nvm_log::Error> {
+        self.0.require_revision(revision)
+    }
+
     fn write_snapshot_part(&mut self, _: Viewstamp, _: u64, _: &[u8]) -> Result<(), nvm_log::Error> {
         Ok(())
     }

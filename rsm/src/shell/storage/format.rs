@@ -11,11 +11,13 @@
 //!             2  incarnation (16 bytes), postcard of Control
 //!             3  incarnation (16 bytes), postcard of (Option<Mirror>, Control)
 //!             4  memory number (8 bytes, little endian)
+//!             5  needed revision (4 bytes, little endian), a control record of version 1, 2 or 3
 //! snapshot  tag 1; the bytes of the state machine
 //! ```
 //!
 //! The mode `epoch-ss` uses version 2. The mode `ring` uses version 3 on the disk and version 4 in
-//! the shared memory. The other modes use version 1.
+//! the shared memory. The other modes use version 1. Version 5 encloses the record as soon as the
+//! store needs revision 7 or a later one.
 
 use nvm_log::Frame;
 use serde::{Serialize, Serializer};
@@ -31,6 +33,9 @@ const CONTROL_VERSION: u8 = 1;
 const LIFE_VERSION: u8 = 2;
 const MIRRORED_LIFE_VERSION: u8 = 3;
 const MEMORY_VERSION: u8 = 4;
+const MARKED_VERSION: u8 = 5;
+/// First [`wire::REVISION`] whose programs read a control record that names a revision.
+pub(crate) const MARKED_REVISION_MIN: u32 = 7;
 
 /// Why stored bytes cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -160,8 +165,26 @@ pub(crate) fn control_of(blob: &[u8]) -> Result<Control, FormatError> {
     decode_control(versioned(blob, CONTROL_VERSION)?)
 }
 
-/// Checks the version and returns the rest.
+/// The revision that a control record names, or 0, and the record without it.
+pub(crate) fn split_revision(blob: &[u8]) -> (u32, &[u8]) {
+    let marked = blob.strip_prefix(&[MARKED_VERSION]).and_then(<[u8]>::split_first_chunk);
+    marked.map_or((0, blob), |(revision, rest)| (u32::from_le_bytes(*revision), rest))
+}
+
+/// Adds a revision to a control record, if the programs of that revision can read it.
+pub(crate) fn with_revision(revision: u32, blob: &[u8]) -> Vec<u8> {
+    match revision {
+        ..MARKED_REVISION_MIN => blob.to_vec(),
+        _ => [&[MARKED_VERSION][..], &revision.to_le_bytes(), blob].concat(),
+    }
+}
+
+/// Checks the revision and the version, and returns the rest.
 fn versioned(blob: &[u8], known: u8) -> Result<&[u8], FormatError> {
+    let (revision, blob) = split_revision(blob);
+    if revision > wire::REVISION {
+        return Err(FormatError::Version { what: "log", found: revision.into(), known: wire::REVISION.into() });
+    }
     let (version, rest) = blob.split_first().ok_or_else(malformed_control)?;
     match *version {
         version if version == known => Ok(rest),
@@ -190,6 +213,15 @@ fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_control_record_opens_only_if_this_program_has_its_revision() {
+        let plain = control_blob(&Control::default());
+        assert_eq!(with_revision(6, &plain), plain, "version 0.1.3 must read it");
+        assert_eq!(with_revision(7, &plain), [5, 7, 0, 0, 0, 1, 0, 0]);
+        assert_eq!(control_of(&with_revision(7, &plain)), Ok(Control::default()));
+        assert!(matches!(control_of(&with_revision(wire::REVISION + 1, &plain)), Err(FormatError::Version { .. })));
+    }
     use crate::{ClusterId, Incarnation, Kind, MemberId, Slot, SlotState, View};
 
     fn stamp(view: u64, op: u64) -> Viewstamp {

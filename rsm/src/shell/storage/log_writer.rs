@@ -6,6 +6,7 @@
 //! data again, because it has it in memory.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
@@ -60,7 +61,7 @@ impl<S: RecordStore> Writer<S> {
                 is_sent
             }
             Writer::Inline(writer, _) => {
-                let result = writer.carry_out(records, |told| inbox.note_told(told));
+                let result = mark(writer, inbox).and_then(|()| writer.carry_out(records, |told| inbox.note_told(told)));
                 records.clear();
                 result.map_err(|error| inbox.fail(fault_line(&error))).is_ok()
             }
@@ -143,7 +144,9 @@ pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver
         if inbox.ending() == Ending::Abrupt {
             return;
         }
-        if let Err(error) = writer.carry_out(&records, |told| inbox.set_told(told)) {
+        if let Err(error) =
+            mark(&mut writer, inbox).and_then(|()| writer.carry_out(&records, |told| inbox.set_told(told)))
+        {
             inbox.fail(fault_line(&error));
             return;
         }
@@ -153,6 +156,11 @@ pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver
         }
     }
     finish(writer, inbox);
+}
+
+/// Records the needed revision. The replica thread raises it before it passes on the records that need it.
+fn mark<S: RecordStore>(writer: &mut RecordWriter<S>, inbox: &Inbox) -> Result<(), nvm_log::Error> {
+    writer.require_revision(inbox.needed_revision.load(Ordering::SeqCst))
 }
 
 /// Checks a part of the store, and reports damage to the replica thread.

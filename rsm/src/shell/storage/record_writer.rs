@@ -149,10 +149,22 @@ impl<S: RecordStore> RecordWriter<S> {
     /// # Errors
     /// As [`Self::carry_out`].
     pub fn set_mirror(&mut self, mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
+        self.change_store(|store| store.set_mirror(mirror))
+    }
+
+    /// See [`RecordStore::require_revision`].
+    pub(crate) fn require_revision(&mut self, revision: u32) -> Result<(), nvm_log::Error> {
+        self.change_store(|store| store.require_revision(revision))
+    }
+
+    fn change_store(
+        &mut self,
+        change: impl FnOnce(&mut S) -> Result<(), nvm_log::Error>,
+    ) -> Result<(), nvm_log::Error> {
         if self.has_failed {
             return Err(nvm_log::Error::Poisoned);
         }
-        let result = self.store.set_mirror(mirror);
+        let result = change(&mut self.store);
         self.has_failed = result.is_err();
         result
     }

@@ -17,12 +17,14 @@
 use std::fs;
 use std::path::Path;
 
-use nvm_log::{Options, Outcome, Store};
+use nvm_log::{Options, Outcome, Store, StoreContents};
 
 use crate::shell::node::{NodeSettings, StartError};
 use crate::shell::storage::format;
-use crate::shell::storage::store::{identity_of, install_with};
-use crate::{ClusterId, Control, Identity, Incarnation, Kind, Slot, SlotState, SnapshotImage, View, Viewstamp};
+use crate::shell::storage::store::{decode, identity_of, install_with};
+use crate::{
+    ClusterId, Control, Identity, Incarnation, Kind, Slot, SlotState, SnapshotImage, StoredState, View, Viewstamp,
+};
 
 /// Subdirectory of the data directory in which the store is written.
 const UNFINISHED: &str = "restoring";
@@ -86,14 +88,7 @@ pub fn make_restored_store(settings: &NodeSettings, op: u64, state: &[u8]) -> Re
 /// # Errors
 /// There is no store, it is in use, or it cannot be read.
 pub fn highest_op(dir: &Path) -> Result<u64, StartError> {
-    let at = |error| StartError::Store { dir: dir.to_owned(), error };
-    let opened = match Store::open(dir, &Options::default()) {
-        Err(nvm_log::Error::OtherBackend { stored, .. }) => {
-            Store::open(dir, &Options { backend: stored, ..Options::default() })
-        }
-        opened => opened,
-    };
-    let (_, recovery) = opened.map_err(at)?;
+    let recovery = contents_of(dir)?;
     let lost = match &recovery.outcome {
         Outcome::Corrupt { ranges } => ranges.iter().map(|range| *range.end()).max(),
         _ => None,
@@ -101,6 +96,27 @@ pub fn highest_op(dir: &Path) -> Result<u64, StartError> {
     let snapshot = recovery.snapshot.as_ref().map(|(meta, _)| meta.op);
     let logged = recovery.frames.last().map(nvm_log::Frame::last_op);
     Ok([Some(recovery.last_op), lost, snapshot, logged].into_iter().flatten().max().unwrap_or_default())
+}
+
+/// The snapshot and the readable entries of a store that is not in use. The control record is left empty.
+///
+/// # Errors
+/// There is no store, it is in use, or it cannot be read.
+pub fn read_store(dir: &Path) -> Result<StoredState, StartError> {
+    let mut contents = contents_of(dir)?;
+    contents.control = None; // Its format depends on the durability mode.
+    decode(contents).map_err(|error| StartError::Format { dir: dir.to_owned(), error })
+}
+
+fn contents_of(dir: &Path) -> Result<StoreContents, StartError> {
+    let at = |error| StartError::Store { dir: dir.to_owned(), error };
+    let opened = match Store::open(dir, &Options::default()) {
+        Err(nvm_log::Error::OtherBackend { stored, .. }) => {
+            Store::open(dir, &Options { backend: stored, ..Options::default() })
+        }
+        opened => opened,
+    };
+    opened.map(|(_, contents)| contents).map_err(at)
 }
 
 fn only_member(identity: Identity, cluster: ClusterId, address: String) -> View {

@@ -197,6 +197,10 @@ impl RecordStore for RingStore {
         self.control.flush()
     }
 
+    fn require_revision(&mut self, revision: u32) -> Result<(), nvm_log::Error> {
+        self.control.require_revision(revision)
+    }
+
     fn write_snapshot_part(&mut self, at: Viewstamp, offset: u64, part: &[u8]) -> Result<(), nvm_log::Error> {
         RecordStore::write_snapshot_part(&mut self.memory, at, offset, part)
     }

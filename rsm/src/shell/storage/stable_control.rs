@@ -12,7 +12,7 @@ use nvm_log::{Options, Store};
 
 use crate::shell::node::StartError;
 use crate::shell::storage::format::{self, FormatError};
-use crate::shell::storage::store::{check_member, open_or_format, start_error};
+use crate::shell::storage::store::{RecordStore, check_member, open_or_format, start_error, with_revision_of};
 use crate::{Control, Durability, Incarnation, MemberId, Mirror, View};
 
 /// Size of the unused log in this store: the minimum.
@@ -94,10 +94,16 @@ impl StableControl {
     fn write(&mut self) -> Result<(), nvm_log::Error> {
         self.is_flushed = false;
         let Life { incarnation, mirror, control } = &self.life;
-        self.store.set_control(&match self.mode {
+        let blob = match self.mode {
             Durability::Ring => format::mirrored_life_blob(*incarnation, *mirror, control),
             _ => format::life_blob(*incarnation, control),
-        })
+        };
+        self.store.set_control(&with_revision_of(&self.store, &blob))
+    }
+
+    /// See [`RecordStore::require_revision`]. Later incarnations keep the revision.
+    pub(crate) fn require_revision(&mut self, revision: u32) -> Result<(), nvm_log::Error> {
+        self.store.require_revision(revision)
     }
 
     /// Makes the record durable, if it has changed.

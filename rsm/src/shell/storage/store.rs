@@ -37,6 +37,11 @@ pub trait RecordStore: Send + 'static {
     fn truncate_after(&mut self, op: u64) -> Result<(), nvm_log::Error>;
     /// Replaces the control record. Durable after the next flush.
     fn set_control(&mut self, control: &Control) -> Result<(), nvm_log::Error>;
+    /// Makes programs before this [`wire::REVISION`] refuse the store. Durable on return. Does nothing
+    /// by default.
+    fn require_revision(&mut self, _revision: u32) -> Result<(), nvm_log::Error> {
+        Ok(())
+    }
     /// Stores which memory has a copy of this member's log (S14). Durable on return. Does nothing
     /// by default.
     #[expect(deprecated, reason = "a store may implement it under its old name")]
@@ -91,7 +96,18 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
     }
 
     fn set_control(&mut self, control: &Control) -> Result<(), nvm_log::Error> {
-        Store::set_control(self, &format::control_blob(control))
+        let blob = with_revision_of(self, &format::control_blob(control));
+        Store::set_control(self, &blob)
+    }
+
+    fn require_revision(&mut self, revision: u32) -> Result<(), nvm_log::Error> {
+        let (marked, blob) = format::split_revision(self.control().unwrap_or_default());
+        if revision <= marked || revision < format::MARKED_REVISION_MIN {
+            return Ok(());
+        }
+        let blob = if blob.is_empty() { format::control_blob(&Control::default()) } else { blob.to_vec() };
+        Store::set_control(self, &format::with_revision(revision, &blob))?;
+        Store::flush(self)
     }
 
     fn write_snapshot_part(&mut self, at: Viewstamp, offset: u64, part: &[u8]) -> Result<(), nvm_log::Error> {
@@ -121,7 +137,8 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
     }
 
     fn install(&mut self, image: &SnapshotImage, keep_suffix: bool, control: &Control) -> Result<(), nvm_log::Error> {
-        install_with(self, image, keep_suffix, &format::control_blob(control))
+        let blob = with_revision_of(self, &format::control_blob(control));
+        install_with(self, image, keep_suffix, &blob)
     }
 
     fn repair(&mut self, entries: &[Arc<Entry>]) -> Result<bool, nvm_log::Error> {
@@ -162,6 +179,11 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
     fn close(self) -> Result<(), nvm_log::Error> {
         Store::close(self)
     }
+}
+
+/// A new control record with the revision that the store's present one names.
+pub(crate) fn with_revision_of<M: Medium>(store: &Store<M>, blob: &[u8]) -> Vec<u8> {
+    format::with_revision(format::split_revision(store.control().unwrap_or_default()).0, blob)
 }
 
 /// Installs a snapshot with an encoded control record.
@@ -340,7 +362,7 @@ pub(crate) fn report(dir: &Path, opened: &StoreContents) {
     );
 }
 
-fn decode(opened: StoreContents) -> Result<StoredState, FormatError> {
+pub(super) fn decode(opened: StoreContents) -> Result<StoredState, FormatError> {
     let identity = Identity {
         member: MemberId(opened.identity.member),
         incarnation: Incarnation(u128::from_le_bytes(opened.identity.incarnation)),

@@ -34,7 +34,7 @@ impl Object<LockName> for StoredMark {
 
     fn write(&self, _: &LockName, format: Format, bytes: &mut Vec<u8>) {
         put(bytes, self);
-        if format == Format::V9 {
+        if format >= Format::V9 {
             put(bytes, &self.run);
         }
     }
@@ -80,7 +80,7 @@ pub(super) fn take_marks(
     let mut last = None;
     for _ in 0..count {
         let mut stored: StoredMark = take(rest)?;
-        if format == Format::V9 {
+        if format >= Format::V9 {
             stored.run = take(rest)?;
         }
         check(last.as_ref() < Some(&stored.mark.name), "marks are out of order")?;

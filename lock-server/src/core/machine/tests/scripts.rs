@@ -13,6 +13,7 @@ mod sessions;
 mod sets;
 mod statistics;
 mod teams;
+mod tokens;
 mod widely_held;
 
 use lock_protocol::{

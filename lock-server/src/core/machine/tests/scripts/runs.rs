@@ -186,3 +186,22 @@ fn the_next_run_counts_a_missed_start_and_an_unreported_loss() {
         assert_eq!((statistics.missed_starts, statistics.failed_runs), counts);
     }
 }
+
+#[test]
+fn a_cluster_without_sessions_asks_for_ticks_until_its_marks_have_expired() {
+    let mut script = Script::new();
+    let session = script.open(1, 60_000);
+    let scheduled = BeginRun { schedule: schedule(), ..script.attempt(session, "scheduled", 1) };
+    for run in [script.attempt(session, "j", 1), scheduled] {
+        assert_eq!(script.begin(&run, Some(2)), Marked::Yours);
+    }
+    script.apply(&Op::Close { session });
+    while script.machine.shortest_lease().is_some() {
+        assert!(script.machine.service_time_us() < 25 * 3_600_000_000, "a mark with a schedule needs no ticks");
+        script.tick(2000, &[]);
+        script.apply(&Op::Sweep);
+    }
+    let session = script.open(2, 60_000);
+    let run = script.attempt(session, "next", 1);
+    assert_eq!(script.begin(&run, Some(2)), Marked::Yours, "the quota has room again");
+}

@@ -1,0 +1,132 @@
+//! The calls that came after [`crate::LockService`].
+//!
+//! Programs implement that trait and match its requests, so it cannot grow. The types here can. Their
+//! calls use the same connections, with the number 100 in the place of a method's number.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::value::{EnumAccessDeserializer, U32Deserializer};
+use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tarpc::RequestName;
+
+/// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
+pub const CLOCK_REVISION: u32 = 7;
+/// Number of the variant [`Extended::Added`] on the wire.
+const ADDED: u32 = 100;
+
+/// A call. Its result is a `Result<AddedAnswer, Refusal>`. Variants are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedCall {
+    /// Reads the level from this member's state, whatever its role.
+    Level,
+    /// Enables all features of the primary's version, and returns the new level. It needs the right
+    /// `members`. Repeating the call is safe.
+    Upgrade,
+}
+
+/// The answer to an [`AddedCall`]. Variants are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedAnswer {
+    /// To `Level` and `Upgrade`.
+    Level(Level),
+}
+
+/// The features that a cluster has enabled.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Level {
+    /// Oldest version of the server that can run the cluster, as in "0.1.3".
+    pub oldest_version: String,
+    /// Whether each view raises the tokens to the time of day.
+    pub has_clock_tokens: bool,
+    /// Whether [`AddedCall::Upgrade`] would enable a feature.
+    pub can_upgrade: bool,
+}
+
+/// A request or response of a tarpc service, or an added one. The former keeps its bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Extended<Base, Added> {
+    /// A message of the service.
+    Base(Base),
+    /// An added message.
+    Added(Added),
+}
+
+impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
+    fn name(&self) -> &str {
+        match self {
+            Extended::Base(request) => request.name(),
+            Extended::Added(AddedCall::Level) => "LockService.level",
+            Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
+        }
+    }
+}
+
+impl<Base: Serialize, Added: Serialize> Serialize for Extended<Base, Added> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Extended::Base(message) => message.serialize(serializer),
+            Extended::Added(message) => serializer.serialize_newtype_variant("Extended", ADDED, "Added", message),
+        }
+    }
+}
+
+impl<'de, Base: Deserialize<'de>, Added: Deserialize<'de>> Deserialize<'de> for Extended<Base, Added> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_enum("Extended", &[], ByNumber(PhantomData))
+    }
+}
+
+struct ByNumber<Base, Added>(PhantomData<(Base, Added)>);
+
+impl<'de, Base: Deserialize<'de>, Added: Deserialize<'de>> Visitor<'de> for ByNumber<Base, Added> {
+    type Value = Extended<Base, Added>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a call or an answer")
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Self::Value, A::Error> {
+        match data.variant()? {
+            (ADDED, content) => content.newtype_variant().map(Extended::Added),
+            (number, content) => {
+                Base::deserialize(EnumAccessDeserializer::new(Begun(number, content))).map(Extended::Base)
+            }
+        }
+    }
+}
+
+/// A variant whose number has been read, and its unread content.
+struct Begun<V>(u32, V);
+
+impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Begun<V> {
+    type Error = V::Error;
+    type Variant = V;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, V), V::Error> {
+        seed.deserialize(U32Deserializer::new(self.0)).map(|variant| (variant, self.1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MemberChange;
+
+    #[test]
+    fn a_base_message_keeps_its_bytes_and_an_added_one_has_the_number_100() {
+        type Message = Extended<MemberChange, AddedCall>;
+        let base = Message::Base(MemberChange::Remove { member: 9 });
+        for (message, bytes) in [(base, [1, 9]), (Message::Added(AddedCall::Upgrade), [100, 1])] {
+            assert_eq!(postcard::to_stdvec(&message), Ok(bytes.to_vec()));
+            assert_eq!(postcard::from_bytes(&bytes), Ok(message));
+        }
+        for bytes in (0..=u16::MAX).map(u16::to_be_bytes).filter(|bytes| bytes[0] & 0x7f != 100) {
+            assert_eq!(postcard::from_bytes(&bytes).ok(), postcard::from_bytes(&bytes).ok().map(Message::Base));
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Raises of the tokens.
+
+use super::*;
+use crate::machine::AddedOp;
+
+const NOW_US: u64 = 1_798_000_000_000_000;
+
+impl Script {
+    fn raise(&mut self, floor: u64) {
+        self.op += 1;
+        assert_eq!(self.machine.apply(self.op, &AddedOp::RaiseTokens { floor }.encode()), Reply::Enabled.encode());
+    }
+}
+
+#[test]
+fn tokens_rise_above_each_valid_floor_and_ignore_all_others() {
+    let mut script = Script::new();
+    let session = script.open(1, 60_000);
+    let mut held = token(&script.acquire(session, "a", X));
+    let floors = [0, NOW_US, 1, NOW_US + 1000, 1 << 52, u64::MAX];
+    let expected = [5, NOW_US + 2, NOW_US + 5, NOW_US + 1002, NOW_US + 1005, NOW_US + 1008];
+    for (floor, expected) in floors.into_iter().zip(expected) {
+        script.raise(floor);
+        script.restart_from_snapshot();
+        assert_eq!(script.machine.needed_revision(), lock_protocol::CLOCK_REVISION);
+        script.release(session, "a", held, None);
+        held = token(&script.acquire(session, "a", X));
+        assert_eq!(held.0, expected, "after the floor {floor}");
+    }
+}
+
+#[test]
+fn ops_before_a_raise_and_the_raise_itself_are_not_executed_again() {
+    let mut script = Script::new();
+    let session = script.open(1, 60_000);
+    script.raise(NOW_US);
+    script.restart_from_snapshot();
+    for op in [1, 2] {
+        assert_eq!(script.machine.apply(op, &Op::Close { session }.encode()), Reply::Replayed.encode());
+    }
+    assert_eq!(script.open(2, 60_000), SessionId(NOW_US + 1));
+}
+
+#[test]
+fn the_bytes_of_a_raise_and_of_its_snapshot_never_change() {
+    assert_eq!(AddedOp::RaiseTokens { floor: 300 }.encode(), [2, 0, 0xac, 2]);
+    let mut script = Script::new();
+    script.raise(300);
+    let snapshot = script.machine.snapshot();
+    assert!(snapshot.starts_with(b"PLUMLK\x00\x0a") && snapshot.ends_with(&[0, 0, 0, 0, 0, 0xab, 2]), "{snapshot:?}");
+}

@@ -1,0 +1,48 @@
+//! The numbers of ops, which become fencing tokens and session ids.
+//!
+//! **An op's number is its position in the log plus an offset that never falls.** So the numbers rise,
+//! whatever floors the log contains. docs/internals/tokens.md explains where the floors come from.
+
+use rsm::{Payload, StateMachine, StoredState};
+
+use super::{AddedOp, Machine, Reply};
+
+/// A raise stays below this number. That leaves 2^52 ops until floating-point numbers round a token.
+pub(super) const FLOOR_END: u64 = 1 << 52;
+
+impl Machine {
+    /// Whether the log has had an [`AddedOp::RaiseTokens`].
+    pub fn has_clock_tokens(&self) -> bool {
+        self.token_offset.is_some()
+    }
+
+    /// The difference between an op's number in this machine and its position in the log.
+    pub fn token_offset(&self) -> u64 {
+        self.token_offset.unwrap_or(0)
+    }
+
+    pub(super) fn on_raise_tokens(&mut self, floor: u64) -> Reply {
+        self.enable_teams();
+        let step = if floor < FLOOR_END { floor.saturating_sub(self.applied) } else { 0 };
+        self.token_offset = Some(self.token_offset() + step);
+        self.applied += step;
+        Reply::Enabled
+    }
+
+    /// The offset after the last entry of a store. A witness knows only the raises that its log still has.
+    pub(crate) fn token_offset_in(stored: &StoredState) -> Result<u64, String> {
+        let mut machine = Machine::default();
+        if let Some(image) = stored.snapshot.as_ref().filter(|image| image.size_bytes() > 0) {
+            machine.restore(&image.joined())?;
+        }
+        for entry in &stored.entries {
+            let Payload::Batch(commands) = &entry.payload else { continue };
+            for (op, command) in (entry.first_op()..).zip(commands) {
+                if let Ok(AddedOp::RaiseTokens { .. }) = AddedOp::decode(command) {
+                    machine.apply(op, command);
+                }
+            }
+        }
+        Ok(machine.token_offset())
+    }
+}

@@ -1,0 +1,81 @@
+//! The settings that decide whether and how a member creates a cluster.
+
+use std::fmt;
+use std::str::FromStr;
+
+use clap::Args;
+use serde::Deserialize;
+use wire::input::{self, or_variable};
+
+/// These settings from one source.
+#[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Creation {
+    /// Never create a cluster, but wait if the data directories of all members are empty. Set this
+    /// after the first start [env: LOCK_SERVER_NO_BOOTSTRAP].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
+    no_bootstrap: Option<bool>,
+    /// Fencing tokens of a new cluster, the same for all members. With clock, they have 16 digits and
+    /// keep rising after a loss of data. With counter, they begin at 1 [default: clock] [env:
+    /// LOCK_SERVER_TOKENS].
+    #[arg(long, value_name = "clock|counter")]
+    tokens: Option<Tokens>,
+}
+
+/// The source of a cluster's fencing tokens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Tokens {
+    #[default]
+    Clock,
+    Counter,
+}
+
+impl Creation {
+    /// The keys in the configuration file.
+    pub(crate) const KEYS: [&str; 2] = ["no-bootstrap", "tokens"];
+
+    /// Fills missing fields from variables.
+    pub(crate) fn or_environment(self) -> Result<Creation, String> {
+        Ok(Creation {
+            no_bootstrap: or_variable(self.no_bootstrap, "LOCK_SERVER_NO_BOOTSTRAP", input::text)?,
+            tokens: or_variable(self.tokens, "LOCK_SERVER_TOKENS", input::text)?,
+        })
+    }
+
+    /// Fills missing fields from a file.
+    pub(crate) fn or(self, file: Creation) -> Creation {
+        Creation { no_bootstrap: self.no_bootstrap.or(file.no_bootstrap), tokens: self.tokens.or(file.tokens) }
+    }
+
+    pub(crate) fn may_bootstrap(self) -> bool {
+        self.no_bootstrap != Some(true)
+    }
+
+    pub(crate) fn wants_clock_tokens(self) -> bool {
+        self.tokens != Some(Tokens::Counter)
+    }
+}
+
+impl fmt::Display for Creation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.may_bootstrap() {
+            true => write!(f, "allowed, with {} tokens", self.tokens.unwrap_or_default()),
+            false => f.write_str("forbidden"),
+        }
+    }
+}
+
+impl fmt::Display for Tokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Tokens::Clock { "clock" } else { "counter" })
+    }
+}
+
+impl FromStr for Tokens {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        [Tokens::Clock, Tokens::Counter].into_iter().find(|it| it.to_string() == text).ok_or("write clock or counter")
+    }
+}

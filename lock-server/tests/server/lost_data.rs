@@ -1,0 +1,153 @@
+//! Clusters whose data is lost, goes back in time, or comes from a later version.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use lock_protocol::FencingToken;
+use lock_server::machine::AddedOp;
+use lock_server::{PROGRAM, Server};
+use rsm_service::ServeFlags;
+
+use crate::cluster::{Client, Cluster, output, run, token};
+
+const POLL: Duration = Duration::from_millis(10);
+
+async fn grant(cluster: &Cluster, lock: &str) -> FencingToken {
+    token(&Client::open(cluster, Duration::from_secs(60)).await.acquire(lock).await)
+}
+
+async fn reports(cluster: &Cluster, id: usize, text: &str) {
+    while !cluster.status(id).await.and_then(|status| status.waits_for).is_some_and(|line| line.contains(text)) {
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn lose(cluster: &mut Cluster, id: usize) {
+    cluster.kill(id);
+    std::fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+}
+
+/// Starts the only member in this process, and submits a command that no client could send.
+async fn server_after(cluster: &Cluster, command: Vec<u8>) -> Server {
+    let list = format!("1={}", cluster.endpoints[0]).parse().ok();
+    let flags = ServeFlags { id: Some(1), cluster: list, data_dir: Some(cluster.data_dir(1)), ..ServeFlags::default() };
+    let (settings, ()) = PROGRAM.resolve(flags, None, |_| Ok(())).expect("valid");
+    let server = Server::start(settings).await.expect("started");
+    server.handle().status_changes().wait_for(|status| status.serving).await.expect("it serves");
+    drop(server.handle().submit(command, false).await);
+    server
+}
+
+#[test]
+fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_tokens() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        let before = grant(&cluster, "a").await;
+        for forbidding in [1, 3] {
+            (1..=3).for_each(|id| lose(&mut cluster, id));
+            (1..=3).for_each(|id| cluster.spawn_with(id, &[format!("--no-bootstrap={}", id == forbidding)]));
+            reports(&cluster, forbidding, "no-bootstrap forbids a new cluster").await;
+        }
+        cluster.kill(3);
+        cluster.spawn(3);
+        assert!(grant(&cluster, "a").await > before);
+
+        lose(&mut cluster, 3);
+        cluster.spawn_with(3, &["--no-bootstrap".into()]);
+        while !cluster.status(3).await.is_some_and(|status| status.serving) {
+            tokio::time::sleep(POLL).await;
+        }
+    });
+}
+
+#[test]
+fn a_cluster_with_counter_tokens_keeps_them_after_a_start_without_the_setting() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        cluster.spawn_with(1, &["--tokens=counter".into()]);
+        grant(&cluster, "a").await;
+        cluster.kill(1);
+        cluster.spawn(1);
+        assert!(grant(&cluster, "b").await.0 < 1000);
+    });
+}
+
+#[test]
+fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entries_says_so() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        grant(&cluster, "first").await;
+        let saved = cluster.data_dir(2).with_file_name("saved");
+        (2..=3).for_each(|id| cluster.kill(id));
+        copy(&cluster.data_dir(2), &saved);
+        cluster.spawn(2);
+        let lost = grant(&cluster, "a").await;
+        // Ticks follow the grant. The first change of the note may still be of an entry before it.
+        for _ in 0..2 {
+            let note = || std::fs::read(cluster.data_dir(1).join("committed")).ok();
+            let before = note();
+            while note() == before {
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        let view = cluster.status(1).await.and_then(|status| status.view).expect("a view").id;
+        cluster.kill(1);
+        lose(&mut cluster, 2);
+        copy(&saved, &cluster.data_dir(2));
+        (2..=3).for_each(|id| cluster.spawn(id));
+        assert!(grant(&cluster, "a").await > lost);
+        // Member 2 has also forgotten its votes, so the two could have used a view's number again.
+        while cluster
+            .status(cluster.primary().await)
+            .await
+            .and_then(|status| status.view)
+            .is_none_or(|it| it.id <= view + 1)
+        {
+            let primary = cluster.primary().await;
+            cluster.kill(primary);
+            cluster.spawn(primary);
+        }
+        cluster.spawn(1);
+        reports(&cluster, 1, "committed entries are lost").await;
+    });
+}
+
+#[test]
+fn a_member_stops_at_an_op_of_a_later_version_and_again_after_each_start() {
+    run(async {
+        for command in [vec![1, 99], vec![2, 99], vec![3, 0]] {
+            let cluster = Cluster::stopped(1);
+            let line = server_after(&cluster, command).await.wait().await.expect_err("it stops");
+            assert!(line.contains("this version does not know it"), "{line}");
+            let ended = output(&[
+                "--id=1",
+                &format!("--cluster=1={}", cluster.endpoints[0]),
+                &format!("--listen=127.0.0.1:{}", crate::cluster::free_ports(1)[0]),
+                &format!("--data-dir={}", cluster.data_dir(1).display()),
+            ]);
+            assert!(!ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains(&line), "{ended:?}");
+        }
+    });
+}
+
+#[test]
+fn a_restore_begins_above_the_tokens_of_an_old_store_whose_clock_was_ahead() {
+    const YEAR_2100_US: u64 = 4_102_444_800_000_000;
+    run(async {
+        let old = Cluster::stopped(1);
+        server_after(&old, AddedOp::RaiseTokens { floor: YEAR_2100_US }.encode()).await.stop().await;
+        let mut new = Cluster::stopped(1);
+        let old_dir = format!("--old-data-dir={}", old.data_dir(1).display());
+        let arguments = new.arguments(1);
+        let restore = ["restore", "--max-lease=0s", "--no-bootstrap", &old_dir].into_iter();
+        let restored = output(&restore.chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>());
+        assert!(restored.status.success(), "{restored:?}");
+        new.spawn_with(1, &["--no-bootstrap".into()]);
+        assert!(grant(&new, "a").await.0 > YEAR_2100_US);
+    });
+}

@@ -1,0 +1,94 @@
+//! Notices after a restart that the cluster has lost a committed entry.
+//!
+//! The log does not say which of its entries are committed. So the file `committed` names a recent one.
+//! Any earlier content of the file is true as well, so it needs no flush. A missing or damaged file
+//! only prevents the check.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::handle::Handle;
+use super::inbox::Inbox;
+use crate::{ClusterId, Replica, RunningHash, StateMachine, Viewstamp};
+
+const FILE: &str = "committed";
+/// Shortest time between two writes of the file.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// An entry that a cluster has committed.
+type Commit = (ClusterId, Viewstamp);
+
+/// What this member knows to be committed, in this run or an earlier one.
+#[derive(Default)]
+pub(super) struct CommitNote(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    last: Option<Commit>,
+    lost: Option<Viewstamp>,
+}
+
+impl CommitNote {
+    /// Moves the note to the replica's last commit. Checks first that the log has the noted entry.
+    pub(super) fn follow(&self, replica: &Replica<impl StateMachine>) {
+        let Some(cluster) = replica.view().map(|view| view.cluster) else { return };
+        let mut known = self.0.lock();
+        let noted = known.last.filter(|(of, _)| *of == cluster).map(|(_, entry)| entry).unwrap_or_default();
+        if replica.commit() <= noted {
+            return;
+        }
+        known.last = Some((cluster, replica.commit()));
+        if replica.has_lost(noted) {
+            known.lost = Some(noted);
+            tracing::error!(
+                entry = %noted,
+                "committed entries are lost, probably because another member started from an older copy of its data: \
+                 check the data that the locks protect"
+            );
+        }
+    }
+}
+
+/// Reads the note of the last run. The returned task keeps the file up to date, and never ends.
+pub(super) fn keep_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()> + use<> {
+    let path = dir.join(FILE);
+    let mut written = read(&path);
+    inbox.commit_note.0.lock().last = written;
+    async move {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let last = inbox.commit_note.0.lock().last;
+            let Some(commit) = last.filter(|_| last != written) else { continue };
+            let path = path.clone();
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(path, commit)).await {
+                tracing::debug!(%error, "the last commit cannot be noted");
+            }
+            written = last;
+        }
+    }
+}
+
+fn read(path: &Path) -> Option<Commit> {
+    let bytes = fs::read(path).ok()?;
+    let (hash, commit): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
+    postcard::from_bytes(commit).ok().filter(|_| hash == RunningHash::of(commit))
+}
+
+/// Overwrites the file in place, because ext4 flushes a file that is truncated or renamed.
+fn write(path: PathBuf, commit: Commit) -> io::Result<()> {
+    let bytes = postcard::to_stdvec(&commit).and_then(|bytes| postcard::to_stdvec(&(RunningHash::of(&bytes), bytes)));
+    File::options().write(true).create(true).truncate(false).open(path)?.write_all(&bytes.map_err(io::Error::other)?)
+}
+
+impl Handle {
+    /// An entry that this member knew to be committed, and that the cluster's log does not have. This
+    /// happens if another member starts from an older copy of its store. A restart clears it.
+    pub fn lost_commit(&self) -> Option<Viewstamp> {
+        self.shared.inbox.commit_note.0.lock().lost
+    }
+}
