@@ -12,7 +12,7 @@ use tracing_subscriber::EnvFilter;
 use crate::acquire::holder;
 use crate::commands::{
     bench, completions, deadlocks, delete_mark, end_session, force, history, locks, man, marks, members, resources,
-    semaphores, serve, sessions, snapshot, status, watch, why,
+    semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
 };
 use crate::options::arguments::{Action, Arguments, SnapshotAction};
 use crate::options::usage;
@@ -91,6 +91,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Serve(options) => on_main_thread(serve::run(options, common)),
         Action::ForceRelease(options) => on_main_thread(force::release(&options, &common)),
         Action::EndSession(options) => on_main_thread(end_session::end(&options, &common)),
+        Action::Upgrade { yes } => on_main_thread(upgrade::run(yes, &common)),
         Action::Usage => on_main_thread(resources::show(&common)),
         Action::Status(options) => on_main_thread(status::show(&options, &common)),
         Action::Members { change: None } => on_main_thread(status::members(&common)),

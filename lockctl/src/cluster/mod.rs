@@ -1,6 +1,7 @@
 //! Sessions with the cluster, requests for locks, and the state of the members.
 
 pub(crate) mod expiry;
+pub(crate) mod level;
 pub(crate) mod listings;
 pub(crate) mod lock_pages;
 pub(crate) mod lock_request;

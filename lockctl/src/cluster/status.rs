@@ -10,6 +10,7 @@ use clap::builder::styling::Style;
 use lock_client::{MemberStatus, RetainedLocks, Role, ViewMember, ViewSummary};
 use serde::Serialize;
 
+use crate::cluster::level::Level;
 use crate::output::table::{Align, BAD, GOOD, Layout, Table, WARNING};
 use crate::output::text::one_line;
 
@@ -18,6 +19,9 @@ use crate::output::text::one_line;
 pub(crate) struct ClusterStatus {
     pub(crate) view: Option<View>,
     pub(crate) members: Vec<Member>,
+    /// Absent if the primary does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) level: Option<Level>,
     /// Dead sessions with retained locks. Absent if there are none or the primary does not answer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) kept: Vec<RetainedLocks>,
@@ -218,13 +222,14 @@ impl Cluster {
         Verdict { serves: false, lines }
     }
 
-    /// What a primary that serves still refuses, such as new sessions after a restore.
+    /// What members report although they serve, such as lost entries, or the primary's wait after a restore.
     fn restrictions(&self) -> Vec<String> {
         let primary = self.status.view.as_ref().map(|view| view.primary);
-        let serving = statuses(&self.reports).filter(|status| status.serving && Some(status.id) == primary);
+        let serving = statuses(&self.reports)
+            .filter(|status| status.serving && (status.role != Role::Primary || Some(status.id) == primary));
         let line =
             |status: &MemberStatus| Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?)));
-        serving.filter_map(line).take(1).collect()
+        serving.filter_map(line).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// A line for each backup that is in contact with the primary although this program is not.
@@ -340,7 +345,7 @@ fn only<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
 fn merge(reports: &[Report]) -> ClusterStatus {
     let Some(view) = newest_view(reports) else {
         let members = reports.iter().map(member_without_view).collect();
-        return ClusterStatus { view: None, members, kept: Vec::new(), warnings: Vec::new() };
+        return ClusterStatus { view: None, members, level: None, kept: Vec::new(), warnings: Vec::new() };
     };
     let by_id: BTreeMap<u64, &MemberStatus> =
         view.members.iter().filter_map(|listed| Some((listed.id, report_of(reports, view, listed)?))).collect();
@@ -363,6 +368,7 @@ fn merge(reports: &[Report]) -> ClusterStatus {
     ClusterStatus {
         view: Some(View { id: view.id, primary: view.primary, in_sync }),
         members,
+        level: None,
         kept: Vec::new(),
         warnings: Vec::new(),
     }

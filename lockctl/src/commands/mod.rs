@@ -21,6 +21,7 @@ pub(crate) mod serve;
 pub(crate) mod sessions;
 pub(crate) mod snapshot;
 pub(crate) mod status;
+pub(crate) mod upgrade;
 pub(crate) mod watch;
 mod watch_lines;
 mod watch_permits;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cluster::expiry;
+use crate::cluster::level::Level;
 use crate::cluster::observer::{Look, Observer, gather, retained_locks};
 use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::no_cluster;
@@ -27,6 +28,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     let mut cluster = gather(common).await;
     cluster.expiring = expiry::warnings(&cluster, common).await;
     let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
+    cluster.status.level = Level::of(&cluster, common.tls.as_ref()).await;
     if common.json {
         cluster.status.kept = dead;
         cluster.status.warnings = cluster.restrictions_and_warnings();
@@ -34,7 +36,8 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     } else if cluster.is_answered() {
         let layout = layout(options.wide);
         let more = if has_more { "and more dead sessions\n" } else { "" };
-        let verdict = cluster.verdict().render(layout);
+        let level = cluster.status.level.as_ref().map(|level| layout.wrap(&level.to_string()));
+        let verdict = level.unwrap_or_default() + &cluster.verdict().render(layout);
         print(&(table(&cluster, options, layout) + &verdict + &dead_sessions::text(&dead, layout) + more))?;
         cluster.warnings().iter().for_each(|warning| say(warning));
     }

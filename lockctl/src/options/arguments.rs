@@ -170,6 +170,13 @@ pub(crate) enum Action {
         #[command(subcommand)]
         change: Option<MembersAction>,
     },
+    /// Enable the features of a new version, which rules out a downgrade
+    #[command(after_help = operating::UPGRADE)]
+    Upgrade {
+        /// Confirm that the upgrade cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
     /// Save a backup of the cluster's state, or describe one
     #[command(subcommand, after_help = help::SNAPSHOT)]
     Snapshot(SnapshotAction),

@@ -97,6 +97,16 @@ Examples:
   lockctl sessions --all --json | jq '.[] | select(.host == \"db1\").session' |
       xargs lockctl end-session";
 
+pub(crate) const UPGRADE: &str = "\
+Run this command when all members have the new version and are connected. It
+enables clock tokens: fencing tokens jump to the time of day in microseconds,
+and keep rising even after a loss of data. Check first that your programs store
+tokens in 64 bits, such as a BIGINT column. Held locks keep their tokens.
+
+Examples:
+  lockctl status
+  lockctl upgrade --yes";
+
 pub(crate) const USAGE: &str = "\
 It shows three tables:
   - each resource of the primary with its use and its limit

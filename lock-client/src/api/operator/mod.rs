@@ -1,5 +1,6 @@
 //! The functions for operators, with or without a session.
 
+mod level;
 mod listings;
 mod locks;
 mod marks;

@@ -1,0 +1,51 @@
+//! Functions for operators: which features a cluster has enabled, and enabling the others.
+
+use lock_protocol::{
+    AddedAnswer, AddedCall, CLOCK_REVISION, Extended, Level, LockServiceRequest, LockServiceResponse, Refusal,
+};
+use wire::{Endpoint, Expected, Hello, Role, Tls};
+
+use super::Operator;
+use crate::shell::connection::calls::QUERY_TIMEOUT;
+use crate::shell::connection::dial::{SLOW_DIAL_TIMEOUT, context};
+
+type Request = Extended<LockServiceRequest, AddedCall>;
+type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
+
+impl Operator {
+    /// Returns the features that one member's state has enabled. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`] if the member has an older version, and [`Refusal::Unknown`] if it did not answer.
+    pub async fn level_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
+        ask(member, tls, AddedCall::Level).await
+    }
+
+    /// Enables all features of the primary's version. Older versions cannot run the cluster afterwards.
+    /// Repeating the call is safe. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// As [`Operator::level_at`], or the primary's refusal.
+    pub async fn upgrade_at(primary: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
+        ask(primary, tls, AddedCall::Upgrade).await
+    }
+}
+
+async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<Level, Refusal> {
+    let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
+    let dialled = wire::dial_with(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, SLOW_DIAL_TIMEOUT).await;
+    let (connection, _, member) = dialled.map_err(|_| Refusal::Unknown)?;
+    if connection.revision() < CLOCK_REVISION {
+        return Err(Refusal::Invalid(format!("member {member} has an older version: install the new one first")));
+    }
+    let new = tarpc::client::new::<Request, Response, _>(Default::default(), wire::transport(connection));
+    let answer = tokio::select! {
+        answer = tokio::time::timeout(QUERY_TIMEOUT, new.client.call(context(), Extended::Added(call))) => answer,
+        _ = new.dispatch => return Err(Refusal::Unknown),
+    };
+    match answer {
+        Ok(Ok(Extended::Added(Ok(AddedAnswer::Level(level))))) => Ok(level),
+        Ok(Ok(Extended::Added(Err(refusal)))) => Err(refusal),
+        _ => Err(Refusal::Unknown),
+    }
+}

@@ -1,0 +1,40 @@
+//! The features that a cluster has enabled, and so the versions to which it can go back.
+
+use std::fmt;
+
+use lock_client::{Operator, Tls};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::cluster::status::Cluster;
+use crate::output::text::one_line;
+
+/// What `status` and `upgrade` print about the level. The keys are promised to programs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Level {
+    oldest_version: String,
+    tokens: &'static str,
+    can_upgrade: bool,
+}
+
+impl Level {
+    /// `None` if the primary does not answer, or has an older version.
+    pub(crate) async fn of(cluster: &Cluster, tls: Option<&Tls>) -> Option<Level> {
+        let primary = cluster.primary().filter(|_| cluster.verdict().serves)?.parse().ok()?;
+        timeout(cluster.timeout, Operator::level_at(&primary, tls)).await.ok()?.ok().map(Level::from)
+    }
+}
+
+impl From<lock_client::Level> for Level {
+    fn from(level: lock_client::Level) -> Self {
+        let tokens = if level.has_clock_tokens { "clock" } else { "counter" };
+        Level { oldest_version: level.oldest_version, tokens, can_upgrade: level.can_upgrade }
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let advice = if self.can_upgrade { "; see 'lockctl upgrade --help'" } else { "" };
+        write!(f, "members can run version {} or later; {} tokens{advice}", one_line(&self.oldest_version), self.tokens)
+    }
+}
