@@ -15,19 +15,19 @@ const (
 	PostgreSQL Dialect = iota + 1
 	// MySQL also stands for MariaDB.
 	MySQL
-	// SQLite needs version 3.35 or newer.
+	// SQLite needs version 3.24 or newer.
 	SQLite
 )
 
-// FenceTable returns the statement that creates the table plumeria_fences. Run it once, or put it into a
-// migration. The libraries of all languages share this table.
+// FenceTable returns the statement of [Database.CreateTable], for a migration.
 func (d Dialect) FenceTable() string {
-	if d == MySQL {
-		return `CREATE TABLE IF NOT EXISTS plumeria_fences (name VARBINARY(255) NOT NULL, slot INTEGER NOT NULL,
-seen BIGINT NOT NULL, written BIGINT NOT NULL, uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB`
+	switch d {
+	case PostgreSQL:
+		return postgresqlCreate
+	case MySQL:
+		return mysqlCreate
 	}
-	return `CREATE TABLE IF NOT EXISTS plumeria_fences (name TEXT NOT NULL, slot INTEGER NOT NULL,
-seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot))`
+	return sqliteCreate
 }
 
 // FenceError has the numbers of a refusal. Get it with [errors.As] from an error that matches
@@ -43,9 +43,9 @@ func (e *FenceError) Error() string {
 	return fmt.Sprintf("the fence has token %d, and this holder has token %d", e.Greatest, e.Token)
 }
 
-// Fence keeps earlier holders out of the database. Call it first in each transaction, before any read.
-// The database needs the table of [Dialect.FenceTable]. The guard of a lock set passes
-// the fence of each of its locks.
+// Fence keeps earlier holders out of a transaction that the program manages. Prefer [Database.Fenced].
+// Call Fence before any read, and commit before the release, also if the transaction only reads.
+// The guard of a lock set passes the fence of each of its locks.
 //
 // After an error, Fence has rolled the transaction back. The error is that of the database, that of Err
 // if the guard was invalid, or it matches one of these:
@@ -54,7 +54,10 @@ func (e *FenceError) Error() string {
 //   - [ErrTokenRegressed]: the fence has a greater token although the guard is valid.
 //   - [ErrUnsafeTransaction]: the transaction has read before the call, or the table is wrong.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
-	err := h.passFences(ctx, tx, dialect)
+	claims, err := h.claims()
+	if err == nil {
+		_, err = h.passFences(ctx, sqlTransaction(tx), dialect, claims)
+	}
 	if err != nil {
 		// The first error says more than a failed rollback.
 		_ = tx.Rollback()
@@ -78,10 +81,16 @@ type fenceRow struct {
 const lockSlot = -1
 
 // claims returns what the holder presents. The order of the names keeps two sets from deadlocking.
-func (h *hold) claims() []fenceRow {
+func (h *hold) claims() ([]fenceRow, error) {
+	// The token comes first, so that a valid hold has read it before the release (C3).
 	token := int64(h.Token())
+	if err := h.Err(); err != nil {
+		return nil, err
+	} else if token == 0 {
+		return nil, &Error{Name: h.name, Kind: ErrLost, Reason: "the token 0 belongs to no grant"}
+	}
 	if h.permit != nil {
-		return []fenceRow{{h.name, h.permit.user.slot, token, token}}
+		return []fenceRow{{h.name, h.permit.user.slot, token, token}}, nil
 	}
 	rows := make([]fenceRow, len(h.locks))
 	for i, l := range h.locks {
@@ -90,30 +99,26 @@ func (h *hold) claims() []fenceRow {
 			rows[i].written = token
 		}
 	}
-	return rows
+	return rows, nil
 }
 
-func (h *hold) passFences(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
-	// The token comes first: a token that is read after the release may be shared (C3).
-	claims := h.claims()
-	if err := h.Err(); err != nil {
-		return err
-	}
+// passFences returns the id of the transaction in PostgreSQL.
+func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, claims []fenceRow) (mark string, err error) {
 	if dialect == MySQL {
 		// The first SELECT takes the snapshot, so all rows must be locked before it.
 		for _, claim := range claims {
-			if _, err := tx.ExecContext(ctx, lockInMySQL, claim.name, claim.slot); err != nil {
-				return err
+			if _, err := tx.Exec(ctx, mysqlLock, claim.name, claim.slot); err != nil {
+				return "", err
 			}
 		}
 	}
 	for _, claim := range claims {
-		stored, err := dialect.raise(ctx, tx, claim)
-		if err != nil {
-			return err
+		var stored fenceRow
+		if stored, mark, err = dialect.raise(ctx, tx, claim); err != nil {
+			return "", err
 		}
 		if stored.name != claim.name {
-			return &Error{Name: claim.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
+			return "", &Error{Name: claim.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
 				"plumeria_fences treats this name and %q as equal; its column name must compare bytes", stored.name)}
 		}
 		greatest := stored.seen
@@ -121,10 +126,11 @@ func (h *hold) passFences(ctx context.Context, tx *sql.Tx, dialect Dialect) erro
 			greatest = stored.written
 		}
 		if greatest > claim.seen {
-			return h.refusal(claim.name, &FenceError{Token: h.token, Greatest: uint64(greatest)})
+			return "", h.refusal(claim.name, &FenceError{Token: uint64(claim.seen), Greatest: uint64(greatest)})
 		}
 	}
-	return nil
+	// A later holder can have passed the fence in a transaction that rolled back.
+	return mark, h.Err()
 }
 
 // refusal checks the hold after the fence has refused it. A later holder can exist only if it is invalid.
@@ -139,49 +145,34 @@ func (h *hold) refusal(name string, numbers *FenceError) error {
 			`"lockctl force-release --now"`, numbers.Greatest, numbers.Token)}
 }
 
-const (
-	upsertInPostgreSQL = `INSERT INTO plumeria_fences AS f (name, slot, seen, written) VALUES ($1, $2, $3, $4)
-ON CONFLICT (name, slot) DO UPDATE SET seen = GREATEST(f.seen, excluded.seen),
-written = GREATEST(f.written, excluded.written) RETURNING name, seen, written`
-	upsertInSQLite = `INSERT INTO plumeria_fences AS f (name, slot, seen, written) VALUES (?, ?, ?, ?)
-ON CONFLICT (name, slot) DO UPDATE SET seen = MAX(f.seen, excluded.seen),
-written = MAX(f.written, excluded.written) RETURNING name, seen, written`
-
-	lockInMySQL = `INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0)
-ON DUPLICATE KEY UPDATE slot = slot`
-	readInMySQL = `SELECT name, seen, written, uses, (SELECT COUNT(*) FROM information_schema.tables WHERE engine = 'InnoDB'
-AND table_schema = DATABASE() AND table_name = 'plumeria_fences') FROM plumeria_fences WHERE name = ? AND slot = ?`
-	raiseInMySQL = `UPDATE plumeria_fences SET seen = GREATEST(seen, ?), written = GREATEST(written, ?), uses = uses + 1
-WHERE name = ? AND slot = ? AND uses = ?`
-)
-
 // raise raises the row to the claim. The row stays locked until the end of the transaction. The result has
 // the tokens of all earlier holders.
-func (d Dialect) raise(ctx context.Context, tx *sql.Tx, claim fenceRow) (stored fenceRow, err error) {
-	upsert := upsertInPostgreSQL
+func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, mark string, err error) {
+	values := []any{claim.name, claim.slot, claim.seen, claim.written}
 	switch d {
 	case PostgreSQL:
+		err = tx.Query(ctx, postgresqlRaise, values, &stored.name, &stored.seen, &stored.written, &mark)
 	case SQLite:
-		upsert = upsertInSQLite
+		if _, err = tx.Exec(ctx, sqliteRaise, values...); err == nil {
+			err = tx.Query(ctx, sqliteRead, values[:2], &stored.name, &stored.seen, &stored.written)
+		}
 	case MySQL:
-		return raiseMySQLRow(ctx, tx, claim)
+		stored, err = raiseMySQLRow(ctx, tx, claim)
 	default:
-		return stored, invalid("%d is not a value of Dialect", d)
+		err = invalid("%d is not a value of Dialect", d)
 	}
-	row := tx.QueryRowContext(ctx, upsert, claim.name, claim.slot, claim.seen, claim.written)
-	err = row.Scan(&stored.name, &stored.seen, &stored.written)
-	return stored, err
+	return stored, mark, err
 }
 
 // raiseMySQLRow also finds a snapshot from an earlier read. A SELECT reads that snapshot, but an UPDATE
 // reads the latest row, so the two then disagree about the number of uses.
-func raiseMySQLRow(ctx context.Context, tx *sql.Tx, claim fenceRow) (stored fenceRow, err error) {
+func raiseMySQLRow(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
 	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
 		Reason: "it has read before the fence, and does not see the writes of the last holder; call Fence first"}
 	var uses int64
 	var isInnoDB bool
-	row := tx.QueryRowContext(ctx, readInMySQL, claim.name, claim.slot)
-	err = row.Scan(&stored.name, &stored.seen, &stored.written, &uses, &isInnoDB)
+	err = tx.Query(ctx, mysqlRead, []any{claim.name, claim.slot},
+		&stored.name, &stored.seen, &stored.written, &uses, new(any), &isInnoDB)
 	if errors.Is(err, sql.ErrNoRows) {
 		return stored, oldSnapshot
 	} else if err != nil {
@@ -190,11 +181,7 @@ func raiseMySQLRow(ctx context.Context, tx *sql.Tx, claim fenceRow) (stored fenc
 		return stored, &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
 			Reason: "plumeria_fences must use InnoDB, because other engines do not keep its row locked"}
 	}
-	result, err := tx.ExecContext(ctx, raiseInMySQL, claim.seen, claim.written, claim.name, claim.slot, uses)
-	if err != nil {
-		return stored, err
-	}
-	rows, err := result.RowsAffected()
+	rows, err := tx.Exec(ctx, mysqlRaise, claim.seen, claim.written, claim.name, claim.slot, uses)
 	if err == nil && rows != 1 {
 		err = oldSnapshot
 	}

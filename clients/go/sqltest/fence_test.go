@@ -38,6 +38,10 @@ var scenarios = []struct {
 	{"a revoke hook passes the fence", revokeHook},
 	{"a read before the fence is harmless or refused", earlierRead},
 	{"a wrong table or dialect is an error", wrongSetup},
+	{"a paused holder is refused although the next one rolled back", laterHolderRollsBack},
+	{"a nested call is refused, but a later one with its context passes", nestedCall},
+	{"a panic rolls back and leaves the connection as it was", panicInTheWork},
+	{"a second table needs the name of its schema", oneTable},
 	{"the sample of the guide changes the row", sampleOfTheGuide},
 }
 
@@ -352,22 +356,14 @@ func sampleOfTheGuide(s stage) {
 }
 
 func fenceSample(ctx context.Context, client *plumeria.Client, db *sql.DB) error {
+	orders := plumeria.SQL(db, plumeria.PostgreSQL, nil)
+	if err := orders.CreateTable(ctx); err != nil {
+		return err
+	}
 	err := client.Do(ctx, "orders/42", func(ctx context.Context, guard *plumeria.Guard) error {
-		tx, err := db.BeginTx(ctx, nil)
-		if err != nil {
-			return err
-		}
-		defer tx.Rollback()
-		if _, err := tx.ExecContext(ctx, "SET LOCAL idle_in_transaction_session_timeout = '10s'"); err != nil {
-			return err
-		}
-		if err := guard.Fence(ctx, tx, plumeria.PostgreSQL); err != nil {
-			return err
-		}
-		if err := addItem(tx); err != nil {
-			return err
-		}
-		return tx.Commit()
+		return orders.Fenced(ctx, guard, func(ctx context.Context, tx *sql.Tx) error {
+			return addItem(tx)
+		})
 	})
 	return err
 }

@@ -32,30 +32,24 @@ func count() error {
 		return err
 	}
 	defer db.Close()
-	for _, table := range []string{plumeria.SQLite.FenceTable(), "CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n"} {
-		if _, err := db.ExecContext(ctx, table); err != nil {
-			return err
-		}
+	database := plumeria.SQL(db, plumeria.SQLite, nil)
+	if err := database.CreateTable(ctx); err != nil {
+		return err
+	}
+	if _, err := db.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n"); err != nil {
+		return err
 	}
 
 	var n int
 	err = client.Do(ctx, "counter", func(ctx context.Context, guard *plumeria.Guard) error {
-		tx, err := db.BeginTx(ctx, nil)
-		if err != nil {
-			return err
-		}
-		defer tx.Rollback()
 		// Fails if a later holder has been here.
-		if err := guard.Fence(ctx, tx, plumeria.SQLite); err != nil {
+		return database.Fenced(ctx, guard, func(ctx context.Context, tx *sql.Tx) error {
+			if err := tx.QueryRowContext(ctx, "SELECT n FROM counter").Scan(&n); err != nil {
+				return err
+			}
+			_, err := tx.ExecContext(ctx, "UPDATE counter SET n = ?", n+1)
 			return err
-		}
-		if err := tx.QueryRowContext(ctx, "SELECT n FROM counter").Scan(&n); err != nil {
-			return err
-		}
-		if _, err := tx.ExecContext(ctx, "UPDATE counter SET n = ?", n+1); err != nil {
-			return err
-		}
-		return tx.Commit()
+		})
 	})
 	if err != nil {
 		return err

@@ -1,0 +1,161 @@
+package plumeria
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+)
+
+// Database runs fenced transactions, whose type is Tx. Get one from [SQL], or from the modules pgxfence and
+// gormfence. Only the adapter of a driver uses the fields.
+type Database[Tx any] struct {
+	Dialect Dialect
+	// Pool is a pointer that identifies the pool or connection, to detect nested calls.
+	Pool any
+	// Begin starts the outermost transaction. If one is open, it returns [ErrUnsafeTransaction] itself.
+	Begin func(context.Context) (Tx, Transaction, error)
+}
+
+// Transaction is what the adapter of a driver provides for [Database].
+type Transaction struct {
+	// Exec runs a statement, and returns the number of changed rows.
+	Exec func(ctx context.Context, statement string, values ...any) (int64, error)
+	// Query runs a statement, and scans its only row.
+	Query func(ctx context.Context, statement string, values []any, into ...any) error
+	// Commit commits the transaction.
+	Commit func(context.Context) error
+	// Close rolls back unless the transaction has ended, and frees the connection. It runs exactly once.
+	Close func()
+	// ErrDone is the driver's error for a statement after a commit or rollback.
+	ErrDone error
+}
+
+// Fenceable is a [*Guard], a [*Permit] or a [*Revocation].
+type Fenceable interface{ fencedHold() *hold }
+
+func (h *hold) fencedHold() *hold       { return h }
+func (r *Revocation) fencedHold() *hold { return r.hold }
+
+// Fenced runs work in a new transaction that no earlier holder of the lock can follow. It commits if work
+// returns nil, also if work only read. It rolls back after an error or a panic. Do not use values that a
+// failed transaction has read. Only the statements on tx are fenced.
+//
+// The error is that of work, of the database, or of [Guard.Fence]. It matches [ErrUnsafeTransaction] if
+// another transaction encloses the call, or if work ends the transaction.
+func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx context.Context, tx Tx) error) error {
+	h := held.fencedHold()
+	claims, err := h.claims()
+	if err != nil {
+		return err
+	}
+	return d.transact(ctx, h.name, func(ctx context.Context, handle Tx, tx Transaction) error {
+		mark, err := h.passFences(ctx, tx, d.Dialect, claims)
+		if err == nil && d.Dialect != PostgreSQL {
+			_, err = tx.Exec(ctx, setSavepoint)
+		}
+		if err == nil {
+			err = work(ctx, handle)
+		}
+		if err == nil {
+			err = d.Dialect.checkMark(ctx, tx, mark)
+		}
+		return err
+	})
+}
+
+// CreateTable creates the table plumeria_fences, unless it is visible. The libraries of all languages share
+// this table. In PostgreSQL, it is an error if only a schema outside the search path has the table.
+func (d Database[Tx]) CreateTable(ctx context.Context) error {
+	return d.transact(ctx, "", func(ctx context.Context, _ Tx, tx Transaction) error {
+		if d.Dialect == MySQL {
+			var found int
+			if err := tx.Query(ctx, mysqlFind, nil, &found); err != nil || found > 0 {
+				return err
+			}
+		}
+		_, err := tx.Exec(ctx, d.Dialect.FenceTable())
+		return err
+	})
+}
+
+// CreateTableIn creates a further table in PostgreSQL, for a tenant that has its own schema and data.
+func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
+	if d.Dialect != PostgreSQL {
+		return invalid("only PostgreSQL has schemas; call CreateTable")
+	}
+	quoted := `"` + strings.ReplaceAll(schema, `"`, `""`) + `"`
+	return d.transact(ctx, "", func(ctx context.Context, _ Tx, tx Transaction) error {
+		_, err := tx.Exec(ctx, strings.Replace(postgresqlCreateInSchema, "{schema}", quoted, 1))
+		return err
+	})
+}
+
+// openPool is a key of the context of a transaction. A nested one could wait forever for its caller's row.
+type openPool struct{ pool any }
+
+func (d Database[Tx]) transact(ctx context.Context, name string, body func(context.Context, Tx, Transaction) error) error {
+	unsafe := func(reason string, cause error) error {
+		return &Error{Name: name, Kind: ErrUnsafeTransaction, Reason: reason, inner: cause}
+	}
+	// A goroutine can keep the context after the end of its transaction.
+	if outer, ok := ctx.Value(openPool{d.Pool}).(context.Context); ok && outer.Err() == nil {
+		return unsafe(transactionEnclosed, nil)
+	}
+	handle, tx, err := d.Begin(ctx)
+	if err == ErrUnsafeTransaction {
+		return unsafe(transactionEnclosed, nil)
+	} else if err != nil {
+		return err
+	}
+	defer tx.Close()
+	lifetime, end := context.WithCancel(context.Background())
+	defer end()
+	if err = body(context.WithValue(ctx, openPool{d.Pool}, lifetime), handle, tx); err == nil {
+		err = tx.Commit(ctx)
+	}
+	var state interface{ SQLState() string }
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, tx.ErrDone) && ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, tx.ErrDone) || err == errMarkGone:
+		return unsafe(transactionEnded, err)
+	case errors.As(err, &state) && state.SQLState() == inFailedTransaction:
+		return unsafe(transactionAborted, err)
+	}
+	return err
+}
+
+// checkMark returns errMarkGone unless tx is still the transaction that has passed the fence.
+func (d Dialect) checkMark(ctx context.Context, tx Transaction, mark string) error {
+	if d == PostgreSQL {
+		var current sql.NullString
+		err := tx.Query(ctx, postgresqlCheck, nil, &current)
+		if err == nil && current.String != mark {
+			return errMarkGone
+		}
+		return err
+	}
+	// The drivers have no common type for error codes. Both databases name a savepoint that is missing.
+	_, err := tx.Exec(ctx, releaseSavepoint)
+	if err != nil && strings.Contains(err.Error(), "plumeria_fenced") {
+		return errMarkGone
+	}
+	return err
+}
+
+var errMarkGone = errors.New("the mark of the transaction is gone")
+
+const (
+	inFailedTransaction = "25P02"
+
+	transactionEnclosed = "a transaction is already open, so the lock could be released before its commit; " +
+		"the fenced transaction must be the outermost one: end the other one first"
+	transactionEnded = "the fenced transaction ended inside its block, so the statements after that point had no " +
+		"fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, " +
+		"and let database errors leave it"
+	transactionAborted = "a statement failed inside the fenced transaction, so nothing was committed; " +
+		"let the error leave the block, or put the statement into a savepoint"
+)

@@ -1,0 +1,20 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"testing"
+)
+
+func TestAFenceRefusesTheTokenZeroBeforeAnyStatement(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), deadline)
+	defer cancel()
+	guard, err := commonCluster(t).connect(t, Config{}).Acquire(ctx, t.Name())
+	if err != nil {
+		t.Fatal(err)
+	}
+	zero := &Guard{hold{session: guard.session, name: guard.name}}
+	if err := SQL(nil, SQLite, nil).Fenced(ctx, zero, nil); !errors.Is(err, ErrLost) {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,46 @@
+// Package gormfence runs fenced transactions with GORM. It is a module of its own, so that the library does
+// not depend on GORM.
+package gormfence
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+
+	plumeria "example.org/plumeria/clients/go"
+	"gorm.io/gorm"
+)
+
+var dialects = map[string]plumeria.Dialect{
+	"postgres": plumeria.PostgreSQL, "mysql": plumeria.MySQL, "sqlite": plumeria.SQLite,
+}
+
+// New adapts a database. The options choose the isolation level, and may be nil.
+func New(db *gorm.DB, options *sql.TxOptions) plumeria.Database[*gorm.DB] {
+	dialect, connections := dialects[db.Name()], db.Statement.ConnPool
+	prepared, isPrepared := connections.(*gorm.PreparedStmtDB)
+	if isPrepared {
+		connections = prepared.ConnPool
+	}
+	pool, isPool := connections.(*sql.DB)
+	begin := func(ctx context.Context) (*gorm.DB, plumeria.Transaction, error) {
+		if _, isOpen := connections.(gorm.TxCommitter); isOpen {
+			return nil, plumeria.Transaction{}, plumeria.ErrUnsafeTransaction
+		} else if !isPool || dialect == 0 {
+			return nil, plumeria.Transaction{}, &plumeria.Error{Kind: plumeria.ErrInvalid, Reason: fmt.Sprintf(
+				"a fence needs a *sql.DB for postgres, mysql or sqlite, not a %T for %s", connections, db.Name())}
+		}
+		tx, adapted, err := plumeria.SQL(pool, dialect, options).Begin(ctx)
+		if err != nil {
+			return nil, adapted, err
+		}
+		// The session has its own copy of the statement.
+		session := db.WithContext(ctx)
+		session.Statement.ConnPool = tx
+		if isPrepared {
+			session.Statement.ConnPool = &gorm.PreparedStmtTX{Tx: tx, PreparedStmtDB: prepared}
+		}
+		return session, adapted, nil
+	}
+	return plumeria.Database[*gorm.DB]{Dialect: dialect, Pool: pool, Begin: begin}
+}

@@ -1,0 +1,65 @@
+// Package pgxfence runs fenced transactions with pgx. It is a module of its own, so that the library does
+// not depend on pgx.
+package pgxfence
+
+import (
+	"context"
+	"time"
+
+	plumeria "example.org/plumeria/clients/go"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// Longest time for a rollback. Then pgx closes the connection.
+const rollbackTimeout = 5 * time.Second
+
+// DB is a *pgxpool.Pool, a *pgxpool.Conn or a *pgx.Conn.
+type DB interface {
+	BeginTx(context.Context, pgx.TxOptions) (pgx.Tx, error)
+}
+
+// New adapts a pool or connection. The options choose the isolation level.
+func New(db DB, options pgx.TxOptions) plumeria.Database[pgx.Tx] {
+	begin := func(ctx context.Context) (pgx.Tx, plumeria.Transaction, error) {
+		if hasTransaction(db) {
+			return nil, plumeria.Transaction{}, plumeria.ErrUnsafeTransaction
+		}
+		tx, err := db.BeginTx(ctx, options)
+		if err != nil {
+			return nil, plumeria.Transaction{}, err
+		}
+		return tx, adapt(tx), nil
+	}
+	return plumeria.Database[pgx.Tx]{Dialect: plumeria.PostgreSQL, Pool: db, Begin: begin}
+}
+
+func hasTransaction(db DB) bool {
+	switch db := db.(type) {
+	case interface{ PgConn() *pgconn.PgConn }:
+		return !db.PgConn().IsClosed() && db.PgConn().TxStatus() != 'I'
+	case interface{ Conn() *pgx.Conn }:
+		return hasTransaction(db.Conn())
+	}
+	// A pool closes a connection that comes back with a transaction.
+	return false
+}
+
+func adapt(tx pgx.Tx) plumeria.Transaction {
+	return plumeria.Transaction{
+		Exec: func(ctx context.Context, statement string, values ...any) (int64, error) {
+			tag, err := tx.Exec(ctx, statement, values...)
+			return tag.RowsAffected(), err
+		},
+		Query: func(ctx context.Context, statement string, values []any, into ...any) error {
+			return tx.QueryRow(ctx, statement, values...).Scan(into...)
+		},
+		Commit: tx.Commit,
+		Close: func() {
+			ctx, cancel := context.WithTimeout(context.Background(), rollbackTimeout)
+			defer cancel()
+			_ = tx.Rollback(ctx)
+		},
+		ErrDone: pgx.ErrTxClosed,
+	}
+}

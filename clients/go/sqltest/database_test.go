@@ -1,0 +1,79 @@
+package sqltest
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"sync"
+
+	plumeria "example.org/plumeria/clients/go"
+)
+
+func nothing(context.Context, *sql.Tx) error { return nil }
+
+// The rollback of the next holder removes its token, so only the second check of the lock can refuse.
+func laterHolderRollsBack(s stage) {
+	calls := []func(context.Context, *plumeria.Guard) error{
+		func(ctx context.Context, guard *plumeria.Guard) error { return guard.Fence(ctx, s.begin(), s.dialect) },
+		func(ctx context.Context, guard *plumeria.Guard) error {
+			return plumeria.SQL(s.db, s.dialect, nil).Fenced(ctx, guard, nothing)
+		},
+	}
+	for _, call := range calls {
+		// database/sql holds the mutex of its pool during the pause, so this transaction outlasts it.
+		tx := s.begin()
+		s.expect(call(pausing{s.ctx, new(sync.Once), func() {
+			s.cluster.LoseLocks(s, s.one)
+			next := s.acquire(s.other)
+			check(s.T, next.Fence(s.ctx, tx, s.dialect))
+			check(s.T, next.Release())
+			go tx.Rollback()
+		}}, s.acquire(s.one)), plumeria.ErrLost)
+	}
+}
+
+func nestedCall(s stage) {
+	database, guard := plumeria.SQL(s.db, s.dialect, nil), s.acquire(s.one)
+	var kept context.Context
+	s.expect(database.Fenced(s.ctx, guard, func(ctx context.Context, _ *sql.Tx) error {
+		kept = ctx
+		return database.Fenced(ctx, guard, nothing)
+	}), plumeria.ErrUnsafeTransaction)
+	check(s.T, database.Fenced(kept, guard, nothing))
+}
+
+func panicInTheWork(s stage) {
+	s.db.SetMaxOpenConns(1)
+	defer s.db.SetMaxOpenConns(0)
+	defer func() {
+		if value := recover(); value != "thrown" {
+			s.Fatal(value)
+		}
+		s.expectItems(0)
+		if s.dialect == plumeria.MySQL {
+			s.exec("UPDATE orders SET items = 5", "ROLLBACK")
+			s.expectItems(5)
+		}
+	}()
+	check(s.T, plumeria.SQL(s.db, s.dialect, nil).Fenced(s.ctx, s.acquire(s.one), func(_ context.Context, tx *sql.Tx) error {
+		check(s.T, addItem(tx))
+		panic("thrown")
+	}))
+}
+
+func oneTable(s stage) {
+	database := plumeria.SQL(s.db, s.dialect, nil)
+	s.exec("DROP TABLE plumeria_fences")
+	check(s.T, database.CreateTable(s.ctx))
+	check(s.T, database.CreateTable(s.ctx))
+	if s.dialect == plumeria.PostgreSQL {
+		s.exec("CREATE SCHEMA other", "ALTER TABLE plumeria_fences SET SCHEMA other")
+		defer s.exec("DROP SCHEMA other CASCADE")
+		if err := database.CreateTable(s.ctx); !strings.Contains(fmt.Sprint(err), "search_path") {
+			s.Fatal(err)
+		}
+		check(s.T, database.CreateTableIn(s.ctx, "public"))
+	}
+	s.increment(s.acquire(s.one))
+}

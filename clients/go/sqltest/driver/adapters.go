@@ -1,0 +1,171 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"strconv"
+
+	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/gormfence"
+	"example.org/plumeria/clients/go/pgxfence"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"gorm.io/driver/mysql"
+	"gorm.io/driver/postgres"
+	"gorm.io/driver/sqlite"
+	"gorm.io/gorm"
+	"gorm.io/gorm/logger"
+)
+
+const (
+	readBalance  = "SELECT balance FROM accounts WHERE id = 7"
+	writeBalance = "UPDATE accounts SET balance = %s WHERE id = 7"
+)
+
+var levels = map[string]*sql.TxOptions{
+	"read uncommitted": {Isolation: sql.LevelReadUncommitted},
+	"read committed":   {Isolation: sql.LevelReadCommitted},
+	"repeatable read":  {Isolation: sql.LevelRepeatableRead},
+	"serializable":     {Isolation: sql.LevelSerializable},
+}
+
+// connect also returns the function that disconnects.
+func connect(adapter string) (handle, func()) {
+	address, canPrepare := must(url.Parse(os.Getenv("DATABASE_URL"))), os.Getenv("PGBOUNCER") == ""
+	dialect, driver, open, source := plumeria.PostgreSQL, "pgx", postgres.Open, address.String()+"?sslmode=disable"
+	switch {
+	case address.Scheme == "mysql":
+		dialect, driver, open = plumeria.MySQL, "mysql", mysql.Open
+		source = fmt.Sprintf("%s@tcp(%s)%s", address.User, address.Host, address.Path)
+	case address.Scheme == "sqlite":
+		dialect, driver, open, source = plumeria.SQLite, "sqlite3", sqlite.Open, address.Path+"?_busy_timeout=60000"
+	case !canPrepare:
+		source += "&default_query_exec_mode=exec"
+	}
+	switch adapter {
+	case "pgx":
+		conn := must(pgx.Connect(ctx, source))
+		return pgxHandle{conn, conn}, func() { conn.Close(ctx) }
+	case "pgxpool":
+		pool := must(pgxpool.New(ctx, source))
+		return pgxHandle{pool, pool}, pool.Close
+	case "gorm":
+		db := must(gorm.Open(open(source), &gorm.Config{PrepareStmt: canPrepare, Logger: logger.Discard}))
+		return gormHandle{db}, func() { must(db.DB()).Close() }
+	}
+	db := must(sql.Open(driver, source))
+	return sqlHandle{db, dialect}, func() { db.Close() }
+}
+
+type sqlHandle struct {
+	db interface {
+		Exec(string, ...any) (sql.Result, error)
+		QueryRow(string, ...any) *sql.Row
+	}
+	dialect plumeria.Dialect
+}
+
+func (h sqlHandle) read() (balance int64, err error) {
+	err = h.db.QueryRow(readBalance).Scan(&balance)
+	return balance, err
+}
+
+func (h sqlHandle) write(balance string) error { return h.exec(fmt.Sprintf(writeBalance, balance)) }
+
+func (h sqlHandle) exec(statement string) error {
+	_, err := h.db.Exec(statement)
+	return err
+}
+
+func (h sqlHandle) finish(commits bool) error {
+	if commits {
+		return h.db.(*sql.Tx).Commit()
+	}
+	return h.db.(*sql.Tx).Rollback()
+}
+
+func (h sqlHandle) enclose() (handle, error) { return h, errors.ErrUnsupported }
+
+func (h sqlHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
+	return plumeria.SQL(h.db.(*sql.DB), h.dialect, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *sql.Tx) error {
+		return block(sqlHandle{tx, h.dialect})
+	})
+}
+
+type pgxHandle struct {
+	root pgxfence.DB
+	db   interface {
+		Exec(context.Context, string, ...any) (pgconn.CommandTag, error)
+		QueryRow(context.Context, string, ...any) pgx.Row
+	}
+}
+
+func (h pgxHandle) read() (balance int64, err error) {
+	err = h.db.QueryRow(ctx, readBalance).Scan(&balance)
+	return balance, err
+}
+
+func (h pgxHandle) write(balance string) error { return h.exec(fmt.Sprintf(writeBalance, balance)) }
+
+func (h pgxHandle) exec(statement string) error {
+	_, err := h.db.Exec(ctx, statement)
+	return err
+}
+
+func (h pgxHandle) finish(commits bool) error {
+	if commits {
+		return h.db.(pgx.Tx).Commit(ctx)
+	}
+	return h.db.(pgx.Tx).Rollback(ctx)
+}
+
+func (h pgxHandle) enclose() (handle, error) {
+	tx := must(h.root.BeginTx(ctx, pgx.TxOptions{}))
+	return pgxHandle{tx.Conn(), tx}, nil
+}
+
+func (h pgxHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
+	options := pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(level)}
+	return pgxfence.New(h.root, options).Fenced(ctx, guard, func(_ context.Context, tx pgx.Tx) error {
+		return block(pgxHandle{h.root, tx})
+	})
+}
+
+type gormHandle struct{ db *gorm.DB }
+
+type account struct{ ID, Balance int64 }
+
+func (h gormHandle) read() (int64, error) {
+	var found account
+	err := h.db.Take(&found, 7).Error
+	return found.Balance, err
+}
+
+func (h gormHandle) write(balance string) error {
+	return h.db.Model(&account{ID: 7}).Update("balance", must(strconv.Atoi(balance))).Error
+}
+
+func (h gormHandle) exec(statement string) error { return h.db.Exec(statement).Error }
+
+func (h gormHandle) finish(commits bool) error {
+	if commits {
+		return h.db.Commit().Error
+	}
+	return h.db.Rollback().Error
+}
+
+func (h gormHandle) enclose() (handle, error) {
+	tx := h.db.Begin()
+	return gormHandle{tx}, tx.Error
+}
+
+func (h gormHandle) fenced(guard *plumeria.Guard, level string, block func(handle) error) error {
+	return gormfence.New(h.db, levels[level]).Fenced(ctx, guard, func(_ context.Context, tx *gorm.DB) error {
+		return block(gormHandle{tx})
+	})
+}
