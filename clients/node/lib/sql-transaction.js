@@ -1,0 +1,167 @@
+// Runs steps in the outermost transaction of a driver, Knex or Drizzle. It imports none of them, so their types are `any`.
+'use strict';
+
+const { AsyncLocalStorage } = require('node:async_hooks');
+const { isAsyncFunction } = require('node:util').types;
+const { borrow, driverOf, isSqlite } = require('./sql-drivers.js');
+const { unsafe } = require('./sql-errors.js');
+const { InvalidArgumentError } = require('./errors.js');
+
+/** @import { Adapter, FenceOptions } from '../sql.js' */
+/**
+ * Steps use `yield` in place of `await`, so that they also run synchronously.
+ * @typedef {Generator<unknown, any, any>} Steps
+ */
+/**
+ * @typedef {object} Session
+ * @property {Adapter<unknown>['dialect']} dialect
+ * @property {(statement: string, values?: unknown[]) => unknown} run
+ * @property {(work: (tx: any) => unknown) => unknown} call Calls the program's code with the transaction.
+ */
+
+/**
+ * The calls that enclose the running code. A nested call could wait forever for the row that its caller has locked.
+ * @type {AsyncLocalStorage<{ source: unknown, isOpen: boolean }[]>}
+ */
+const enclosing = new AsyncLocalStorage();
+/** Connections that a call uses, also if its transaction has not begun yet. */
+const busy = new WeakSet();
+
+/**
+ * @param {any} db
+ * @param {FenceOptions} options
+ * @param {(session: Session) => Steps} steps
+ * @returns {Promise<any>}
+ */
+async function transact(db, options, steps) {
+  const call = { source: db?.$client ?? db, isOpen: true };
+  const outer = enclosing.getStore()?.filter(({ isOpen }) => isOpen) ?? [];
+  const isTransaction = db?.isTransaction || db?.nestedIndex !== undefined;
+  if (isTransaction || outer.some(({ source }) => source === call.source)) throw unsafe('enclosed');
+  if (isSqlite(call.source)) return transactSynchronously(db, call.source, steps);
+
+  /** @param {Adapter<unknown>} adapter */
+  const use = async (adapter) => {
+    /** @type {Promise<unknown> | undefined} */
+    let outcome;
+    /** @param {unknown} tx */
+    const body = (tx) =>
+      (outcome = awaitEach(steps({
+        dialect: adapter.dialect,
+        run: (statement, values = []) => adapter.run(tx, statement, values),
+        call: (work) => enclosing.run([...outer, call], async () => await work(tx)).finally(() => (call.isOpen = false)),
+      })));
+    try {
+      await adapter.transaction(body, options);
+    } finally {
+      // The error of the body takes precedence over a failed rollback. Knex also resolves early after an inner commit.
+      await outcome;
+    }
+    return await outcome;
+  };
+  if (['postgresql', 'mysql', 'sqlite'].includes(db?.dialect) && db.run) return await use(db);
+
+  const [connection, giveBack] = await borrow(call.source);
+  if (busy.has(connection)) throw unsafe('enclosed');
+  busy.add(connection);
+  try {
+    const driver = driverOf(connection);
+    const transaction = transactionOf(db, connection, driver);
+    return await driver.own(() => use({ dialect: driver.dialect, transaction, run: (_, ...rest) => driver.run(...rest) }));
+  } finally {
+    busy.delete(connection);
+    await giveBack();
+  }
+}
+
+/**
+ * Returns the function that begins and commits on the connection. The driver rolls back.
+ * @param {any} db
+ * @param {any} connection
+ * @param {import('./sql-drivers.js').Driver} driver
+ * @returns {Adapter<unknown>['transaction']}
+ */
+function transactionOf(db, connection, { dialect, run }) {
+  return async (body, options) => {
+    const isolationLevel = dialect === 'sqlite' ? undefined : options.isolationLevel;
+    if (db.client?.acquireConnection) {
+      // Knex calls its callback even after a failed BEGIN.
+      return await db.transaction((/** @type {any} */ tx) => tx.isCompleted() || body(tx), { connection, isolationLevel });
+    }
+    const [handle, expire] = expiring(connection);
+    try {
+      if (db.$client) {
+        // Drizzle has no option for the connection of a transaction.
+        if (!db.session?.client) throw new InvalidArgumentError('this version of Drizzle needs an Adapter');
+        const session = Object.create(db.session, { client: { value: handle } });
+        return await session.transaction(body, isolationLevel && { isolationLevel });
+      }
+      const level = isolationLevel ? ` ISOLATION LEVEL ${isolationLevel}` : '';
+      if (level && dialect === 'mysql') await run(`SET TRANSACTION${level}`);
+      await run(dialect === 'mysql' ? 'BEGIN' : `BEGIN${level}`);
+      await body(handle);
+    } finally {
+      expire();
+    }
+    return await run('COMMIT');
+  };
+}
+
+/**
+ * Returns a view of the connection, and a function that ends its use. So a statement that the program has not awaited
+ * fails, instead of running without a fence.
+ * @param {any} connection
+ * @returns {[unknown, () => void]}
+ */
+function expiring(connection) {
+  let isOver = false;
+  const view = new Proxy(connection, {
+    get(_, key) {
+      if (!connection[key] || (key !== 'query' && key !== 'execute')) return connection[key];
+      return (/** @type {unknown[]} */ ...values) => {
+        if (isOver) throw unsafe('late');
+        return connection[key](...values);
+      };
+    },
+  });
+  return [view, () => (isOver = true)];
+}
+
+/** @param {Steps} steps */
+async function awaitEach(steps) {
+  let step = steps.next();
+  while (!step.done) {
+    step = await Promise.resolve(step.value).then((value) => steps.next(value), (error) => steps.throw(error));
+  }
+  return step.value;
+}
+
+/**
+ * A program shares one connection of better-sqlite3. So no other code may run until the transaction has ended.
+ * @param {unknown} db
+ * @param {any} connection
+ * @param {(session: Session) => Steps} makeSteps
+ */
+function transactSynchronously(db, connection, makeSteps) {
+  if (connection.inTransaction) throw unsafe('enclosed');
+  const { dialect, run } = driverOf(connection);
+  /** @param {(tx: unknown) => any} work */
+  const call = (work) => {
+    if (isAsyncFunction(work)) throw unsafe('asynchronous');
+    const result = work(db);
+    if (typeof result?.then === 'function') throw unsafe('asynchronous');
+    return result;
+  };
+  run('BEGIN IMMEDIATE');
+  try {
+    const steps = makeSteps({ dialect, run, call });
+    let step = steps.next();
+    while (!step.done) step = steps.next(step.value);
+    run('COMMIT');
+    return step.value;
+  } finally {
+    if (connection.inTransaction) run('ROLLBACK');
+  }
+}
+
+module.exports = { transact };

@@ -1,0 +1,78 @@
+// Opens DATABASE_URL with each library. The checks of `fenced` against their types are in checks.mjs.
+
+/**
+ * @typedef {object} Library
+ * @property {any} db
+ * @property {(tx: any, statement: string) => any} run Returns the rows.
+ * @property {() => unknown} close
+ * @property {() => Promise<any>} [enclose] Opens a transaction, and returns its handle. Default: BEGIN on `db`.
+ * @property {boolean} [isSynchronous]
+ */
+
+const url = String(process.env.DATABASE_URL);
+const { protocol, pathname } = new URL(url);
+const nativeDriver = { 'postgresql:': 'pg', 'mysql:': 'mysql2' }[protocol] ?? 'better_sqlite3';
+const ignore = () => {};
+
+/** @type {Library['run']} */
+const queryPg = async (tx, statement) => (await tx.query(statement)).rows;
+/** @type {Library['run']} */
+const queryMysql = async (tx, statement) => (await tx.query(statement))[0];
+/** @param {any} result */
+const rowsOf = (result) => (protocol === 'mysql:' ? result[0] : (result.rows ?? result));
+/** @param {string} statement */
+const sqliteMethod = (statement) => (statement.startsWith('SELECT') ? 'all' : 'run');
+/** @param {{ query(statement: string): Promise<unknown> }} connection */
+const begin = (connection) => connection.query('BEGIN').then(() => connection);
+
+/** @type {Record<string, () => Promise<Library>>} */
+export const ADAPTERS = {
+  async pg() {
+    const db = new (await import('pg')).Pool({ connectionString: url });
+    return { db, run: queryPg, close: () => db.end(), enclose: async () => begin(await db.connect()) };
+  },
+
+  async pg_client() {
+    const db = new (await import('pg')).Client(url);
+    await db.connect();
+    return { db, run: queryPg, close: () => db.end() };
+  },
+
+  async mysql2() {
+    const db = (await import('mysql2/promise')).createPool(url);
+    return { db, run: queryMysql, close: () => db.end(), enclose: async () => begin(await db.getConnection()) };
+  },
+
+  async better_sqlite3() {
+    const db = new (await import('better-sqlite3')).default(pathname, { timeout: 60_000 });
+    return { db, run: (tx, sql) => tx.prepare(sql)[sqliteMethod(sql)](), close: () => db.close(), isSynchronous: true };
+  },
+
+  async knex() {
+    const db = (await import('knex')).default({
+      client: nativeDriver.replace('_', '-'),
+      connection: protocol === 'sqlite:' ? { filename: pathname } : url,
+      useNullAsDefault: true,
+      log: { warn: console.error, error: console.error },
+    });
+    if (protocol === 'sqlite:') await db.raw('PRAGMA busy_timeout = 60000');
+    return { db, run: (tx, sql) => tx.raw(sql).then(rowsOf), close: () => db.destroy(), enclose: () => db.transaction() };
+  },
+
+  async drizzle() {
+    const native = await ADAPTERS[nativeDriver]();
+    const { drizzle } = await import(`drizzle-orm/${nativeDriver.replace('pg', 'node-postgres').replace('_', '-')}`);
+    const db = drizzle(native.db);
+    if (native.isSynchronous) return { ...native, db, run: (tx, sql) => tx[sqliteMethod(sql)](sql) };
+    const enclose = () =>
+      new Promise((begun) => {
+        const hold = (/** @type {object} */ tx) =>
+          new Promise((resolve, reject) => {
+            const end = (/** @type {string} */ verb) => ((verb === 'commit' ? resolve : reject)(verb), ended);
+            begun(Object.assign(tx, { commit: () => end('commit'), rollback: () => end('rollback') }));
+          });
+        const ended = db.transaction(hold).catch(ignore);
+      });
+    return { ...native, db, run: (tx, sql) => tx.execute(sql).then(rowsOf), enclose };
+  },
+};

@@ -1,0 +1,124 @@
+// Tests that the lines of the scenarios cannot express. They need an empty PostgreSQL database.
+
+import assert from 'node:assert/strict';
+import { after, test } from 'node:test';
+import { drizzle } from 'drizzle-orm/node-postgres';
+import { integer, pgTable } from 'drizzle-orm/pg-core';
+import knex from 'knex';
+import pg from 'pg';
+import { InvalidArgumentError, LockLostError, connect } from '../index.js';
+import { createTable, fenced } from '../sql.js';
+
+const locks = await connect();
+const url = process.env.DATABASE_URL;
+const pool = new pg.Pool({ connectionString: url });
+await createTable(pool);
+await pool.query('CREATE TABLE orders AS SELECT 42 AS id, 0 AS items');
+after(() => pool.end());
+
+const nothing = () => {};
+const items = async () => (await pool.query('SELECT items FROM orders')).rows[0].items;
+
+test('the sample of the guide changes the row', async () => {
+  await createTable(pool);
+  await locks.request('orders/42', (lock) =>
+    fenced(pool, lock, async (tx) => {
+      const { rows } = await tx.query('SELECT items FROM orders WHERE id = 42');
+      await tx.query('UPDATE orders SET items = $1 WHERE id = 42', [rows[0].items + 1]);
+    }),
+  );
+  assert.equal(await items(), 1);
+});
+
+test('the query builders and nested transactions of Knex and Drizzle stay in the fenced one', async (t) => {
+  const [lock, before] = [await locks.acquire(t.name), await items()];
+  const [builder, orders] = [knex({ client: 'pg', connection: url }), pgTable('orders', { items: integer() })];
+  t.after(() => builder.destroy());
+  await assert.rejects(fenced(builder, lock, async (tx) => {
+    await tx.transaction((inner) => inner('orders').update({ items: 70 }));
+    throw new Error(`read ${(await tx('orders').first()).items}`);
+  }), /read 70/);
+  await assert.rejects(fenced(drizzle(pool, { schema: { orders } }), lock, async (tx) => {
+    await tx.transaction((inner) => inner.update(orders).set({ items: 80 }));
+    throw new Error(`read ${(await tx.query.orders.findFirst())?.items}`);
+  }), /read 80/);
+  assert.equal(await items(), before);
+});
+
+test('an adapter connects another library', async (t) => {
+  const [lock, client] = [await locks.acquire(t.name), await pool.connect()];
+  t.after(() => client.release());
+  /** @type {import('../sql.js').Adapter<pg.PoolClient>} */
+  const adapter = {
+    dialect: 'postgresql',
+    transaction: (body) => drizzle(client).transaction(() => body(client)),
+    run: async (tx, statement, values) => (await tx.query(statement, values)).rows,
+  };
+  assert.equal((await fenced(adapter, lock, (tx) => tx.query('SELECT 1'))).rowCount, 1);
+  adapter.transaction = (body) => body(client);
+  await assert.rejects(fenced(adapter, lock, nothing), /had no fence/);
+});
+
+test('a nested call, a concurrent one on one connection, and a late statement are refused', async (t) => {
+  const [lock, client] = [await locks.acquire(t.name), await pool.connect()];
+  t.after(() => client.release());
+  await assert.rejects(fenced(pool, lock, () => fenced(pool, lock, nothing)), /outermost/);
+  await Promise.all([fenced(client, lock, nothing), assert.rejects(fenced(client, lock, nothing), /outermost/)]);
+  const leaked = await fenced(pool, lock, (tx) => tx);
+  assert.throws(() => leaked.query('SELECT 1'), /await each statement/);
+});
+
+test('the token 0 and wrong arguments are refused', async (t) => {
+  const lock = await locks.acquire(t.name);
+  await assert.rejects(fenced(pool, { ...lock }, nothing), InvalidArgumentError);
+  await assert.rejects(fenced(pool, [], nothing), InvalidArgumentError);
+  await assert.rejects(fenced({}, lock, nothing), InvalidArgumentError);
+  // @ts-expect-error: The level is unknown.
+  await assert.rejects(fenced(pool, lock, nothing, { isolationLevel: 'snapshot' }), InvalidArgumentError);
+  await assert.rejects(fenced(pool, Object.defineProperty(lock, 'token', { value: 0 }), nothing), LockLostError);
+});
+
+test('sets, readers, permits and revoke hooks have their own rows', async () => {
+  const other = await connect({ onRevoke: (revocation) => fenced(pool, revocation, nothing) });
+  await other.request('2', { mode: 'shared' }, async (earlier) => {
+    await locks.requestAll(['1'], { shared: ['2'] }, (set) => fenced(pool, set, nothing));
+    await fenced(pool, earlier, nothing);
+  });
+  await locks.semaphore('3', 2).request((permit) => fenced(pool, permit, nothing));
+  await other.request('4', nothing);
+  await other.close();
+  const query = "SELECT concat_ws(' ', name, slot, written > 0) AS text FROM plumeria_fences WHERE name < '5' ORDER BY name";
+  assert.deepEqual((await pool.query(query)).rows.map((row) => row.text), ['1 -1 t', '2 -1 f', '3 0 t', '4 -1 t']);
+});
+
+test('a lock that ends after the first check is refused before the callback', async (t) => {
+  const lock = await locks.acquire(t.name);
+  const call = fenced(pool, lock, () => assert.fail('the callback runs'));
+  lock.release();
+  await assert.rejects(call, LockLostError);
+});
+
+test('the idle timeout of the server fails the call, and not the process', async (t) => {
+  const lock = await locks.acquire(t.name);
+  await assert.rejects(fenced(pool, lock, async (tx) => {
+    const ended = new Promise((resolve) => tx.on('end', () => resolve(true)));
+    await tx.query('SET LOCAL idle_in_transaction_session_timeout = 1');
+    await ended;
+  }), /connection/);
+  await fenced(pool, lock, nothing);
+});
+
+test('better-sqlite3 refuses an asynchronous callback', { skip: !process.argv.includes('sqlite') }, async (t) => {
+  const [lock, db] = [await locks.acquire(t.name), new (await import('better-sqlite3')).default()];
+  await createTable(db);
+  await assert.rejects(fenced(db, lock, async () => {}), /synchronous/);
+  await assert.rejects(fenced(db, lock, () => Promise.resolve()), /synchronous/);
+  assert.deepEqual(await Promise.all([1, 2].map(() => fenced(db, lock, (tx) => tx.inTransaction))), [true, true]);
+});
+
+test('a second table needs the name of its schema', async () => {
+  await pool.query('CREATE SCHEMA other; ALTER TABLE plumeria_fences SET SCHEMA other');
+  await assert.rejects(createTable(pool), /search_path/);
+  await createTable(pool, { schema: 'public' });
+  await createTable(pool);
+});

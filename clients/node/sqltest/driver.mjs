@@ -1,0 +1,97 @@
+// Runs the lines of the scenarios in tests/fencing. The argument names the adapter.
+
+import { read, readSync } from 'node:fs';
+import { promisify } from 'node:util';
+import { LockLostError, connect } from '../index.js';
+import { TokenRegressedError, UnsafeTransactionError, fenced } from '../sql.js';
+import { ADAPTERS } from './adapters.mjs';
+
+const locks = await connect();
+const open = ADAPTERS[process.argv[2]];
+let library = await open();
+/** @type {import('../index.js').Lock} */
+let lock;
+/** @type {any} */
+let enclosing;
+
+/** A read returns one line, because the test waits for each answer. */
+const buffer = Buffer.alloc(4096);
+const nextLine = async () => parse((await promisify(read)(0, buffer, 0, buffer.length, null)).bytesRead);
+
+/** @param {number} length */
+function parse(length) {
+  if (length === 0) process.exit();
+  const [verb, ...words] = buffer.toString('utf8', 0, length).trim().split(' ');
+  return { verb, argument: words.join(' ') };
+}
+
+/**
+ * @param {any} tx
+ * @param {ReturnType<parse>} line
+ */
+function statement(tx, { verb, argument }) {
+  if (verb === 'throw' || verb === 'cancel') throw new Error('thrown');
+  if (verb === 'commit' || verb === 'rollback') return tx.commit ? tx[verb]() : library.run(tx, verb);
+  if (verb === 'read') return library.run(tx, 'SELECT balance FROM accounts WHERE id = 7');
+  return library.run(tx, verb === 'write' ? `UPDATE accounts SET balance = ${argument} WHERE id = 7` : argument);
+}
+
+/** @param {any} [rows] */
+const confirm = (rows) => console.log(`ok ${rows?.[0]?.balance ?? ''}`);
+
+/** @param {unknown} tx */
+async function block(tx) {
+  confirm();
+  for (let line; (line = await nextLine()).verb !== 'end'; ) {
+    const rows = statement(tx, line);
+    confirm(await (line.verb === 'try' ? rows.catch(() => {}) : rows));
+  }
+}
+
+/** @param {unknown} tx */
+function synchronousBlock(tx) {
+  confirm();
+  for (let line; (line = parse(readSync(0, buffer))).verb !== 'end'; ) {
+    try {
+      confirm(statement(tx, line));
+    } catch (error) {
+      if (line.verb !== 'try') throw error;
+      confirm();
+    }
+  }
+}
+
+/** @param {ReturnType<parse>} line */
+async function obey(line) {
+  const db = enclosing ?? library.db;
+  switch (line.verb) {
+    case 'reset':
+      await library.close();
+      return (library = await open());
+    case 'lock':
+      return (lock = await locks.acquire(line.argument));
+    case 'unlock':
+      return lock.valid && lock.release();
+    case 'enclose':
+      return library.enclose ? (enclosing = await library.enclose()) : library.run(db, 'BEGIN');
+    case 'commit':
+    case 'rollback':
+      enclosing = undefined;
+      await statement(db, line);
+      return db.release?.();
+    case 'begin': {
+      const isolationLevel = /** @type {'serializable'} */ (line.argument) || undefined;
+      return fenced(db, lock, library.isSynchronous ? synchronousBlock : block, { isolationLevel });
+    }
+    default:
+      return statement(db, line);
+  }
+}
+
+const KINDS = Object.entries({ lost: LockLostError, regressed: TokenRegressedError, unsafe: UnsafeTransactionError });
+for (;;) {
+  await obey(await nextLine()).then(confirm, (error) => {
+    const kind = KINDS.find(([, Class]) => error instanceof Class)?.[0] ?? 'other';
+    console.log(`error ${kind} ${error} ${error.cause ?? ''}`.replaceAll('\n', ' '));
+  });
+}

@@ -1,0 +1,54 @@
+"""The adapters of Node's `fenced`."""
+
+import functools
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from adapters import wants_all
+from holders import ROOT
+from servers import find
+
+ALL = ("postgresql", "mysql", "sqlite")
+ADAPTERS: dict[str, tuple[str, ...]] = {
+    "pg": ("postgresql",),
+    "pg_client": ("postgresql",),
+    "mysql2": ("mysql",),
+    "better_sqlite3": ("sqlite",),
+    "knex": ALL,
+    "drizzle": ALL,
+}
+APPLICATIONS = ("express",)
+
+
+@functools.cache
+def build() -> Path:
+    """Copies the library, and installs the drivers. Returns the folder of the tests."""
+    npm, package = find("npm"), Path(os.environ["FENCING_FILES"]) / "node"
+    unused = shutil.ignore_patterns("examples", "node_modules")
+    shutil.copytree(ROOT / "clients/node", package, ignore=unused, dirs_exist_ok=True)
+    native = Path(os.environ["LOCK_BIN"]) / "libplumeria_node.so"
+    shutil.copy(native, package / "plumeria.node")
+    tests = package / "sqltest"
+    run = functools.partial(subprocess.run, cwd=tests, check=True)
+    run([npm, "install", "--ignore-scripts", "--no-audit", "--no-fund"])
+    sqlite = tests / "node_modules/better-sqlite3/build/Release/better_sqlite3.node"
+    if wants_all() and not sqlite.exists():
+        # The package has no binary. This compiles one with the headers of this Node.
+        variables = {
+            "npm_config_build_from_source": "true",
+            "npm_config_nodedir": str(Path(find("node")).resolve().parents[1]),
+            "CFLAGS": "-O0",
+            "CXXFLAGS": "-O0",
+        }
+        run([npm, "rebuild", "better-sqlite3"], env=os.environ | variables)
+    return tests
+
+
+def command(adapter: str) -> list[str]:
+    return [find("node"), str(build() / "driver.mjs"), adapter]
+
+
+def application(name: str) -> list[str]:
+    return [find("node"), str(build() / "bank.mjs")]
