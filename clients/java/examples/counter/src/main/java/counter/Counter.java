@@ -1,5 +1,6 @@
 package counter;
 
+import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -16,24 +17,22 @@ public final class Counter {
                 var sql = db.createStatement()) {
             Fence.createTable(db);
             sql.executeUpdate("CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n");
-            db.setAutoCommit(false);
 
-            long n;
             try (var guard = client.acquire("counter", Duration.ofSeconds(30))) {
-                try {
-                    Fence.enter(db, guard); // Throws if a later holder has been here.
-                    try (var row = sql.executeQuery("SELECT n FROM counter")) {
-                        row.next();
-                        n = row.getLong("n");
-                    }
-                    sql.executeUpdate("UPDATE counter SET n = " + (n + 1));
-                    db.commit();
-                } catch (SQLException | RuntimeException e) {
-                    db.rollback();
-                    throw e;
-                }
+                // Throws if a later holder has been here.
+                long count = Fence.call(db, guard, Counter::increment);
+                System.out.println("the counter is " + count);
             }
-            System.out.println("the counter is " + (n + 1));
+        }
+    }
+
+    private static long increment(Connection db) throws SQLException {
+        try (var sql = db.createStatement();
+                var row = sql.executeQuery("SELECT n FROM counter")) {
+            row.next();
+            long count = row.getLong("n") + 1;
+            sql.executeUpdate("UPDATE counter SET n = " + count);
+            return count;
         }
     }
 }

@@ -1,15 +1,12 @@
 package org.example.plumeria;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
 import java.sql.Connection;
-import java.sql.PreparedStatement;
-import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.ArrayList;
-import java.util.Arrays;
-import java.util.Comparator;
 import java.util.List;
+import javax.sql.DataSource;
+import org.example.plumeria.FenceConnection.Dialect;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Lets a SQL database refuse a holder whose lock has passed to another client. It works with PostgreSQL, MySQL,
@@ -17,59 +14,234 @@ import java.util.List;
  *
  * <pre>{@code
  * try (var guard = client.acquire("orders/42")) {
- *   connection.setAutoCommit(false);
- *   Fence.enter(connection, guard);
- *   // Read, then write.
- *   connection.commit();
+ *   Fence.run(dataSource, guard, connection -> addItem(connection));
  * }
  * }</pre>
  */
 public final class Fence {
-    /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
-    private static final int NO_SLOT = -1;
+    /** PostgreSQL's SQLSTATE for each statement after a failed one. */
+    private static final String IN_FAILED_TRANSACTION = "25P02";
+    /** MySQL's error for a missing privilege. */
+    private static final int TABLE_ACCESS_DENIED = 1142;
+    /** Most causes of an exception that are examined. A chain can have a cycle. */
+    private static final int CAUSES_MAX = 10;
 
-    private static final String ROW = " WHERE name = ? AND slot = ?";
-    private static final String OLD_SNAPSHOT =
-            "this transaction has read before the fence, and its snapshot lacks a later transaction under the lock; roll back, and call Fence.enter first";
-    private static final String WRONG_TABLE =
-            "the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use InnoDB; Fence.createTable has the right definition";
+    private static final String ENCLOSED =
+            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: end the other one first, and in SQLite turn auto-commit on";
+    private static final String ENDED =
+            "the fenced transaction ended inside its block, so the statements after that point had no fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, and let database errors leave it";
+    private static final String ABORTED =
+            "a statement failed inside the fenced transaction, so nothing was committed; let the error leave the block, or put the statement into a savepoint";
 
-    private enum Dialect {
-        POSTGRESQL,
-        MYSQL,
-        SQLITE
+    /** Pools of the enclosing calls. A nested call could wait forever for the row that its caller has locked. */
+    private static final ThreadLocal<List<DataSource>> OPEN_POOLS = ThreadLocal.withInitial(ArrayList::new);
+
+    /**
+     * The statements of a fenced transaction.
+     *
+     * @param <T> type of the result
+     * @param <E> checked exception besides {@link SQLException}
+     */
+    @FunctionalInterface
+    public interface Work<T extends @Nullable Object, E extends Exception> {
+        /**
+         * Runs the statements. It must not commit or roll back.
+         *
+         * @param connection the connection of the transaction
+         * @return any result
+         * @throws SQLException to roll back
+         * @throws E to roll back
+         */
+        T call(Connection connection) throws SQLException, E;
     }
 
-    /** What one holder presents for one name. */
-    private record Claim(Hold hold, String name, int slot, long token, boolean isReader) {
-        long written() {
-            return isReader ? 0 : token;
-        }
+    /**
+     * Like {@link Work}, without a result.
+     *
+     * @param <E> checked exception besides {@link SQLException}
+     */
+    @FunctionalInterface
+    public interface Action<E extends Exception> {
+        /**
+         * Runs the statements. It must not commit or roll back.
+         *
+         * @param connection the connection of the transaction
+         * @throws SQLException to roll back
+         * @throws E to roll back
+         */
+        void run(Connection connection) throws SQLException, E;
     }
 
     private Fence() {}
 
     /**
-     * Creates the table if it does not exist. Call it from a migration, because MySQL commits at each {@code CREATE}.
+     * Runs the work in a new transaction that no earlier holder of the lock can follow. The transaction has the
+     * isolation level of the connection. It commits if the work returns, also if the work only read, and otherwise
+     * rolls back. Do not use values that a failed transaction has read.
      *
-     * @param connection the database
+     * @param <T> type of the result
+     * @param <E> checked exception of the work
+     * @param connection a connection without an open transaction
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the statements, which must use the connection that it gets
+     * @return the result of the work
+     * @throws LockLostException if the lock is invalid
+     * @throws FenceException if a transaction is open, the work ends the new one, or the fence refuses a valid lock
      * @throws SQLException if the database fails
+     * @throws E if the work throws it
      */
-    public static void createTable(Connection connection) throws SQLException {
-        boolean isMysql = dialect(connection) == Dialect.MYSQL;
-        update(
-                connection,
-                "CREATE TABLE IF NOT EXISTS plumeria_fences (name "
-                        + (isMysql ? "VARBINARY(255)" : "TEXT")
-                        + " NOT NULL, slot INTEGER NOT NULL, seen BIGINT NOT NULL, written BIGINT NOT NULL, "
-                        + (isMysql
-                                ? "uses BIGINT NOT NULL, PRIMARY KEY (name, slot)) ENGINE=InnoDB"
-                                : "PRIMARY KEY (name, slot))"));
+    public static <T extends @Nullable Object, E extends Exception> T call(Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
+        FenceConnection db = new FenceConnection(connection);
+        if (db.hasTransaction()) {
+            throw new FenceException(hold.name(), ENCLOSED);
+        }
+        boolean autoCommit = connection.getAutoCommit();
+        connection.setAutoCommit(false);
+        T result;
+        try {
+            result = within(connection, hold, work);
+            connection.commit();
+        } catch (Throwable e) {
+            db.rollBack(autoCommit, e);
+            throw e;
+        }
+        connection.setAutoCommit(autoCommit);
+        return result;
     }
 
     /**
-     * Protects the rest of the current transaction from all other holders of these locks. Call it first in each
-     * transaction, also in one that only reads. Roll back if it throws.
+     * Like {@link #call(Connection, Hold, Work)}, with a connection that it takes and closes.
+     *
+     * @param <T> type of the result
+     * @param <E> checked exception of the work
+     * @param pool the source of the connection
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the statements, which must use the connection that it gets
+     * @return the result of the work
+     * @throws SQLException if the database fails
+     * @throws E if the work throws it
+     */
+    public static <T extends @Nullable Object, E extends Exception> T call(DataSource pool, Hold hold, Work<T, E> work) throws SQLException, E {
+        List<DataSource> open = OPEN_POOLS.get();
+        if (open.contains(pool)) {
+            throw new FenceException(hold.name(), ENCLOSED);
+        }
+        open.add(pool);
+        try (Connection connection = pool.getConnection()) {
+            return call(connection, hold, work);
+        } finally {
+            open.remove(pool);
+        }
+    }
+
+    /**
+     * Like {@link #call(Connection, Hold, Work)}, without a result.
+     *
+     * @param <E> checked exception of the work
+     * @param connection a connection without an open transaction
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the statements, which must use the connection that it gets
+     * @throws SQLException if the database fails
+     * @throws E if the work throws it
+     */
+    public static <E extends Exception> void run(Connection connection, Hold hold, Action<E> work) throws SQLException, E {
+        call(connection, hold, db -> {
+            work.run(db);
+            return true;
+        });
+    }
+
+    /**
+     * Like {@link #call(DataSource, Hold, Work)}, without a result.
+     *
+     * @param <E> checked exception of the work
+     * @param pool the source of the connection
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the statements, which must use the connection that it gets
+     * @throws SQLException if the database fails
+     * @throws E if the work throws it
+     */
+    public static <E extends Exception> void run(DataSource pool, Hold hold, Action<E> work) throws SQLException, E {
+        call(pool, hold, db -> {
+            work.run(db);
+            return true;
+        });
+    }
+
+    /**
+     * For the adapter of a transaction manager: presents the token, runs the work, and checks that the transaction is
+     * still open. The caller must then commit, or roll back after an exception.
+     *
+     * @param <T> type of the result
+     * @param <E> checked exception of the work
+     * @param connection a connection whose outermost transaction has just begun
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the statements, which must use the connection that it gets
+     * @return the result of the work
+     * @throws SQLException if the database fails
+     * @throws E if the work throws it
+     */
+    public static <T extends @Nullable Object, E extends Exception> T within(Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
+        FenceConnection db = inTransaction(connection, hold);
+        String mark = new FenceRows(hold).present(db);
+        db.mark();
+        try {
+            T result = work.call(connection);
+            if (!db.hasMark(mark)) {
+                throw new FenceException(hold.name(), ENDED);
+            }
+            return result;
+        } catch (SQLException | RuntimeException e) {
+            Throwable cause = e;
+            for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++, cause = cause.getCause()) {
+                if (cause instanceof SQLException failure && IN_FAILED_TRANSACTION.equals(failure.getSQLState())) {
+                    throw new FenceException(hold.name(), ABORTED, e);
+                }
+            }
+            throw e;
+        }
+    }
+
+    /**
+     * Creates the table unless it is visible. Call it from a migration, because MySQL commits at each {@code CREATE}.
+     *
+     * @param connection the database
+     * @throws SQLException if the database fails, or if only a schema outside PostgreSQL's search path has the table
+     */
+    public static void createTable(Connection connection) throws SQLException {
+        FenceConnection db = new FenceConnection(connection);
+        try {
+            db.execute(
+                    switch (db.dialect) {
+                        case POSTGRESQL -> FenceSql.POSTGRESQL_CREATE;
+                        case MYSQL -> FenceSql.MYSQL_CREATE;
+                        case SQLITE -> FenceSql.SQLITE_CREATE;
+                    });
+        } catch (SQLException e) {
+            if (e.getErrorCode() != TABLE_ACCESS_DENIED || "0".equals(db.value(FenceSql.MYSQL_FIND))) {
+                throw e;
+            }
+        }
+    }
+
+    /**
+     * Creates a further table in PostgreSQL, for a tenant that has its own schema and data.
+     *
+     * @param connection the database
+     * @param schema name of an existing schema, without quotes
+     * @throws SQLException if the database fails
+     */
+    public static void createTable(Connection connection, String schema) throws SQLException {
+        FenceConnection db = new FenceConnection(connection);
+        if (db.dialect != Dialect.POSTGRESQL) {
+            throw new IllegalArgumentException("only PostgreSQL has schemas");
+        }
+        db.execute(FenceSql.POSTGRESQL_CREATE_IN_SCHEMA.replace("{schema}", '"' + schema.replace("\"", "\"\"") + '"'));
+    }
+
+    /**
+     * Protects the rest of a transaction that the program manages. Prefer {@link #run(Connection, Hold, Action)}. Call
+     * this before any read, and commit before the release, also if the transaction only reads. Roll back if it throws.
      *
      * @param connection a connection without auto-commit, in a writable transaction
      * @param hold a guard, a permit, or the argument of a revoke hook
@@ -79,130 +251,16 @@ public final class Fence {
      * @throws SQLException if the database fails
      */
     public static void enter(Connection connection, Hold hold, Hold... others) throws SQLException {
+        FenceConnection db = inTransaction(connection, hold);
+        new FenceRows(hold, others).present(db);
+    }
+
+    private static FenceConnection inTransaction(Connection connection, Hold hold) throws SQLException {
         if (connection.getAutoCommit()) {
             throw new FenceException(
                     hold.name(),
                     "the connection commits each statement at once, so a fence would protect nothing; call setAutoCommit(false)");
         }
-        Dialect dialect = dialect(connection);
-        List<Claim> claims = new ArrayList<>(claims(hold));
-        Arrays.stream(others).forEach(other -> claims.addAll(claims(other)));
-        claims.sort(Comparator.comparing(Claim::name, Names.ORDER).thenComparingInt(Claim::slot));
-        if (dialect == Dialect.MYSQL) {
-            enterMysql(connection, claims);
-            return;
-        }
-        String greater = dialect == Dialect.SQLITE ? "MAX" : "GREATEST";
-        for (Claim claim : claims) {
-            update(
-                    connection,
-                    "INSERT INTO plumeria_fences AS f (name, slot, seen, written) VALUES (?, ?, ?, ?) ON CONFLICT (name, slot) DO UPDATE SET seen = "
-                            + greater + "(f.seen, excluded.seen), written = " + greater
-                            + "(f.written, excluded.written)",
-                    claim.name(),
-                    claim.slot(),
-                    claim.token(),
-                    claim.written());
-            try (PreparedStatement query = prepare(
-                            connection,
-                            "SELECT name, seen, written FROM plumeria_fences" + ROW,
-                            claim.name(),
-                            claim.slot());
-                    ResultSet row = query.executeQuery()) {
-                if (!row.next() || !row.getString(1).equals(claim.name())) {
-                    throw new FenceException(claim.name(), WRONG_TABLE);
-                }
-                judge(claim, row);
-            }
-        }
-    }
-
-    /**
-     * MySQL writes to the newest row, but can read from a snapshot. Each fenced transaction increments {@code uses}.
-     * So the snapshot contains all earlier fenced transactions exactly if it shows the {@code uses} of the newest row.
-     */
-    private static void enterMysql(Connection connection, List<Claim> claims) throws SQLException {
-        // This locks all rows before the first SELECT makes a snapshot, and changes none.
-        for (Claim claim : claims) {
-            update(
-                    connection,
-                    "INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0) ON DUPLICATE KEY UPDATE slot = slot",
-                    claim.name().getBytes(UTF_8),
-                    claim.slot());
-        }
-        String select =
-                "SELECT name, seen, written, uses, (SELECT COUNT(*) FROM information_schema.tables WHERE engine = 'InnoDB' AND table_schema = DATABASE() AND table_name = 'plumeria_fences') FROM plumeria_fences";
-        for (Claim claim : claims) {
-            byte[] name = claim.name().getBytes(UTF_8);
-            try (PreparedStatement query = prepare(connection, select + ROW, name, claim.slot());
-                    ResultSet row = query.executeQuery()) {
-                if (!row.next()) {
-                    throw new FenceException(claim.name(), OLD_SNAPSHOT);
-                } else if (!Arrays.equals(row.getBytes(1), name) || row.getLong(5) == 0) {
-                    throw new FenceException(claim.name(), WRONG_TABLE);
-                }
-                judge(claim, row);
-                String raise =
-                        "UPDATE plumeria_fences SET seen = GREATEST(seen, ?), written = GREATEST(written, ?), uses = uses + 1"
-                                + ROW + " AND uses = ?";
-                if (update(connection, raise, claim.token(), claim.written(), name, claim.slot(), row.getLong(4))
-                        != 1) {
-                    throw new FenceException(claim.name(), OLD_SNAPSHOT);
-                }
-            }
-        }
-    }
-
-    private static List<Claim> claims(Hold hold) {
-        // The token comes first, because one that is read after the release can be shared.
-        long token = hold.token();
-        return hold.clerk.get(() -> {
-            hold.check();
-            if (hold instanceof Permit permit) {
-                return List.of(new Claim(hold, hold.name(), permit.slot(), token, false));
-            }
-            return hold.locks.stream()
-                    .map(lock -> new Claim(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
-                    .toList();
-        });
-    }
-
-    /** A writer needs a token of at least {@code seen}, and a reader one of at least {@code written}. */
-    private static void judge(Claim claim, ResultSet row) throws SQLException {
-        long greatest = row.getLong(claim.isReader() ? 3 : 2);
-        if (greatest > claim.token()) {
-            // A lock that is valid after the refusal was valid at the refusal.
-            claim.hold().check("; the fence has token " + greatest + ", and this lock had token " + claim.token());
-            throw new FenceException(
-                    claim.name(),
-                    "the fence has token " + greatest + ", but this lock is valid and has token " + claim.token()
-                            + ". If the lock cluster lost its data, its tokens started again: replace it with 'lock-server restore --token-floor N', where N is the greatest value of plumeria_fences.seen. Other causes: two clusters use this table, or an operator has just run 'lockctl force-release --now'");
-        }
-    }
-
-    private static Dialect dialect(Connection connection) throws SQLException {
-        String product = connection.getMetaData().getDatabaseProductName();
-        return switch (product) {
-            case "PostgreSQL" -> Dialect.POSTGRESQL;
-            case "MySQL", "MariaDB" -> Dialect.MYSQL;
-            case "SQLite" -> Dialect.SQLITE;
-            default ->
-                throw new FenceException(
-                        "", "the fence supports PostgreSQL, MySQL, MariaDB and SQLite, not " + product);
-        };
-    }
-
-    private static int update(Connection connection, String sql, Object... values) throws SQLException {
-        try (PreparedStatement statement = prepare(connection, sql, values)) {
-            return statement.executeUpdate();
-        }
-    }
-
-    private static PreparedStatement prepare(Connection connection, String sql, Object... values) throws SQLException {
-        PreparedStatement statement = connection.prepareStatement(sql);
-        for (int i = 0; i < values.length; i++) {
-            statement.setObject(i + 1, values[i]);
-        }
-        return statement;
+        return new FenceConnection(connection);
     }
 }

@@ -7,4 +7,9 @@ public final class FenceException extends PlumeriaException {
     FenceException(String name, String message) {
         super(name, message);
     }
+
+    FenceException(String name, String message, Throwable cause) {
+        super(name, message);
+        initCause(cause);
+    }
 }

@@ -18,10 +18,12 @@ import java.util.Arrays;
 import java.util.concurrent.Future;
 import java.util.stream.Stream;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
+import org.sqlite.SQLiteDataSource;
 
 /** It uses SQLite, and the empty databases whose URLs are in {@code PLUMERIA_JDBC_URLS}. */
 class FenceTest {
@@ -64,6 +66,49 @@ class FenceTest {
         db.commit();
     }
 
+    private static String refusalAfterAPause(Connection first, Connection second, Plumeria old, Plumeria next, boolean commits) throws Exception {
+        Guard late = old.acquire("late");
+        InvocationHandler pausing = (proxy, method, arguments) -> {
+            if (method.getName().equals("prepareStatement") && late.isValid()) {
+                cluster.loseLocks(old);
+                try (Guard guard = next.acquire("late")) {
+                    Fence.enter(second, guard);
+                    if (commits) {
+                        second.commit();
+                    } else {
+                        second.rollback();
+                    }
+                }
+            }
+            return method.invoke(first, arguments);
+        };
+        Connection slow = (Connection)
+                Proxy.newProxyInstance(FenceTest.class.getClassLoader(), new Class<?>[] {Connection.class}, pausing);
+        LockLostException refusal = assertThrows(LockLostException.class, () -> Fence.enter(slow, late));
+        first.rollback();
+        return refusal.getMessage();
+    }
+
+    @Test
+    void aNestedCallAndTheTokenZeroAreRefusedAndAnErrorRollsBack(Plumeria client) throws Exception {
+        SQLiteDataSource pool = new SQLiteDataSource();
+        pool.setUrl("jdbc:sqlite:" + dir.resolve("pool"));
+        try (Connection db = pool.getConnection();
+                Guard guard = client.acquire("pool")) {
+            Fence.createTable(db);
+            execute(db, "CREATE TABLE counter AS SELECT 0 AS n");
+            assertThrows(FenceException.class, () -> Fence.run(pool, guard, tx -> Fence.run(pool, guard, FenceTest::read)));
+            Hold zero = new Hold(guard.clerk, guard.name(), 0, guard.locks);
+            assertThrows(LockLostException.class, () -> Fence.run(db, zero, FenceTest::read));
+            assertThrows(StackOverflowError.class, () -> Fence.run(db, guard, tx -> {
+                execute(tx, "UPDATE counter SET n = 1");
+                throw new StackOverflowError();
+            }));
+            assertTrue(db.getAutoCommit());
+            assertEquals(0, Fence.call(pool, guard, FenceTest::read));
+        }
+    }
+
     @ParameterizedTest
     @MethodSource("databases")
     void aFenceKeepsEachUpdateAndNamesWhatItCannotProtect(String url, Plumeria old, Plumeria next) throws Exception {
@@ -73,6 +118,14 @@ class FenceTest {
             execute(first, "CREATE TABLE counter (n INTEGER)");
             execute(first, "INSERT INTO counter VALUES (0)");
             first.commit();
+            if (url.startsWith("jdbc:postgresql")) {
+                execute(first, "CREATE SCHEMA tenant; SET LOCAL search_path = tenant; SAVEPOINT empty");
+                assertThrows(SQLException.class, () -> Fence.createTable(first));
+                execute(first, "ROLLBACK TO empty");
+                Fence.createTable(first, "tenant");
+                Fence.createTable(first);
+                first.rollback();
+            }
 
             // A holder loses its lock inside its transaction. The next one waits for that transaction.
             Guard paused = old.acquire("counter");
@@ -94,25 +147,11 @@ class FenceTest {
             first.rollback();
 
             // A holder loses its lock after the helper has checked it, and before its first statement.
-            Guard late = old.acquire("late");
-            InvocationHandler pausing = (proxy, method, arguments) -> {
-                if (method.getName().equals("prepareStatement") && late.isValid()) {
-                    cluster.loseLocks(old);
-                    try (Guard guard = next.acquire("late")) {
-                        Fence.enter(second, guard);
-                        second.commit();
-                    }
-                }
-                return method.invoke(first, arguments);
-            };
-            Connection slow = (Connection)
-                    Proxy.newProxyInstance(getClass().getClassLoader(), new Class<?>[] {Connection.class}, pausing);
-            assertTrue(assertThrows(LockLostException.class, () -> Fence.enter(slow, late))
-                    .getMessage()
-                    .contains("the fence has token"));
+            assertTrue(refusalAfterAPause(first, second, old, next, true).contains("the fence has token"));
+            // A rollback removes the token of the next holder, so only the second check of the lock can refuse.
+            assertTrue(refusalAfterAPause(first, second, old, next, false).contains("the lock is lost"));
 
             // The snapshot of that read lacks the next update.
-            first.rollback();
             if (!url.startsWith("jdbc:sqlite")) {
                 read(first);
                 try (Guard guard = next.acquire("counter")) {
@@ -131,7 +170,7 @@ class FenceTest {
                     Guard laterReader = next.request("counter", Mode.SHARED).acquire()) {
                 Fence.enter(first, laterReader);
                 Fence.enter(first, reader);
-                execute(first, "UPDATE plumeria_fences SET seen = 1000000, written = 1000000");
+                execute(first, "UPDATE plumeria_fences SET seen = seen + 1000000, written = seen + 1000000");
                 assertTrue(assertThrows(FenceException.class, () -> Fence.enter(first, reader))
                         .getMessage()
                         .contains("lock-server restore"));

@@ -1,0 +1,128 @@
+package org.example.plumeria;
+
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+import org.jspecify.annotations.Nullable;
+
+/** A JDBC connection, with the handling of transactions that differs between the databases. */
+final class FenceConnection {
+    /** SQLSTATE of a statement that is not allowed in an open transaction. */
+    private static final String ACTIVE_TRANSACTION = "25001";
+
+    enum Dialect {
+        POSTGRESQL,
+        MYSQL,
+        SQLITE
+    }
+
+    final Dialect dialect;
+    private final Connection connection;
+
+    FenceConnection(Connection connection) throws SQLException {
+        this.connection = connection;
+        String product = connection.getMetaData().getDatabaseProductName();
+        dialect = switch (product) {
+            case "PostgreSQL" -> Dialect.POSTGRESQL;
+            case "MySQL", "MariaDB" -> Dialect.MYSQL;
+            case "SQLite" -> Dialect.SQLITE;
+            default ->
+                throw new FenceException(
+                        "", "the fence supports PostgreSQL, MySQL, MariaDB and SQLite, not " + product);
+        };
+    }
+
+    /** JDBC has no such query. So this tries what an open transaction refuses and survives. */
+    boolean hasTransaction() throws SQLException {
+        try {
+            switch (dialect) {
+                case POSTGRESQL -> {
+                    // The driver answers without a round trip. A pool could skip a call that changes nothing.
+                    Connection driver = connection.unwrap(Connection.class);
+                    driver.setReadOnly(driver.isReadOnly());
+                }
+                case MYSQL -> execute(FenceSql.MYSQL_OUTERMOST);
+                case SQLITE -> {
+                    execute("BEGIN");
+                    execute("ROLLBACK");
+                }
+            }
+            return false;
+        } catch (SQLException e) {
+            if (ACTIVE_TRANSACTION.equals(e.getSQLState()) || e.toString().contains("within a transaction")) {
+                return true;
+            }
+            throw e;
+        }
+    }
+
+    void mark() throws SQLException {
+        if (dialect != Dialect.POSTGRESQL) {
+            execute(FenceSql.SET_SAVEPOINT);
+        }
+    }
+
+    /** Whether the marked transaction is still open. In PostgreSQL, its id is the mark. */
+    boolean hasMark(String id) throws SQLException {
+        if (dialect == Dialect.POSTGRESQL) {
+            return id.equals(value(FenceSql.POSTGRESQL_CHECK));
+        }
+        try {
+            execute(FenceSql.RELEASE_SAVEPOINT);
+            return true;
+        } catch (SQLException e) {
+            // Both databases name a savepoint that is missing.
+            if (!e.toString().contains("plumeria_fenced")) {
+                throw e;
+            }
+            // SQLite's driver needs a transaction for the rollback that follows, and a savepoint begins one.
+            mark();
+            return false;
+        }
+    }
+
+    /** Rolls back and restores the mode. Closes the connection if that fails, because it could commit later. */
+    void rollBack(boolean autoCommit, Throwable cause) {
+        try {
+            connection.rollback();
+            connection.setAutoCommit(autoCommit);
+        } catch (SQLException | RuntimeException failure) {
+            cause.addSuppressed(new SQLException("the rollback failed, so the connection is closed", failure));
+            try {
+                connection.close();
+            } catch (SQLException e) {
+                cause.addSuppressed(e);
+            }
+        }
+    }
+
+    void execute(String sql) throws SQLException {
+        try (Statement statement = connection.createStatement()) {
+            statement.execute(sql);
+        }
+    }
+
+    @Nullable
+    String value(String sql) throws SQLException {
+        try (PreparedStatement query = prepare(sql);
+                ResultSet row = query.executeQuery()) {
+            return row.next() ? row.getString(1) : null;
+        }
+    }
+
+    int update(String sql, Object... values) throws SQLException {
+        try (PreparedStatement statement = prepare(sql, values)) {
+            return statement.executeUpdate();
+        }
+    }
+
+    PreparedStatement prepare(String sql, Object... values) throws SQLException {
+        PreparedStatement statement = connection.prepareStatement(sql);
+        for (int i = 0; i < values.length; i++) {
+            statement.setObject(i + 1, values[i]);
+        }
+        return statement;
+    }
+}

@@ -1,0 +1,127 @@
+package org.example.plumeria;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Comparator;
+import java.util.List;
+import org.example.plumeria.FenceConnection.Dialect;
+
+/** Presents the tokens of holders to their rows of the table {@code plumeria_fences}. */
+final class FenceRows {
+    /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
+    private static final int NO_SLOT = -1;
+
+    private static final String OLD_SNAPSHOT =
+            "this transaction has read before the fence, and its snapshot lacks a later transaction under the lock; roll back, and call Fence.enter first";
+    private static final String WRONG_TABLE =
+            "the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use InnoDB; Fence.createTable has the right definition";
+
+    /** What one holder presents for one name. */
+    private record Claim(Hold hold, String name, int slot, long token, boolean isReader) {
+        long written() {
+            return isReader ? 0 : token;
+        }
+    }
+
+    private final List<Claim> claims = new ArrayList<>();
+
+    /** Throws unless all holds are valid. */
+    FenceRows(Hold hold, Hold... others) {
+        claims.addAll(claims(hold));
+        Arrays.stream(others).forEach(other -> claims.addAll(claims(other)));
+        claims.sort(Comparator.comparing(Claim::name, Names.ORDER).thenComparingInt(Claim::slot));
+    }
+
+    /** Locks and raises the rows. Returns the id of the transaction in PostgreSQL, and otherwise an empty text. */
+    String present(FenceConnection db) throws SQLException {
+        if (db.dialect == Dialect.MYSQL) {
+            for (Claim claim : claims) {
+                db.update(FenceSql.MYSQL_LOCK, claim.name().getBytes(UTF_8), claim.slot());
+            }
+        }
+        String mark = "";
+        for (Claim claim : claims) {
+            if (db.dialect == Dialect.MYSQL) {
+                raiseInMysql(db, claim);
+            } else {
+                mark = upsert(db, claim);
+            }
+        }
+        // A later holder can have passed the fence in a transaction that rolled back.
+        claims.forEach(claim -> claim.hold().check());
+        return mark;
+    }
+
+    private static String upsert(FenceConnection db, Claim claim) throws SQLException {
+        Object[] values = {claim.name(), claim.slot(), claim.token(), claim.written()};
+        boolean isSqlite = db.dialect == Dialect.SQLITE;
+        if (isSqlite) {
+            db.update(FenceSql.SQLITE_RAISE, values);
+        }
+        try (PreparedStatement query = isSqlite
+                        ? db.prepare(FenceSql.SQLITE_READ, claim.name(), claim.slot())
+                        : db.prepare(FenceSql.POSTGRESQL_RAISE, values);
+                ResultSet row = query.executeQuery()) {
+            if (!row.next() || !row.getString("name").equals(claim.name())) {
+                throw new FenceException(claim.name(), WRONG_TABLE);
+            }
+            judge(claim, row);
+            return isSqlite ? "" : row.getString("mark");
+        }
+    }
+
+    /**
+     * MySQL writes to the newest row, but can read from a snapshot. Each fenced transaction increments {@code uses}.
+     * So the snapshot contains all earlier fenced transactions exactly if it shows the {@code uses} of the newest row.
+     */
+    private static void raiseInMysql(FenceConnection db, Claim claim) throws SQLException {
+        byte[] name = claim.name().getBytes(UTF_8);
+        try (PreparedStatement query = db.prepare(FenceSql.MYSQL_READ, name, claim.slot());
+                ResultSet row = query.executeQuery()) {
+            if (!row.next()) {
+                throw new FenceException(claim.name(), OLD_SNAPSHOT);
+            } else if (!Arrays.equals(row.getBytes("name"), name) || row.getLong("is_innodb") == 0) {
+                throw new FenceException(claim.name(), WRONG_TABLE);
+            }
+            judge(claim, row);
+            long uses = row.getLong("uses");
+            if (db.update(FenceSql.MYSQL_RAISE, claim.token(), claim.written(), name, claim.slot(), uses) != 1) {
+                throw new FenceException(claim.name(), OLD_SNAPSHOT);
+            }
+        }
+    }
+
+    private static List<Claim> claims(Hold hold) {
+        // The token comes first, so that a valid hold has read it before the release.
+        long token = hold.token();
+        return hold.clerk.get(() -> {
+            hold.check();
+            if (token == 0) {
+                throw new LockLostException(hold.name(), Loss.RELEASED, "; the token 0 belongs to no grant");
+            } else if (hold instanceof Permit permit) {
+                return List.of(new Claim(hold, hold.name(), permit.slot(), token, false));
+            }
+            return hold.locks.stream()
+                    .map(lock -> new Claim(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
+                    .toList();
+        });
+    }
+
+    /** A writer needs a token of at least {@code seen}, and a reader one of at least {@code written}. */
+    private static void judge(Claim claim, ResultSet row) throws SQLException {
+        long greatest = row.getLong(claim.isReader() ? 3 : 2);
+        if (greatest > claim.token()) {
+            // A lock that is valid after the refusal was valid at the refusal.
+            claim.hold().check("; the fence has token " + greatest + ", and this lock had token " + claim.token());
+            throw new FenceException(
+                    claim.name(),
+                    "the fence has token " + greatest + ", but this lock is valid and has token " + claim.token()
+                            + ". If the lock cluster lost its data, its tokens started again: replace it with 'lock-server restore --token-floor N', where N is the greatest value of plumeria_fences.seen. Other causes: two clusters use this table, or an operator has just run 'lockctl force-release --now'");
+        }
+    }
+}

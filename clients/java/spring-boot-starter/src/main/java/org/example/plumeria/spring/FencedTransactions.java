@@ -1,0 +1,142 @@
+package org.example.plumeria.spring;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Objects;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+import org.example.plumeria.Fence;
+import org.example.plumeria.Hold;
+import org.jspecify.annotations.Nullable;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.UncategorizedSQLException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+
+/**
+ * Runs fenced transactions with Spring's transaction manager. {@code JdbcTemplate}, repositories and
+ * {@code @Transactional} methods join them. The database needs the table of {@link Fence#createTable(Connection)}.
+ */
+public final class FencedTransactions {
+    private static final String ENCLOSED =
+            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers";
+
+    private final PlatformTransactionManager manager;
+    private final TransactionDefinition definition;
+    private final DataSource dataSource;
+    private final @Nullable JpaContext jpa;
+
+    /**
+     * Uses the default isolation level and timeout.
+     *
+     * @param manager a manager for JDBC, or for JPA with Hibernate
+     */
+    public FencedTransactions(PlatformTransactionManager manager) {
+        this(manager, TransactionDefinition.withDefaults());
+    }
+
+    /**
+     * Uses the isolation level, timeout and name of a definition.
+     *
+     * @param manager a manager for JDBC, or for JPA with Hibernate
+     * @param definition a writable one with the default propagation
+     */
+    public FencedTransactions(PlatformTransactionManager manager, TransactionDefinition definition) {
+        if (definition.isReadOnly() || definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_REQUIRED) {
+            throw new IllegalArgumentException("a fenced transaction must be writable and have the default propagation");
+        }
+        this.manager = manager;
+        this.definition = new DefaultTransactionDefinition(definition);
+        boolean hasJpa = isPresent("org.hibernate.Session") && isPresent("org.springframework.orm.jpa.JpaTransactionManager");
+        jpa = hasJpa ? JpaContext.of(manager) : null;
+        if (jpa != null) {
+            dataSource = jpa.dataSource();
+        } else if (manager instanceof DataSourceTransactionManager jdbc) {
+            dataSource = Objects.requireNonNull(jdbc.getDataSource());
+        } else {
+            throw new IllegalArgumentException("a fence needs a DataSourceTransactionManager, or a JpaTransactionManager with Hibernate and a DataSource, not " + manager);
+        }
+    }
+
+    /**
+     * Runs the work in a new transaction that no earlier holder of the lock can follow. It commits if the work returns,
+     * and otherwise rolls back. JPA entities that were loaded earlier become detached, so the work must load its own.
+     *
+     * @param <T> type of the result
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the code of the transaction
+     * @return the result of the work
+     * @throws IllegalTransactionStateException if a transaction is open, or an entity that was loaded earlier is changed
+     * @throws org.example.plumeria.LockLostException if the lock is invalid
+     * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence refuses a valid lock
+     */
+    public <T extends @Nullable Object> T call(Hold hold, Supplier<T> work) {
+        if (TransactionSynchronizationManager.isActualTransactionActive()) {
+            throw new IllegalTransactionStateException(ENCLOSED);
+        }
+        Runnable flush = jpa == null ? () -> {} : jpa.forgetReads();
+        TransactionStatus status = manager.getTransaction(definition);
+        if (!status.isNewTransaction()) {
+            // The manager has turned synchronization off. This call only leaves the outer transaction.
+            manager.commit(status);
+            throw new IllegalTransactionStateException(ENCLOSED);
+        }
+        T result;
+        try {
+            result = fence(hold, work, flush);
+        } catch (Throwable e) {
+            try {
+                manager.rollback(status);
+            } catch (RuntimeException failure) {
+                e.addSuppressed(failure);
+            }
+            throw e;
+        }
+        manager.commit(status);
+        return result;
+    }
+
+    /**
+     * Like {@link #call}, without a result.
+     *
+     * @param hold a guard, a permit, or the argument of a revoke hook
+     * @param work the code of the transaction
+     */
+    public void run(Hold hold, Runnable work) {
+        call(hold, () -> {
+            work.run();
+            return true;
+        });
+    }
+
+    private <T extends @Nullable Object> T fence(Hold hold, Supplier<T> work, Runnable flush) {
+        if (!TransactionSynchronizationManager.hasResource(dataSource)) {
+            throw new IllegalTransactionStateException("the transaction manager does not expose its JDBC connection; give it a HibernateJpaDialect");
+        }
+        Connection connection = DataSourceUtils.getConnection(dataSource);
+        try {
+            return Fence.within(connection, hold, db -> {
+                T result = work.get();
+                flush.run();
+                return result;
+            });
+        } catch (SQLException e) {
+            DataAccessException translated = new JdbcTemplate(dataSource).getExceptionTranslator().translate("fence", null, e);
+            throw translated != null ? translated : new UncategorizedSQLException("fence", null, e);
+        } finally {
+            DataSourceUtils.releaseConnection(connection, dataSource);
+        }
+    }
+
+    private static boolean isPresent(String name) {
+        return ClassUtils.isPresent(name, FencedTransactions.class.getClassLoader());
+    }
+}

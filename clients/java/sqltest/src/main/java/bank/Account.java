@@ -1,0 +1,14 @@
+package bank;
+
+import jakarta.persistence.Entity;
+import jakarta.persistence.Id;
+import jakarta.persistence.Table;
+
+@Entity
+@Table(name = "accounts")
+class Account {
+    @Id
+    int id;
+
+    long balance;
+}

@@ -1,0 +1,77 @@
+package bank;
+
+import jakarta.persistence.EntityManager;
+import java.util.Objects;
+import org.example.plumeria.Plumeria;
+import org.example.plumeria.spring.FencedTransactions;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.web.bind.annotation.PathVariable;
+import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RestController;
+
+/** The application of tests/fencing/test_applications.py. It keeps Spring's defaults, such as open-in-view. */
+@SpringBootApplication
+@RestController
+class Bank {
+    private final Plumeria client;
+    private final FencedTransactions fenced;
+    private final EntityManager entities;
+    private final JdbcTemplate jdbc;
+
+    Bank(Plumeria client, FencedTransactions fenced, EntityManager entities, JdbcTemplate jdbc) {
+        this.client = client;
+        this.fenced = fenced;
+        this.entities = entities;
+        this.jdbc = jdbc;
+    }
+
+    public static void main(String[] arguments) {
+        new SpringApplicationBuilder(Bank.class)
+                .properties(
+                        "server.address=127.0.0.1",
+                        "server.port=${PORT}",
+                        "plumeria.lease=" + Math.round(Double.parseDouble(System.getenv("LEASE_SECONDS")) * 1000) + "ms",
+                        "spring.datasource.url=" + Driver.url("mariadb"))
+                .run(arguments);
+    }
+
+    @PostMapping("/deposits/{id}")
+    void deposit(@PathVariable int id) throws InterruptedException {
+        // The persistence context keeps this entity, which is stale when the lock arrives.
+        Objects.requireNonNull(entities.find(Account.class, 7));
+        try (var guard = client.acquire("accounts/7")) {
+            long balance = fenced.call(guard, () -> entities.find(Account.class, 7).balance);
+            fenced.run(guard, () -> {
+                if (jdbc.update("INSERT INTO deposits VALUES (?) ON CONFLICT DO NOTHING", id) == 1) {
+                    entities.find(Account.class, 7).balance = balance + 1;
+                }
+            });
+        }
+    }
+
+    @PostMapping("/accounts/{id}/increment")
+    void increment(@PathVariable int id) throws InterruptedException {
+        try (var guard = client.acquire("accounts/" + id)) {
+            fenced.run(guard, () -> entities.find(Account.class, id).balance += 1);
+        }
+    }
+
+    /** Changes an entity that was loaded too early, before the fenced transaction or inside it. */
+    @PostMapping("/mistakes/{when}")
+    String mistake(@PathVariable String when) throws InterruptedException {
+        Account early = entities.find(Account.class, 7);
+        early.balance += when.equals("before") ? 1 : 0;
+        try (var guard = client.acquire("accounts/7")) {
+            fenced.run(guard, () -> {
+                early.balance += 1;
+                entities.merge(early);
+            });
+            return "committed";
+        } catch (IllegalTransactionStateException e) {
+            return e.getMessage();
+        }
+    }
+}

@@ -1,0 +1,136 @@
+package bank;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.PrintStream;
+import java.net.URI;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Map;
+import java.util.Scanner;
+import org.example.plumeria.FenceException;
+import org.example.plumeria.Guard;
+import org.example.plumeria.LockLostException;
+import org.example.plumeria.Plumeria;
+import org.springframework.transaction.IllegalTransactionStateException;
+
+/** Runs the lines of the scenarios in tests/fencing. The argument names the adapter. */
+final class Driver {
+    private static final Scanner INPUT = new Scanner(System.in, UTF_8);
+    private static final PrintStream OUTPUT = System.out;
+    private static final Map<String, Integer> LEVELS = Map.of(
+            "read uncommitted", Connection.TRANSACTION_READ_UNCOMMITTED,
+            "read committed", Connection.TRANSACTION_READ_COMMITTED,
+            "repeatable read", Connection.TRANSACTION_REPEATABLE_READ,
+            "serializable", Connection.TRANSACTION_SERIALIZABLE);
+
+    private final Plumeria client;
+    private final Adapter adapter;
+    private Guard guard;
+
+    interface Adapter {
+        void reset() throws SQLException;
+
+        void enclose() throws SQLException;
+
+        void finish(boolean commits) throws SQLException;
+
+        /** The level -1 is the default one. */
+        void fenced(Guard guard, int level, Runnable block) throws SQLException;
+
+        void execute(String sql) throws SQLException;
+
+        long read() throws SQLException;
+
+        default void write(long balance) throws SQLException {
+            execute("UPDATE accounts SET balance = " + balance + " WHERE id = 7");
+        }
+    }
+
+    private Driver(Plumeria client, String name) {
+        this.client = client;
+        adapter = switch (name) {
+            case "jdbc" -> new JdbcAdapter(url("mariadb"), true);
+            case "jdbc_manual_commit" -> new JdbcAdapter(url("mysql"), false);
+            case "jdbc_template" -> new SpringAdapter(url("mariadb"), false);
+            case "jpa" -> new SpringAdapter(url("mariadb"), true);
+            default -> throw new IllegalArgumentException(name);
+        };
+    }
+
+    public static void main(String[] arguments) throws InterruptedException {
+        // The libraries log to the standard output.
+        System.setOut(System.err);
+        try (Plumeria client = Plumeria.connect()) {
+            Driver driver = new Driver(client, arguments[0]);
+            while (INPUT.hasNextLine()) {
+                try {
+                    OUTPUT.println(driver.obey(INPUT.nextLine()));
+                } catch (SQLException | RuntimeException e) {
+                    OUTPUT.println(("error " + kind(e) + " " + e + " " + e.getCause()).replace('\n', ' '));
+                }
+            }
+        }
+    }
+
+    /** Converts DATABASE_URL. The argument chooses one of the two drivers for MySQL. */
+    static String url(String mysqlDriver) {
+        URI url = URI.create(System.getenv("DATABASE_URL"));
+        String rest = "://" + url.getHost() + ":" + url.getPort() + url.getPath() + "?user=" + url.getUserInfo();
+        return switch (url.getScheme()) {
+            case "sqlite" -> "jdbc:sqlite:" + url.getPath() + "?busy_timeout=60000";
+            case "mysql" -> "jdbc:" + mysqlDriver + rest + "&useSSL=false";
+            default -> "jdbc:postgresql" + rest + "&sslmode=disable" + (System.getenv("PGBOUNCER") == null ? "" : "&prepareThreshold=0");
+        };
+    }
+
+    private String obey(String line) throws SQLException, InterruptedException {
+        String verb = line.split(" ", 2)[0];
+        String argument = line.substring(verb.length()).strip();
+        switch (verb) {
+            case "reset" -> adapter.reset();
+            case "lock" -> guard = client.acquire(argument);
+            case "enclose" -> adapter.enclose();
+            case "begin" -> adapter.fenced(guard, LEVELS.getOrDefault(argument, -1), this::block);
+            case "commit", "rollback" -> adapter.finish(verb.equals("commit"));
+            case "write" -> adapter.write(Long.parseLong(argument));
+            case "sql" -> adapter.execute(argument);
+            case "throw" -> throw new IllegalStateException("thrown");
+            case "cancel" -> throw new InterruptedException();
+            case "read" -> {
+                return "ok " + adapter.read();
+            }
+            case "unlock", "try" -> {
+                try {
+                    if (verb.equals("try")) {
+                        adapter.execute(argument);
+                    } else {
+                        guard.close();
+                    }
+                } catch (SQLException | RuntimeException e) {
+                    System.err.println("ignored: " + e);
+                }
+            }
+            default -> throw new IllegalArgumentException(line);
+        }
+        return "ok";
+    }
+
+    private void block() {
+        OUTPUT.println("ok");
+        for (String line = INPUT.nextLine(); !line.equals("end"); line = INPUT.nextLine()) {
+            try {
+                OUTPUT.println(obey(line));
+            } catch (SQLException | InterruptedException e) {
+                throw new IllegalStateException(e);
+            }
+        }
+    }
+
+    private static String kind(Exception e) {
+        if (e instanceof FenceException || e instanceof IllegalTransactionStateException) {
+            return e.getMessage().contains("this lock is valid") ? "regressed" : "unsafe";
+        }
+        return e instanceof LockLostException ? "lost" : "other";
+    }
+}
