@@ -1,0 +1,73 @@
+//! Tests that the lines of the scenarios cannot express. They need an empty database.
+
+use plumeria::sql::{Fenceable, create_table, create_table_in, fenced};
+use plumeria::{Client, Lock, LockSet, Semaphore};
+use sqlx::{Executor, PgPool, Row};
+
+use crate::{Failure, kind};
+
+pub(crate) async fn run(client: Client, pool: PgPool) -> Result<(), Failure> {
+    pool.execute("CREATE TABLE orders AS SELECT 42 AS id, 0 AS items").await?;
+    the_sample_of_the_guide_changes_the_row(&client, pool.clone()).await?;
+    a_nested_call_is_refused(&client, &pool).await?;
+    sets_readers_and_permits_have_their_own_rows(&client, &pool).await?;
+    a_lock_that_is_lost_during_the_wait_for_its_row_is_refused(&pool).await?;
+    a_second_table_needs_the_name_of_its_schema(&pool).await
+}
+
+async fn pass(pool: &PgPool, held: &impl Fenceable) -> Result<(), Failure> {
+    fenced(pool, held, async |_| Ok(())).await
+}
+
+async fn the_sample_of_the_guide_changes_the_row(client: &Client, pool: PgPool) -> Result<(), Failure> {
+    plumeria::sql::create_table(&pool).await?;
+    let guard = client.lock("orders/42").await?;
+    plumeria::sql::fenced(&pool, &guard, async |db| {
+        let items: i32 = sqlx::query_scalar("SELECT items FROM orders WHERE id = 42").fetch_one(&mut *db).await?;
+        sqlx::query("UPDATE orders SET items = $1 WHERE id = 42").bind(items + 1).execute(db).await?;
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
+    })
+    .await?;
+    assert_eq!(pool.fetch_one("SELECT items FROM orders").await?.get::<i32, _>(0), 1);
+    Ok(())
+}
+
+async fn a_nested_call_is_refused(client: &Client, pool: &PgPool) -> Result<(), Failure> {
+    let guard = client.lock("nested").await?;
+    let error = fenced(pool, &guard, async |_| pass(&pool.clone(), &guard).await).await.expect_err("it is nested");
+    assert!(error.to_string().contains("outermost"), "{error}");
+    Ok(())
+}
+
+async fn sets_readers_and_permits_have_their_own_rows(client: &Client, pool: &PgPool) -> Result<(), Failure> {
+    let reader = Client::new()?;
+    let earlier = reader.lock(Lock::shared("b")).await?;
+    pass(pool, &client.lock(LockSet::new(["a"]).and_shared("b")).await?).await?;
+    pass(pool, &earlier).await?;
+    pass(pool, &client.lock(Semaphore::new("c", 2)).await?).await?;
+    let query = "SELECT concat_ws(' ', name, slot, written > 0) FROM plumeria_fences WHERE name < 'd' ORDER BY name";
+    let rows: Vec<String> = sqlx::query_scalar(query).fetch_all(pool).await?;
+    assert_eq!(rows, ["a -1 t", "b -1 f", "c 0 t"]);
+    Ok(())
+}
+
+async fn a_lock_that_is_lost_during_the_wait_for_its_row_is_refused(pool: &PgPool) -> Result<(), Failure> {
+    let client = Client::new()?;
+    let guard = client.lock("waits").await?;
+    let blocker = pool.begin_with("BEGIN; LOCK plumeria_fences").await?;
+    let (outcome, closed) = tokio::join!(pass(pool, &guard), async {
+        while pool.fetch_optional("SELECT FROM pg_locks WHERE NOT granted").await?.is_none() {}
+        client.close().await?;
+        Ok::<_, Failure>(blocker.rollback().await?)
+    });
+    assert_eq!(kind(&outcome.expect_err("the lock is lost")), "lost");
+    closed
+}
+
+async fn a_second_table_needs_the_name_of_its_schema(pool: &PgPool) -> Result<(), Failure> {
+    pool.execute("CREATE SCHEMA other; ALTER TABLE plumeria_fences SET SCHEMA other").await?;
+    let error = create_table(pool).await.expect_err("the table exists");
+    assert!(error.to_string().contains("search_path"), "{error}");
+    create_table_in(pool, "public").await?;
+    Ok(create_table(pool).await?)
+}
