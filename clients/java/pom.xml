@@ -25,6 +25,7 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <junit.version>6.1.3</junit.version>
     <spring-boot.version>4.2.0</spring-boot.version>
+    <spring-boot-3.version>3.5.7</spring-boot-3.version>
     <shedlock.version>7.2.1</shedlock.version>
     <nullaway>ERROR</nullaway>
   </properties>
@@ -57,8 +58,22 @@
       <plugin><artifactId>maven-install-plugin</artifactId><version>3.2.0</version></plugin>
       <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.6.1</version></plugin>
       <plugin>
+        <artifactId>maven-source-plugin</artifactId>
+        <version>3.3.1</version>
+        <executions>
+          <execution><goals><goal>jar-no-fork</goal></goals></execution>
+        </executions>
+      </plugin>
+      <plugin>
         <artifactId>maven-javadoc-plugin</artifactId>
         <version>3.12.0</version>
+        <executions>
+          <execution>
+            <goals><goal>jar</goal></goals>
+            <!-- A later JDK has further warnings, which must not stop an installation. -->
+            <configuration><failOnWarnings>false</failOnWarnings></configuration>
+          </execution>
+        </executions>
         <configuration>
           <detectOfflineLinks>false</detectOfflineLinks>
           <failOnWarnings>true</failOnWarnings>

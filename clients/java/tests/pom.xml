@@ -13,6 +13,8 @@
     <maven.javadoc.skip>true</maven.javadoc.skip>
     <!-- Tests have no null annotations. -->
     <nullaway>OFF</nullaway>
+    <!-- With fewer than three, the futures of Java 17 do not use the common pool. -->
+    <processors>8</processors>
   </properties>
   <dependencyManagement>
     <dependencies>
@@ -86,7 +88,7 @@
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
         <configuration>
-          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:ActiveProcessorCount=${processors}</argLine>
           <useManifestOnlyJar>false</useManifestOnlyJar>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
           <systemPropertyVariables>

@@ -4,10 +4,10 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.LongSupplier;
 import java.util.function.Supplier;
-import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SSLContext;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.PemFiles;
@@ -21,6 +21,7 @@ import org.jspecify.annotations.Nullable;
 public final class Builder {
     private static final String DEV_CLUSTER = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
     private static final Duration HOUR = Duration.ofHours(1);
+    static final Duration LONGEST = Duration.ofDays(30 * 365);
 
     private @Nullable List<Endpoint> endpoints;
     private String name = System.getProperty("user.name", "") + "/java";
@@ -95,7 +96,7 @@ public final class Builder {
     }
 
     /**
-     * Turns explicit caching on, or all caching off. By default, the client caches only hot locks (C1).
+     * Turns explicit caching on, or all caching off. By default, the client caches only hot locks.
      *
      * @param cache whether locks stay with the client after their use
      * @return this builder
@@ -175,7 +176,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder onSessionLost(Runnable notice) {
-        onSessionLost = notice;
+        onSessionLost = Objects.requireNonNull(notice, "notice");
         return this;
     }
 
@@ -210,7 +211,7 @@ public final class Builder {
         try {
             client.awaitSession();
             return client;
-        } catch (InterruptedException | RuntimeException e) {
+        } catch (InterruptedException | RuntimeException | Error e) {
             client.clerk.step(client.clerk::stop);
             throw e;
         }
@@ -230,11 +231,11 @@ public final class Builder {
                 client.clerk.step(client.clerk::stop);
             }
         });
-        client.clerk.callbacks.execute(() -> {
+        Threads.CALLBACKS.execute(() -> {
             try {
                 client.awaitSession();
                 connected.complete(client);
-            } catch (InterruptedException | RuntimeException e) {
+            } catch (InterruptedException | RuntimeException | Error e) {
                 connected.completeExceptionally(e);
             }
         });
@@ -255,11 +256,7 @@ public final class Builder {
         if (source == null) {
             return null;
         }
-        // This refuses a name that no certificate can have.
-        return new Tls(
-                source,
-                new SNIHostName(tlsCluster != null ? tlsCluster : variable("LOCK_TLS_CLUSTER", "plumeria"))
-                        .getAsciiName());
+        return new Tls(source, tlsCluster != null ? tlsCluster : variable("LOCK_TLS_CLUSTER", "plumeria"));
     }
 
     private static List<Endpoint> endpointsOfVariable() {
@@ -301,7 +298,6 @@ public final class Builder {
         if (time.isNegative()) {
             throw new IllegalArgumentException(what + " must not be negative: " + time);
         }
-        Duration longest = Duration.ofDays(30 * 365);
-        return time.compareTo(longest) > 0 ? longest : time;
+        return time.compareTo(LONGEST) > 0 ? LONGEST : time;
     }
 }

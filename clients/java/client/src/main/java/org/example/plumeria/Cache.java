@@ -72,6 +72,7 @@ final class Cache {
             remove(oldest);
             oldest.giveUp();
         }
+        clerk.ticker.soon();
         (caching == Caching.HOT ? hot : explicit).add(lock);
         return true;
     }
@@ -81,10 +82,16 @@ final class Cache {
         explicit.remove(lock);
     }
 
+    /** Monotonic time at which the cache needs a tick. */
+    long nextDue() {
+        return !hot.isEmpty() ? clerk.now : explicit.isEmpty() ? Long.MAX_VALUE : nextSweep;
+    }
+
     void onTick() {
         evict(hot, HOT_IDLE);
         if (clerk.now >= nextSweep) {
-            nextSweep = clerk.now + Clerk.SECOND;
+            nextSweep = clerk.now
+                    + Math.max(Clerk.SECOND, clerk.settings.cacheIdle().toNanos() / 100);
             evict(explicit, clerk.settings.cacheIdle().toNanos());
         }
     }

@@ -4,22 +4,14 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
-import java.util.Collections;
 import java.util.HashMap;
-import java.util.IdentityHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Queue;
 import java.util.Set;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
-import java.util.concurrent.Future;
-import java.util.concurrent.ScheduledExecutorService;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.locks.Condition;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.function.Predicate;
@@ -37,6 +29,8 @@ import org.jspecify.annotations.Nullable;
  *   <li>Each step begins by reading the clocks, and ends the lease if its time is over. So safety depends on no
  *       timer, and a late renewal revives no hold (L10).
  *   <li>A hold is valid only while the lease is live and its grant is neither released nor forced.
+ *   <li>A step ends normally or with a {@link PlumeriaException}. Any other failure may have left half a change, so
+ *       it closes the client (C12).
  * </ul>
  *
  * <p>Times are in ns.
@@ -51,28 +45,29 @@ final class Clerk {
     private static final System.Logger LOGGER = System.getLogger("org.example.plumeria");
 
     final Settings settings;
-    final ScheduledExecutorService timer = Threads.timer();
-    /** Completes the program's futures. An action can wait for another future, so a fixed size could deadlock. */
-    final Executor callbacks = Threads.growing(Threads.named("callback"));
-
-    private final Executor logs = Threads.pool(1, Threads.named("log"));
-    private final ReentrantLock mutex = new ReentrantLock();
-    /** Signalled after each write and outcome, at the end of a link, and after each step of a closing client. */
-    final Condition progress = mutex.newCondition();
+    private final Mutex mutex = new Mutex();
+    /** Completes at the next write, outcome or end of a link or hold. Null if no thread waits for that. */
+    private @Nullable Promise<Boolean> progress;
 
     final Map<String, LocalLock> locks = new HashMap<>();
+    /** The locks with a shared grant that another session waits for. */
+    final Set<LocalLock> yielding = new LinkedHashSet<>();
+
     final Set<Waiter<?>> waiters = new LinkedHashSet<>();
     final Set<PermitWaiter> permits = new LinkedHashSet<>();
     /** The permits whose release has no answer yet. */
     final Set<PermitWaiter> leavingPermits = new LinkedHashSet<>();
     /** Callers that wait for a session. */
-    final Set<CompletableFuture<Boolean>> connecting = Collections.newSetFromMap(new IdentityHashMap<>());
+    final Set<Promise<Boolean>> connecting = new LinkedHashSet<>();
 
     final Queries queries = new Queries(this);
     final Cache cache = new Cache(this);
+    final Blocks blocks = new Blocks(this);
     final Hooks hooks;
     final Pace pace;
     final Keeper keeper;
+    final Ticker ticker;
+    final Writer writer = new Writer(this);
 
     /** The clocks at the start of the step. */
     long now;
@@ -80,19 +75,21 @@ final class Clerk {
     long wall;
     /** Number of waiters so far. */
     long arrivals;
+    /** Greatest token or session id so far, in any session. */
+    long greatestToken;
 
-    @Nullable
-    Session session;
+    volatile @Nullable Session session;
 
-    @Nullable
-    Link link;
+    volatile @Nullable Link link;
+    /** The error that has closed the client. The next step cleans up. */
+    volatile @Nullable Throwable failure;
     /** Whether the lease is in force. If not, no user starts and no hook runs. */
     boolean isLive;
 
     boolean isClosing;
-    boolean isStopped;
+    volatile boolean isStopped;
     private boolean isStarted;
-    private long sessionEndedAt;
+    long sessionEndedAt;
     /** First of the holds that count as users. */
     private @Nullable Hold holds;
 
@@ -103,84 +100,95 @@ final class Clerk {
         hooks = new Hooks(this, settings.onRevoke());
         pace = new Pace(settings.lease().toNanos());
         keeper = new Keeper(this);
+        ticker = new Ticker(this);
     }
 
     static long mono() {
         return System.nanoTime() - ORIGIN;
     }
 
-    void enter() {
-        if (!mutex.tryLock()) {
-            contend();
-        }
-        if (mutex.getHoldCount() == 1) {
-            readClocks();
-        }
+    void step(Runnable work) {
+        get(() -> {
+            work.run();
+            return true;
+        });
     }
 
-    /**
-     * The mutex wakes only its first waiter. That can be a virtual thread without a free carrier, so the threads that
-     * renew the lease try again by themselves.
-     */
-    @SuppressWarnings("LockNotBeforeTry") // The method leave unlocks it.
-    private void contend() {
-        if (!(Thread.currentThread() instanceof Threads.Vital)) {
-            mutex.lock();
-            return;
+    /** Runs one step under the mutex. On a nearly full stack, it fails before it changes anything. */
+    <T> T get(Supplier<T> work) {
+        if (!mutex.isHeldByCurrentThread()) {
+            Headroom.require(Headroom.CALL_FRAMES);
         }
-        for (boolean isLocked = false; !isLocked; ) {
-            try {
-                isLocked = mutex.tryLock(10, TimeUnit.MILLISECONDS);
-            } catch (InterruptedException e) {
-                // Only closing the client ends these threads.
+        return getOrClose(work);
+    }
+
+    /** Like {@link #get} without the check of the stack, for a step that must be fast or must not be left out. */
+    <T> T getOrClose(Supplier<T> work) {
+        if (mutex.isHeldByCurrentThread()) {
+            return work.get();
+        }
+        try {
+            return mutex.run(() -> runStep(work));
+        } finally {
+            writer.unparkIfDue();
+            // The timer repeats a step of its own that has failed.
+            if (failure != null && !isStopped && !Threads.isVital()) {
+                after(0, () -> {});
             }
         }
     }
 
-    void leave() {
+    private <T> T runStep(Supplier<T> work) {
         try {
-            if (mutex.getHoldCount() == 1) {
+            if (failure != null && !isStopped) {
+                Closing.afterFailure(this);
+            }
+            readClocks();
+            try {
+                return work.get();
+            } finally {
                 settle();
             }
-        } finally {
-            mutex.unlock();
+        } catch (PlumeriaException e) {
+            throw e;
+        } catch (RuntimeException | Error e) {
+            // No call is certain to work here.
+            if (failure == null) {
+                failure = e;
+            }
+            throw e;
         }
     }
 
-    void step(Runnable work) {
-        enter();
+    /** Runs a step later, unless the client has stopped by then. */
+    Timer after(long delay, Runnable work) {
+        return Timer.at(
+                now + delay,
+                () -> step(() -> {
+                    if (!isStopped) {
+                        work.run();
+                    }
+                }));
+    }
+
+    /** Runs work outside a step, without which the client cannot go on. */
+    void runOrClose(Runnable work) {
         try {
             work.run();
-        } finally {
-            leave();
-        }
-    }
-
-    <T> T get(Supplier<T> work) {
-        enter();
-        try {
-            return work.get();
-        } finally {
-            leave();
-        }
-    }
-
-    Future<?> after(long delay, Runnable work) {
-        return timer.schedule(() -> stepOrLog(work), delay, TimeUnit.NANOSECONDS);
-    }
-
-    @SuppressWarnings("FutureReturnValueIgnored") // The task is never cancelled.
-    void later(long delay, Runnable work) {
-        after(delay, work);
-    }
-
-    /** The timer would hide a failure. */
-    private void stepOrLog(Runnable work) {
-        try {
-            step(work);
         } catch (RuntimeException | Error e) {
-            log(Level.ERROR, "a timer of the client failed", e);
+            if (failure == null) {
+                failure = e;
+            }
+            step(() -> {});
         }
+    }
+
+    /** Whether the lease is in force at this monotonic time. It needs no mutex. */
+    boolean isLeased(long mono) {
+        Session current = session;
+        return failure == null
+                && current != null
+                && current.lease.left(mono, settings.timeOfDayMs().getAsLong() * MS) > 0;
     }
 
     private void readClocks() {
@@ -188,6 +196,7 @@ final class Clerk {
         wall = settings.timeOfDayMs().getAsLong() * MS;
         if (isLive && leaseLeft() == 0) {
             isLive = false;
+            ticker.soon();
             long deadline = openSession().lease.deadline();
             for (Hold hold : holds()) {
                 // After a step of the time of day, users get the rest of the lease to stop.
@@ -201,26 +210,33 @@ final class Clerk {
         }
     }
 
-    /** Waits under the mutex until the condition holds, at most until this monotonic time. It ignores interrupts. */
-    boolean awaitUntil(long deadline, BooleanSupplier condition) {
-        boolean wasInterrupted = false;
-        for (settle(); !condition.getAsBoolean() && now < deadline; settle()) {
-            try {
-                progress.await(deadline - now, TimeUnit.NANOSECONDS);
-            } catch (InterruptedException e) {
-                wasInterrupted = true;
+    /** Waits outside a step until the condition holds, at most for this time. It ignores interrupts. */
+    boolean await(long time, BooleanSupplier condition) {
+        for (long began = mono(); ; ) {
+            Optional<Promise<Boolean>> next = getOrClose(() -> {
+                if (condition.getAsBoolean()) {
+                    return Optional.empty();
+                }
+                progress = progress == null ? new Promise<>() : progress;
+                return Optional.of(progress);
+            });
+            long left = time - (mono() - began);
+            if (next.isEmpty() || left <= 0) {
+                return next.isEmpty();
             }
-            readClocks();
+            next.get().awaitUninterruptibly(left);
         }
-        if (wasInterrupted) {
-            Thread.currentThread().interrupt();
-        }
-        return condition.getAsBoolean();
     }
 
-    /** A logger can block, so it has a thread of its own. */
+    void onProgress() {
+        if (progress != null) {
+            progress.complete(true);
+            progress = null;
+        }
+    }
+
     void log(Level level, String message, @Nullable Throwable cause) {
-        logs.execute(() -> LOGGER.log(level, message, cause));
+        Threads.LOGS.execute(() -> LOGGER.log(level, message, cause));
     }
 
     Session openSession() {
@@ -253,42 +269,20 @@ final class Clerk {
         return new UnavailableException(name, keeper.route.failures(), isTimeout);
     }
 
-    /** Checks that the client takes new work. From the first call on, it keeps a session. */
-    void admitUser(String name) {
-        hooks.refuseInHook();
-        start(name);
+    ClosedException closed(String name) {
+        return new ClosedException(name, failure);
     }
 
-    @SuppressWarnings("FutureReturnValueIgnored") // The ticks end with the timer.
+    /** Checks that the client takes new work. From the first call on, it keeps a session. */
     void start(String name) {
         if (isClosing) {
-            throw new ClosedException(name);
+            throw closed(name);
         }
+        ticker.soon();
         if (!isStarted) {
             isStarted = true;
-            Threads.start("reader", keeper::run);
-            timer.scheduleWithFixedDelay(() -> stepOrLog(this::tick), 0, tickInterval(), TimeUnit.NANOSECONDS);
-        }
-    }
-
-    /** At most half of the margin, so a hold learns of its loss before the cluster ends the lease. */
-    private long tickInterval() {
-        return Math.min(settings.lease().toNanos() / 20, 100 * MS);
-    }
-
-    /** Timers stand still while the machine sleeps, so the clocks are read regularly. */
-    private void tick() {
-        if (link != null) {
-            link.onTick();
-        }
-        cache.onTick();
-        if (session == null) {
-            long since = now - settings.connectTimeout().toNanos();
-            for (Waiter<?> waiter : List.copyOf(waiters)) {
-                if (Math.max(waiter.began, sessionEndedAt) <= since) {
-                    waiter.fail(unavailable(waiter.name, false));
-                }
-            }
+            writer.start();
+            Threads.start("reader", () -> runOrClose(keeper::run));
         }
     }
 
@@ -299,25 +293,23 @@ final class Clerk {
             throw new InterruptedException();
         }
         hooks.refuseInHook();
-        enter();
-        try {
-            LocalLock lock = locks.get(name);
-            if (lock == null
-                    || !isLive
-                    || isClosing
-                    || !lock.waiters.isEmpty()
-                    || !lock.admits(mode, caching)
-                    || lock.heldGrant().isWanted) {
-                return null;
-            }
-            lock.onStarted(caching);
-            cache.onRepeat();
-            Guard guard = new Guard(this, lock.heldGrant().token, lock.alone);
-            add(guard);
-            return guard;
-        } finally {
-            leave();
-        }
+        return getOrClose(() -> {
+                    LocalLock lock = locks.get(name);
+                    if (lock == null
+                            || !isLive
+                            || isClosing
+                            || !lock.waiters.isEmpty()
+                            || !lock.admits(mode, caching)
+                            || lock.heldGrant().isWanted) {
+                        return Optional.<Guard>empty();
+                    }
+                    lock.onStarted(caching);
+                    cache.onRepeat();
+                    Guard guard = new Guard(this, lock.alone, caching);
+                    add(guard);
+                    return Optional.of(guard);
+                })
+                .orElse(null);
     }
 
     /** Settling removes the state again when it is not needed. */
@@ -333,13 +325,16 @@ final class Clerk {
     }
 
     void settle() {
+        if (failure != null) {
+            return;
+        }
         boolean hasChanged = !touched.isEmpty();
         for (LocalLock lock; (lock = touched.poll()) != null; ) {
             lock.isTouched = false;
             lock.settle();
         }
         if (isClosing && hasChanged) {
-            progress.signalAll();
+            onProgress();
         }
     }
 
@@ -347,15 +342,9 @@ final class Clerk {
     Outbox.Due setDue(Outbox.Requester requester, Outbox.Due before, Outbox.Due due) {
         if (session != null && due != before) {
             session.outbox.move(requester, before, due);
-            wakeWriter();
+            writer.wake();
         }
         return session == null ? Outbox.Due.NONE : due;
-    }
-
-    void wakeWriter() {
-        if (link != null) {
-            link.wake();
-        }
     }
 
     void add(Hold hold) {
@@ -378,8 +367,8 @@ final class Clerk {
             hold.next.previous = hold.previous;
         }
         hold.previous = hold.next = null;
-        if (isClosing) {
-            progress.signalAll();
+        if (isClosing || hold.isBlock) {
+            onProgress();
         }
     }
 
@@ -441,7 +430,7 @@ final class Clerk {
     /** Fails all callers that wait. */
     void failWaiters(Function<String, RuntimeException> failure) {
         List.copyOf(waiters).forEach(waiter -> waiter.fail(failure.apply(waiter.name)));
-        List.copyOf(connecting).forEach(caller -> caller.completeExceptionally(failure.apply("")));
+        List.copyOf(connecting).forEach(caller -> caller.fail(failure.apply("")));
     }
 
     /** Ends the session on this side. Waiters go on in the next one. */
@@ -455,6 +444,7 @@ final class Clerk {
         }
         session = null;
         sessionEndedAt = now;
+        ticker.soon();
         isLive = false;
         for (Hold hold : holds()) {
             hold.invalidate(isClosing ? Loss.CLOSED : Loss.SESSION_LOST);
@@ -462,21 +452,27 @@ final class Clerk {
         }
         locks.values().forEach(LocalLock::onSessionEnded);
         List.copyOf(permits).forEach(PermitWaiter::onSessionEnded);
-        progress.signalAll();
+        onProgress();
         log(isClosing ? Level.INFO : Level.WARNING, "session " + ended.id + " has ended: " + why, null);
         if (!isClosing) {
-            callbacks.execute(settings.onSessionLost());
+            Threads.CALLBACKS.execute(settings.onSessionLost());
         }
     }
 
     /** Ends all work and all threads. The cluster is not told. */
     void stop() {
-        isClosing = isStopped = true;
-        failWaiters(ClosedException::new);
+        if (isStopped) {
+            return;
+        }
+        isClosing = true;
+        failWaiters(this::closed);
         endSession("the client is closed");
-        queries.failAll(ClosedException::new);
+        queries.failAll(this::closed);
         keeper.stop();
-        timer.shutdown();
-        progress.signalAll();
+        ticker.cancel();
+        blocks.stop();
+        isStopped = true;
+        writer.wake();
+        onProgress();
     }
 }

@@ -1,10 +1,19 @@
 package org.example.plumeria;
 
-/** The client is closed. */
+import org.jspecify.annotations.Nullable;
+
+/** The client is closed. If an error inside the client has closed it, that error is the cause. */
 public final class ClosedException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
     ClosedException(String name) {
-        super(name, "the client is closed");
+        this(name, null);
+    }
+
+    ClosedException(String name, @Nullable Throwable failure) {
+        super(name, "the client is closed" + (failure == null ? "" : " after an error; make a new client: " + failure));
+        if (failure != null) {
+            initCause(failure);
+        }
     }
 }

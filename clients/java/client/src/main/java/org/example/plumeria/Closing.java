@@ -1,11 +1,13 @@
 package org.example.plumeria;
 
+import java.io.IOException;
 import java.lang.System.Logger.Level;
+import java.util.ArrayList;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
+import java.util.Optional;
 import org.example.plumeria.wire.Call;
 
-/** The end of a client (C5). It runs under the clerk's mutex, which each wait frees. */
+/** The end of a client (C5). The methods that wait run outside a step. */
 final class Closing {
     /** Longest wait for users, unless the lease is shorter or a user has a promise. */
     private static final long USERS_WAIT = 15 * Clerk.SECOND;
@@ -14,40 +16,75 @@ final class Closing {
 
     static void close(Clerk clerk) {
         clerk.hooks.refuseInHook();
-        if (clerk.isClosing) {
-            clerk.awaitUntil(Long.MAX_VALUE, () -> clerk.isStopped);
+        List<Hold> users = new ArrayList<>();
+        if (!clerk.get(() -> begin(clerk, users))) {
+            clerk.await(Long.MAX_VALUE, () -> clerk.isStopped);
             return;
         }
-        clerk.isClosing = true;
-        clerk.failWaiters(ClosedException::new);
         try {
             Session session = clerk.session;
             if (session != null) {
-                end(clerk, session);
+                end(clerk, session, users);
             }
         } finally {
-            clerk.stop();
+            clerk.getOrClose(() -> {
+                clerk.stop();
+                return true;
+            });
         }
     }
 
-    private static void end(Clerk clerk, Session session) {
-        long length = session.lease.length();
-        List<Hold> users = clerk.holds().stream()
-                .filter(hold -> hold instanceof Guard || hold instanceof Permit)
-                .toList();
-        users.forEach(hold -> hold.invalidate(Loss.CLOSED));
-        clerk.awaitUntil(
-                clerk.now + Math.min(length, USERS_WAIT), () -> users.stream().noneMatch(hold -> hold.counts));
-        boolean areUsersLeft = users.stream().anyMatch(hold -> hold.counts);
+    static void closeAfterBlocks(Clerk clerk) {
+        clerk.hooks.refuseInHook();
+        clerk.step(() -> {
+            // The JVM may exit before the close, so the hooks of cached locks run first.
+            if (clerk.blocks.needSession()) {
+                idleLocks(clerk).forEach(LocalLock::giveUp);
+            }
+        });
+        if (clerk.await(usersWait(clerk), () -> !clerk.blocks.needSession())) {
+            close(clerk);
+            return;
+        }
+        clerk.log(Level.WARNING, "the client stays open until its locks are unlocked or the JVM exits", null);
+        Threads.CALLBACKS.execute(() -> {
+            clerk.await(Long.MAX_VALUE, () -> !clerk.blocks.needSession());
+            try {
+                close(clerk);
+            } catch (PlumeriaException e) {
+                clerk.log(Level.WARNING, "the client has not closed cleanly", e);
+            }
+        });
+    }
 
-        List<LocalLock> idle = clerk.locks.values().stream()
-                .filter(lock -> lock.users == 0 || lock.isInHook)
-                .toList();
+    /** Returns false if another caller closes the client. */
+    private static boolean begin(Clerk clerk, List<Hold> users) {
+        if (clerk.isClosing) {
+            return false;
+        }
+        clerk.isClosing = true;
+        clerk.failWaiters(clerk::closed);
+        clerk.holds().stream()
+                .filter(hold -> hold instanceof Guard || hold instanceof Permit)
+                .forEach(users::add);
+        users.forEach(hold -> hold.invalidate(Loss.CLOSED));
+        return true;
+    }
+
+    private static long usersWait(Clerk clerk) {
+        return Math.min(clerk.settings.lease().toNanos(), USERS_WAIT);
+    }
+
+    private static void end(Clerk clerk, Session session, List<Hold> users) {
+        boolean areUsersLeft = !clerk.await(
+                usersWait(clerk), () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.blocks.keepAnyGrant());
+        List<LocalLock> idle = clerk.get(() -> idleLocks(clerk));
         if (areUsersLeft || clerk.settings.onRevoke() != null) {
-            boolean needsHook =
-                    clerk.settings.onRevoke() != null && idle.stream().anyMatch(lock -> lock.grant != null);
-            idle.forEach(LocalLock::giveUp);
-            if (!clerk.awaitUntil(clerk.now + length, () -> idle.stream().allMatch(lock -> lock.grant == null))
+            boolean needsHook = clerk.get(() -> {
+                idle.forEach(LocalLock::giveUp);
+                return clerk.settings.onRevoke() != null && idle.stream().anyMatch(lock -> lock.grant != null);
+            });
+            if (!clerk.await(session.lease.length(), () -> idle.stream().allMatch(lock -> lock.grant == null))
                     || (needsHook && clerk.session != session)) {
                 PlumeriaException failure = new PlumeriaException(
                         "", "the revoke hook has not succeeded, so locks stay taken until the lease ends");
@@ -61,40 +98,74 @@ final class Closing {
                     Level.WARNING,
                     "the client closes while guards are open, so their locks stay taken until the lease ends",
                     null);
-            clerk.awaitUntil(
-                    clerk.now + clerk.answerTimeout(), () -> idle.stream().allMatch(LocalLock::isBlank));
+            clerk.await(clerk.get(clerk::answerTimeout), () -> idle.stream().allMatch(LocalLock::isBlank));
         } else if (!tellCluster(clerk, session)) {
             throw clerk.unavailable("", false);
         }
     }
 
+    private static List<LocalLock> idleLocks(Clerk clerk) {
+        return clerk.locks.values().stream()
+                .filter(lock -> (lock.users == 0 && !lock.isUnderLostBlock()) || lock.isInHook)
+                .toList();
+    }
+
     /** Returns whether the cluster has ended the session. */
-    @SuppressWarnings("FutureReturnValueIgnored") // The action only wakes this thread.
-    static boolean tellCluster(Clerk clerk, Session session) {
+    private static boolean tellCluster(Clerk clerk, Session session) {
         if (clerk.session != session) {
             return true;
         }
-        CompletableFuture<Boolean> closed = clerk.queries.start("", Call.close(session.id), false);
-        closed.whenComplete((done, failure) -> clerk.progress.signalAll());
+        Promise<Boolean> closed = clerk.get(() -> clerk.queries.start("", Call.close(session.id), false));
+        clerk.step(() -> closed.onDone(clerk::onProgress));
         boolean hasEnded =
-                clerk.awaitUntil(clerk.now + clerk.answerTimeout(), () -> closed.isDone() || clerk.session != session);
-        closed.cancel(false);
+                clerk.await(clerk.get(clerk::answerTimeout), () -> closed.isDone() || clerk.session != session);
+        clerk.step(closed::cancel);
         return hasEnded;
+    }
+
+    /**
+     * Stops a client whose step has failed. It trusts no state of a lock, so it releases none, and the lease applies. If
+     * it fails itself, the next step repeats it.
+     */
+    static void afterFailure(Clerk clerk) {
+        Headroom.require(Headroom.CALL_FRAMES);
+        clerk.isClosing = true;
+        clerk.isLive = false;
+        clerk.session = null;
+        clerk.keeper.stop();
+        Link link = clerk.link;
+        if (link != null) {
+            link.end(new IOException("the client has failed"));
+        }
+        for (Hold hold : clerk.holds()) {
+            hold.invalidate(Loss.CLOSED);
+            hold.counts = false;
+        }
+        clerk.waiters.forEach(waiter -> waiter.result.fail(clerk.closed(waiter.name)));
+        clerk.log(Level.ERROR, "an error has closed the client, and its locks end with the lease", clerk.failure);
+        clerk.stop();
+        Threads.CALLBACKS.execute(clerk.settings.onSessionLost());
     }
 
     /** Ends the session as if it had expired. */
     static void loseSession(Clerk clerk) {
-        Session session = clerk.session;
-        if (session == null) {
-            return;
-        }
-        // Until the cluster has answered, no user starts and no lock goes back.
-        session.isAbandoned = true;
-        clerk.isLive = false;
-        clerk.holds().forEach(hold -> hold.invalidate(Loss.SESSION_LOST));
-        tellCluster(clerk, session);
-        if (clerk.session == session) {
-            clerk.endSession("a test has ended it");
-        }
+        Optional<Session> abandoned = clerk.get(() -> {
+            Session session = clerk.session;
+            if (session != null) {
+                // Until the cluster has answered, no user starts and no lock goes back.
+                session.isAbandoned = true;
+                clerk.isLive = false;
+                clerk.holds().forEach(hold -> hold.invalidate(Loss.SESSION_LOST));
+            }
+            return Optional.ofNullable(session);
+        });
+        abandoned.ifPresent(session -> {
+            tellCluster(clerk, session);
+            clerk.step(() -> {
+                if (clerk.session == session) {
+                    clerk.endSession("a test has ended it");
+                }
+            });
+        });
     }
 }

@@ -5,6 +5,7 @@ import java.io.InterruptedIOException;
 import java.net.SocketTimeoutException;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import org.example.plumeria.wire.Connection;
@@ -32,7 +33,7 @@ final class Dials {
 
     private static final class Dial {
         @Nullable
-        Thread thread;
+        Future<?> task;
 
         @Nullable
         Connection connection;
@@ -97,8 +98,8 @@ final class Dials {
         for (Dial dial : all.values()) {
             if (dial.connection != null) {
                 dial.connection.close(Route.silence());
-            } else if (dial.thread != null) {
-                dial.thread.interrupt();
+            } else if (dial.task != null) {
+                dial.task.cancel(true);
             }
         }
         all.clear();
@@ -107,7 +108,7 @@ final class Dials {
 
     private Dial start(Endpoint endpoint, long timeout) {
         Dial dial = new Dial();
-        dial.thread = Threads.start("dial", () -> {
+        dial.task = Threads.DIALS.submit(() -> {
             try {
                 onWelcome(dial, route.dial(endpoint, timeout));
             } catch (IOException e) {

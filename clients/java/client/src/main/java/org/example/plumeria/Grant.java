@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.util.List;
 import org.jspecify.annotations.Nullable;
 
 /** One period in which the session holds a lock. It serves only users of its own mode. */
@@ -13,6 +14,11 @@ final class Grant {
     final Mode mode;
     /** Number of the request that asked for it. */
     final long acquire;
+
+    final List<Grant> alone = List.of(this);
+    /** The use that began last. */
+    @Nullable
+    Guard lastUser;
 
     /** The caching of its last user. Null if it has had none, and so needs no hook. */
     @Nullable
@@ -28,6 +34,8 @@ final class Grant {
     boolean isSpent;
     /** Another session waits for the lock. */
     boolean isWanted;
+    /** Monotonic time at which the primary last said so. */
+    long wantedAt;
     /** Number of failed calls of the hook in a row. */
     int failures;
 
@@ -42,6 +50,7 @@ final class Grant {
     }
 
     void onWanted(long arrivals, long now) {
+        wantedAt = now;
         if (!isWanted) {
             isWanted = true;
             lastArrival = arrivals;

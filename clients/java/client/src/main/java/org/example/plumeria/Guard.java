@@ -1,16 +1,71 @@
 package org.example.plumeria;
 
+import java.lang.System.Logger.Level;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CancellationException;
 import org.example.plumeria.wire.Answers.Written;
 import org.example.plumeria.wire.Call;
 
-/** The use of a lock, or of a set of locks with one token. Any thread may close it (C8). */
+/** The use of a lock, or of a set of locks with one token. Any thread may close it. */
 public final class Guard extends Hold implements AutoCloseable {
     private static final int VALUE_MAX_BYTES = 1024;
 
-    Guard(Clerk clerk, long token, List<LocalLock> locks) {
-        super(clerk, locks.get(0).name, token, locks);
+    private static final long UNREAD = -1;
+
+    /** The grant of each lock, in the same order. */
+    private final List<Grant> grants;
+
+    private final Caching caching;
+    /** The result of the first read of the token. */
+    private volatile long readToken = UNREAD;
+
+    Guard(Clerk clerk, List<LocalLock> locks, Caching caching) {
+        super(clerk, locks.get(0).name, locks.get(0).heldGrant().token, locks);
+        this.caching = caching;
+        grants = locks.size() == 1
+                ? locks.get(0).heldGrant().alone
+                : locks.stream().map(LocalLock::heldGrant).toList();
+        for (int i = 0; i < grants.size(); i++) {
+            grants.get(i).lastUser = this;
+        }
+    }
+
+    Mode mode(LocalLock lock) {
+        return grants.get(locks.indexOf(lock)).mode;
+    }
+
+    @Override
+    public long token() {
+        if (readToken == UNREAD) {
+            clerk.step(this::readFirst);
+        }
+        return readToken;
+    }
+
+    private void readFirst() {
+        if (readToken != UNREAD) {
+            return;
+        }
+        boolean isShared = false;
+        for (int i = 0; i < grants.size(); i++) {
+            Grant grant = grants.get(i);
+            if (grant.mode == Mode.EXCLUSIVE && grant.lastUser != this) {
+                isShared |= caching != Caching.EXPLICIT;
+            } else if (grant.mode == Mode.EXCLUSIVE) {
+                grant.isTokenRead = true;
+                grant.isLastUse |= caching != Caching.EXPLICIT;
+                clerk.touch(locks.get(i));
+            }
+        }
+        readToken = isShared ? 0 : unreadToken();
+        if (isShared) {
+            clerk.log(
+                    Level.WARNING,
+                    "the token of '" + name()
+                            + "' was first read after its use had ended, and a later use had the same grant; "
+                            + "it gets token 0, which each fence refuses; read the token before the release",
+                    null);
+        }
     }
 
     /**
@@ -41,19 +96,26 @@ public final class Guard extends Hold implements AutoCloseable {
 
     /** Makes a call about the grant. It waits as long as the guard is valid. */
     <T> T ask(Call<T> call) throws InterruptedException {
-        CompletableFuture<T> answer = clerk.get(() -> {
+        Promise<T> answer = clerk.get(() -> {
             check();
-            return clerk.queries.start(name(), call, false);
+            return query(call);
         });
         try {
-            Waits.awaitAny(answer, ended());
-            if (!answer.isDone()) {
+            answer.await(Long.MAX_VALUE);
+            if (answer.failure() instanceof CancellationException) {
                 check();
             }
-            return Waits.await(answer);
+            return answer.get();
         } finally {
-            answer.cancel(false);
+            clerk.step(answer::cancel);
         }
+    }
+
+    /** Starts a call that is cancelled when the guard becomes invalid. */
+    <T> Promise<T> query(Call<T> call) {
+        Promise<T> answer = clerk.queries.start(name(), call, false);
+        answer.cancelOn(ended());
+        return answer;
     }
 
     /** Throws if the write has met a loss or a limit. */
@@ -74,7 +136,7 @@ public final class Guard extends Hold implements AutoCloseable {
     }
 
     /**
-     * Ends the use. Unless the lock stays cached, this waits at most 1 s until the release is written (C2). Further
+     * Ends the use. Unless the lock stays cached, this waits at most 1 s until the release is written. Further
      * calls do nothing.
      *
      * @throws LockLostException if the lock was lost before

@@ -4,7 +4,6 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.Future;
 import org.jspecify.annotations.Nullable;
 
 /** One use of a lock, a set of locks or a permit. Once it is invalid, it stays invalid. */
@@ -15,12 +14,16 @@ public sealed class Hold permits Guard, Permit {
     private final long token;
 
     /** Why the hold is invalid, or null. */
-    @Nullable
-    Loss loss;
+    volatile @Nullable Loss loss;
     /** Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28). */
     long promised;
     /** Whether the hold counts as a user. Then it is in the clerk's list. */
     boolean counts;
+    /** Whether the library knows when the work ends. See {@link Use}. */
+    boolean isBlock;
+    /** The thread that runs the block, if that is known. */
+    @Nullable
+    Thread runner;
 
     @Nullable
     Hold previous;
@@ -28,11 +31,13 @@ public sealed class Hold permits Guard, Permit {
     @Nullable
     Hold next;
     /** Monotonic time at which the maximum hold ends. */
-    private long deadline = Long.MAX_VALUE;
+    private volatile long deadline = Long.MAX_VALUE;
+    /** Time that the user gets to stop after its maximum hold. */
+    private long grace;
 
     private boolean isReleased;
-    private @Nullable Future<?> timer;
-    private @Nullable CompletableFuture<Loss> end;
+    private @Nullable Timer timer;
+    private @Nullable Promise<Loss> end;
 
     Hold(Clerk clerk, String name, long token, List<LocalLock> locks) {
         this.clerk = clerk;
@@ -49,16 +54,12 @@ public sealed class Hold permits Guard, Permit {
     /**
      * Returns the fencing token. Present it to the protected store before you read, as {@link Fence} does.
      *
-     * <p>Unless caching is explicit, no later exclusive use has a token that was read before the release (C3).
+     * <p>Unless caching is explicit, no two exclusive uses return the same token. If the first call comes after the
+     * release, and a later use has had the same grant, it logs a warning and returns 0. Each fence refuses 0.
      *
-     * @return a number that is greater for each later grant
+     * @return a number that is greater for each later grant, or 0
      */
     public long token() {
-        clerk.step(() -> {
-            if (counts) {
-                locks.forEach(LocalLock::onTokenRead);
-            }
-        });
         return token;
     }
 
@@ -99,17 +100,21 @@ public sealed class Hold permits Guard, Permit {
      * @return a stage whose actions run on a thread of the client
      */
     public CompletionStage<Loss> lost() {
-        return ended().thenApplyAsync(lost -> lost, clerk.callbacks);
+        CompletableFuture<Loss> lost = new CompletableFuture<>();
+        clerk.step(() -> {
+            Promise<Loss> ended = ended();
+            ended.onDone(() -> Threads.CALLBACKS.execute(() -> lost.complete(ended.get())));
+        });
+        return lost;
     }
 
-    /** It completes under the clerk's mutex, so no code of the program may depend on it directly. */
-    CompletableFuture<Loss> ended() {
-        return clerk.get(() -> {
-            if (end == null) {
-                end = updatedLoss() == null ? new CompletableFuture<>() : CompletableFuture.completedFuture(loss);
-            }
-            return end;
-        });
+    Promise<Loss> ended() {
+        Loss lost = updatedLoss();
+        end = end == null ? new Promise<>() : end;
+        if (lost != null) {
+            end.complete(lost);
+        }
+        return end;
     }
 
     @Override
@@ -121,36 +126,49 @@ public sealed class Hold permits Guard, Permit {
         return token;
     }
 
+    /**
+     * A valid hold needs no mutex. A step makes the holds of an ended lease invalid before it renews the lease, so the
+     * loss is read after the lease.
+     */
     private @Nullable Loss currentLoss() {
-        clerk.enter();
-        try {
-            return updatedLoss();
-        } finally {
-            clerk.leave();
+        long now = Clerk.mono();
+        if (loss == null && (now >= deadline || !clerk.isLeased(now))) {
+            clerk.step(this::updatedLoss);
         }
+        return loss;
     }
 
     @Nullable
     Loss updatedLoss() {
+        if (clerk.failure != null) {
+            invalidate(Loss.CLOSED);
+        }
         if (loss == null && clerk.now >= deadline) {
-            // The user gets one margin to stop.
-            promised = Math.max(promised, clerk.now + clerk.margin());
+            promised = Math.max(promised, clerk.now + grace);
             lose(Loss.MAX_HOLD);
         }
         return loss;
     }
 
-    void limit(Duration maxHold) {
-        deadline = clerk.now + maxHold.toNanos();
-        timer = clerk.after(maxHold.toNanos(), this::updatedLoss);
+    /** Sets or replaces the maximum hold of a valid hold. */
+    void limit(long maxHold, long timeToStop) {
+        cancelTimer();
+        deadline = clerk.now + maxHold;
+        grace = timeToStop;
+        timer = clerk.after(maxHold, this::updatedLoss);
     }
 
     void invalidate(Loss because) {
         if (loss == null) {
             loss = because;
-            if (end != null) {
-                end.complete(because);
+            if (isBlock
+                    && this instanceof Guard block
+                    && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
+                clerk.blocks.onLost(block, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + grace);
             }
+        }
+        if (end != null) {
+            end.complete(loss);
         }
     }
 
@@ -166,7 +184,7 @@ public sealed class Hold permits Guard, Permit {
             if (deadline == Long.MAX_VALUE) {
                 return;
             }
-            promised = Math.max(promised, deadline + clerk.margin());
+            promised = Math.max(promised, deadline + grace);
         }
         if (promised <= clerk.now) {
             stopCounting();
@@ -202,27 +220,42 @@ public sealed class Hold permits Guard, Permit {
 
     private void cancelTimer() {
         if (timer != null) {
-            timer.cancel(false);
+            timer.cancel();
         }
     }
 
     /** Ends the use. The first call returns the loss that came before it, or null. */
     @Nullable
     Loss release(boolean waits) {
-        clerk.enter();
+        Released released;
         try {
-            Loss before = isReleased ? null : updatedLoss();
-            isReleased = true;
-            invalidate(Loss.RELEASED);
-            stopCounting();
-            clerk.settle();
-            if (waits && isReleaseDue() && clerk.link != null) {
-                clerk.link.awaitWrite(this);
+            released = clerk.getOrClose(this::stop);
+        } catch (Error e) {
+            if (!isReleased) {
+                clerk.failure = e; // Otherwise the client would keep the lock forever.
             }
-            return before;
-        } finally {
-            clerk.leave();
+            throw e;
         }
+        Link link = released.unwrittenOn();
+        if (waits && link != null) {
+            link.awaitWrite(this);
+        }
+        return released.earlierLoss();
+    }
+
+    private record Released(
+            @Nullable Loss earlierLoss, @Nullable Link unwrittenOn) {}
+
+    private Released stop() {
+        Loss before = isReleased ? null : updatedLoss();
+        isReleased = true;
+        invalidate(Loss.RELEASED);
+        stopCounting();
+        if (this instanceof Guard guard) {
+            clerk.blocks.end(guard);
+        }
+        clerk.settle();
+        return new Released(before, isReleaseDue() ? clerk.link : null);
     }
 
     void releaseOrThrow() {

@@ -17,8 +17,7 @@ final class Hooks {
     private final @Nullable RevokeHook hook;
     private final Executor threads = Threads.pool(AT_ONCE, work -> new HookThread(this, work));
 
-    @Nullable
-    Throwable lastFailure;
+    volatile @Nullable Throwable lastFailure;
 
     private static final class HookThread extends Thread {
         final Hooks owner;
@@ -46,7 +45,7 @@ final class Hooks {
         RevokeHook chosen = hook;
         if (chosen != null) {
             lock.isInHook = true;
-            threads.execute(() -> run(chosen, lock, grant));
+            threads.execute(() -> clerk.runOrClose(() -> run(chosen, lock, grant)));
         }
         return chosen != null;
     }
@@ -82,7 +81,7 @@ final class Hooks {
         hold.stopCounting();
         if (wasValid && failure != null) {
             lastFailure = failure;
-            clerk.later(Pace.doubled(PAUSE_MIN, lock.heldGrant().failures++, PAUSE_MAX), () -> resume(lock));
+            clerk.after(Pace.doubled(PAUSE_MIN, lock.heldGrant().failures++, PAUSE_MAX), () -> resume(lock));
             return;
         }
         if (wasValid) {

@@ -1,6 +1,6 @@
 package org.example.plumeria;
 
-/** A member or a local user said that the lock is in use, and the timeout has passed (C6). */
+/** A member or a local user said that the lock is in use, and the timeout has passed. */
 public final class InUseException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 

@@ -5,6 +5,7 @@ import java.time.Instant;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicReference;
 import org.example.plumeria.wire.Answers;
 import org.jspecify.annotations.Nullable;
 
@@ -36,10 +37,7 @@ public final class Job {
     private final LockRequest lock;
 
     Job(Plumeria client, String name, Instant start, Instant end, boolean retries, LockRequest lock) {
-        checkLength(Duration.between(start, end));
-        if (start.isBefore(Instant.EPOCH)) {
-            throw new IllegalArgumentException("a period must not begin before 1970");
-        }
+        checkPeriod(start, Duration.between(start, end));
         this.client = client;
         this.name = name;
         this.start = start;
@@ -56,6 +54,13 @@ public final class Job {
         }
         long startMs = now.toEpochMilli() - Math.floorMod(now.toEpochMilli() - offset.toMillis(), period.toMillis());
         return client.job(name, Instant.ofEpochMilli(startMs), Instant.ofEpochMilli(startMs + period.toMillis()));
+    }
+
+    static void checkPeriod(Instant start, Duration length) {
+        checkLength(length);
+        if (start.isBefore(Instant.EPOCH)) {
+            throw new IllegalArgumentException("a period must not begin before 1970");
+        }
     }
 
     private static void checkLength(Duration period) {
@@ -106,7 +111,8 @@ public final class Job {
      * @throws InterruptedException if the thread is interrupted
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
-        return run(begin(), work);
+        Objects.requireNonNull(work, "work");
+        return run(begin(Use.BLOCK), work);
     }
 
     /**
@@ -118,23 +124,30 @@ public final class Job {
     @SuppressWarnings("FutureReturnValueIgnored") // The action only ends the wait.
     public CompletableFuture<Turn> runOnceAsync(Work<?> work) {
         Objects.requireNonNull(work, "work");
-        CompletableFuture<Turn> begun = new CompletableFuture<>();
+        AtomicReference<Throwable> refusal = new AtomicReference<>();
+        AtomicReference<Turn> begun = new AtomicReference<>();
         // A cancelled task would drop its own result, and with it the turn.
-        FutureTask<Boolean> wait = new FutureTask<>(() -> {
-            try {
-                return begun.complete(begin());
-            } catch (InterruptedException | RuntimeException | Error e) {
-                return begun.completeExceptionally(e);
-            }
-        });
+        FutureTask<Boolean> wait = new FutureTask<>(
+                () -> {
+                    try {
+                        begun.set(begin(Use.BLOCK));
+                    } catch (InterruptedException | RuntimeException | Error e) {
+                        refusal.set(e);
+                    }
+                },
+                true);
         CompletableFuture<Turn> result = new CompletableFuture<>();
+
         result.whenComplete((turn, failure) -> wait.cancel(true));
-        client.clerk.callbacks.execute(() -> {
+        Threads.CALLBACKS.execute(() -> {
             wait.run();
             Thread.interrupted(); // The interrupt of a cancel arrives before run returns.
             try {
-                if (begun.isDone()) {
-                    result.complete(run(Waits.await(begun), work));
+                Turn turn = begun.get();
+                if (turn != null) {
+                    result.complete(run(turn, work));
+                } else if (refusal.get() != null) {
+                    result.completeExceptionally(refusal.get());
                 }
             } catch (Exception | Error e) {
                 result.completeExceptionally(e);
@@ -166,7 +179,11 @@ public final class Job {
      * @throws InterruptedException if the thread is interrupted
      */
     public Turn begin() throws InterruptedException {
-        Guard guard = lock.tryAcquire().orElse(null);
+        return begin(Use.BARE);
+    }
+
+    private Turn begin(Use use) throws InterruptedException {
+        Guard guard = lock.attempt(use);
         if (guard == null) {
             return new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }
@@ -174,10 +191,11 @@ public final class Job {
         try {
             Run run = new Run(guard, start, end, retries);
             Answers.Party other = run.begin();
-            runs = other == null;
-            return other == null
+            Turn turn = other == null
                     ? new Turn(Turn.Status.RUNS, null, run)
                     : new Turn(Turn.Status.DONE, Party.of(other), null);
+            runs = other == null;
+            return turn;
         } finally {
             if (!runs) {
                 guard.release(true);

@@ -47,6 +47,8 @@ final class Keeper {
     private BigInteger nonce = BigInteger.ZERO;
 
     private @Nullable Lease opening;
+    /** Why the client has refused its last new session, or null. */
+    private @Nullable String regression;
     /** The member that the client has left last, and the one that it has named as the primary. */
     private @Nullable Endpoint left;
 
@@ -62,7 +64,7 @@ final class Keeper {
     Keeper(Clerk clerk) {
         this.clerk = clerk;
         settings = clerk.settings;
-        route = new Route(settings, clerk.timer);
+        route = new Route(settings);
     }
 
     void stop() {
@@ -71,6 +73,7 @@ final class Keeper {
     }
 
     void run() {
+        AddressCache.warning(settings).ifPresent(text -> clerk.log(Level.WARNING, text, null));
         while (stopped.getCount() > 0) {
             long pause = rounds == 0 ? 0 : Pace.doubled(25 * Clerk.MS, rounds - 1, Clerk.SECOND);
             sleep(pause / 2 + random(pause / 2));
@@ -78,9 +81,14 @@ final class Keeper {
             try {
                 round();
             } catch (RuntimeException | Error e) {
-                // After a lack of memory, for example, the state of the session is unknown.
-                clerk.step(() -> clerk.endSession("the client has failed"));
-                clerk.log(Level.ERROR, "the client has failed, and opens a new session", e);
+                // Outside a step, a lack of memory or threads damages only the connection.
+                clerk.step(() -> {
+                    Link link = clerk.link;
+                    if (link != null) {
+                        link.end(new IOException("a read failed: " + e, e));
+                    }
+                });
+                clerk.log(Level.WARNING, "the connection to the cluster has failed", e);
             }
         }
     }
@@ -180,28 +188,55 @@ final class Keeper {
         boolean isAlive = connection.ask(Call.attach(session.id, session.nonce));
         opening = null;
         cluster = connection.cluster();
-        clerk.enter();
-        try {
-            if (!isAlive) {
-                clerk.endSession("the cluster does not know it any more");
-            }
-            if (!isAlive || clerk.isStopped || (known.isPresent() && clerk.session != session)) {
-                throw new Refusal(Refusal.Kind.SESSION_GONE, "");
-            }
-            Link link = new Link(clerk, session, connection);
-            clerk.session = session;
-            clerk.link = link;
-            clerk.onRenewed(session.lease);
-            link.begin();
-            clerk.log(Level.INFO, "session " + session.id + " is connected to " + connection.endpoint, null);
-            return link;
-        } finally {
-            clerk.leave();
+        if (known.isEmpty()) {
+            refuseSmallerTokens(connection, session);
+        }
+        return clerk.get(() -> {
+                    if (!isAlive) {
+                        clerk.endSession("the cluster does not know it any more");
+                    }
+                    if (!isAlive || clerk.isStopped || (known.isPresent() && clerk.session != session)) {
+                        return Optional.<Link>empty();
+                    }
+                    Link link = new Link(clerk, session, connection);
+                    clerk.greatestToken = Math.max(clerk.greatestToken, session.id);
+                    clerk.session = session;
+                    clerk.link = link;
+                    clerk.onRenewed(session.lease);
+                    link.begin();
+                    clerk.log(Level.INFO, "session " + session.id + " is connected to " + connection.endpoint, null);
+                    return Optional.of(link);
+                })
+                .orElseThrow(() -> new Refusal(Refusal.Kind.SESSION_GONE, ""));
+    }
+
+    /** Session ids and tokens come from one counter, so a new session shows whether the cluster has lost data (C4). */
+    private void refuseSmallerTokens(Connection connection, Session opened) throws IOException {
+        long seen = clerk.get(() -> clerk.greatestToken);
+        regression = null;
+        if (opened.id <= seen) {
+            String reason = "the cluster has lost data: its tokens are at " + opened.id + ", but this client has seen "
+                    + seen + "; restore the cluster with 'lock-server restore', or restart this program";
+            regression = reason;
+            clerk.log(Level.ERROR, reason, null);
+            connection.ask(Call.close(opened.id));
+            clerk.step(() -> {
+                clerk.failWaiters(name -> new UnavailableException(name, reason));
+                clerk.queries.failAll(name -> new UnavailableException(name, reason));
+            });
+            throw new IOException(reason);
         }
     }
 
     /** Sends the same nonce to each member, so that a lost answer opens no second session. */
     private Session open(Connection connection) throws IOException {
+        // Each attempt raises the cluster's counter, so attempts without a caller would soon hide the loss.
+        if (regression != null
+                && clerk.get(() -> clerk.waiters.isEmpty()
+                        && clerk.connecting.stream().allMatch(Promise::isDone)
+                        && clerk.queries.size() == 0)) {
+            throw new IOException(regression);
+        }
         String host = hostName();
         Lease lease = opening;
         if (lease == null || Clerk.mono() - lease.startMono() > lease.length() / 2) {

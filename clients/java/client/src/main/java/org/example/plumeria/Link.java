@@ -9,7 +9,6 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import org.example.plumeria.wire.Answers.Renewed;
@@ -51,8 +50,7 @@ final class Link {
     private final Connection connection;
     private final WaitCheck waits;
     final ViewCheck viewCheck;
-    private @Nullable Thread writer;
-    private volatile boolean hasWork;
+
     private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
     private final Map<Long, Pending<?>> pending = new HashMap<>();
     /** When each call that needs a prompt answer was sent, by its id and the oldest first. */
@@ -76,16 +74,16 @@ final class Link {
         this.clerk = clerk;
         this.session = session;
         this.connection = connection;
-        waits = new WaitCheck(clerk, this);
+        waits = new WaitCheck(clerk, this, session.id);
         // Many clients arrive together after a failover, and their questions can wait.
         nextMembers = clerk.now + 2 * clerk.pace.spread;
         viewCheck = new ViewCheck(clerk, this, connection, nextMembers);
     }
 
     void begin() {
-        writer = Threads.start("writer", this::write);
         fetchNotices();
         onTick();
+        clerk.ticker.plan();
     }
 
     private boolean isCurrent() {
@@ -98,80 +96,66 @@ final class Link {
             while (true) {
                 Decoder response = connection.read();
                 long id = response.number();
-                clerk.enter();
-                try {
-                    Pending<?> call = forget(id);
-                    if (call != null && isCurrent()) {
-                        call.answer(response);
-                    }
-                } finally {
-                    clerk.leave();
-                }
+                clerk.step(() -> onResponse(id, response));
             }
         } catch (IOException e) {
             return clerk.get(() -> end(e));
         }
     }
 
-    private void write() {
+    private void onResponse(long id, Decoder response) {
+        Pending<?> call = forget(id);
         try {
-            for (byte[] frames = nextBatch(); frames != null; frames = nextBatch()) {
-                if (frames.length > 0) {
-                    connection.write(frames);
-                }
-                // A wait for the mutex can use up the permit of park, so the flag decides.
-                while (frames.length == 0 && !hasWork) {
-                    LockSupport.park(this);
-                }
+            if (call != null && isCurrent()) {
+                call.answer(response);
+            }
+        } catch (ProtocolException e) {
+            end(e);
+        }
+    }
+
+    /** Writes all frames that are due. */
+    void write() {
+        try {
+            for (byte[] frames = clerk.get(this::nextBatch); frames.length > 0; frames = clerk.get(this::nextBatch)) {
+                connection.write(frames);
             }
         } catch (IOException | RuntimeException | Error e) {
             connection.close(new IOException("a write failed: " + e, e));
         }
     }
 
-    /** Returns the frames that are due, or null when the link has ended. */
-    private byte @Nullable [] nextBatch() {
-        clerk.enter();
-        try {
-            clerk.settle();
-            batchesWritten = batchesTaken;
-            clerk.progress.signalAll();
-            if (!isCurrent()) {
-                return null;
-            }
-            if (clerk.now >= busyUntil) {
-                submit();
-                clerk.queries.send(this);
-            }
-            hasWork = false;
-            byte[] frames = unwritten.toByteArray();
-            unwritten.reset();
-            batchesTaken += frames.length > 0 ? 1 : 0;
-            return frames;
-        } finally {
-            clerk.leave();
+    private byte[] nextBatch() {
+        clerk.settle();
+        batchesWritten = batchesTaken;
+        clerk.onProgress();
+        if (!isCurrent()) {
+            return new byte[0];
         }
+        if (clerk.now >= busyUntil) {
+            submit();
+            clerk.queries.send(this);
+        }
+        byte[] frames = unwritten.toByteArray();
+        unwritten.reset();
+        batchesTaken += frames.length > 0 ? 1 : 0;
+        return frames;
     }
 
-    /** Waits until the release has left the process (C2). A member that hangs costs only one such wait. */
+    /** Waits outside a step until the release has left the process (C2). A member that hangs costs only one such wait. */
     void awaitWrite(Hold released) {
-        long deadline = clerk.now + WRITE_WAIT;
+        long deadline = Clerk.mono() + WRITE_WAIT;
         awaitProgress(deadline, () -> !released.isReleaseDue());
-        long batch = batchesTaken;
+        long batch = clerk.getOrClose(() -> batchesTaken);
         awaitProgress(deadline, () -> batchesWritten >= batch);
     }
 
     private void awaitProgress(long deadline, BooleanSupplier condition) {
-        if (!clerk.awaitUntil(deadline, () -> isStalled || !isCurrent() || condition.getAsBoolean())) {
-            isStalled = true;
-            clerk.progress.signalAll();
-        }
-    }
-
-    void wake() {
-        if (!hasWork) {
-            hasWork = true;
-            LockSupport.unpark(writer);
+        if (!clerk.await(deadline - Clerk.mono(), () -> isStalled || !isCurrent() || condition.getAsBoolean())) {
+            clerk.step(() -> {
+                isStalled = true;
+                clerk.onProgress();
+            });
         }
     }
 
@@ -181,8 +165,7 @@ final class Link {
             clerk.link = null;
             submissions.forEach(session.outbox.again::addAll);
             clerk.queries.onLinkEnded();
-            clerk.progress.signalAll();
-            wake();
+            clerk.onProgress();
         }
         return connection.close(why);
     }
@@ -196,9 +179,10 @@ final class Link {
         pending.put(id, new Pending<>(call, onAnswer, onRefusal));
         if (isPrompt) {
             awaited.put(id, clerk.now);
+            clerk.ticker.soon();
         }
         unwritten.writeBytes(call.frame(id));
-        wake();
+        clerk.writer.wake();
         return id;
     }
 
@@ -217,7 +201,7 @@ final class Link {
     void onRefusal(Refusal refusal) {
         if (refusal.kind == Refusal.Kind.BUSY) {
             busyUntil = clerk.now + BUSY_PAUSE;
-            clerk.later(BUSY_PAUSE, this::wake);
+            clerk.after(BUSY_PAUSE, clerk.writer::wake);
         } else if (refusal.kind == Refusal.Kind.SESSION_GONE) {
             onSessionGone();
         } else {
@@ -260,12 +244,12 @@ final class Link {
             submissions.remove(batch);
             hasServed = true;
             isStalled = false;
-            clerk.progress.signalAll();
+            clerk.onProgress();
             for (int i = 0; i < batch.size(); i++) {
                 session.outbox.onOutcome(batch.get(i), outcomes.get(i));
             }
             if (session.outbox.hasDue() || !session.outbox.again.isEmpty()) {
-                wake();
+                clerk.writer.wake();
             }
         }
     }
@@ -303,6 +287,28 @@ final class Link {
         return waited() > clerk.pace.timeout(ViewCheck.SUSPICION_TIME);
     }
 
+    private long nextKeepAlive() {
+        long length = session.lease.length();
+        if (!keepAlives.isEmpty()) {
+            // Without the spread, many clients would double the load of a primary that is slow already.
+            return lastKeepAlive + length / 10 + clerk.pace.spread;
+        }
+        long interval = length / (clerk.isLive ? 5 : 10);
+        return lastKeepAlive + (clerk.waiters.isEmpty() ? interval : Math.min(interval, WAITING_RENEWAL));
+    }
+
+    /** Monotonic time at which the link needs a tick. A repeated question about the members waits for the next renewal. */
+    long nextDue() {
+        long due = Math.min(nextKeepAlive(), Math.min(noticeDue, waits.nextDue()));
+        if (viewCheck.view == 0) {
+            due = Math.min(due, nextMembers);
+        }
+        if (!keepAlives.isEmpty()) {
+            due = Math.min(due, clerk.now - oldestAge(keepAlives) + primaryTick() + ViewCheck.SUSPICION_TIME);
+        }
+        return awaited.isEmpty() ? due : clerk.now;
+    }
+
     /** Sends what is due, and leaves a member that is silent. */
     void onTick() {
         Pace pace = clerk.pace;
@@ -316,12 +322,7 @@ final class Link {
             end(Route.silence());
             return;
         }
-        // Without the spread, many clients would double the load of a primary that is slow already.
-        long interval = keepAlives.isEmpty() ? length / (clerk.isLive ? 5 : 10) : length / 10 + pace.spread;
-        if (keepAlives.isEmpty() && !clerk.waiters.isEmpty()) {
-            interval = Math.min(interval, WAITING_RENEWAL);
-        }
-        if (keepAlives.size() < KEEP_ALIVES_MAX && now >= lastKeepAlive + interval) {
+        if (keepAlives.size() < KEEP_ALIVES_MAX && now >= nextKeepAlive()) {
             keepAlive();
         }
         waits.onTick();
@@ -370,11 +371,16 @@ final class Link {
             noticeDue = Math.min(noticeDue, clerk.now + NOTICE_GRACE);
         }
         clerk.onRenewed(renewed);
+        if (!answer.hasMore() && !clerk.yielding.isEmpty()) {
+            clerk.settle();
+            List.copyOf(clerk.yielding).forEach(lock -> lock.onRevokesListed(renewed.startMono()));
+        }
         waits.onVersion(answer.waitsVersion());
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
         if (answer.isCrowded()) {
             clerk.cache.onCrowded();
         }
+        clerk.ticker.plan();
     }
 }

@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.util.ArrayList;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Objects;
@@ -43,6 +44,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     final Set<LockWaiter> waiters = new LinkedHashSet<>();
     /** The waiters that have not learned yet that the lock is in use. */
     final Set<LockWaiter> uninformed = new LinkedHashSet<>();
+    /** See {@link Blocks}. */
+    final List<Guard> lostBlocks = new ArrayList<>();
     /** Number of holds that rely on the grant, including invalid ones with a promise (L28). */
     int users;
     /** Monotonic time at which the last user stopped. */
@@ -124,10 +127,24 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.touch(this);
     }
 
-    void onTokenRead() {
-        if (grant != null && grant.mode == Mode.EXCLUSIVE) {
-            grant.isTokenRead = true;
-            grant.isLastUse |= grant.usedWith != Caching.EXPLICIT;
+    boolean isUnderLostBlock() {
+        Grant held = grant;
+        return !lostBlocks.isEmpty()
+                && held != null
+                && lostBlocks.stream().anyMatch(block -> block.unreadToken() == held.token);
+    }
+
+    /** A program that acquires again after a loss gets a new grant, even inside its lost block. */
+    private boolean isKeptForLostBlock() {
+        return isUnderLostBlock() && waiters.stream().noneMatch(LockWaiter::passesLostBlocks);
+    }
+
+    /** A renewal that was sent at this time has listed all revokes. Without one, the other session has given up. */
+    void onRevokesListed(long sentAt) {
+        if (heldGrant().wantedAt < sentAt) {
+            heldGrant().isWanted = false;
+            clerk.yielding.remove(this);
+            clerk.touch(this);
         }
     }
 
@@ -155,7 +172,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.touch(this);
     }
 
-    /** Forgets all that belongs to the session. Tokens of the next one can be smaller, if it has another cluster. */
+    /** Forgets all that belongs to the session. */
     void onSessionEnded() {
         drop();
         waiters.forEach(waiter -> waiter.number = 0);
@@ -173,6 +190,10 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             forced = token;
             if (isForced()) {
                 clerk.force(hold -> hold.locks.contains(this));
+                lostBlocks.stream()
+                        .filter(block -> block.unreadToken() == token)
+                        .toList()
+                        .forEach(clerk.blocks::end);
             }
         }
         clerk.touch(this);
@@ -211,12 +232,13 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 first.dissolve();
             }
         }
-        if (!uninformed.isEmpty() && (users > 0 || isInHook || place != null || isBehindBusySet())) {
-            uninformed.forEach(Waiter::onInUse);
+        if (!uninformed.isEmpty()
+                && (users > 0 || isInHook || place != null || isBehindBusySet() || isKeptForLostBlock())) {
+            List.copyOf(uninformed).forEach(Waiter::onInUse);
             uninformed.clear();
         }
         due = clerk.setDue(this, due, nextStep().due);
-        if (isBlank() && waiters.isEmpty() && !isInHook) {
+        if (isBlank() && waiters.isEmpty() && !isInHook && lostBlocks.isEmpty()) {
             clerk.locks.remove(name, this);
         }
     }
@@ -257,6 +279,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     private void onGranted(Place asked, long token, boolean othersWait) {
         place = null;
+        clerk.greatestToken = Math.max(clerk.greatestToken, token);
         grant = new Grant(token, asked.mode(), asked.number());
         if (othersWait) {
             onWanted(grant);
@@ -266,6 +289,9 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private void onWanted(Grant held) {
         held.onWanted(clerk.arrivals, clerk.now);
         clerk.cache.onWanted(name);
+        if (held.mode == Mode.SHARED) {
+            clerk.yielding.add(this);
+        }
     }
 
     /** Starts waiters in their order, and gives an idle grant back unless it stays in the cache. */
@@ -274,7 +300,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         while (first != null && held.hasTurn(first.arrival, clerk.now) && first.tryStart()) {
             first = front();
         }
-        if (users > 0 || isInHook || (first != null && isAssembling(first))) {
+        if (users > 0 || isInHook || (first != null && isAssembling(first)) || isKeptForLostBlock()) {
             return;
         }
         Caching caching = held.usedWith;
@@ -302,6 +328,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private void drop() {
         grant = null;
         clerk.cache.remove(this);
+        clerk.yielding.remove(this);
     }
 
     boolean isForced() {

@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.time.Duration;
+import java.util.Objects;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
@@ -20,7 +21,7 @@ public final class LockRequest extends Request<Guard> {
 
     LockRequest(Clerk clerk, String name, Mode mode) {
         this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null);
-        locks.put(Names.check(name), mode);
+        locks.put(Names.check(name), Objects.requireNonNull(mode, "mode"));
     }
 
     private LockRequest(Clerk clerk, SortedMap<String, Mode> locks, Caching caching, @Nullable Duration maxHold) {
@@ -39,7 +40,10 @@ public final class LockRequest extends Request<Guard> {
      */
     public LockRequest and(String name, Mode mode) {
         SortedMap<String, Mode> more = new TreeMap<>(locks);
-        more.merge(Names.check(name), mode, (first, second) -> first == second ? first : Mode.EXCLUSIVE);
+        more.merge(
+                Names.check(name),
+                Objects.requireNonNull(mode, "mode"),
+                (first, second) -> first == second ? first : Mode.EXCLUSIVE);
         if (more.size() > SET_MAX) {
             throw new IllegalArgumentException("a set has at most " + SET_MAX + " locks");
         }
@@ -72,11 +76,11 @@ public final class LockRequest extends Request<Guard> {
     }
 
     @Override
-    Guard await(@Nullable Duration timeout) throws InterruptedException {
-        boolean isPlain = locks.size() == 1 && maxHold == null;
+    Guard await(@Nullable Duration timeout, Use use) throws InterruptedException {
+        boolean isPlain = locks.size() == 1 && maxHold == null && use == Use.BARE;
         Guard cached = isPlain
                 ? clerk.useCached(locks.firstKey(), locks.values().iterator().next(), caching)
                 : null;
-        return cached != null ? cached : super.await(timeout);
+        return cached != null ? cached : super.await(timeout, use);
     }
 }

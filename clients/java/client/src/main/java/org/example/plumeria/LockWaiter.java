@@ -39,6 +39,7 @@ final class LockWaiter extends Waiter<Guard> {
 
     @Override
     void join() {
+        locks.clear();
         modes.keySet().forEach(wanted -> locks.add(clerk.lock(wanted)));
         for (LocalLock lock : locks) {
             lock.waiters.add(this);
@@ -47,7 +48,29 @@ final class LockWaiter extends Waiter<Guard> {
         }
         if (isTry && locks.stream().anyMatch(lock -> lock.isUsedAgainst(mode(lock)))) {
             fail(new InUseException(name));
+        } else {
+            clerk.blocks.excludeIfNeeded(this);
         }
+    }
+
+    /** Whether this is a bare acquire, or a block that is certainly nested in a lost one. */
+    boolean passesLostBlocks() {
+        return use == Use.BARE
+                || (runner != null
+                        && locks.stream()
+                                .flatMap(lock -> lock.lostBlocks.stream())
+                                .anyMatch(block -> block.runner == runner));
+    }
+
+    boolean meetsLostBlock() {
+        for (LocalLock lock : locks) {
+            for (Guard block : lock.lostBlocks) {
+                if (mode(lock) == Mode.EXCLUSIVE || block.mode(lock) == Mode.EXCLUSIVE) {
+                    return !passesLostBlocks();
+                }
+            }
+        }
+        return false;
     }
 
     /** The waiters behind a set learn it, too. */
@@ -57,10 +80,14 @@ final class LockWaiter extends Waiter<Guard> {
             locks.forEach(clerk::touch);
         }
         super.onInUse();
+        if (use == Use.TASK && !locks.get(0).isInHook) {
+            fail(new InUseException(name));
+        }
     }
 
     @Override
     void leave() {
+        clerk.blocks.forget(this);
         for (LocalLock lock : locks) {
             lock.waiters.remove(this);
             lock.uninformed.remove(this);
@@ -77,7 +104,7 @@ final class LockWaiter extends Waiter<Guard> {
         }
         locks.forEach(lock -> lock.onStarted(caching));
         leave();
-        grant(new Guard(clerk, locks.get(0).heldGrant().token, locks));
+        grant(new Guard(clerk, locks, caching));
         return true;
     }
 

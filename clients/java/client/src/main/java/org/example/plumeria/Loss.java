@@ -6,7 +6,7 @@ public enum Loss {
     RELEASED("the program has released it"),
     /** Its maximum hold has passed. */
     MAX_HOLD("its maximum hold has passed"),
-    /** The program has closed the client. */
+    /** The client is closed. */
     CLOSED("the client is closed"),
     /** The cluster has ended the session. */
     SESSION_LOST("the cluster has ended the session"),

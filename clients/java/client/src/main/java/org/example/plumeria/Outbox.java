@@ -106,6 +106,9 @@ final class Outbox {
 
     /** Returns the requests of the next submission. */
     List<Entry> take() {
+        if (again.isEmpty() && !hasDue()) {
+            return List.of();
+        }
         List<Entry> batch = new ArrayList<>();
         while (batch.size() < SUBMISSION_MAX && !again.isEmpty()) {
             batch.add(again.remove());

@@ -3,7 +3,6 @@ package org.example.plumeria;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
 import org.example.plumeria.Outbox.Due;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
@@ -28,7 +27,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     private boolean mustRelease;
 
     private boolean isPending;
-    private @Nullable CompletableFuture<Boolean> enabling;
+    private @Nullable Promise<Boolean> enabling;
     Due due = Due.NONE;
 
     PermitWaiter(Semaphore semaphore, @Nullable Duration maxHold) {
@@ -56,7 +55,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         mustRelease = true;
         clerk.leavingPermits.add(this);
         if (enabling != null) {
-            enabling.cancel(false);
+            enabling.cancel();
         }
         settle();
     }
@@ -101,6 +100,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
             return;
         }
         if (token != 0 && !mustRelease && clerk.isLive && !result.isDone()) {
+            clerk.greatestToken = Math.max(clerk.greatestToken, token);
             grant(new Permit(this, token, slot));
         }
         Session session = clerk.session;
@@ -120,15 +120,16 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     /** The first permit of a session waits until the primary has checked that all members know semaphores. */
-    @SuppressWarnings("FutureReturnValueIgnored") // The action handles both results.
     private void enable(Session session) {
         if (enabling != null) {
             return;
         }
-        enabling = clerk.queries.start(name, Call.enablePermits(name), false);
-        enabling.whenComplete((done, failure) -> {
+        Promise<Boolean> answer = clerk.queries.start(name, Call.enablePermits(name), false);
+        enabling = answer;
+        answer.onDone(() -> {
             enabling = null;
-            if (failure instanceof RuntimeException refusal) {
+            RuntimeException refusal = answer.failure();
+            if (refusal != null) {
                 fail(refusal);
             } else {
                 session.hasPermits = true;

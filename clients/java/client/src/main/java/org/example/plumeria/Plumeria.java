@@ -3,7 +3,6 @@ package org.example.plumeria;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Optional;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.ReadWriteLock;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Call;
@@ -211,9 +210,8 @@ public final class Plumeria implements AutoCloseable {
      * @throws UnavailableException if no primary answers within the connect timeout
      * @throws InterruptedException if the thread is interrupted
      */
-    @SuppressWarnings("CollectionUndefinedEquality") // The set compares identities.
     public void awaitSession() throws InterruptedException {
-        CompletableFuture<Boolean> ready = new CompletableFuture<>();
+        Promise<Boolean> ready = new Promise<>();
         clerk.step(() -> {
             clerk.start("");
             if (clerk.isLive) {
@@ -233,11 +231,11 @@ public final class Plumeria implements AutoCloseable {
      * are free at once, whatever {@link Hold#validFor} has reported.
      */
     public void loseLocks() {
-        clerk.step(() -> Closing.loseSession(clerk));
+        Closing.loseSession(clerk);
     }
 
     /**
-     * Ends all waits, makes all guards invalid, and gives the locks back (C5).
+     * Ends all waits, makes all guards invalid, and gives the locks back.
      *
      * <p>It first makes all guards and permits invalid. Then it waits until they are closed, at most for a lease or 15 s. So close your own
      * before. Locks whose guards stay open end with the lease, as after a crash. Then it runs the revoke hook.
@@ -248,24 +246,35 @@ public final class Plumeria implements AutoCloseable {
      */
     @Override
     public void close() {
-        clerk.step(() -> Closing.close(clerk));
+        Closing.close(clerk);
     }
 
-    <T> CompletableFuture<T> query(String name, Call<T> call, boolean isFetch) {
+    /**
+     * Like {@link #close}, for a shutdown in which work may still run. The client keeps working while a {@link ThreadLock},
+     * a {@link TaskLock}, the work of a job, or the work of {@code use} or {@code useAsync} has a lock.
+     *
+     * <p>This call waits for them at most for a lease or 15 s. After that, a background thread closes the client when they
+     * have ended. That thread does not keep the JVM alive.
+     */
+    public void closeAfterBlocks() {
+        Closing.closeAfterBlocks(clerk);
+    }
+
+    <T> Promise<T> query(String name, Call<T> call, boolean isFetch) {
         return clerk.get(() -> {
             clerk.start(name);
             return clerk.queries.start(name, call, isFetch);
         });
     }
 
-    private <T> T awaitAnswer(String name, CompletableFuture<T> answer, long timeout) throws InterruptedException {
+    private <T> T awaitAnswer(String name, Promise<T> answer, long timeout) throws InterruptedException {
         try {
-            if (!Waits.isDoneWithin(answer, timeout)) {
+            if (!answer.await(timeout)) {
                 throw clerk.unavailable(name, false);
             }
-            return Waits.await(answer);
+            return answer.get();
         } finally {
-            answer.cancel(false);
+            clerk.step(answer::cancel);
         }
     }
 }

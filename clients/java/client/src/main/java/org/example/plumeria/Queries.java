@@ -5,7 +5,6 @@ import java.util.Iterator;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
-import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Refusal;
@@ -26,13 +25,12 @@ final class Queries {
         this.clerk = clerk;
     }
 
-    /** The future completes under the clerk's mutex. Cancelling it frees the call's place in the member (C7). */
-    @SuppressWarnings("FutureReturnValueIgnored") // The action only cleans up.
-    <T> CompletableFuture<T> start(String name, Call<T> call, boolean isFetch) {
+    /** Cancelling the promise frees the call's place in the member (C7). */
+    <T> Promise<T> start(String name, Call<T> call, boolean isFetch) {
         Query<T> query = new Query<>(name, call, isFetch);
         unsent.add(query);
-        query.answer.whenComplete((answer, failure) -> clerk.step(query::end));
-        clerk.wakeWriter();
+        query.answer.onDone(query::end);
+        clerk.writer.wake();
         return query.answer;
     }
 
@@ -63,14 +61,14 @@ final class Queries {
 
     void failAll(Function<String, RuntimeException> failure) {
         onLinkEnded();
-        List.copyOf(unsent).forEach(query -> query.answer.completeExceptionally(failure.apply(query.name)));
+        List.copyOf(unsent).forEach(query -> query.answer.fail(failure.apply(query.name)));
     }
 
     private final class Query<T> {
         final String name;
         final Call<T> call;
         final boolean isFetch;
-        final CompletableFuture<T> answer = new CompletableFuture<>();
+        final Promise<T> answer = new Promise<>();
         long id;
 
         Query(String name, Call<T> call, boolean isFetch) {
@@ -91,7 +89,7 @@ final class Queries {
 
         private void onRefusal(Link link, Refusal refusal) {
             if (refusal.isFinal()) {
-                answer.completeExceptionally(new RefusedException(name, refusal.text));
+                answer.fail(new RefusedException(name, refusal.text));
             } else {
                 end();
                 unsent.add(this);
@@ -104,7 +102,7 @@ final class Queries {
             if (sent.remove(this) && clerk.link != null) {
                 fetches -= isFetch ? 1 : 0;
                 clerk.link.cancel(id);
-                clerk.wakeWriter();
+                clerk.writer.wake();
             }
         }
     }

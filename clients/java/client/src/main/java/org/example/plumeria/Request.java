@@ -6,6 +6,7 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
+import java.util.function.BiConsumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
@@ -17,7 +18,25 @@ import org.jspecify.annotations.Nullable;
  *
  * @param <T> what the program gets, and must close
  */
+@SuppressWarnings("exports") // A program compiles without the module of the annotations.
 public abstract sealed class Request<T extends Hold> permits LockRequest, Semaphore {
+    /**
+     * Work under a lock or permit.
+     *
+     * @param <T> the hold
+     * @param <E> the exception of the work
+     */
+    @FunctionalInterface
+    public interface Work<T extends Hold, E extends Exception> {
+        /**
+         * Does the work.
+         *
+         * @param hold for its token and its validity
+         * @throws E if the work fails
+         */
+        void run(T hold) throws E;
+    }
+
     final Clerk clerk;
 
     Request(Clerk clerk) {
@@ -33,11 +52,11 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire() throws InterruptedException {
-        return await(null);
+        return await(null, Use.BARE);
     }
 
     /**
-     * Waits at most this long. A very short wait lasts until the primary's answer, at most 250 ms (C6).
+     * Waits at most this long. A very short wait lasts until the primary's answer, at most 250 ms.
      *
      * @param timeout the longest wait; zero is a try
      * @return the hold
@@ -45,21 +64,67 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire(Duration timeout) throws InterruptedException {
-        return await(Builder.bounded("the timeout", timeout));
+        return await(Builder.bounded("the timeout", timeout), Use.BARE);
     }
 
     /**
-     * Waits only until it is known that the lock or semaphore is in use. An outage is an exception (C6).
+     * Waits only until it is known that the lock or semaphore is in use. An outage is an exception.
      *
      * @return the hold, or nothing if it is in use
      * @throws InterruptedException if the thread is interrupted
      */
     public Optional<T> tryAcquire() throws InterruptedException {
+        return Optional.ofNullable(attempt(Use.BARE));
+    }
+
+    @Nullable
+    T attempt(Use use) throws InterruptedException {
         try {
-            return Optional.of(await(Duration.ZERO));
+            return await(Duration.ZERO, use);
         } catch (InUseException e) {
-            return Optional.empty();
+            return null;
         }
+    }
+
+    /**
+     * Like {@link #use(Duration, Work)}, but waits without a limit.
+     *
+     * @param <E> the exception of the work
+     * @param work the work
+     * @throws E if the work fails
+     * @throws InterruptedException if the thread is interrupted while it waits
+     */
+    public <E extends Exception> void use(Work<? super T, E> work) throws E, InterruptedException {
+        run(null, work);
+    }
+
+    /**
+     * Acquires, runs the work on this thread, and releases. If the hold is lost in an outage, this client neither gives
+     * the lock back nor starts other such work under it before the work has ended.
+     *
+     * @param <E> the exception of the work
+     * @param timeout the longest wait; zero is a try
+     * @param work the work
+     * @throws E if the work fails
+     * @throws InUseException if the lock or semaphore stays in use
+     * @throws LockLostException if the hold was lost during the work
+     * @throws InterruptedException if the thread is interrupted while it waits
+     */
+    public <E extends Exception> void use(Duration timeout, Work<? super T, E> work) throws E, InterruptedException {
+        run(Builder.bounded("the timeout", timeout), work);
+    }
+
+    private <E extends Exception> void run(@Nullable Duration timeout, Work<? super T, E> work)
+            throws E, InterruptedException {
+        Objects.requireNonNull(work, "work");
+        T hold = await(timeout, Use.BLOCK);
+        try {
+            work.run(hold);
+        } catch (Throwable failure) {
+            releaseAfter(hold, failure);
+            throw failure;
+        }
+        hold.releaseOrThrow();
     }
 
     /**
@@ -69,7 +134,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync() {
-        return start(null);
+        return start(null, Use.BARE, new CompletableFuture<>());
     }
 
     /**
@@ -80,7 +145,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync(Duration timeout) {
-        return start(Builder.bounded("the timeout", timeout));
+        return start(Builder.bounded("the timeout", timeout), Use.BARE, new CompletableFuture<>());
     }
 
     /**
@@ -93,7 +158,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Function<? super T, ? extends CompletionStage<R>> work) {
         Objects.requireNonNull(work, "work");
-        return use(acquireAsync(), work);
+        return runAsync(null, work);
     }
 
     /**
@@ -112,98 +177,131 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {
         Objects.requireNonNull(work, "work");
-        return use(acquireAsync(timeout), work);
+        return runAsync(Builder.bounded("the timeout", timeout), work);
     }
 
     /** The program never gets the stages that release the hold, so it cannot cancel them. */
     @SuppressWarnings("FutureReturnValueIgnored") // The actions pass all results on.
-    private <R extends @Nullable Object> CompletableFuture<R> use(
-            CompletableFuture<T> acquired, Function<? super T, ? extends CompletionStage<R>> work) {
+    private <R extends @Nullable Object> CompletableFuture<R> runAsync(
+            @Nullable Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {
+        CompletableFuture<T> acquired = new CompletableFuture<>();
         CompletableFuture<R> result = new CompletableFuture<>();
         result.whenComplete((value, failure) -> acquired.cancel(false));
-        acquired.whenCompleteAsync(
-                (hold, refusal) -> {
-                    if (refusal != null) {
-                        result.completeExceptionally(refusal);
-                    } else if (result.isDone()) {
-                        hold.release(false);
-                    } else {
-                        CompletableFuture.completedFuture(hold)
-                                .<R>thenCompose(work)
-                                .whenCompleteAsync(
-                                        (value, failure) -> {
-                                            Throwable first = releaseAfter(hold, failure);
-                                            if (first == null) {
-                                                result.complete(value);
-                                            } else {
-                                                result.completeExceptionally(first);
-                                            }
-                                        },
-                                        clerk.callbacks);
-                    }
-                },
-                clerk.callbacks);
+        acquired.whenComplete((hold, refusal) -> {
+            if (refusal != null) {
+                result.completeExceptionally(refusal);
+            } else if (result.isDone()) {
+                hold.release(false);
+            } else {
+                startWork(hold, work, result);
+            }
+        });
+        // The wait starts last, so an error before this line leaves nothing behind.
+        start(timeout, Use.ASYNC_BLOCK, acquired);
         return result;
+    }
+
+    @SuppressWarnings("FutureReturnValueIgnored") // The action passes all results on.
+    private <R extends @Nullable Object> void startWork(
+            T hold, Function<? super T, ? extends CompletionStage<R>> work, CompletableFuture<R> result) {
+        BiConsumer<@Nullable R, @Nullable Throwable> end = (value, failure) -> {
+            Throwable first = releaseAfter(hold, failure);
+            if (first == null) {
+                result.complete(value);
+            } else {
+                result.completeExceptionally(first);
+            }
+        };
+        try {
+            // Only while the function runs is a call of this thread nested in the work.
+            clerk.step(() -> hold.runner = Thread.currentThread());
+            CompletableFuture<R> stage = CompletableFuture.completedFuture(hold).thenCompose(work);
+            clerk.step(() -> hold.runner = null);
+            stage.whenCompleteAsync(end, Threads.CALLBACKS);
+        } catch (Error e) {
+            // The work may be running, and nothing would release its lock.
+            clerk.failure = e;
+            result.completeExceptionally(e);
+        }
     }
 
     /** Returns the first failure. As in a try statement, a failure of the work suppresses a loss. */
     private static @Nullable Throwable releaseAfter(Hold hold, @Nullable Throwable failure) {
         try {
             hold.releaseOrThrow();
-        } catch (LockLostException loss) {
+        } catch (LockLostException | Error loss) {
             if (failure == null) {
                 return loss;
             }
             Throwable cause = failure instanceof CompletionException ? failure.getCause() : null;
-            (cause != null ? cause : failure).addSuppressed(loss);
+            Throwable first = cause != null ? cause : failure;
+            // The JVM can throw the same OutOfMemoryError twice.
+            if (first != loss) {
+                first.addSuppressed(loss);
+            }
         }
         return failure;
     }
 
-    T await(@Nullable Duration timeout) throws InterruptedException {
+    T await(@Nullable Duration timeout, Use use) throws InterruptedException {
         if (Thread.interrupted()) {
             throw new InterruptedException();
         }
-        Waiter<T> waiter = waiter();
-        clerk.step(() -> waiter.begin(timeout));
+        Waiter<T> waiter = newWaiter(use);
         try {
-            return Waits.await(waiter.result);
-        } catch (InterruptedException e) {
+            waiter.start(timeout);
+            waiter.result.await(Long.MAX_VALUE);
+            return waiter.result.get();
+        } catch (InterruptedException | Error e) {
             waiter.abandon();
             throw e;
         }
     }
 
     /** An interrupt costs the waiter neither its place nor the thread's interrupt status. */
-    T awaitUninterruptibly(@Nullable Duration timeout) {
-        Waiter<T> waiter = waiter();
-        clerk.step(() -> waiter.begin(timeout));
-        return Waits.awaitUninterruptibly(waiter.result);
+    T awaitUninterruptibly(@Nullable Duration timeout, Use use) {
+        Waiter<T> waiter = newWaiter(use);
+        try {
+            waiter.start(timeout);
+            waiter.result.awaitUninterruptibly(Long.MAX_VALUE);
+            return waiter.result.get();
+        } catch (Error e) {
+            waiter.abandon();
+            throw e;
+        }
     }
 
-    @SuppressWarnings("FutureReturnValueIgnored") // The actions only pass results on.
-    private CompletableFuture<T> start(@Nullable Duration timeout) {
-        Waiter<T> waiter = waiter();
-        try {
-            clerk.step(() -> waiter.begin(timeout));
-        } catch (ClosedException e) {
-            return CompletableFuture.failedFuture(e);
-        }
-        CompletableFuture<T> future = new CompletableFuture<>();
-        waiter.result.whenCompleteAsync(
-                (hold, failure) -> {
-                    if (failure != null) {
-                        future.completeExceptionally(failure);
-                    } else if (!future.complete(hold)) {
-                        waiter.abandon();
-                    }
-                },
-                clerk.callbacks);
+    @SuppressWarnings("FutureReturnValueIgnored") // The action only ends the wait.
+    private CompletableFuture<T> start(@Nullable Duration timeout, Use use, CompletableFuture<T> future) {
+        Waiter<T> waiter = newWaiter(use);
         future.whenComplete((hold, failure) -> {
             if (failure != null) {
                 waiter.abandon();
             }
         });
+        Runnable deliver = () -> {
+            RuntimeException failure = waiter.result.failure();
+            if (failure != null) {
+                future.completeExceptionally(failure);
+            } else if (!future.complete(waiter.result.get())) {
+                waiter.abandon();
+            }
+        };
+        waiter.result.onDone(() -> Threads.CALLBACKS.execute(deliver));
+        try {
+            waiter.start(timeout);
+        } catch (ClosedException e) {
+            future.completeExceptionally(e);
+        }
         return future;
+    }
+
+    private Waiter<T> newWaiter(Use use) {
+        clerk.hooks.refuseInHook();
+        Headroom.require(Headroom.CALL_FRAMES);
+        Waiter<T> waiter = waiter();
+        waiter.use = use;
+        waiter.runner = use == Use.BLOCK ? Thread.currentThread() : null;
+        return waiter;
     }
 }

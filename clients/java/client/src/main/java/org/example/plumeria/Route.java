@@ -15,9 +15,6 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Future;
-import java.util.concurrent.ScheduledExecutorService;
-import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
@@ -39,7 +36,7 @@ final class Route {
 
     final Dials dials = new Dials(this);
     private final Settings settings;
-    private final ScheduledExecutorService timer;
+
     /** Last failure of each member since the last success. */
     private final Map<Endpoint, IOException> failures = new ConcurrentHashMap<>();
     /** Connections on which a thread waits. */
@@ -52,9 +49,8 @@ final class Route {
 
     private volatile boolean isStopped;
 
-    Route(Settings settings, ScheduledExecutorService timer) {
+    Route(Settings settings) {
         this.settings = settings;
-        this.timer = timer;
     }
 
     static IOException silence() {
@@ -175,7 +171,7 @@ final class Route {
     /** Closes the connection if the exchange fails or takes too long. */
     <T> T within(Connection connection, long timeout, Exchange<T> exchange) throws IOException {
         busy.add(connection);
-        Future<?> deadline = timer.schedule(() -> connection.close(silence()), timeout, TimeUnit.NANOSECONDS);
+        Timer deadline = Timer.after(timeout, () -> connection.close(silence()));
         try {
             if (isStopped) {
                 throw new IOException("the client is closed");
@@ -184,7 +180,7 @@ final class Route {
         } catch (IOException e) {
             throw connection.close(e);
         } finally {
-            deadline.cancel(false);
+            deadline.cancel();
             busy.remove(connection);
         }
     }

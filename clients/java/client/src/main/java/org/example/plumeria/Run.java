@@ -2,8 +2,6 @@ package org.example.plumeria;
 
 import java.time.Instant;
 import java.util.Optional;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.example.plumeria.wire.Answers;
 import org.example.plumeria.wire.Answers.Written;
@@ -56,20 +54,12 @@ final class Run {
 
     /** The first report counts. It only informs operators, so an outage or a refusal is no error. */
     void report(RunOutcome outcome) {
-        CompletableFuture<?> done = clerk.get(() -> {
-            if (!isOpen.getAndSet(false) || !guard.isValid()) {
-                return CompletableFuture.completedFuture(false);
-            }
-            CompletableFuture<Boolean> answer = clerk.queries.start(guard.name(), end(outcome), false);
+        if (isOpen.getAndSet(false)) {
+            Promise<Boolean> answer = clerk.get(() -> guard.query(end(outcome)));
             // The wait ends before the lease. Otherwise the release would report a loss for finished work.
-            long limit = Math.min(clerk.answerTimeout(), clerk.leaseLeft() / 2);
-            Future<?> timeout = clerk.after(limit, () -> answer.cancel(false));
-            return CompletableFuture.anyOf(answer, guard.ended()).handle((result, failure) -> {
-                timeout.cancel(false);
-                return answer.cancel(false);
-            });
-        });
-        done.join();
+            answer.awaitUninterruptibly(clerk.get(() -> Math.min(clerk.answerTimeout(), clerk.leaseLeft() / 2)));
+            clerk.step(answer::cancel);
+        }
     }
 
     private Call<Boolean> end(RunOutcome outcome) {

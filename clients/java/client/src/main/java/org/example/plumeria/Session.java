@@ -12,7 +12,7 @@ final class Session {
     /** Permits by the number of their acquire. */
     final Map<Long, PermitWaiter> permits = new HashMap<>();
 
-    Lease lease;
+    volatile Lease lease;
     /** Numbers of the last keep-alive, and of the last value or mark. */
     long stamp;
 

@@ -8,6 +8,6 @@ public enum State {
     CONNECTED,
     /** No primary answers. Guards stay valid until the lease ends. */
     DISCONNECTED,
-    /** The program has closed the client. */
+    /** The program, or an error inside the client, has closed the client. */
     CLOSED
 }

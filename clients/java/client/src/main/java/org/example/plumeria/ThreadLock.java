@@ -13,9 +13,12 @@ import org.jspecify.annotations.Nullable;
  * A lock that a thread owns, and can take again. It has no conditions. If a thread ends without {@code unlock},
  * the client keeps the lock.
  *
- * <p>An outage is an {@link UnavailableException}, never the result {@code false}. If the owner takes the lock again
- * after a loss, {@code lock} throws a {@link LockLostException}. {@code tryLock} returns {@code false} and
- * forgets the dead hold, so the next call acquires the lock anew.
+ * <p>An outage is an {@link UnavailableException}, never the result {@code false}. After a loss, the owner
+ * must still unlock. Until then, this client neither gives the lock back nor lets another thread lock it.
+ *
+ * <p>If the owner takes the lock again after a loss, {@code lock} throws a {@link LockLostException}, and {@code tryLock}
+ * returns {@code false}. A leader's loop does not unlock after that result. So the lost hold then also ends after one
+ * lease, or at the thread's next attempt, which acquires the lock anew.
  */
 public final class ThreadLock implements Lock {
     private record Key(Thread thread, String name) {}
@@ -23,11 +26,27 @@ public final class ThreadLock implements Lock {
     private static final class Owned {
         final Guard guard;
         final Mode mode;
-        int depth = 1;
+        int reads;
+        int writes;
+        /** Ends the hold after {@code tryLock} has reported its loss. */
+        @Nullable
+        Timer expiry;
 
         Owned(Guard guard, Mode mode) {
             this.guard = guard;
             this.mode = mode;
+        }
+
+        int count(Mode part) {
+            return part == Mode.SHARED ? reads : writes;
+        }
+
+        void add(Mode part, int change) {
+            if (part == Mode.SHARED) {
+                reads = Math.addExact(reads, change);
+            } else {
+                writes = Math.addExact(writes, change);
+            }
         }
     }
 
@@ -60,24 +79,40 @@ public final class ThreadLock implements Lock {
         return own().guard;
     }
 
+    /**
+     * Returns whether this thread must unlock. That stays true after a loss, which {@link #hold} shows.
+     *
+     * @return whether {@link #getHoldCount} is above zero
+     */
+    public boolean isHeldByCurrentThread() {
+        return getHoldCount() > 0;
+    }
+
+    /** {@return how often this thread has locked in this mode without unlocking} */
+    public int getHoldCount() {
+        Owned owned = owned();
+        return owned == null ? 0 : owned.count(mode);
+    }
+
     @Override
     public void lock() {
         if (!reenters(false)) {
-            keep(request.awaitUninterruptibly(null));
+            keep(request.awaitUninterruptibly(null, Use.BLOCK));
         }
     }
 
     @Override
     public void lockInterruptibly() throws InterruptedException {
+        checkInterrupt();
         if (!reenters(false)) {
-            keep(request.acquire());
+            keep(request.await(null, Use.BLOCK));
         }
     }
 
     @Override
     public boolean tryLock() {
         try {
-            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO));
+            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Use.BLOCK));
         } catch (InUseException | LockLostException e) {
             return false;
         }
@@ -85,8 +120,10 @@ public final class ThreadLock implements Lock {
 
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
+        Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
+        checkInterrupt();
         try {
-            return reenters(true) || keep(request.acquire(Duration.ofNanos(Math.max(unit.toNanos(time), 0))));
+            return reenters(true) || keep(request.await(timeout, Use.BLOCK));
         } catch (InUseException | LockLostException e) {
             return false;
         }
@@ -100,12 +137,22 @@ public final class ThreadLock implements Lock {
      */
     @Override
     public void unlock() {
-        Owned owned = own();
-        if (--owned.depth > 0) {
-            owned.guard.check();
-        } else {
-            owners.remove(key());
-            owned.guard.close();
+        try {
+            Owned owned = own();
+            if (owned.count(mode) == 0) {
+                throw new IllegalMonitorStateException("'" + name + "': this thread does not own the "
+                        + (mode == Mode.SHARED ? "read" : "write") + " lock");
+            }
+            owned.add(mode, -1);
+            if (owned.reads > 0 || owned.writes > 0) {
+                owned.guard.check();
+            } else {
+                forget(owned);
+                owned.guard.close();
+            }
+        } catch (Error e) {
+            request.clerk.failure = e; // Otherwise the client would keep the lock forever.
+            throw e;
         }
     }
 
@@ -119,22 +166,54 @@ public final class ThreadLock implements Lock {
         if (owned == null) {
             return false;
         }
-        if (isTry && !owned.guard.isValid()) {
-            owners.remove(key());
-            owned.guard.close();
+        // The matching unlock must not overflow the stack.
+        Headroom.require(Headroom.CALL_FRAMES);
+        if (owned.expiry != null) {
+            forget(owned);
+            owned.guard.release(false);
+            return false;
         }
-        owned.guard.check();
+        if (!owned.guard.isValid()) {
+            if (isTry) {
+                Key key = key();
+                owned.expiry = Timer.after(request.clerk.settings.lease().toNanos(), () -> {
+                    owners.remove(key, owned);
+                    owned.guard.release(false);
+                });
+            }
+            owned.guard.check();
+        }
         if (mode == Mode.EXCLUSIVE && owned.mode == Mode.SHARED) {
             throw new IllegalStateException(
                     "'" + name + "': this thread has the read lock, so it would wait for itself");
         }
-        owned.depth++;
+        owned.add(mode, 1);
         return true;
     }
 
     private boolean keep(Guard guard) {
-        owners.put(key(), new Owned(guard, mode));
-        return true;
+        try {
+            Owned owned = new Owned(guard, mode);
+            owned.add(mode, 1);
+            owners.put(key(), owned);
+            return true;
+        } catch (Error e) {
+            guard.release(false);
+            throw e;
+        }
+    }
+
+    private void forget(Owned owned) {
+        owners.remove(key());
+        if (owned.expiry != null) {
+            owned.expiry.cancel();
+        }
+    }
+
+    private static void checkInterrupt() throws InterruptedException {
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
     }
 
     private Owned own() {

@@ -1,21 +1,35 @@
 package org.example.plumeria;
 
 import java.util.concurrent.Executor;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.locks.LockSupport;
 
-/** The client's threads. They are platform threads, and do not keep the JVM alive. */
+/** The threads of all clients. They are platform threads, and do not keep the JVM alive. */
 final class Threads {
+    /** Completes the program's futures. An action can wait for another future, so a fixed size could deadlock. */
+    static final Executor CALLBACKS = growing(named("callback"));
+    /** A logger can block, so it has a thread of its own. */
+    static final Executor LOGS = pool(1, named("log"));
+    /** Opens connections and asks members about their view. */
+    static final ExecutorService DIALS = new ThreadPoolExecutor(
+            0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), work -> new Vital("dial", work));
+
     private Threads() {}
 
-    /** A thread on which the lease depends. */
+    static boolean isVital() {
+        return Thread.currentThread() instanceof Vital;
+    }
+
+    /** A thread on which the lease depends. It runs no code of the program. */
     static final class Vital extends Thread {
         Vital(String job, Runnable work) {
-            super(work, "plumeria-" + job);
+            super(null, work, "plumeria-" + job, 0, false);
             setDaemon(true);
         }
     }
@@ -27,7 +41,7 @@ final class Threads {
     }
 
     static ThreadFactory named(String job) {
-        return work -> new Thread(work, "plumeria-" + job);
+        return work -> new Thread(null, work, "plumeria-" + job, 0, false);
     }
 
     /** Its threads end after an idle second, so it needs no shutdown. */
@@ -35,18 +49,54 @@ final class Threads {
         ThreadPoolExecutor pool =
                 new ThreadPoolExecutor(size, size, 1, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), daemons(factory));
         pool.allowCoreThreadTimeOut(true);
-        return pool;
+        return patient(pool);
+    }
+
+    /**
+     * Runs each task once, even if the JVM cannot start a thread for a while. The timer repeats a failed submission. It
+     * also submits for the program's threads, because their stacks could overflow under a lock of the pool.
+     */
+    static Executor patient(Executor pool) {
+        return task -> {
+            // A pool can queue a task and still fail.
+            AtomicBoolean hasRun = new AtomicBoolean();
+            Runnable submit = () -> pool.execute(() -> {
+                if (!hasRun.getAndSet(true)) {
+                    task.run();
+                }
+            });
+            if (!isVital()) {
+                Timer.after(0, submit);
+                return;
+            }
+            try {
+                submit.run();
+            } catch (OutOfMemoryError e) {
+                Timer.after(0, submit);
+            }
+        };
     }
 
     /**
      * Like {@link #pool}, but grows while all its threads are busy. A dispatcher starts them, so a caller starts at most
      * that one thread, and a burst of short tasks needs only a few.
      */
-    static Executor growing(ThreadFactory factory) {
-        Executor dispatcher = pool(1, named("dispatcher"));
+    private static Executor growing(ThreadFactory factory) {
+        Executor dispatcher = pool(1, work -> new Vital("dispatcher", work));
         Executor workers =
                 new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new Handover(), daemons(factory));
-        return task -> dispatcher.execute(() -> workers.execute(task));
+        return task -> dispatcher.execute(() -> handOver(workers, task));
+    }
+
+    private static void handOver(Executor workers, Runnable task) {
+        while (true) {
+            try {
+                workers.execute(task);
+                return;
+            } catch (OutOfMemoryError e) {
+                LockSupport.parkNanos(Timer.RETRY_PAUSE);
+            }
+        }
     }
 
     /** Waits for an idle thread about as long as the start of a new one takes. */
@@ -62,15 +112,6 @@ final class Threads {
                 return false;
             }
         }
-    }
-
-    /** After its shutdown, it ignores new tasks. */
-    static ScheduledThreadPoolExecutor timer() {
-        ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(
-                1, work -> new Vital("timer", work), new ThreadPoolExecutor.DiscardPolicy());
-        timer.setRemoveOnCancelPolicy(true);
-        timer.setExecuteExistingDelayedTasksAfterShutdownPolicy(false);
-        return timer;
     }
 
     private static ThreadFactory daemons(ThreadFactory factory) {

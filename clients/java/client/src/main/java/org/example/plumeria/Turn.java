@@ -82,8 +82,9 @@ public final class Turn implements AutoCloseable {
     @Override
     public void close() {
         if (run != null) {
-            run.report(RunOutcome.UNKNOWN);
-            run.guard.close();
+            try (run.guard) {
+                run.report(RunOutcome.UNKNOWN);
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 package org.example.plumeria;
 
-/** A request got no answer, so the client does not know whether the lock is in use (C6). */
+/** A request got no answer, so the client does not know whether the lock is in use. */
 public final class UnavailableException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
@@ -13,6 +13,11 @@ public final class UnavailableException extends PlumeriaException {
                 "no primary has answered" + (isTimeout ? " within the timeout" : "")
                         + (answers.isEmpty() ? "" : ": " + answers));
         this.isTimeout = isTimeout;
+    }
+
+    UnavailableException(String name, String message) {
+        super(name, message);
+        isTimeout = false;
     }
 
     @Override

@@ -65,7 +65,7 @@ final class ViewCheck {
             next = clerk.now + waited / 4;
             long known = view;
             long spread = clerk.pace.spread;
-            Threads.start("probe", () -> {
+            Threads.patient(Threads.DIALS).execute(() -> {
                 Optional<String> primary = newPrimary(known, spread);
                 clerk.step(() -> {
                     isAsking = false;

@@ -25,6 +25,7 @@ final class WaitCheck {
 
     private final Clerk clerk;
     private final Link link;
+    private final Call<SessionWaits> call;
     /** A version whose list had all queued acquires. */
     private @Nullable Long checked;
     /** A link begins with a check, because notices get lost with a connection. */
@@ -36,12 +37,14 @@ final class WaitCheck {
     /** Position of the acquire that had the last turn. */
     private int turn;
 
-    WaitCheck(Clerk clerk, Link link) {
+    WaitCheck(Clerk clerk, Link link, long session) {
+        call = Call.listWaits(session);
         this.clerk = clerk;
         this.link = link;
     }
 
     void onNoticesLost() {
+        clerk.ticker.soon();
         isDue = true;
     }
 
@@ -49,13 +52,19 @@ final class WaitCheck {
         isDue |= version != null && !isAsked && !version.equals(checked);
     }
 
+    /** Monotonic time at which the check needs a tick. */
+    long nextDue() {
+        return clerk.waiters.isEmpty()
+                ? Long.MAX_VALUE
+                : !link.knows(call) ? nextRound : isDue ? clerk.now : Long.MAX_VALUE;
+    }
+
     void onTick() {
-        Call<SessionWaits> call = Call.listWaits(clerk.openSession().id);
         if (!link.knows(call)) {
             repeatRound();
         } else if (isDue && !isAsked) {
             isDue = false;
-            isAsked = !queued().isEmpty();
+            isAsked = !clerk.waiters.isEmpty() && !queued().isEmpty();
             if (isAsked) {
                 link.send(call, false, this::onListed, this::onRefusal);
             }
@@ -73,6 +82,7 @@ final class WaitCheck {
     private void onRefusal(Refusal refusal) {
         isAsked = false;
         isDue = true;
+        clerk.ticker.soon();
         link.onRefusal(refusal);
     }
 

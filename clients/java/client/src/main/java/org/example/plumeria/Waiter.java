@@ -3,8 +3,6 @@ package org.example.plumeria;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CancellationException;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import org.jspecify.annotations.Nullable;
 
 /** A local user that waits for locks or a permit. A wait goes on in the next session. */
@@ -18,8 +16,12 @@ abstract class Waiter<T extends Hold> {
 
     final Clerk clerk;
     final String name;
-    /** It completes under the clerk's mutex, so no code of the program may depend on it directly. */
-    final CompletableFuture<T> result = new CompletableFuture<>();
+    final Promise<T> result = new Promise<>();
+
+    Use use = Use.BARE;
+    /** The thread of a {@link Use#BLOCK}. */
+    @Nullable
+    Thread runner;
 
     boolean isTry;
     /** Position among all waiters of the client. */
@@ -35,7 +37,7 @@ abstract class Waiter<T extends Hold> {
     private boolean isOverdue;
 
     private boolean beganWithoutSession;
-    private @Nullable Future<?> timer;
+    private @Nullable Timer timer;
 
     Waiter(Clerk clerk, String name, @Nullable Duration maxHold) {
         this.clerk = clerk;
@@ -52,8 +54,15 @@ abstract class Waiter<T extends Hold> {
     /** The locks or the permit that the waiter needs. */
     abstract List<? extends WaitCheck.Acquire> acquires();
 
-    void begin(@Nullable Duration timeout) {
-        clerk.admitUser(name);
+    void start(@Nullable Duration timeout) {
+        clerk.getOrClose(() -> {
+            begin(timeout);
+            return true;
+        });
+    }
+
+    private void begin(@Nullable Duration timeout) {
+        clerk.start(name);
         clerk.waiters.add(this);
         arrival = ++clerk.arrivals;
         began = clerk.now;
@@ -86,7 +95,7 @@ abstract class Waiter<T extends Hold> {
         if (result.isDone()) {
             return;
         }
-        if (isKnownInUse && clerk.isServed()) {
+        if ((isKnownInUse && clerk.isServed()) || clerk.blocks.excludes(this)) {
             fail(new InUseException(name));
         } else if (!isTry && expectsAnswer()) {
             isOverdue = true;
@@ -101,30 +110,39 @@ abstract class Waiter<T extends Hold> {
     }
 
     void grant(T hold) {
-        end();
+        hold.isBlock = use != Use.BARE;
+        hold.runner = runner;
         clerk.add(hold);
         if (maxHold != null) {
-            hold.limit(maxHold);
+            hold.limit(maxHold.toNanos(), clerk.margin());
         }
         result.complete(hold);
+        end();
     }
 
     /** Does nothing if the wait has ended. */
     void fail(RuntimeException failure) {
         if (!result.isDone()) {
+            result.fail(failure);
             end();
-            result.completeExceptionally(failure);
             leave();
         }
     }
 
     /** The caller has given up, so it will not close a hold (C7). */
     void abandon() {
-        if (!result.isDone()) {
-            clerk.step(() -> fail(new CancellationException()));
-        }
-        if (!result.isCompletedExceptionally()) {
-            result.join().release(false);
+        try {
+            clerk.getOrClose(() -> {
+                if (clerk.waiters.contains(this)) {
+                    fail(new CancellationException());
+                } else if (result.isDone() && result.failure() == null) {
+                    result.get().release(false);
+                }
+                return true;
+            });
+        } catch (Error e) {
+            clerk.failure = e; // Otherwise the client would keep the lock forever.
+            throw e;
         }
     }
 
@@ -135,7 +153,7 @@ abstract class Waiter<T extends Hold> {
 
     private void cancelTimer() {
         if (timer != null) {
-            timer.cancel(false);
+            timer.cancel();
         }
     }
 }

@@ -8,9 +8,7 @@ import java.util.NavigableMap;
 import java.util.Optional;
 import java.util.Queue;
 import java.util.TreeMap;
-import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import org.example.plumeria.wire.Answers.Changes;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Answers.Position;
@@ -77,7 +75,7 @@ public final class Watch implements AutoCloseable {
     private boolean isRead;
     private final Queue<Change> changes = new ArrayDeque<>();
     /** The unanswered call. It survives a timeout and an interrupt, so no change is lost. */
-    private volatile @Nullable CompletableFuture<?> pending;
+    private volatile @Nullable Promise<?> pending;
 
     private volatile boolean isClosed;
     private final long began = Clerk.mono();
@@ -121,10 +119,10 @@ public final class Watch implements AutoCloseable {
                 close();
             }
         });
-        clerk.callbacks.execute(() -> {
+        Threads.CALLBACKS.execute(() -> {
             try {
                 event.complete(next());
-            } catch (InterruptedException | RuntimeException e) {
+            } catch (InterruptedException | RuntimeException | Error e) {
                 event.completeExceptionally(e);
             }
         });
@@ -141,7 +139,7 @@ public final class Watch implements AutoCloseable {
     public Optional<Event> poll(Duration timeout) throws InterruptedException {
         long deadline = Clerk.mono() + Builder.bounded("the timeout", timeout).toNanos();
         while (true) {
-            Event event = step(Math.min(deadline - Clerk.mono(), SILENCE_CHECK_INTERVAL));
+            Event event = step(deadline - Clerk.mono());
             if (event != null || (Clerk.mono() >= deadline && changes.isEmpty())) {
                 return Optional.ofNullable(event);
             }
@@ -161,36 +159,30 @@ public final class Watch implements AutoCloseable {
             hasResumed = isSilent = false;
             return event(Kind.RESUMED);
         }
-        CompletableFuture<?> call = pending;
+        Promise<?> call = pending;
         if (call == null) {
             call = ask();
             pending = call;
         }
-        if (isDone(call, wait)) {
+        long untilSilence = Math.max(clerk.get(clerk::leaseLeft), SILENCE_CHECK_INTERVAL);
+        // Another thread can close the watch at any time, which cancels the call.
+        if (!isClosed && call.await(Math.min(wait, untilSilence)) && !isClosed) {
             pending = null;
-            return onAnswer(Waits.await(call));
+            return onAnswer(call.get());
         }
         boolean isCutOff = clerk.get(() -> !clerk.isLive
                 && (isRead || clerk.now - began > clerk.settings.lease().toNanos()));
         if (isCutOff && !isSilent) {
             isSilent = true;
             // A fetch that waits for a change would hide the end of the outage.
-            call.cancel(false);
+            clerk.step(call::cancel);
             pending = null;
             return event(Kind.SILENT);
         }
         return null;
     }
 
-    private boolean isDone(CompletableFuture<?> call, long wait) throws InterruptedException {
-        try {
-            return Waits.isDoneWithin(call, wait);
-        } catch (CancellationException e) {
-            return false; // Another thread has closed the watch.
-        }
-    }
-
-    private CompletableFuture<?> ask() {
+    private Promise<?> ask() {
         if (isRead && position != null) {
             boolean isUrgent = isSilent || clerk.get(() -> clerk.queries.size() >= Queries.FETCHES_MAX);
             return client.query(
@@ -252,13 +244,13 @@ public final class Watch implements AutoCloseable {
         return !isExact || name.equals(prefix);
     }
 
-    /** Ends the watch, and frees its place in the cluster (C7). */
+    /** Ends the watch, and frees its place in the cluster. */
     @Override
     public void close() {
         isClosed = true;
-        Future<?> call = pending;
+        Promise<?> call = pending;
         if (call != null) {
-            call.cancel(false);
+            clerk.step(call::cancel);
         }
     }
 }

@@ -88,7 +88,7 @@ class ClusterTest {
         }
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nprefix = 'mine/'\nmay = ['acquire']\n");
         String address = anyAddress();
-        Process member = startWithRules(dir, address);
+        Process member = startWithRules(dir, address, "plumeria");
         try {
             Builder builder = Plumeria.builder().endpoints(address).connectTimeout(DEADLINE);
             assertTrue(assertThrows(RefusedException.class, builder::connect)
@@ -112,6 +112,11 @@ class ClusterTest {
             builder.tlsCluster("plumeria")
                     .tls(foreign.resolve("me.crt"), foreign.resolve("me.key"), foreign.resolve("ca.crt"));
             assertThrows(RefusedException.class, builder::connect);
+            assertTrue(assertThrows(
+                            IllegalArgumentException.class,
+                            () -> builder.tls(tls.resolve("me.crt"), foreign.resolve("me.key"), tls.resolve("ca.crt")))
+                    .getMessage()
+                    .contains("does not match the certificate"));
             Path wrong = tls.resolve("me.crt");
             assertTrue(assertThrows(IllegalArgumentException.class, () -> builder.tls(wrong, wrong, wrong))
                     .getMessage()
@@ -121,15 +126,36 @@ class ClusterTest {
         }
     }
 
+    @Test
+    void aClusterNameMayHaveAnUnderscore(@TempDir Path dir) throws Exception {
+        Path tls = dir.resolve("tls");
+        run("lock-server", "certs", tls.toString(), "--member=1", "--client=me", "--name=my_cluster");
+        Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nmay = ['acquire']\n");
+        String address = anyAddress();
+        Builder builder = Plumeria.builder()
+                .endpoints(address)
+                .connectTimeout(DEADLINE)
+                .tls(tls.resolve("me.crt"), tls.resolve("me.key"), tls.resolve("ca.crt"));
+        Process member = startWithRules(dir, address, "my_cluster");
+        try {
+            builder.tlsCluster("my_cluster").connect().close();
+            assertThrows(RefusedException.class, builder.tlsCluster("your_cluster")::connect);
+            assertThrows(IllegalArgumentException.class, builder.tlsCluster("two words")::build);
+        } finally {
+            member.destroyForcibly().waitFor();
+        }
+    }
+
     private static String anyAddress() {
         return "127.0." + new Random().nextInt(1, 255) + "." + new Random().nextInt(2, 255) + ":9102";
     }
 
-    private static Process startWithRules(Path dir, String address) throws Exception {
+    private static Process startWithRules(Path dir, String address, String name) throws Exception {
         return new ProcessBuilder(
                         "lock-server",
                         "--id=1",
                         "--cluster=1=" + address,
+                        "--name=" + name,
                         "--data-dir=data",
                         "--allow-volatile",
                         "--log-mib=4",
@@ -164,7 +190,7 @@ class ClusterTest {
                 .endpoints(address)
                 .connectTimeout(DEADLINE)
                 .tls(tls.resolve("me.crt"), tls.resolve("me.key"), tls.resolve("ca.crt"));
-        Process member = startWithRules(dir, address);
+        Process member = startWithRules(dir, address, "plumeria");
         try (Plumeria holder = builder.connect();
                 Plumeria client = builder.connect();
                 Plumeria third = builder.build();

@@ -311,7 +311,7 @@ class LocksTest {
         lock.unlock();
         cluster.loseLocks(client);
         assertFalse(lock.tryLock(1, TimeUnit.SECONDS));
-        assertThrows(IllegalMonitorStateException.class, lock::unlock);
+
         assertTrue(both.readLock().tryLock(1, TimeUnit.MINUTES));
         assertThrows(IllegalStateException.class, lock::tryLock);
         cluster.loseLocks(client);

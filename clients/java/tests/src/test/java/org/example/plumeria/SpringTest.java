@@ -16,6 +16,7 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.spring.PlumeriaLockProvider;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.beans.factory.BeanCreationException;
@@ -66,6 +67,14 @@ class SpringTest {
             cluster.stopMember(1);
             waitUntil(() -> health.health().getStatus().equals(Status.DOWN));
             assertThrows(BeanCreationException.class, () -> start("plumeria.connect-timeout=200ms"));
+            try (ConfigurableApplicationContext lazy =
+                    start("plumeria.connect-timeout=200ms", "plumeria.fail-fast=false")) {
+                assertEquals(
+                        Status.DOWN,
+                        lazy.getBean("plumeriaHealthIndicator", HealthIndicator.class)
+                                .health()
+                                .getStatus());
+            }
             cluster.startMember(1);
             waitUntil(() -> health.health().getStatus().equals(Status.UP));
         }
@@ -109,13 +118,23 @@ class SpringTest {
             LockConfiguration hanging = new LockConfiguration(now, "hanging", Duration.ofSeconds(1), Duration.ZERO);
             SimpleLock first = provider.lock(hanging).orElseThrow();
             assertEquals(Optional.empty(), provider.lock(hanging));
-            assertTrue(assertThrows(UnsupportedOperationException.class, () -> first.extend(DEADLINE, Duration.ZERO))
-                    .getMessage()
-                    .contains("Set lockAtMostFor"));
             application.getBean(Plumeria.class).acquire("hanging", DEADLINE).close();
-            assertEquals(
-                    Loss.MAX_HOLD,
-                    assertThrows(LockLostException.class, first::unlock).loss());
+            first.unlock();
         }
+    }
+
+    @Test
+    void aTaskThatOutlastsTheContextKeepsItsLockUnderThePrefix(Plumeria other) throws Exception {
+        ConfigurableApplicationContext application = start("plumeria.lease=5s", "plumeria.prefix=shop/");
+        Plumeria client = application.getBean(Plumeria.class);
+        SimpleLock lock = application
+                .getBean(LockProvider.class)
+                .lock(new LockConfiguration(Instant.now(), "long", Duration.ofHours(1), Duration.ZERO))
+                .orElseThrow();
+        application.close();
+        assertTrue(PlumeriaLockProvider.currentGuard().isValid());
+        assertEquals(Optional.empty(), other.tryAcquire("shop/long"));
+        lock.unlock();
+        waitUntil(() -> client.clerk.isStopped);
     }
 }

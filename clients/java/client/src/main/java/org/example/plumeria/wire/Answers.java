@@ -17,6 +17,7 @@ public final class Answers {
     public record Renewed(
             @Nullable Refusal refusal,
             List<Notice> notices,
+            boolean hasMore,
             long spreadMs,
             boolean isCrowded,
             @Nullable Long waitsVersion) {
@@ -25,15 +26,17 @@ public final class Answers {
             in.number();
             Refusal refusal = in.optional(Refusal::read);
             List<Notice> notices = List.of();
+            boolean hasMore = false;
             if (refusal == null) {
                 in.number();
                 notices = in.list(Notice::read);
-                in.flag();
+                hasMore = in.flag();
             }
             long spreadMs = in.number();
             boolean isCrowded = in.flag();
             Decoder.require(!hasVersion || in.number() == 1, "it has another number of versions");
-            return new Renewed(refusal, notices, spreadMs, isCrowded, hasVersion ? in.optional(Decoder::number) : null);
+            return new Renewed(
+                    refusal, notices, hasMore, spreadMs, isCrowded, hasVersion ? in.optional(Decoder::number) : null);
         }
     }
 

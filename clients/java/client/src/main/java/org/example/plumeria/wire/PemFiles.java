@@ -9,8 +9,12 @@ import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyFactory;
 import java.security.KeyStore;
+import java.security.PrivateKey;
+import java.security.PublicKey;
+import java.security.Signature;
 import java.security.cert.CertificateFactory;
 import java.security.cert.X509Certificate;
+import java.security.interfaces.RSAKey;
 import java.security.spec.PKCS8EncodedKeySpec;
 import java.util.ArrayList;
 import java.util.Base64;
@@ -24,6 +28,7 @@ import javax.net.ssl.TrustManagerFactory;
 public final class PemFiles implements Supplier<SSLContext> {
     private final List<Path> paths;
     private volatile SSLContext last;
+    private volatile List<String> lastTexts = List.of();
 
     /** Throws an {@link IllegalArgumentException} that names an unusable file. */
     public PemFiles(Path certificate, Path key, Path authority) {
@@ -34,8 +39,16 @@ public final class PemFiles implements Supplier<SSLContext> {
     @Override
     public SSLContext get() {
         try {
-            last = read(paths);
-        } catch (IllegalArgumentException e) {
+            // Parsing and checking the key would slow down each dial.
+            List<String> texts = new ArrayList<>();
+            for (Path path : paths) {
+                texts.add(Files.readString(path, ISO_8859_1));
+            }
+            if (!texts.equals(lastTexts)) {
+                last = read(paths);
+                lastTexts = texts;
+            }
+        } catch (IOException | IllegalArgumentException e) {
             System.getLogger("org.example.plumeria")
                     .log(System.Logger.Level.WARNING, "the client keeps its earlier TLS files", e);
         }
@@ -55,8 +68,11 @@ public final class PemFiles implements Supplier<SSLContext> {
                         "it has no unencrypted key in PKCS #8; convert it with 'openssl pkcs8 -topk8 -nocrypt'");
             }
             KeyFactory factory = KeyFactory.getInstance(chain[0].getPublicKey().getAlgorithm());
-            own.setKeyEntry(
-                    "client", factory.generatePrivate(new PKCS8EncodedKeySpec(keys.get(0))), new char[0], chain);
+            PrivateKey key = factory.generatePrivate(new PKCS8EncodedKeySpec(keys.get(0)));
+            if (!arePair(key, chain[0].getPublicKey())) {
+                throw new IOException("its key does not match the certificate " + paths.get(0));
+            }
+            own.setKeyEntry("client", key, new char[0], chain);
             KeyManagerFactory identity = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
             identity.init(own, new char[0]);
 
@@ -73,6 +89,20 @@ public final class PemFiles implements Supplier<SSLContext> {
         } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
             throw new IllegalArgumentException("the TLS file " + file + " is not usable: " + e, e);
         }
+    }
+
+    private static boolean arePair(PrivateKey key, PublicKey certified) throws GeneralSecurityException {
+        if (key instanceof RSAKey own && certified instanceof RSAKey other) {
+            return own.getModulus().equals(other.getModulus());
+        }
+        Signature signature =
+                Signature.getInstance(key.getAlgorithm().equals("EC") ? "SHA256withECDSA" : key.getAlgorithm());
+        signature.initSign(key);
+        signature.update((byte) 0);
+        byte[] signed = signature.sign();
+        signature.initVerify(certified);
+        signature.update((byte) 0);
+        return signature.verify(signed);
     }
 
     /** This type of store does not derive a key from the password, which would take long. */

@@ -1,26 +1,63 @@
 package org.example.plumeria.wire;
 
 import java.io.IOException;
+import java.net.IDN;
 import java.net.Socket;
+import java.security.cert.CertificateParsingException;
+import java.security.cert.X509Certificate;
+import java.util.Collection;
 import java.util.List;
 import java.util.function.Supplier;
 import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLParameters;
+import javax.net.ssl.SSLPeerUnverifiedException;
 import javax.net.ssl.SSLSocket;
 
 /** The source of a context for each connection, and the name of the cluster. */
 public record Tls(Supplier<SSLContext> contexts, String cluster) {
+    /** Type of a DNS name among the alternative names of a certificate (RFC 5280). */
+    private static final Integer DNS_NAME = 2;
+
+    /** Refuses a name that no certificate can have. */
+    public Tls {
+        if (!cluster.matches("[\\p{L}\\p{N}_-]{1,63}(\\.[\\p{L}\\p{N}_-]{1,63})*")
+                || cluster.matches("(.*\\.)?-.*|.*-(\\..*)?")) {
+            throw new IllegalArgumentException(
+                    "the cluster's name '" + cluster + "' is not possible in a certificate; use a DNS name");
+        }
+        cluster = IDN.toASCII(cluster);
+    }
+
     SSLSocket secure(Socket socket, int port) throws IOException {
         // A member's certificate names its role, not its host.
         String name = "member." + cluster;
         SSLSocket secured = (SSLSocket) contexts.get().getSocketFactory().createSocket(socket, name, port, true);
         SSLParameters parameters = secured.getSSLParameters();
         parameters.setProtocols(new String[] {"TLSv1.3"});
-        parameters.setServerNames(List.of(new SNIHostName(name)));
-        parameters.setEndpointIdentificationAlgorithm("HTTPS");
+        // Members allow an underscore, but the JDK's check of host names does not.
+        boolean isHostName = !name.contains("_");
+        if (isHostName) {
+            parameters.setServerNames(List.of(new SNIHostName(name)));
+            parameters.setEndpointIdentificationAlgorithm("HTTPS");
+        }
         secured.setSSLParameters(parameters);
         secured.startHandshake();
+        if (!isHostName && !hasName((X509Certificate) secured.getSession().getPeerCertificates()[0], name)) {
+            throw new SSLPeerUnverifiedException("its certificate lacks the name " + name);
+        }
         return secured;
+    }
+
+    private static boolean hasName(X509Certificate certificate, String name) {
+        try {
+            Collection<List<?>> names = certificate.getSubjectAlternativeNames();
+            return names != null
+                    && names.stream()
+                            .anyMatch(entry ->
+                                    DNS_NAME.equals(entry.get(0)) && name.equalsIgnoreCase((String) entry.get(1)));
+        } catch (CertificateParsingException e) {
+            return false;
+        }
     }
 }

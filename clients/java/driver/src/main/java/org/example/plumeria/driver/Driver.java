@@ -9,11 +9,14 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.example.plumeria.Builder;
 import org.example.plumeria.ClosedException;
@@ -36,6 +39,9 @@ public final class Driver {
     private final Plumeria client;
     private final AtomicInteger losses;
     private final Map<String, Hold> holds = new ConcurrentHashMap<>();
+    /** The commands for each block of {@code enter}. */
+    private final Map<String, BlockingQueue<String>> blocks = new ConcurrentHashMap<>();
+
     private boolean isEnding;
 
     private Driver(Plumeria client, AtomicInteger losses) {
@@ -106,6 +112,11 @@ public final class Driver {
     }
 
     private void serve(String command, String id, List<String> words) {
+        BlockingQueue<String> block = blocks.get(id);
+        if (block != null && !command.equals("valid")) {
+            block.add(command);
+            return;
+        }
         try {
             say(id, execute(command, id, words));
         } catch (InUseException e) {
@@ -148,6 +159,9 @@ public final class Driver {
             }
             case "valid" ->
                 "valid " + Objects.requireNonNull(holds.get(id)).validFor().toMillis();
+            case "enter" -> enter(id, words);
+            case "late" -> late(words.get(0), Integer.parseInt(words.get(1)));
+            case "throw" -> fail(words.get(0));
             case "release" -> release(id);
             case "once" -> once(client.job(words.get(0), millis(words.get(1)), Duration.ZERO));
             case "use" ->
@@ -168,6 +182,58 @@ public final class Driver {
         T hold = timeoutMs.equals("-1") ? request.acquire() : request.acquire(millis(timeoutMs));
         holds.put(id, hold);
         return hold;
+    }
+
+    private String enter(String id, List<String> words) throws InterruptedException {
+        LockRequest request =
+                client.request(words.get(0), words.get(1).equals("shared") ? Mode.SHARED : Mode.EXCLUSIVE);
+        request = words.size() > 3 ? request.maxHold(millis(words.get(3))) : request;
+        Request.Work<Guard, InterruptedException> work = guard -> {
+            BlockingQueue<String> commands = new LinkedBlockingQueue<>();
+            holds.put(id, guard);
+            blocks.put(id, commands);
+            say(id, "granted " + guard.token());
+            while (commands.take().equals("nest")) {
+                long[] token = {0};
+                client.request(guard.name()).use(inner -> token[0] = inner.token());
+                say(id, "nested " + token[0]);
+            }
+        };
+        try {
+            if (words.get(2).equals("-1")) {
+                request.use(work);
+            } else {
+                request.use(millis(words.get(2)), work);
+            }
+        } catch (LockLostException e) {
+            System.err.println(e.getMessage());
+        } finally {
+            blocks.remove(id);
+            holds.remove(id);
+        }
+        return "released";
+    }
+
+    private String late(String name, int count) throws InterruptedException {
+        List<Guard> guards = new ArrayList<>();
+        for (int i = 0; i < count; i++) {
+            client.request(name).use(guards::add);
+        }
+        StringBuilder answer = new StringBuilder("used " + guards.get(count - 2).token() + " "
+                + guards.get(count - 1).token());
+        client.request(name).use(guard -> answer.append(' ').append(guard.token()));
+        return answer.toString();
+    }
+
+    private String fail(String name) throws InterruptedException {
+        try {
+            client.request(name).use(guard -> {
+                throw new IOException("the block fails");
+            });
+            return "error the exception did not leave the block";
+        } catch (IOException e) {
+            return "thrown";
+        }
     }
 
     private String release(String id) {

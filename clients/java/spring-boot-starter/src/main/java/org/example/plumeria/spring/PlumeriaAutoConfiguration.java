@@ -1,15 +1,17 @@
 package org.example.plumeria.spring;
 
 import java.util.Locale;
-import java.util.concurrent.locks.Lock;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.example.plumeria.Builder;
 import org.example.plumeria.Plumeria;
+import org.example.plumeria.PlumeriaException;
 import org.example.plumeria.State;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingClass;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEnabledHealthIndicator;
 import org.springframework.boot.health.contributor.Health;
@@ -25,8 +27,8 @@ import org.springframework.integration.support.locks.LockRegistry;
 public final class PlumeriaAutoConfiguration {
     PlumeriaAutoConfiguration() {}
 
-    /** Spring closes it after it has stopped the web server and the schedulers, and after each bean that uses it. */
-    @Bean(destroyMethod = "close")
+    /** Spring can destroy a scheduler of the application after this bean, so tasks may still run at that time. */
+    @Bean(destroyMethod = "closeAfterBlocks")
     @ConditionalOnMissingBean
     Plumeria plumeria(
             PlumeriaProperties properties, Environment environment, ObjectProvider<PlumeriaCustomizer> customizers)
@@ -37,6 +39,32 @@ public final class PlumeriaAutoConfiguration {
         return properties.failFast() ? builder.connect() : builder.build();
     }
 
+    private static String prefix(Environment environment) {
+        String prefix = environment.getProperty("plumeria.prefix");
+        if (prefix == null) {
+            System.getLogger("org.example.plumeria")
+                    .log(
+                            System.Logger.Level.WARNING,
+                            "plumeria.prefix is not set, so this application shares its jobs and its leader with all others on the cluster; "
+                                    + "set it, for example to 'shop/', while no instance runs, or set it to '' to keep the names");
+        }
+        return prefix == null ? "" : prefix;
+    }
+
+    /** A client that has not connected yet knows nothing about the cluster, so the first check connects it. */
+    private static State probe(Plumeria client) {
+        try {
+            if (client.state() == State.IDLE) {
+                client.awaitSession();
+            }
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        } catch (PlumeriaException e) {
+            return State.DISCONNECTED;
+        }
+        return client.state();
+    }
+
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(HealthIndicator.class)
     static class ForHealth {
@@ -45,13 +73,26 @@ public final class PlumeriaAutoConfiguration {
         @ConditionalOnMissingBean(name = "plumeriaHealthIndicator")
         HealthIndicator plumeriaHealthIndicator(Plumeria client) {
             return () -> {
-                State state = client.state();
-                Health.Builder health = switch (state) {
-                    case CONNECTED -> Health.up();
-                    case IDLE -> Health.unknown();
-                    case DISCONNECTED, CLOSED -> Health.down();
-                };
+                State state = probe(client);
+                Health.Builder health = state == State.CONNECTED ? Health.up() : Health.down();
                 return health.withDetail("state", state.name().toLowerCase(Locale.ROOT))
+                        .build();
+            };
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(org.springframework.boot.actuate.autoconfigure.health.ConditionalOnEnabledHealthIndicator.class)
+    @ConditionalOnMissingClass("org.springframework.boot.health.contributor.HealthIndicator")
+    static class ForHealthOfBoot3 {
+        @Bean
+        @org.springframework.boot.actuate.autoconfigure.health.ConditionalOnEnabledHealthIndicator("plumeria")
+        @ConditionalOnMissingBean(name = "plumeriaHealthIndicator")
+        org.springframework.boot.actuate.health.HealthIndicator plumeriaHealthIndicator(Plumeria client) {
+            return () -> {
+                State state = probe(client);
+                return org.springframework.boot.actuate.health.Health.status(state == State.CONNECTED ? "UP" : "DOWN")
+                        .withDetail("state", state.name().toLowerCase(Locale.ROOT))
                         .build();
             };
         }
@@ -60,10 +101,13 @@ public final class PlumeriaAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(LockRegistry.class)
     static class ForIntegration {
+        /** In Spring Boot 3 the interface has no type parameter, and reflection fails on a signature that gives it one. */
         @Bean
         @ConditionalOnMissingBean(LockRegistry.class)
-        LockRegistry<Lock> plumeriaLockRegistry(Plumeria client) {
-            return new PlumeriaLockRegistry(client, "");
+        @SuppressWarnings({"rawtypes", "UnnecessaryMethodReference"})
+        LockRegistry plumeriaLockRegistry(Plumeria client, Environment environment) {
+            PlumeriaLockRegistry registry = new PlumeriaLockRegistry(client, prefix(environment));
+            return LockRegistry.class.getTypeParameters().length > 0 ? registry : registry::obtain;
         }
     }
 
@@ -71,9 +115,9 @@ public final class PlumeriaAutoConfiguration {
     @ConditionalOnClass(LockProvider.class)
     static class ForShedLock {
         @Bean
-        @ConditionalOnMissingBean
-        LockProvider plumeriaLockProvider(Plumeria client) {
-            return new PlumeriaLockProvider(client, "");
+        @ConditionalOnMissingBean(LockProvider.class)
+        ExtensibleLockProvider plumeriaLockProvider(Plumeria client, Environment environment) {
+            return new PlumeriaLockProvider(client, prefix(environment));
         }
     }
 }

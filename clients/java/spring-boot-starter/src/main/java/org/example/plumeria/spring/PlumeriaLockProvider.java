@@ -2,35 +2,28 @@ package org.example.plumeria.spring;
 
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CopyOnWriteArrayList;
+import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
-import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.LockException;
+import org.example.plumeria.Guard;
 import org.example.plumeria.Plumeria;
-import org.example.plumeria.Turn;
+import org.example.plumeria.TaskLock;
 
 /**
  * Locks for ShedLock.
  *
  * <p>{@code lockAtLeastFor} is the period of a mark, so it outlasts the process. {@code lockAtMostFor} is a maximum
- * hold. It can be generous, because the lock of a dead process ends with its lease. A lock cannot be extended. An
- * outage is an exception, not a skipped run.
+ * hold. It can be generous, because the lock of a dead process ends with its lease. An outage
+ * is an exception, not a skipped run.
  */
-public final class PlumeriaLockProvider implements LockProvider {
-    private record TaskLock(String name, Runnable release) implements SimpleLock {
-        @Override
-        public void unlock() {
-            release.run();
-        }
-
-        @Override
-        public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
-            throw new UnsupportedOperationException("'" + name
-                    + "': a Plumeria lock cannot be extended. Set lockAtMostFor above the longest run, and remove "
-                    + "LockExtender and KeepAliveLockProvider. The lock of a dead process still ends with its lease.");
-        }
-    }
+public final class PlumeriaLockProvider implements ExtensibleLockProvider {
+    /** The open locks that each thread has taken, the innermost first. Another thread can unlock them. */
+    private static final ThreadLocal<List<TaskLock>> OPEN = ThreadLocal.withInitial(CopyOnWriteArrayList::new);
 
     private final Plumeria client;
     private final String prefix;
@@ -46,28 +39,79 @@ public final class PlumeriaLockProvider implements LockProvider {
         this.prefix = prefix;
     }
 
+    /**
+     * Returns the guard of the task that runs on this thread, for example to fence a write. Do not close it.
+     *
+     * @return the guard of the innermost task
+     * @throws IllegalStateException if this thread has no lock of a provider
+     */
+    public static Guard currentGuard() {
+        return OPEN.get().stream()
+                .findFirst()
+                .orElseThrow(() -> new IllegalStateException(
+                        "this thread has no lock of ShedLock; call this in a @SchedulerLock method, through its bean"))
+                .guard();
+    }
+
     @Override
     public Optional<SimpleLock> lock(LockConfiguration task) {
-        String name = prefix + task.getName();
-        Duration atLeast = task.getLockAtLeastFor();
+        Instant start = task.getLockAtLeastUntil().minus(task.getLockAtLeastFor());
+        List<TaskLock> open = OPEN.get();
         try {
-            if (atLeast.toMillis() == 0) {
-                return client.request(name)
-                        .cache(false)
-                        .maxHold(task.getLockAtMostFor())
-                        .tryAcquire()
-                        .map(guard -> new TaskLock(name, guard::close));
-            }
-            Instant until = task.getLockAtLeastUntil();
-            Turn turn = client.job(name, until.minus(atLeast), until)
-                    .maxHold(task.getLockAtMostFor())
-                    .begin();
-            // The end of this period is not the next start, and ShedLock does not say how a task ends.
-            turn.withoutOutcome();
-            return turn.status() == Turn.Status.RUNS ? Optional.of(new TaskLock(name, turn::close)) : Optional.empty();
+            return TaskLock.tryAcquire(
+                            client, prefix + task.getName(), start, task.getLockAtLeastFor(), task.getLockAtMostFor())
+                    .map(lock -> {
+                        open.add(0, lock);
+                        return new Handle(lock, open);
+                    });
         } catch (InterruptedException e) {
-            Thread.currentThread().interrupt();
-            throw new LockException(e);
+            throw interrupted(e);
+        }
+    }
+
+    private static LockException interrupted(InterruptedException cause) {
+        Thread.currentThread().interrupt();
+        return new LockException(cause);
+    }
+
+    /** A handle stays usable after a failed extension, because ShedLock unlocks it when the task ends. */
+    private static final class Handle implements SimpleLock {
+        private final TaskLock lock;
+        private final List<TaskLock> open;
+        private volatile boolean isUsed;
+
+        Handle(TaskLock lock, List<TaskLock> open) {
+            this.lock = lock;
+            this.open = open;
+        }
+
+        @Override
+        public void unlock() {
+            checkUnused();
+            isUsed = true;
+            try (lock) {
+                open.remove(lock);
+            }
+        }
+
+        @Override
+        public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
+            checkUnused();
+            if (lockAtLeastFor.compareTo(lockAtMostFor) > 0) {
+                throw new IllegalArgumentException("lockAtLeastFor must not exceed lockAtMostFor");
+            }
+            try {
+                isUsed = lock.extend(ClockProvider.now(), lockAtLeastFor, lockAtMostFor);
+                return isUsed ? Optional.of(new Handle(lock, open)) : Optional.empty();
+            } catch (InterruptedException e) {
+                throw interrupted(e);
+            }
+        }
+
+        private void checkUnused() {
+            if (isUsed) {
+                throw new IllegalStateException("'" + lock.guard().name() + "' was unlocked or extended before");
+            }
         }
     }
 }

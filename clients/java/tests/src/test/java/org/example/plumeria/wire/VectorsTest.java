@@ -128,7 +128,7 @@ class VectorsTest {
                 List.of(true, false, true, true),
                 List.of(answer("attach"), answer("attach/ended"), answer("close"), answer("enable_permits")));
         Notice forced = new Notice(Notice.Kind.FORCED, "a", 0, TOKEN, false, 0);
-        assertEquals(new Renewed(null, List.of(forced), 1500, true, null), answer("renew"));
+        assertEquals(new Renewed(null, List.of(forced), true, 1500, true, null), answer("renew"));
         assertEquals(Refusal.Kind.SESSION_GONE, ((Renewed) answer("renew/ended")).refusal().kind);
         assertRefused("close/not_primary", Refusal.Kind.NOT_PRIMARY, "10.0.0.2:7101");
         assertRefused("close/no_hint", Refusal.Kind.NOT_PRIMARY, "");
@@ -190,7 +190,7 @@ class VectorsTest {
         assertEquals(new Changes(changes, POSITION), answer("fetch_changes"));
         assertEquals(new Changes(List.of(), null), answer("fetch_changes/lost"));
 
-        assertEquals(new Renewed(null, List.of(), 0, false, -1L), answer("renew_waits"));
+        assertEquals(new Renewed(null, List.of(), false, 0, false, -1L), answer("renew_waits"));
         assertEquals(Refusal.Kind.SESSION_GONE, ((Renewed) answer("renew_waits/ended")).refusal().kind);
         assertEquals(new Answers.SessionWaits(-1, 130, List.of(5L, 128L)), answer("list_waits"));
         assertEquals(Optional.of(new Written(true, null, null)), answer("begin_run"));

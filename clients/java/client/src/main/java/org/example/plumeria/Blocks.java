@@ -1,0 +1,91 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.util.HashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+
+/**
+ * The blocks that still run after their lease or session has ended (C11). Such a lost block keeps its grant if the
+ * session resumes, and excludes the client's other blocks in any case.
+ */
+final class Blocks {
+    private final Clerk clerk;
+    /** Each lost block, with the timer that ends it. */
+    private final Map<Guard, Timer> lost = new HashMap<>();
+    /** Waiters that a lost block excludes. They are in no queue of a lock, so other waiters can overtake them. */
+    private final Set<LockWaiter> excluded = new LinkedHashSet<>();
+
+    Blocks(Clerk clerk) {
+        this.clerk = clerk;
+    }
+
+    /** The block counts until its release, but at most for this time. */
+    void onLost(Guard block, long limit) {
+        lost.put(block, clerk.after(limit, () -> end(block)));
+        block.locks.forEach(lock -> lock.lostBlocks.add(block));
+        for (LocalLock lock : block.locks) {
+            List.copyOf(lock.waiters).forEach(this::excludeIfNeeded);
+        }
+    }
+
+    void excludeIfNeeded(LockWaiter waiter) {
+        if (!waiter.meetsLostBlock()) {
+            return;
+        }
+        waiter.leave();
+        waiter.number = 0;
+        excluded.add(waiter);
+        clerk.log(
+                Level.WARNING,
+                "'" + waiter.name + "' is in use by a block of this client that has lost the lock and still runs",
+                null);
+        if (waiter.isTry) {
+            waiter.fail(new InUseException(waiter.name));
+        }
+    }
+
+    boolean excludes(Waiter<?> waiter) {
+        return excluded.contains(waiter);
+    }
+
+    void forget(LockWaiter waiter) {
+        excluded.remove(waiter);
+    }
+
+    /** Does nothing unless the guard is a lost block. */
+    void end(Guard block) {
+        Timer timer = lost.isEmpty() ? null : lost.remove(block);
+        if (timer == null) {
+            return;
+        }
+        timer.cancel();
+        for (LocalLock lock : block.locks) {
+            lock.lostBlocks.remove(block);
+            clerk.touch(lock);
+        }
+        for (LockWaiter waiter : List.copyOf(excluded)) {
+            if (!waiter.meetsLostBlock()) {
+                excluded.remove(waiter);
+                waiter.join();
+            }
+        }
+        clerk.onProgress();
+    }
+
+    /** Whether a lost block has a grant of the current session. */
+    boolean keepAnyGrant() {
+        return lost.keySet().stream().flatMap(block -> block.locks.stream()).anyMatch(LocalLock::isUnderLostBlock);
+    }
+
+    /** Whether any block, lost or not, depends on the session's renewals. */
+    boolean needSession() {
+        return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.isBlock));
+    }
+
+    void stop() {
+        lost.values().forEach(Timer::cancel);
+    }
+}

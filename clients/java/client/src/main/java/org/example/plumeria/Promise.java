@@ -1,0 +1,110 @@
+package org.example.plumeria;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A result that the clerk provides later. It changes only under the clerk's mutex, and threads wait for it outside.
+ *
+ * <p>A {@code CompletableFuture} does not fit. In a fork-join pool, its wait runs other tasks on the waiting thread,
+ * which then seem to own that thread's locks. It also hides the errors of its actions.
+ */
+final class Promise<T> {
+    private final CountDownLatch done = new CountDownLatch(1);
+    private final List<Runnable> actions = new ArrayList<>(0);
+    private volatile @Nullable T value;
+    private volatile @Nullable RuntimeException failure;
+
+    boolean isDone() {
+        return value != null || failure != null;
+    }
+
+    @Nullable
+    RuntimeException failure() {
+        return failure;
+    }
+
+    /** The first result counts. */
+    void complete(T result) {
+        finish(result, null);
+    }
+
+    void fail(RuntimeException cause) {
+        finish(null, cause);
+    }
+
+    void cancel() {
+        if (!isDone()) {
+            fail(new CancellationException());
+        }
+    }
+
+    /** If an error interrupts this method, the next call does the rest. */
+    private void finish(@Nullable T result, @Nullable RuntimeException cause) {
+        Headroom.require(Headroom.WAKE_FRAMES);
+        if (!isDone()) {
+            value = result;
+            failure = cause;
+        }
+        done.countDown();
+        for (Runnable action : List.copyOf(actions)) {
+            action.run();
+            actions.remove(action);
+        }
+    }
+
+    /** The action runs under the clerk's mutex, so it must not be code of the program. */
+    void onDone(Runnable action) {
+        if (isDone()) {
+            action.run();
+        } else {
+            actions.add(action);
+        }
+    }
+
+    /** Cancels this promise as soon as the other one is done. */
+    void cancelOn(Promise<?> other) {
+        Runnable action = this::cancel;
+        other.onDone(action);
+        onDone(() -> other.actions.remove(action));
+    }
+
+    /** Waits at most for this time in ns, and returns whether the promise is done. */
+    boolean await(long time) throws InterruptedException {
+        return isDone() || done.await(time, TimeUnit.NANOSECONDS);
+    }
+
+    /** Like {@link #await}, but an interrupt only sets the thread's status. */
+    boolean awaitUninterruptibly(long time) {
+        long began = System.nanoTime();
+        boolean wasInterrupted = false;
+        try {
+            while (true) {
+                try {
+                    return await(time - (System.nanoTime() - began));
+                } catch (InterruptedException e) {
+                    wasInterrupted = true;
+                }
+            }
+        } finally {
+            if (wasInterrupted) {
+                Thread.currentThread().interrupt();
+            }
+        }
+    }
+
+    /** Returns the value of a promise that is done, or throws its failure with the stack of the caller. */
+    T get() {
+        RuntimeException cause = failure;
+        if (cause != null) {
+            cause.fillInStackTrace();
+            throw cause;
+        }
+        return Objects.requireNonNull(value);
+    }
+}

@@ -1,0 +1,137 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Optional;
+import org.example.plumeria.wire.Answers.Written;
+import org.example.plumeria.wire.Call;
+
+/**
+ * The lock of a scheduled task, for adapters of schedulers such as ShedLock. It stays taken at least for one time, and
+ * at most for another. Any thread may extend or close it.
+ *
+ * <p>The shortest time is a mark in the cluster, so it outlasts the process. The guard becomes invalid before the
+ * longest time ends, by a tenth of that time or of the lease, whichever is shorter.
+ */
+public final class TaskLock implements AutoCloseable {
+    /** Shortest refused extension of a mark that is logged. Schedulers repeat the same end with some jitter. */
+    private static final Duration JITTER = Duration.ofSeconds(1);
+
+    private final Guard guard;
+    private volatile Instant markedUntil = Instant.EPOCH;
+
+    private TaskLock(Guard guard) {
+        this.guard = guard;
+    }
+
+    /**
+     * Takes the lock unless another client has it, or the shortest time of an earlier run has not passed. It does not
+     * wait for a release, because a short task would then run twice.
+     *
+     * @param client the client
+     * @param name name of the lock and the mark
+     * @param start the time of day from which {@code atLeast} counts
+     * @param atLeast the shortest time, up to 366 days
+     * @param atMost the longest time, from the end of this call
+     * @return the lock, or nothing if the task must be skipped
+     * @throws UnavailableException if no primary answers
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public static Optional<TaskLock> tryAcquire(
+            Plumeria client, String name, Instant start, Duration atLeast, Duration atMost)
+            throws InterruptedException {
+        Duration longest = checked(start, atLeast, atMost);
+        Guard guard = client.request(name).cache(false).attempt(Use.TASK);
+        Optional<TaskLock> taken = Optional.empty();
+        if (guard != null) {
+            try {
+                TaskLock lock = new TaskLock(guard);
+                if (atLeast.toMillis() == 0 ? lock.isUnmarked(start) : lock.mark(start, start.plus(atLeast))) {
+                    lock.limit(longest);
+                    taken = Optional.of(lock);
+                }
+            } finally {
+                if (taken.isEmpty()) {
+                    guard.release(true);
+                }
+            }
+        }
+        return taken;
+    }
+
+    /** {@return the guard, for its token and its validity} */
+    public Guard guard() {
+        return guard;
+    }
+
+    /**
+     * Sets both times anew. A mark never becomes shorter. It can grow only in its last five minutes, and an earlier
+     * attempt logs a warning.
+     *
+     * @param start the time of day from which {@code atLeast} counts
+     * @param atLeast the shortest time, up to 366 days
+     * @param atMost the longest time, from now
+     * @return false if the lock is lost; it must still be closed
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public boolean extend(Instant start, Duration atLeast, Duration atMost) throws InterruptedException {
+        Duration longest = checked(start, atLeast, atMost);
+        // The periods of a name never overlap.
+        Instant from = markedUntil.isAfter(start) ? markedUntil : start;
+        Instant until = start.plus(atLeast);
+        try {
+            limit(longest);
+            return until.toEpochMilli() <= from.toEpochMilli() || mark(from, until);
+        } catch (LockLostException e) {
+            return false;
+        } catch (RefusedException e) {
+            if (until.isAfter(from.plus(JITTER))) {
+                guard.clerk.log(
+                        Level.WARNING, "'" + guard.name() + "' can run again at " + from + " instead of " + until, e);
+            }
+            return true;
+        }
+    }
+
+    /** Releases the lock. It only logs an earlier loss, because an exception could hide that of the task. */
+    @Override
+    public void close() {
+        Loss loss = guard.release(true);
+        if (loss != null) {
+            guard.clerk.log(
+                    Level.WARNING, "the task '" + guard.name() + "' has outlasted its lock: " + loss.text, null);
+        }
+    }
+
+    private static Duration checked(Instant start, Duration atLeast, Duration atMost) {
+        Job.checkPeriod(start, atLeast.toMillis() == 0 ? Duration.ofMillis(1) : atLeast);
+        return Builder.bounded("the longest time", atMost);
+    }
+
+    private void limit(Duration atMost) {
+        guard.clerk.step(() -> {
+            guard.check();
+            long grace = Math.min(atMost.toNanos() / 10, guard.clerk.margin());
+            guard.limit(atMost.toNanos() - grace, grace);
+        });
+    }
+
+    private boolean isUnmarked(Instant time) throws InterruptedException {
+        long ms = time.toEpochMilli();
+        Written answer = guard.ask(Call.setMark(guard.nextWrite(), ms, ms + 1, ms, true));
+        // Only a name without a mark can reach the limit on marks.
+        return answer.limit() != null || guard.checked(answer).takenBy() == null;
+    }
+
+    private boolean mark(Instant from, Instant until) throws InterruptedException {
+        Run run = new Run(guard, from, until, false);
+        if (run.begin() != null) {
+            return false;
+        }
+        markedUntil = until;
+        // The end of this period is not the next start, so the run must not count as hung after it.
+        run.report(Call.RunOutcome.UNKNOWN);
+        return true;
+    }
+}

@@ -1,0 +1,77 @@
+package org.example.plumeria;
+
+import java.util.List;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * Runs the periodic work of a client, and sleeps until the next part of it is due. All ticks lie on a grid, so the
+ * clients of a JVM wake together. Safety depends on no tick.
+ */
+final class Ticker {
+    /** Longest sleep while a lock is in use. Timers stand still while the machine is suspended. */
+    private static final long HOLDING_SLEEP_MAX = 5 * Clerk.SECOND;
+
+    private final Clerk clerk;
+    /** Spacing of the grid. It is at most half of the margin, so a hold learns of its loss before the lease ends. */
+    private final long spacing;
+
+    private @Nullable Timer next;
+
+    Ticker(Clerk clerk) {
+        this.clerk = clerk;
+        spacing = Math.min(clerk.settings.lease().toNanos() / 20, 100 * Clerk.MS);
+    }
+
+    /** Reports a change that can make work due earlier than planned. */
+    void soon() {
+        if (next == null || next.due > clerk.now + spacing) {
+            tickAt(clerk.now);
+        }
+    }
+
+    void plan() {
+        long due = Math.min(
+                clerk.cache.nextDue(),
+                clerk.now
+                        + (clerk.isLive
+                                ? clerk.leaseLeft()
+                                : clerk.settings.lease().toNanos()));
+        if (clerk.link != null) {
+            due = Math.min(due, clerk.link.nextDue());
+        }
+        if (!clerk.locks.isEmpty() || !clerk.permits.isEmpty()) {
+            due = Math.min(due, clerk.now + HOLDING_SLEEP_MAX);
+        }
+        tickAt(clerk.session == null && !clerk.waiters.isEmpty() ? clerk.now : due);
+    }
+
+    void cancel() {
+        if (next != null) {
+            next.cancel();
+        }
+    }
+
+    private void tickAt(long due) {
+        if (!clerk.isStopped) {
+            Timer planned = clerk.after((Math.max(due, clerk.now) / spacing + 1) * spacing - clerk.now, this::tick);
+            cancel();
+            next = planned;
+        }
+    }
+
+    private void tick() {
+        if (clerk.link != null) {
+            clerk.link.onTick();
+        }
+        clerk.cache.onTick();
+        if (clerk.session == null) {
+            long since = clerk.now - clerk.settings.connectTimeout().toNanos();
+            for (Waiter<?> waiter : List.copyOf(clerk.waiters)) {
+                if (Math.max(waiter.began, clerk.sessionEndedAt) <= since) {
+                    waiter.fail(clerk.unavailable(waiter.name, false));
+                }
+            }
+        }
+        plan();
+    }
+}

@@ -1,0 +1,119 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.Lock;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+/** The views for {@code java.util.concurrent.locks}. */
+class ViewsTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    @Test
+    void tasksOfAForkJoinPoolNeitherDeadlockNorEnterAHeldLock() throws Exception {
+        // This pool refuses to add a thread for a blocked one, as the common pool does beyond 256.
+        ForkJoinPool small = new ForkJoinPool(
+                3, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, false, 3, 3, 3, null, 1, TimeUnit.SECONDS);
+        try (Plumeria client = cluster.builder().cache(true).connect()) {
+            for (ForkJoinPool pool : List.of(ForkJoinPool.commonPool(), small)) {
+                AtomicInteger inside = new AtomicInteger();
+                get(CompletableFuture.completedFuture(0)
+                        .thenComposeAsync(
+                                unused -> {
+                                    CompletableFuture<?>[] tasks = new CompletableFuture<?>[400];
+                                    for (int task = 0; task < tasks.length; task++) {
+                                        Lock second = client.lock("second/" + pool.getParallelism() + "/" + task % 40);
+                                        tasks[task] = CompletableFuture.runAsync(
+                                                () -> under(client.lock("first"), () -> {
+                                                    assertEquals(1, inside.incrementAndGet());
+                                                    under(second, inside::decrementAndGet);
+                                                }),
+                                                pool);
+                                    }
+                                    return CompletableFuture.allOf(tasks);
+                                },
+                                pool));
+            }
+        } finally {
+            small.shutdown();
+        }
+    }
+
+    private static void under(Lock lock, Runnable work) {
+        lock.lock();
+        try {
+            work.run();
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    @Test
+    void eachPartCountsItsOwnHoldsAndAReentryObeysAnInterrupt(Plumeria client, Plumeria other) throws Exception {
+        ThreadLock write = client.lock("parts");
+        Lock read = client.readWriteLock("parts").readLock();
+        assertTrue(write.tryLock(1, TimeUnit.MINUTES));
+        assertThrows(IllegalMonitorStateException.class, read::unlock);
+        Thread.currentThread().interrupt();
+        assertThrows(InterruptedException.class, write::lockInterruptibly);
+        Thread.currentThread().interrupt();
+        assertThrows(InterruptedException.class, () -> write.tryLock(1, TimeUnit.SECONDS));
+        assertEquals(1, write.getHoldCount());
+        assertFalse(get(inThread(write::isHeldByCurrentThread)));
+
+        assertTrue(read.tryLock());
+        write.unlock();
+        assertThrows(IllegalMonitorStateException.class, write::unlock);
+        assertEquals(Optional.empty(), other.tryAcquire("parts"));
+        read.unlock();
+        other.acquire("parts", DEADLINE).close();
+        assertThrows(NullPointerException.class, () -> client.request("parts", null));
+    }
+
+    @Test
+    void aLostViewExcludesOtherThreadsUntilItsUnlock(Plumeria client) throws Exception {
+        ThreadLock lock = client.lock("lost");
+        assertTrue(lock.tryLock(1, TimeUnit.MINUTES));
+        Future<Integer> next = client.request("lost").useAsync(guard -> CompletableFuture.completedFuture(1));
+        cluster.loseLocks(client);
+        client.acquire("lost", DEADLINE).close();
+        assertFalse(get(inThread(() -> lock.tryLock())) || next.isDone());
+        assertTrue(lock.isHeldByCurrentThread());
+        assertThrows(LockLostException.class, lock::unlock);
+        get(next);
+    }
+
+    @Test
+    void aLeaderThatStopsAfterAFailedTryExcludesOthersOnlyForALease() throws Exception {
+        try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(2)).connect()) {
+            ThreadLock lock = client.lock("leader");
+            assertTrue(lock.tryLock(1, TimeUnit.MINUTES));
+            cluster.loseLocks(client);
+            long began = System.nanoTime();
+            assertFalse(lock.tryLock());
+            CompletableFuture<Long> entered = new CompletableFuture<>();
+            get(client.request("leader")
+                    .useAsync(guard -> CompletableFuture.completedFuture(entered.complete(System.nanoTime())))
+                    .exceptionally(loss -> false));
+            assertTrue(get(entered) - began >= 2 * Clerk.SECOND);
+            assertFalse(lock.isHeldByCurrentThread());
+        }
+    }
+}
