@@ -1,6 +1,7 @@
 """Runs three instances of the application, built outside the checkout from the packaged jars.
 
-It installs the jars into the local Maven repository. lock-server and lockctl must be in PATH.
+It does so with Spring Boot 4 and 3. It installs the jars into the local Maven repository.
+lock-server and lockctl must be in PATH.
 """
 
 from __future__ import annotations
@@ -18,6 +19,13 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 LEASE_S = 8
+# The replacements that make it an application of Spring Boot 3.
+BOOT_3 = {
+    ">4.2.0<": ">3.5.7<",
+    ">7.2.1<": ">6.10.0<",
+    "LockRegistry<?>": "LockRegistry",
+    "boot.health.actuate.endpoint": "boot.actuate.health",
+}
 
 
 class Instance:
@@ -60,6 +68,7 @@ def check(instances: list[Instance], endpoints: str) -> None:
         return sorted(int(e.split()[1]) for i in instances for e in i.events("report"))
 
     wait_until("all start", lambda: all(i.events("started") for i in instances))
+    assert all(instance.events("health UP") for instance in instances)
     wait_until("one leads", leaders)
     (first,) = leaders()
 
@@ -91,10 +100,19 @@ def main() -> None:
     maven = ["mvn", "-q", "-B", "-DskipTests"]
     install = [*maven, "-pl", "spring-boot-starter", "-am", "install"]
     subprocess.run(install, cwd=HERE.parent, check=True)
+    run(maven, {})
+    run(maven, BOOT_3)
+
+
+def run(maven: list[str], replacements: dict[str, str]) -> None:
     dev = ["lock-server", "dev", "--base-port=0", "--control", "--restart"]
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         shutil.copytree(HERE, folder / "shop")
+        files = [folder / "shop/pom.xml", *folder.rglob("*.java")]
+        for old, new in replacements.items():
+            (file,) = (file for file in files if old in file.read_text())
+            file.write_text(file.read_text().replace(old, new))
         subprocess.run([*maven, "package"], cwd=folder / "shop", check=True)
         pipe = subprocess.PIPE
         cluster = stack.enter_context(

@@ -5,6 +5,7 @@ import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.health.actuate.endpoint.HealthEndpoint;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.event.EventListener;
 import org.springframework.integration.leader.event.OnGrantedEvent;
@@ -21,7 +22,11 @@ import org.springframework.stereotype.Component;
 @EnableSchedulerLock(defaultLockAtMostFor = "1h")
 public class Shop {
     public static void main(String[] arguments) {
-        SpringApplication.run(Shop.class, arguments);
+        var context = SpringApplication.run(Shop.class, arguments);
+        System.out.println("event health "
+                + context.getBean(HealthEndpoint.class)
+                        .healthForPath("plumeria")
+                        .getStatus());
         System.out.println("event started");
     }
 
