@@ -1,6 +1,4 @@
 //! Runs tests/conformance for each library. `cargo test -p library-tests conformance_go` selects one.
-//!
-//! A lock gets hot only if its round trips are fast. So these tests must not run beside the other suites.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -24,10 +24,8 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/clients/go.md", "go", None, "clients/go/plumeriatest/guide_test.go"),
     ("docs/clients/java.md", "java", None, "clients/java/tests/src/test/java/org/example/plumeria/SamplesTest.java"),
     ("docs/clients/rust.md", "rust", None, "clients/rust/tests/library/guide.rs"),
-    ("docs/guides/fencing.md", "python", Some(6), "tests/fencing/recipes.py"),
-    ("docs/guides/fencing.md", "js", Some(1), "tests/fencing/recipes.py"),
-    ("docs/guides/fencing.md", "rust", Some(1), "tests/fencing/test_recipes.py"),
-    ("docs/guides/fencing.md", "sql", Some(1), "tests/fencing/test_recipes.py"),
+    ("docs/guides/fencing.md", "python", Some(4), "tests/fencing/recipes.py"),
+    ("docs/guides/fencing.md", "sql", Some(3), "tests/fencing/test_table.py"),
     ("docs/guides/recovery-groups.md", "rust,no_run", None, "tests/src/lib.rs"),
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];
