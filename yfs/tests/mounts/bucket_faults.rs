@@ -27,7 +27,7 @@ impl Disturbed {
     /// `None` if the test cannot run.
     pub(crate) fn start(mounts: &str) -> Option<Self> {
         let server = bucket::can_run().then(bucket::running_server)?;
-        let (proxy, prefix) = (Proxy::before(&server.endpoint()), test.replace(' ', "-"));
+        let (proxy, prefix) = (Proxy::before(&server.endpoint()), format!("{:016x}", rand::random::<u64>()));
         let (bucket, endpoint) = (format!("s3://test/{prefix}"), proxy.endpoint());
         let arguments = ["--replicas", "1", "--mounts", mounts, "--bucket", &bucket, "--endpoint", &endpoint];
         Some(Disturbed { cluster: Cluster::without_bucket(&arguments), proxy, server, prefix })
