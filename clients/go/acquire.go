@@ -73,7 +73,7 @@ func (o options) with(c *Client, given []Option) options {
 }
 
 // Guard is the use of a lock or of a lock set. Its methods are safe for concurrent use.
-type Guard struct{ hold }
+type Guard struct{ *hold }
 
 // Acquire waits for a lock until ctx ends. A cached lock needs no request. Waiters are served in
 // their order, and a wait outlasts a failover or the loss of the session.
@@ -95,6 +95,9 @@ func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (
 //
 // After a loss, the error matches [ErrLost] as well as the error of work. It matches [context.Canceled]
 // only if ctx was cancelled.
+//
+// While work runs on after the end of its lease, the client does not give the lock back, and calls of Do on other
+// goroutines wait for it. A call that begins after the loss waits for at most a lease. [Client.Acquire] does not wait.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
 	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
 	if err != nil {
@@ -170,7 +173,8 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 			return nil, invalid("%d is not a value of Mode", one.mode)
 		}
 	}
-	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o) })
+	g := gate{mayPass: !o.isBlock}
+	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o, &g) })
 }
 
 func checkName(name string) error {
@@ -185,20 +189,42 @@ func checkName(name string) error {
 	return nil
 }
 
-func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {
+func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate) (*Guard, error) {
 	flushed := s.lockOfHook(ctx)
 	s.enter()
 	defer s.mu.Unlock()
-	if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
-		return nil, s.refusesUsers
+	for {
+		if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
+			return nil, s.refusesUsers
+		}
+		if lost, name := s.lostBlockBefore(wanted, g); lost != nil {
+			if err := s.awaitLostBlock(ctx, lost, name, o, g); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		switch h, err := s.take(ctx, wanted, o, flushed, g.mayPass); err {
+		case nil:
+			guard := &Guard{h}
+			h.handOut(guard)
+			return guard, nil
+		case errBehindLostBlock, errAgainstLostBlock:
+			g.isUnrelated = err == errAgainstLostBlock
+		default:
+			return nil, err
+		}
 	}
+}
+
+// take uses a cached lock, or waits in the local queues. flushed is the lock whose hook calls, or nil.
+func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flushed *lock, mayPass bool) (*hold, error) {
 	name, mode := wanted[0].name, wanted[0].mode
 	if l := s.locks[name]; l != nil && len(wanted) == 1 && s.isLive &&
 		l.waiters.Len() == 0 && l.admits(mode, o.caching) && l.grant.demand == demandNothing {
-		guard := &Guard{hold{locks: make([]*lock, 1)}}
-		guard.use(0, l, mode, o.caching)
-		s.begin(&guard.hold, o)
-		return guard, nil
+		h := new(hold)
+		h.use(l, mode, o.caching)
+		s.begin(h, o)
+		return h, nil
 	}
 	for _, one := range wanted {
 		switch l := s.locks[one.name]; {
@@ -210,7 +236,7 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options) (
 				"the revoke hook of %q cannot acquire it, because this lock waits for that hook", flushed.name)}
 		}
 	}
-	w := &waiter{session: s, options: o, wait: newWait(o.isTry)}
+	w := &waiter{session: s, options: o, mayPass: mayPass, wait: newWait(o.isTry)}
 	for _, one := range wanted {
 		w.wants = append(w.wants, want{lock: s.lock(one.name), mode: one.mode})
 	}
@@ -219,9 +245,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options) (
 		defer func() { flushed.hookWaiters = without(flushed.hookWaiters, w) }()
 	}
 	w.join()
-	w.finish(nil, s.await(ctx, name, &w.wait, w.hasSeenUse))
-	s.settle()
-	return w.guard, w.err
+	s.await(ctx, name, &w.wait, w.hasSeenUse, w.finish)
+	return w.hold, w.err
 }
 
 // refusal returns the error for an outcome that refuses an acquire, or nil.

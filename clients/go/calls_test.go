@@ -266,11 +266,11 @@ func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
 		return nil
 	}
 	nextLock := func() error { return other.Do(ctx, name, func(context.Context, *Guard) error { return nil }) }
-	hangInLock := func(_ context.Context, guard *Guard) error { return hang(&guard.hold, nextLock) }
+	hangInLock := func(_ context.Context, guard *Guard) error { return hang(guard.hold, nextLock) }
 	expect(t, one.Do(ctx, name, hangInLock, MaxHold(limit)), ErrLost, "maximum hold")
 	expect(t, one.DoAll(ctx, map[string]Mode{name: Shared, name + "/b": Shared}, hangInLock, MaxHold(limit)), ErrLost, "")
 	expect(t, one.Semaphore(name, 1).WithMaxHold(limit).Do(ctx, func(_ context.Context, permit *Permit) error {
-		return hang(&permit.hold, func() error { return errorOf(other.Semaphore(name, 1).Acquire(ctx)) })
+		return hang(permit.hold, func() error { return errorOf(other.Semaphore(name, 1).Acquire(ctx)) })
 	}), ErrLost, "")
 	job := Job{Name: name + "/job", Period: must(daily().PeriodAt(time.Now()))(t), MaxHold: time.Second}
 	expect(t, errorOf(one.RunJob(ctx, job, func(ctx context.Context, _ Run) error {

@@ -23,6 +23,7 @@ type Client struct {
 	certificates *certificates
 	route        route
 	log          logQueue
+	lineage      lineage
 	// Nil while the client has no session.
 	current atomic.Pointer[session]
 	// Ends when the client is closed.
@@ -52,7 +53,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{config: config, certificates: certificates}
-	c.route.configured = config.Endpoints
+	c.route.configured, c.lineage.lostBlocks = config.Endpoints, map[string][]*hold{}
 	c.context, c.cancel = context.WithCancel(context.Background())
 	if _, err := c.session(ctx); err != nil {
 		// A session that has just been opened holds nothing, so the caller need not wait for its end.
@@ -153,6 +154,9 @@ func (c *Client) open() error {
 		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
 		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
 	}
+	c.lineage.mu.Lock()
+	seen := c.lineage.greatestToken
+	c.lineage.mu.Unlock()
 	var first *instant
 	var opened wire.Opened
 	greet := func(ctx context.Context, conn *wire.Conn) (err error) {
@@ -183,6 +187,9 @@ func (c *Client) open() error {
 	conn, err := c.findPrimary(ctx, search{greet: greet})
 	if err != nil {
 		return err
+	}
+	if opened.Session <= seen {
+		return refuseSmallerTokens(ctx, conn, opened.Session, seen)
 	}
 	s := newSession(c, opened.Session, open.Nonce, lease{length: opened.Lease, start: *first})
 	s.cluster = conn.Cluster

@@ -59,7 +59,15 @@ func (s *session) adoptUsersOfHooks() {
 	}
 }
 
-func isBlock(h *hold) bool { return h.isBlock }
+// isBlock selects running work for which the session still has a lock or permit.
+func isBlock(h *hold) bool {
+	for _, l := range h.locks {
+		if h.hasGrantOf(l) {
+			return h.isBlock
+		}
+	}
+	return h.isBlock && !h.isRetired
+}
 
 // users returns the selected holds that do not belong to a hook.
 func (s *session) users(selects func(*hold) bool) (holds []*hold) {
@@ -118,13 +126,15 @@ func (s *session) stopUsers(limit time.Duration) {
 func (s *session) needsFlush() map[*lock]*grant {
 	used := map[*lock]*grant{}
 	for _, l := range s.locks {
-		if s.config.OnRevoke != nil && l.grant != nil && l.grant.isUsed {
+		if s.config.OnRevoke != nil && l.grant != nil && l.grant.isUsed() {
 			used[l] = l.grant
 		}
 	}
 	for _, h := range s.users(isBlock) {
 		for _, l := range h.locks {
-			delete(used, l)
+			if h.hasGrantOf(l) {
+				delete(used, l)
+			}
 		}
 	}
 	return used

@@ -64,8 +64,8 @@ func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
 	check(t, guard.Release())
-	expect(t, guard.passFences(limited(t), nil, PostgreSQL), ErrReleased, "")
-	equal(t, guard.isSeen.Load(), true)
+	expect(t, errorOf(guard.claims()), ErrReleased, "")
+	equal(t, guard.isSeen, true)
 }
 
 func TestC5CloseInsideWorkWaitsOnlyForOtherWork(t *testing.T) {

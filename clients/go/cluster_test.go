@@ -281,12 +281,12 @@ func untilLocalWaiters(t *testing.T, client *Client, name string, count int) {
 	})
 }
 
-// use acquires and releases a lock, and returns the token.
+// use acquires and releases a lock, and returns the token, which the client does not count as read.
 func use(t *testing.T, client *Client, name string, options ...Option) uint64 {
 	t.Helper()
 	guard := must(client.Acquire(limited(t), name, options...))(t)
 	check(t, guard.Release())
-	return guard.Token()
+	return guard.token
 }
 
 // future is the result of a call in another goroutine.

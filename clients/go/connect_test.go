@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -189,4 +190,40 @@ func TestAClosedClientLeavesNoGoroutine(t *testing.T) {
 	equal(t, untilState(t, client, "lock", 1, 0).Holders[0].Client, strings.Repeat("é", 127))
 	check(t, client.Close())
 	eventually(t, "the end of the goroutines", func() bool { return runtime.NumGoroutine() <= before })
+}
+
+func TestTLSAcceptsAnUnderscoreInTheClusterNameAndNamesAKeyThatDoesNotMatch(t *testing.T) {
+	files := t.TempDir()
+	check(t, exec.Command(serverProgram(), "certs", files, "--name=my_cluster", "--member=1", "--client=app").Run())
+	c := ownCluster(t, 1, func(int) []string {
+		return []string{"--name=my_cluster", "--tls-cert", files + "/member-1.crt", "--tls-key", files + "/member-1.key",
+			"--tls-ca", files + "/ca.crt"}
+	})
+	config := Config{Endpoints: c.endpoints, TLSCluster: "my_cluster",
+		TLSCert: files + "/app.crt", TLSKey: files + "/app.key", TLSCA: files + "/ca.crt"}
+	use(t, c.connect(t, config), "lock")
+	config.TLSKey = files + "/member-1.key"
+	expect(t, errorOf(Connect(limited(t), config)), ErrInvalid, `member-1.key": tls: private key does not match`)
+}
+
+func TestALockOutlastsANewAddressUnderTheMembersName(t *testing.T) {
+	c := ownCluster(t, 1, nil)
+	var address atomic.Value
+	address.Store(c.endpoints[0])
+	resolve := func(ctx context.Context, kind, name string) (net.Conn, error) {
+		if name == "member.test:7101" {
+			name = address.Load().(string)
+		}
+		return new(net.Dialer).DialContext(ctx, kind, name)
+	}
+	client := c.connect(t, Config{Endpoints: []string{"member.test:7101"}, Lease: time.Hour, Dial: resolve})
+	guard := must(client.Acquire(limited(t), "lock"))(t)
+	c.kill(0)
+	// A cluster has ten ports.
+	moved := strings.TrimSuffix(c.endpoints[0], "0") + "9"
+	c.flags = func(int) []string { return []string{"--listen", moved} }
+	check(t, c.start(0))
+	address.Store(moved)
+	use(t, client, "later")
+	check(t, guard.Release())
 }

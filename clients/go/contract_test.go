@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -132,9 +131,7 @@ func TestC4AClientMovesToARestoredClusterOnlyAfterItsLease(t *testing.T) {
 	guard := must(client.Acquire(limited(t), "lock"))(t)
 	watch := client.WatchLock("lock")
 	expectEvents(t, watch, EventState)
-	c.kill(0)
-	check(t, os.RemoveAll(filepath.Join(c.directory, "0")))
-	check(t, c.start(0))
+	c.restore(t, guard.Token())
 	use(t, c.connect(t, Config{}), "ready")
 	expect(t, errorOf(client.Acquire(within(t, 2500*time.Millisecond), "other")), ErrUnavailable, "")
 	check(t, guard.Err())

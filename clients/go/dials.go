@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"context"
+	"errors"
 	"net"
 	"time"
 
@@ -34,6 +35,8 @@ type dial struct {
 	err  error
 	took time.Duration
 }
+
+var errDialExited = errors.New("Config.Dial ended without a result")
 
 // overtaken is the error of a wait that ends because the member at this address has sent a late welcome.
 type overtaken string
@@ -97,8 +100,11 @@ func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 		defer cancel()
 		return c.config.Dial(ctx, network, address)
 	}
-	started := &dial{cancel: cancel, done: make(chan struct{})}
+	started := &dial{cancel: cancel, done: make(chan struct{}), err: errDialExited}
 	go func() {
+		// Config.Dial can end the goroutine (C12).
+		defer signal(d.ended)
+		defer close(started.done)
 		defer cancel()
 		conn, err := wire.Dial(ctx, connect, endpoint, c.certificates.current(c.warn))
 		if err == nil {
@@ -108,8 +114,6 @@ func (d *dials) start(endpoint string, timeout time.Duration) *dial {
 		}
 		// A late welcome measures the member's queue, not the network.
 		started.conn, started.err, started.took = conn, err, shorter(time.Since(began), timeout)
-		close(started.done)
-		signal(d.ended)
 	}()
 	return started
 }

@@ -90,7 +90,7 @@ func (h *hold) claims() ([]fenceRow, error) {
 		return nil, &Error{Name: h.name, Kind: ErrLost, Reason: "the token 0 belongs to no grant"}
 	}
 	if h.permit != nil {
-		return []fenceRow{{h.name, h.permit.user.slot, token, token}}, nil
+		return []fenceRow{{h.name, int(h.permit.slot), token, token}}, nil
 	}
 	rows := make([]fenceRow, len(h.locks))
 	for i, l := range h.locks {

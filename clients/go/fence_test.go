@@ -7,13 +7,14 @@ import (
 )
 
 func TestAFenceRefusesTheTokenZeroBeforeAnyStatement(t *testing.T) {
+	c := commonCluster(t)
 	ctx, cancel := context.WithTimeout(context.Background(), deadline)
 	defer cancel()
-	guard, err := commonCluster(t).connect(t, Config{}).Acquire(ctx, t.Name())
+	guard, err := c.connect(t, Config{}).Acquire(ctx, t.Name())
 	if err != nil {
 		t.Fatal(err)
 	}
-	zero := &Guard{hold{session: guard.session, name: guard.name}}
+	zero := &Guard{&hold{session: guard.session, name: guard.name}}
 	if err := SQL(nil, SQLite, nil).Fenced(ctx, zero, nil); !errors.Is(err, ErrLost) {
 		t.Fatal(err)
 	}

@@ -38,7 +38,7 @@ func (r *Revocation) ValidFor() time.Duration { return r.hold.ValidFor() }
 // flush releases or downgrades the grant, after the hook has succeeded if the grant was used (L17).
 func (l *lock) flush(keepsShared bool) {
 	s := l.session
-	if s.config.OnRevoke == nil || !l.grant.isUsed {
+	if s.config.OnRevoke == nil || !l.grant.isUsed() {
 		l.onFlushed(keepsShared)
 		return
 	}
@@ -99,7 +99,8 @@ func (s *session) runFlush(f flush) {
 		resume()
 		return
 	}
-	h := &hold{name: l.name, token: g.token, locks: []*lock{l}, shared: uint64(g.mode)}
+	h := new(hold)
+	h.add(l, g.mode)
 	l.users++
 	s.begin(h, options{isOfHook: true})
 	revocation := &Revocation{Name: l.name, Token: g.token, Mode: g.mode, KeepsShared: f.keepsShared, hold: h}

@@ -81,11 +81,15 @@ func (q *logQueue) add(line func()) {
 	}
 	if q.done == nil {
 		q.done = make(chan struct{})
-		go func() {
-			for line := q.next(); line != nil; line = q.next() {
-				line()
-			}
-		}()
+		go q.write()
+	}
+}
+
+// write gives each line a goroutine, because Logf can end it, for example with t.Fatal (C12).
+func (q *logQueue) write() {
+	if line := q.next(); line != nil {
+		defer func() { go q.write() }()
+		line()
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -17,6 +16,11 @@ type hold struct {
 	token   uint64
 	locks   []*lock
 	permit  *permit
+	// The grant of each lock.
+	grants []grantUse
+	// Memory of locks and grants, so that a single lock needs no further allocation.
+	firstLock  [1]*lock
+	firstGrant [1]grantUse
 	// Bit i is set if locks[i] is used as a shared lock.
 	shared  uint64
 	caching Caching
@@ -24,16 +28,24 @@ type hold struct {
 	isHook bool
 	// The user is a function that the library calls, so its end is known (C5).
 	isBlock bool
-	// The program has read the token. The mutex does not guard this field.
-	isSeen atomic.Bool
+	// The program has read the token.
+	isSeen bool
+	// A later use had the same grant before that read.
+	isTokenReused bool
+	// The hold does not count as a user of its locks any more.
+	isRetired bool
 	// Monotonic time at which the maximum hold ends, and the timer for it. The timer is nil without one.
 	expires time.Duration
 	expiry  *time.Timer
 
 	// Why the hold is invalid, or nil. It never becomes valid again (L10).
 	err error
-	// Entry in the session's list of holds. Nil when the hold does not count as a user any more.
+	// Entry in the session's list of holds. Nil when the hold is neither a user nor a lost block.
 	entry *list.Element
+	// Nil unless the hold is a lost block. It is closed when that ends.
+	stopped chan struct{}
+	// The program's handle, until it has a finalizer.
+	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
 	promised time.Duration
 	// Made at the first call of Context.
@@ -43,16 +55,11 @@ type hold struct {
 }
 
 // Name returns the name of the lock or semaphore. For a lock set, it is the smallest name.
-func (h *hold) Name() string { return h.name }
-
-// Token returns the fencing token. A later grant has a greater one. Present it to the resource before
-// the first read, as [Guard.Fence] does.
-//
-// By default, an exclusive use that calls Token before its release has a token of its own. With explicit
-// caching, the users of one grant share its token.
-func (h *hold) Token() uint64 {
-	h.isSeen.Store(true)
-	return h.token
+func (h *hold) Name() string {
+	if h == nil {
+		return ""
+	}
+	return h.name
 }
 
 // enter is like session.enter, and also ends the hold if its maximum has passed.
@@ -115,12 +122,8 @@ func (h *hold) ValidFor() time.Duration {
 	return left
 }
 
-// Release ends the use. It waits until the release is written to the connection, for at most 1 s. It does
-// not wait for an answer, a connection or a revoke hook, or if the lock stays cached.
-//
-// It returns an error that matches [ErrLost] if the guard became invalid before. Further calls do nothing
-// and return the same result.
-func (h *hold) Release() error {
+// releaseAndWrite implements [Guard.Release].
+func (h *hold) releaseAndWrite() error {
 	s := h.session
 	h.enter()
 	wasUser := h.entry != nil
@@ -151,14 +154,19 @@ func (h *hold) Release() error {
 
 var errReleased error = &Error{Kind: ErrReleased}
 
-// use starts the use of the lock at this position. The first one gives the hold its name and token.
-func (h *hold) use(position int, l *lock, mode Mode, caching Caching) {
+// use starts the use of a further lock. The first one gives the hold its name and token.
+func (h *hold) use(l *lock, mode Mode, caching Caching) {
 	l.startUse(mode, caching)
-	h.locks[position] = l
-	h.shared |= uint64(mode) << position
-	if position == 0 {
+	h.add(l, mode)
+}
+
+func (h *hold) add(l *lock, mode Mode) {
+	if h.locks == nil {
 		h.name, h.token = l.name, l.grant.token
+		h.locks, h.grants = h.firstLock[:0], h.firstGrant[:0]
 	}
+	h.shared |= uint64(mode) << len(h.locks)
+	h.locks, h.grants = append(h.locks, l), append(h.grants, grantUse{l.grant, l.grant.uses})
 }
 
 func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
@@ -189,27 +197,37 @@ func (h *hold) invalidate(err error) {
 	}
 }
 
-// release stops counting the hold as a user. The caller must settle the session.
+// release ends the hold. The caller must settle the session.
 func (h *hold) release() {
-	s := h.session
 	h.invalidate(errReleased)
+	h.openGate()
+	h.retire()
+}
+
+// retire stops counting an invalid hold as a user. The session forgets it, unless it is a lost block.
+func (h *hold) retire() {
+	s := h.session
 	if h.entry == nil {
+		return
+	}
+	if !h.isRetired {
+		if h.isRetired = true; h.isSeen {
+			h.reserveToken()
+		}
+		for _, l := range h.locks {
+			l.users--
+			l.isExclusive = l.isExclusive && l.users > 0
+			s.onUsed(l)
+		}
+	}
+	s.touched = append(s.touched, h.locks...)
+	if h.stopped != nil {
 		return
 	}
 	s.holds.Remove(h.entry)
 	h.entry = nil
 	if h.expiry != nil {
 		h.expiry.Stop()
-	}
-	for i, l := range h.locks {
-		if g := l.grant; g != nil && h.isSeen.Load() {
-			// C3
-			g.isSeen, g.isSingleUse = true, g.isSingleUse || h.caching == HotCache && h.mode(i) == Exclusive
-		}
-		l.users--
-		l.isExclusive = l.isExclusive && l.users > 0
-		s.onUsed(l)
-		s.touch(l)
 	}
 	if h.permit != nil {
 		h.permit.abandon()
@@ -218,14 +236,14 @@ func (h *hold) release() {
 
 // lose invalidates the selected holds. Their grants serve no further user, and go back when each user
 // has released its hold or its promise has ended (L10, L28). A permit goes back only by its release.
-func (s *session) lose(cause error, reason string, selects func(*hold) bool) {
+func (s *session) lose(reason string, selects func(*hold) bool) {
 	for entry := s.holds.Front(); entry != nil; {
 		h := entry.Value.(*hold)
 		entry = entry.Next()
 		if h.err != nil || !selects(h) {
 			continue
 		}
-		h.lose(cause, reason)
+		h.lose(nil, reason)
 		h.dismiss()
 	}
 }
@@ -244,16 +262,16 @@ func (h *hold) dismiss() {
 	case h.permit != nil:
 		// L34
 	case h.promised <= s.now.mono:
-		h.release()
+		h.retire()
 	default:
-		s.after(h.promised-s.now.mono, h.release)
+		s.after(h.promised-s.now.mono, h.retire)
 	}
 }
 
 // force invalidates holds that an operator has ended. The server blocks their locks for the current
 // lease, so their users get that time to stop (L23).
 func (s *session) force(selects func(*hold) bool) {
-	s.lose(nil, "an operator took it by force", func(h *hold) bool {
+	s.lose("an operator took it by force", func(h *hold) bool {
 		isForced := selects(h)
 		if isForced {
 			h.promised = s.lease.deadline()
@@ -261,8 +279,6 @@ func (s *session) force(selects func(*hold) bool) {
 		return isForced
 	})
 }
-
-func everyHold(*hold) bool { return true }
 
 // cancelAtEnd calls cancel when the hold becomes invalid.
 func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
@@ -274,6 +290,12 @@ func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
 
 // run calls work with a context that ends with ctx or with the hold.
 func (h *hold) run(ctx context.Context, work func(context.Context) error) error {
+	if ctx != context.Background() {
+		// A loss cancels with the mutex, and that calls methods of the parent. They must not be the program's (C12).
+		parent, stop := context.WithCancel(ctx)
+		defer stop()
+		ctx = parent
+	}
 	// Before the mutex, because ctx can be the context of another guard.
 	ctx, cancel := context.WithCancel(ctx)
 	s := h.session
@@ -291,7 +313,7 @@ func (h *hold) run(ctx context.Context, work func(context.Context) error) error 
 
 // do calls work and releases the hold, also after a panic.
 func (h *hold) do(ctx context.Context, work func(context.Context) error) (err error) {
-	defer func() { err = withLoss(ctx, err, h.Release()) }()
+	defer func() { err = withLoss(ctx, err, h.releaseAndWrite()) }()
 	return h.run(ctx, work)
 }
 

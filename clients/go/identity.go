@@ -1,6 +1,7 @@
 package plumeria
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -23,6 +24,21 @@ func (r *route) checkCluster(cluster wire.Cluster) error {
 		}
 	}
 	return nil
+}
+
+// errSmallerTokens marks an error that the library must not retry, because each new session raises the counter.
+var errSmallerTokens = errors.New("the cluster has lost data")
+
+// refuseSmallerTokens closes a new session whose id shows that the cluster would repeat tokens.
+func refuseSmallerTokens(ctx context.Context, conn *wire.Conn, session, seen uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	defer cancel()
+	// The session holds nothing, so it may expire if this call fails.
+	wire.Do(ctx, conn, wire.Close(session))
+	conn.Close(errClosed)
+	return &Error{Kind: ErrUnavailable, also: errSmallerTokens, Reason: fmt.Sprintf("%v: its tokens are at %d, but this "+
+		`client has seen %d; restore the cluster with "lock-server restore", or restart this program`,
+		errSmallerTokens, session, seen)}
 }
 
 // census has the cluster that each address has named in one round over all known addresses. It is nil if

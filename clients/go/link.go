@@ -119,6 +119,7 @@ func (s *session) attach(conn *wire.Conn) *link {
 	defer s.mu.Unlock()
 	k := &link{session: s, conn: conn, queries: make(chan struct{}, 64), fetches: make(chan struct{}, 128)}
 	k.lot, k.suspected = random(time.Second).Seconds(), make(chan struct{}, 1)
+	s.onToken(s.id)
 	if s.ended == nil {
 		// Many clients arrive together after a failover, and their questions can wait.
 		k.patientUntil = s.now.mono + 2*s.pace.spread
@@ -286,6 +287,9 @@ func (k *link) keepAlive() {
 		}
 		if renewed.Session == s.id && renewed.Stamp == stamp {
 			s.renew(sent)
+			if !renewed.HasMore {
+				s.endRevokes(sent.mono)
+			}
 		}
 		k.onWaitsVersion(renewed.WaitsVersion)
 		k.hasServed, s.pace.silences = true, 0

@@ -74,8 +74,8 @@ type grant struct {
 	mode  Mode
 	// Number of the request that asked for it.
 	acquire uint64
-	// A user has had the grant, so it may need a flush.
-	isUsed bool
+	// Number of uses so far. After the first one, the grant may need a flush.
+	uses uint64
 	// The grant is released when it has no user any more (L27).
 	isSingleUse bool
 	// The program has read the token (C3).
@@ -102,7 +102,11 @@ type grant struct {
 	lastWaiter  uint64
 	startsLeft  int
 	startsUntil time.Duration
+	// Monotonic time at which the server last confirmed the demand.
+	demanded time.Duration
 }
+
+func (g *grant) isUsed() bool { return g.uses > 0 }
 
 type demand uint8
 
@@ -145,6 +149,7 @@ func (l *lock) settle() {
 	}
 	if l.grant == nil {
 		s.cache.remove(l)
+		delete(s.yielding, l)
 	}
 	_, due := l.nextStep()
 	s.outbox.setDue(&l.ticket, due)
@@ -192,6 +197,7 @@ func (l *lock) onForced(token uint64) {
 		return
 	}
 	l.forced = token
+	l.forceLostBlocks(token)
 	if l.grant != nil && l.grant.token <= token {
 		l.session.force(func(h *hold) bool { return h.uses(l) })
 	}
@@ -230,6 +236,7 @@ func (l *lock) takeNotices() {
 
 func (l *lock) onGranted(asked place, token uint64, othersWaiting bool) {
 	l.place, l.grant = place{}, &grant{token: token, mode: asked.mode, acquire: asked.number}
+	l.session.onToken(token)
 	if othersWaiting {
 		l.yield(demandRelease)
 	}
@@ -241,9 +248,23 @@ func (l *lock) yield(wanted demand) {
 	if g.demand == demandNothing {
 		g.lastWaiter, g.startsLeft, g.startsUntil = s.waiters, yieldStartsMax, s.now.mono+yieldTime
 	}
-	if wanted > g.demand {
-		g.demand = wanted
+	if wanted >= g.demand {
+		g.demand, g.demanded, s.yielding[l] = wanted, s.now.mono, struct{}{}
 	}
+}
+
+// endRevokes lets readers join again if the session that demanded their lock has given up. It takes the
+// monotonic time at which a renewal was sent whose answer has listed all revokes that are still due.
+func (s *session) endRevokes(sent time.Duration) {
+	for l := range s.yielding {
+		if g := l.grant; g == nil || g.demand == demandNothing {
+			delete(s.yielding, l)
+		} else if g.demanded < sent && l.users > 0 && l.admits(Shared, HotCache) {
+			g.demand = demandNothing
+			s.touch(l)
+		}
+	}
+	s.settle()
 }
 
 // admits reports whether the grant and its users allow a further user.
@@ -258,7 +279,7 @@ func (l *lock) admits(mode Mode, caching Caching) bool {
 		// C3
 		return false
 	default:
-		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleUse && g.isUsed)
+		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleUse && g.isUsed())
 	}
 }
 
@@ -270,7 +291,8 @@ func (l *lock) isUsedAgainst(mode Mode) bool {
 func (l *lock) startUse(mode Mode, caching Caching) {
 	g := l.grant
 	l.users++
-	l.isExclusive, g.isUsed = mode == Exclusive, true
+	l.isExclusive = mode == Exclusive
+	g.uses++
 	g.startsLeft--
 	g.isSingleUse = g.isSingleUse || caching == NeverCache
 	g.isExplicit = g.isExplicit || caching.isExplicit()
@@ -284,7 +306,7 @@ func (l *lock) serve() {
 	g := l.grant
 	for w := l.front(); w != nil && w.canStart(); w = l.front() {
 		hasTurn := w.arrival <= g.lastWaiter && g.startsLeft > 0 && l.session.now.mono < g.startsUntil
-		if g.demand != demandNothing && g.isUsed && !hasTurn {
+		if g.demand != demandNothing && g.isUsed() && !hasTurn {
 			return
 		}
 		w.start()
@@ -294,13 +316,13 @@ func (l *lock) serve() {
 // giveBack begins to release or downgrade the grant if that is due.
 func (l *lock) giveBack() {
 	g, w := l.grant, l.front()
-	if l.isFlushing || g.mustDowngrade || w != nil && l.isAssembling(w) {
+	if l.isFlushing || g.mustDowngrade || l.isKept() || w != nil && l.isAssembling(w) {
 		return
 	}
 	// A session never waits for a lock that it holds (L15, L19).
 	needsNewGrant := w != nil && (w.isSet() || w.wants[0].mode == Exclusive)
 	switch {
-	case l.users == 0 && (g.isSpent || g.isSingleUse || !g.isUsed || g.demand == demandRelease || needsNewGrant):
+	case l.users == 0 && (g.isSpent || g.isSingleUse || !g.isUsed() || g.demand == demandRelease || needsNewGrant):
 		g.isSpent = true
 		l.flush(false)
 	case g.demand == demandShare && !l.isExclusive && !g.isSpent && !needsNewGrant:

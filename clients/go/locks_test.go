@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -233,4 +234,51 @@ func TestL28CloseWaitsForAGuardThatHasReportedATime(t *testing.T) {
 	guard.Release()
 	must(closing.get())(t)
 	must(waiting.get())(t)
+}
+
+func TestReadersJoinAgainOnlyAfterTheWriterHasGivenUp(t *testing.T) {
+	c, name := commonCluster(t), t.Name()
+	one, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
+	renew := func() {
+		until(t, "a connection", one, func(s *session) bool {
+			if s.link != nil {
+				s.link.keepAlive()
+			}
+			return s.link != nil
+		})
+		until(t, "the renewal", one, func(s *session) bool { return s.link != nil && len(s.link.keepAlives) == 0 })
+	}
+	long := must(one.Acquire(limited(t), name, Shared))(t)
+	ctx, giveUp := context.WithCancel(limited(t))
+	defer giveUp()
+	doing(ctx, other, name)
+	until(t, "the revoke", one, func(s *session) bool { return len(s.yielding) == 1 })
+	reader := acquiring(t, one, name, Shared)
+	renew()
+	reader.isPendingFor(t, quietTime)
+	giveUp()
+	untilState(t, other, name, 1, 0)
+	renew()
+	equal(t, must(reader.get())(t).Token(), long.Token())
+}
+
+func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
+	var log lines
+	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, Logf: log.logf}), t.Name()
+	defer must(client.Acquire(limited(t), name+"/deferred"))(t).Release()
+	released := must(client.Acquire(limited(t), name+"/released"))(t)
+	until(t, "the finalizer", client, func(*session) bool { return released.handle == nil })
+	check(t, released.Release())
+	must(client.Acquire(limited(t), name+"/lock"))(t)
+	must(client.Semaphore(name+"/permit", 1).Acquire(limited(t)))(t)
+	warnings := func(text string) int {
+		time.Sleep(50 * time.Millisecond)
+		runtime.GC()
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		return strings.Count(log.text, `dropped "`+name+text)
+	}
+	eventually(t, "the warnings", func() bool { return warnings("/lock")+warnings("/permit") == 2 })
+	equal(t, warnings(""), 2)
+	untilState(t, client, name+"/lock", 1, 0)
 }

@@ -172,7 +172,7 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 		return nil, err
 	}
 	period, retries := r.job.Period, r.job.RetryAfterFailure
-	answer, err := ask(ctx, &r.guard.hold, wire.BeginRun(r.write, period.Start, period.End, r.started, retries))
+	answer, err := ask(ctx, r.guard.hold, wire.BeginRun(r.write, period.Start, period.End, r.started, retries))
 	if r.isOpen = answer != nil; err == nil && !r.isOpen {
 		answer, err = r.mark(ctx, retries)
 	}
@@ -214,12 +214,12 @@ func (r *runRecord) report(hasSucceeded bool) bool {
 		ctx = context.Background()
 	}
 	ended := time.Unix(0, int64(r.guard.session.config.clock().wall))
-	isStored, err := ask(ctx, &r.guard.hold, wire.EndRun(r.write, hasSucceeded, ended))
+	isStored, err := ask(ctx, r.guard.hold, wire.EndRun(r.write, hasSucceeded, ended))
 	return err == nil && isStored
 }
 
 func (r *runRecord) mark(ctx context.Context, onlyChecks bool) (*wire.Written, error) {
 	period := r.job.Period
-	answer, err := ask(ctx, &r.guard.hold, wire.SetMark(r.write, period.Start, period.End, r.started, onlyChecks))
+	answer, err := ask(ctx, r.guard.hold, wire.SetMark(r.write, period.Start, period.End, r.started, onlyChecks))
 	return &answer, err
 }

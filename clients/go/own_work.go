@@ -19,16 +19,29 @@ func callWork(h *hold, ctx context.Context, work func(context.Context) error) er
 	return err
 }
 
+// ownStack is the stack trace of the calling goroutine. Its first use reads it.
+type ownStack struct{ trace string }
+
+// runs reports whether the caller is inside the work of this hold. The trace of a deep stack omits frames.
+func (o *ownStack) runs(h *hold) bool {
+	if o.trace == "" {
+		o.trace = string(debug.Stack())
+	}
+	function := runtime.FuncForPC(reflect.ValueOf(callWork).Pointer()).Name()
+	return strings.Contains(o.trace, fmt.Sprintf("\n%s(%p, ", function, h))
+}
+
 // stopOwnWork makes bare guards of the blocks that run on the calling goroutine, because a close cannot
 // wait for its own caller (C5). If the trace omits a frame, the close waits for that block as for any other.
 func (s *session) stopOwnWork() {
-	trace, function := string(debug.Stack()), runtime.FuncForPC(reflect.ValueOf(callWork).Pointer()).Name()
+	var stack ownStack
 	s.enter()
 	defer s.mu.Unlock()
 	for _, h := range s.users(isBlock) {
-		if strings.Contains(trace, fmt.Sprintf("\n%s(%p, ", function, h)) {
+		if stack.runs(h) {
 			h.isBlock = false
 			if h.err != nil {
+				h.openGate()
 				h.dismiss()
 			}
 		}

@@ -22,7 +22,6 @@ type permit struct {
 	Semaphore
 	wait
 	options options
-	user    *Permit
 
 	// Number of the acquire, or 0 if the server has nothing of this permit.
 	number uint64
@@ -77,12 +76,13 @@ func (p *permit) abandon() {
 
 func (p *permit) settle() {
 	s := p.session
+	s.onToken(p.token)
 	if p.isPending || s.ended != nil {
 		return
 	}
 	if p.token != 0 && !p.mustRelease && s.isLive && p.end(nil) {
-		p.user = &Permit{hold{name: p.name, token: p.token, permit: p}, int(p.slot)}
-		s.begin(&p.user.hold, p.options)
+		p.hold = &hold{name: p.name, token: p.token, permit: p}
+		s.begin(p.hold, p.options)
 	}
 	if p.isOver && p.number == 0 {
 		delete(s.permits.all, p)
@@ -175,7 +175,7 @@ func (s *session) onPermitNotice(notice wire.Notice) {
 		return
 	case notice.Kind == wire.NoticePermitGranted:
 		p.token, p.slot = notice.Token, notice.Slot
-	case p.user != nil:
+	case p.hold != nil:
 		s.force(func(h *hold) bool { return h.permit == p })
 	default:
 		p.mustRelease = true

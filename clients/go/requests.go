@@ -85,7 +85,7 @@ func (l *lock) acquireAll() *request {
 			l.session.touch(want.lock)
 		}
 		if err := refusalIn(w.wants[0].lock.name, outcome); err != nil {
-			w.finish(nil, err)
+			w.finish(err)
 		}
 		l.session.settle()
 	})
@@ -129,7 +129,7 @@ func (l *lock) onAcquire(asked place, outcome wire.Outcome) {
 func (l *lock) refuseWaiters(outcome wire.Outcome) {
 	if err := refusalIn(l.name, outcome); err != nil {
 		for w := l.front(); w != nil; w = l.front() {
-			w.finish(nil, err)
+			w.finish(err)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func (m Semaphore) WithMaxHold(maxHold time.Duration) Semaphore {
 // Permit is the use of a semaphore. It ends like a [Guard], and each permit has a token of its own.
 // A lost permit counts until it is released or its session ends.
 type Permit struct {
-	hold
+	*hold
 	slot int
 }
 
@@ -92,8 +92,12 @@ func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
 		}
 		p := &permit{session: s, Semaphore: m, options: o, wait: newWait(o.isTry)}
 		p.join()
-		p.finish(s.await(ctx, m.name, &p.wait, func() bool { return p.wasQueued }))
-		return p.user, p.err
+		if s.await(ctx, m.name, &p.wait, func() bool { return p.wasQueued }, p.finish); p.err != nil {
+			return nil, p.err
+		}
+		own := &Permit{p.hold, int(p.slot)}
+		own.handOut(own)
+		return own, nil
 	})
 }
 

@@ -23,7 +23,7 @@ type session struct {
 	context context.Context
 	cancel  context.CancelFunc
 
-	mu sync.Mutex
+	*lineage
 	// Signals each step of the session while it closes.
 	stepped sync.Cond
 	// The clocks when the mutex was locked.
@@ -40,10 +40,12 @@ type session struct {
 
 	locks   map[string]*lock
 	permits permits
-	// Holds that count as users. The values are of type *hold.
+	// Holds that count as users, and lost blocks. The values are of type *hold.
 	holds list.List
 	// Number of waiters so far, and of values and marks.
 	waiters, writes uint64
+	// Locks whose grants other sessions have demanded.
+	yielding map[*lock]struct{}
 	// Locks whose facts have changed.
 	touched []*lock
 	cache   cache
@@ -73,13 +75,30 @@ type session struct {
 	pace   pace
 }
 
+// lineage has what the successive sessions of one client share.
+type lineage struct {
+	// The mutex of each session.
+	mu sync.Mutex
+	// Lost blocks by the name of each of their locks (C11).
+	lostBlocks map[string][]*hold
+	// Greatest token or session id so far. The cluster takes both from one counter.
+	greatestToken uint64
+}
+
+func (l *lineage) onToken(token uint64) {
+	if token > l.greatestToken {
+		l.greatestToken = token
+	}
+}
+
 func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session {
-	s := &session{client: c, config: &c.config, id: id, nonce: nonce, lease: opened, isLive: true}
+	s := &session{client: c, config: &c.config, lineage: &c.lineage, id: id, nonce: nonce, lease: opened, isLive: true}
 	s.context, s.cancel = context.WithCancel(context.Background())
 	// The first link starts the timer.
 	s.timer = time.AfterFunc(math.MaxInt64, s.onTimer)
 	s.stepped.L, s.outbox.session = &s.mu, s
 	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
+	s.yielding = map[*lock]struct{}{}
 	s.cache.winners, s.cache.score = map[string]struct{}{}, 1
 	return s
 }
@@ -98,11 +117,8 @@ func (s *session) onEntered() {
 	}
 	if s.isLive && s.lease.left(s.now) == 0 {
 		s.isLive, s.pace.lastKeepAlive = false, 0
-		s.lose(nil, "the lease ran out before a primary renewed it", func(h *hold) bool {
-			// After a step of the time of day, users get the rest of the lease to stop.
-			h.promised = longer(h.promised, s.lease.deadline())
-			return true
-		})
+		// After a step of the time of day, users get the rest of the lease to stop.
+		s.loseAll("the lease ran out before a primary renewed it", s.lease.deadline())
 		s.settle()
 		s.client.warn("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
 	}
@@ -207,7 +223,7 @@ func (s *session) refuseUsers(err error) {
 		for entry := l.waiters.Front(); entry != nil; {
 			w := entry.Value.(*waiter)
 			if entry = entry.Next(); s.refuses(w.options) {
-				w.finish(nil, err)
+				w.finish(err)
 			}
 		}
 	}
@@ -230,8 +246,8 @@ func (s *session) end(cause error) {
 	isLoss := cause == errSessionGone && s.refusesUsers == nil
 	s.ended, s.isLive, s.refusesHooks = cause, false, true
 	s.client.current.CompareAndSwap(s, nil)
+	s.loseAll(cause.Error(), 0)
 	s.refuseUsers(cause)
-	s.lose(nil, cause.Error(), everyHold)
 	s.settle()
 	s.cancel()
 	s.isResting = false

@@ -17,6 +17,7 @@ func (s *session) keepTime() {
 	if s.link != nil {
 		s.link.onTime()
 	}
+	s.watchHandles()
 	s.evictIdle()
 	s.cache.heat.onTime(s.now.mono)
 	s.settle()
@@ -44,7 +45,7 @@ func (s *session) rest() time.Duration {
 	if s.refusesUsers != nil {
 		return 0
 	}
-	now, rest := s.now.mono, s.lease.length/10
+	now, rest := s.now.mono, s.lease.length/5
 	if oldest := s.cache.explicit.Front(); oldest != nil {
 		rest = shorter(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
 	}

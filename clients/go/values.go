@@ -25,7 +25,7 @@ func (g *Guard) Publish(ctx context.Context, value string) error {
 	if err != nil {
 		return err
 	}
-	answer, err := ask(ctx, &g.hold, wire.Publish(write, value))
+	answer, err := ask(ctx, g.hold, wire.Publish(write, value))
 	if err != nil {
 		return err
 	}

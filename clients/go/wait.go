@@ -18,7 +18,9 @@ type wait struct {
 	// Receives a value when the lock is known to be in use. Nil unless this is a try.
 	inUse  chan struct{}
 	isOver bool
-	err    error
+	// The result: one of the two is set when the wait is over.
+	hold *hold
+	err  error
 }
 
 func newWait(isTry bool) wait {
@@ -47,12 +49,23 @@ func (w *wait) end(err error) bool {
 	return true
 }
 
-// await unlocks the session while it waits. If the wait is not over afterwards, it returns the reason
-// to give up. That is "in use" only if a server or a local user has said so (L18, C6).
-func (s *session) await(ctx context.Context, name string, w *wait, hasSeenUse func() bool) error {
+// await unlocks the session while it waits. Afterwards the wait is over, and finish has left the queues.
+func (s *session) await(ctx context.Context, name string, w *wait, hasSeenUse func() bool, finish func(error)) {
+	reason := errInterrupted
 	s.waiting++
-	ended := s.block(ctx, w)
-	s.waiting--
+	// A method of ctx can panic or end the goroutine. The caller then gets nothing (C12).
+	defer func() {
+		s.waiting--
+		if finish(reason); reason == errInterrupted && w.hold != nil {
+			w.hold.release()
+		}
+		s.settle()
+	}()
+	reason = s.reasonToGiveUp(name, w, hasSeenUse, s.block(ctx, w))
+}
+
+// reasonToGiveUp takes the result of block. It reports "in use" only if a server or a local user has said so (L18, C6).
+func (s *session) reasonToGiveUp(name string, w *wait, hasSeenUse func() bool, ended error) error {
 	switch {
 	case w.isOver:
 		return nil

@@ -21,8 +21,9 @@ type waiter struct {
 	arrived time.Duration
 	// Number of the request for the whole set, or 0.
 	number uint64
+	// Whether the waiter may start beside a lost block (C11).
+	mayPass bool
 	wait
-	guard *Guard
 }
 
 type want struct {
@@ -89,23 +90,22 @@ func (w *waiter) canStart() bool {
 }
 
 func (w *waiter) start() {
-	guard := &Guard{hold{locks: make([]*lock, len(w.wants))}}
-	for i, want := range w.wants {
-		if g := want.lock.grant; !g.isUsed {
+	w.hold = new(hold)
+	for _, want := range w.wants {
+		if g := want.lock.grant; !g.isUsed() {
 			g.waited = w.session.now.mono - w.arrived
 		}
-		guard.use(i, want.lock, want.mode, w.options.caching)
+		w.hold.use(want.lock, want.mode, w.options.caching)
 	}
-	w.session.begin(&guard.hold, w.options)
-	w.finish(guard, nil)
+	w.session.begin(w.hold, w.options)
+	w.finish(nil)
 }
 
 // finish answers the waiter, unless it has an answer. The caller must settle the session.
-func (w *waiter) finish(guard *Guard, err error) {
+func (w *waiter) finish(err error) {
 	if !w.end(err) {
 		return
 	}
-	w.guard = guard
 	for _, want := range w.wants {
 		want.lock.waiters.Remove(want.entry)
 		if w.inUse != nil {

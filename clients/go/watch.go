@@ -227,7 +227,7 @@ func (w *Watch) ask(ctx context.Context, from *position) watchAnswer {
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return watchAnswer{position: from, isCancelled: true}
-		case errors.Is(err, ErrUnavailable):
+		case errors.Is(err, ErrUnavailable) && !errors.Is(err, errSmallerTokens):
 		case err != nil || answer.position != nil:
 			answer.err = err
 			return answer

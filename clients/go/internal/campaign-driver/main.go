@@ -144,6 +144,14 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 		return "", d.useAndDie(arguments[0], number(arguments[1]))
 	case "block":
 		return "", d.block(id, arguments[0], milliseconds(arguments[1]))
+	case "enter":
+		return "", d.enter(id, arguments)
+	case "nest":
+		return d.nest(id)
+	case "late":
+		return d.readLate(arguments[0], number(arguments[1]))
+	case "throw":
+		return d.throw(arguments[0])
 	case "watch":
 		return d.watch(arguments[0], arguments[1] == "exact")
 	case "state":

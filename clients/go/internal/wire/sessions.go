@@ -154,9 +154,11 @@ func Attach(session uint64, nonce Uint128) Call[bool] {
 type Renewed struct {
 	Session uint64
 	// If it is not nil, the lease was not renewed.
-	Refusal   *Refusal
-	Stamp     uint64
-	Notices   []Notice
+	Refusal *Refusal
+	Stamp   uint64
+	Notices []Notice
+	// Whether further notices are due that did not fit into this answer.
+	HasMore   bool
 	Spread    time.Duration
 	IsCrowded bool
 	// Changes with the answer to ListWaits. It can be nil.
@@ -176,7 +178,7 @@ func Renew(session, stamp, floor uint64) Call[Renewed] {
 		if r.Session = d.uint(); d.bool() {
 			r.Refusal = readRefusal(d)
 		} else {
-			r.Stamp, r.Notices, _ = d.uint(), list(d, readNotice), d.bool()
+			r.Stamp, r.Notices, r.HasMore = d.uint(), list(d, readNotice), d.bool()
 		}
 		r.Spread, r.IsCrowded = d.milliseconds(), d.bool()
 		return r

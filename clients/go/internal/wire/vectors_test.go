@@ -82,7 +82,7 @@ var answers = map[string]any{
 	"attach":       true,
 	"attach/ended": false,
 	"renew": Renewed{Session: session, Stamp: 9, Notices: []Notice{{Kind: NoticeForced, Name: "a", Token: token}},
-		Spread: 1500 * time.Millisecond, IsCrowded: true},
+		HasMore: true, Spread: 1500 * time.Millisecond, IsCrowded: true},
 	"renew/ended":         Renewed{Session: session, Refusal: &Refusal{Kind: RefusedSessionGone}},
 	"close":               struct{}{},
 	"close/not_primary":   Refusal{RefusedNotPrimary, "10.0.0.2:7101"},

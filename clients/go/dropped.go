@@ -1,0 +1,52 @@
+package plumeria
+
+import "runtime"
+
+// handle is the Guard or Permit through which the program can release a hold.
+type handle interface{ warnIfHeld() }
+
+// handOut notes the handle of a hold that the program must release itself. A finalizer would slow down each
+// use of a cached lock, so only a handle that is still held at the next step of the timer gets one.
+func (h *hold) handOut(own handle) {
+	if !h.isBlock && h.entry != nil {
+		h.handle = own
+		h.session.holds.MoveToFront(h.entry)
+	}
+}
+
+// watchHandles leaves the new handles to the garbage collector. Their holds are first in the session's list.
+func (s *session) watchHandles() {
+	for entry := s.holds.Front(); entry != nil && entry.Value.(*hold).handle != nil; entry = entry.Next() {
+		h := entry.Value.(*hold)
+		runtime.SetFinalizer(h.handle, handle.warnIfHeld)
+		h.handle = nil
+	}
+}
+
+// warnIfHeld does not release the hold, because the program may still rely on it.
+func (h *hold) warnIfHeld() {
+	s := h.session
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if h.entry != nil && h.expiry == nil && s.ended == nil {
+		s.client.warn("plumeria: the program has dropped %q without a release, so it stays taken until the client closes",
+			h.name)
+	}
+}
+
+// Release ends the use. It waits until the release is written to the connection, for at most 1 s. It does
+// not wait for an answer, a connection or a revoke hook, or if the lock stays cached.
+//
+// It returns an error that matches [ErrLost] if the guard became invalid before. Further calls do nothing
+// and return the same result.
+func (g *Guard) Release() error {
+	// With a method of hold, a deferred Release would not keep the guard reachable.
+	defer runtime.KeepAlive(g)
+	return g.releaseAndWrite()
+}
+
+// Release is like [Guard.Release].
+func (p *Permit) Release() error {
+	defer runtime.KeepAlive(p)
+	return p.releaseAndWrite()
+}

@@ -1,0 +1,172 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// A lost block is work that still runs after its lease or session has ended (C11). Two invariants apply:
+//
+//   - The session keeps the block's grant while the lock has no local waiter.
+//   - Only waiters that may pass the block are in the lock's queue. All others wait outside, at a gate.
+//
+// A bare acquire and a nested block may pass, because the lost block can be waiting for them.
+
+// gate has the state of one call that lost blocks can delay. It outlasts a session.
+type gate struct {
+	// Whether the call has met a lost block.
+	isMet bool
+	// Monotonic time from which the call may pass. Go cannot tell whether work waits for another goroutine.
+	opens time.Duration
+	// Whether the call already conflicted with the block before the loss. Then the block does not wait for it.
+	isUnrelated bool
+	mayPass     bool
+}
+
+// These errors send a waiter from the queue to the gate.
+var (
+	errBehindLostBlock  = errors.New("a lost block has the grant")
+	errAgainstLostBlock = errors.New("a lost block has the lock in a conflicting mode")
+)
+
+const lostBlockReason = "in use by a block of this client that has lost the lock and still runs"
+
+// loseAll invalidates all holds at the end of the lease or session. Their users can rely on the grants until
+// the monotonic time promised.
+func (s *session) loseAll(reason string, promised time.Duration) {
+	s.lose(reason, func(h *hold) bool {
+		h.promised = longer(h.promised, promised)
+		if h.isBlock && h.permit == nil {
+			h.closeGate()
+		}
+		return true
+	})
+}
+
+// closeGate makes the hold a lost block.
+func (h *hold) closeGate() {
+	lost := h.session.lostBlocks
+	h.stopped = make(chan struct{})
+	for _, l := range h.locks {
+		lost[l.name] = append(lost[l.name], h)
+		for entry := l.waiters.Front(); entry != nil; {
+			w := entry.Value.(*waiter)
+			if entry = entry.Next(); w.mayPass {
+				continue
+			}
+			cause := errBehindLostBlock
+			for _, want := range w.wants {
+				if h.conflictsWith(wantedLock{want.lock.name, want.mode}) {
+					cause = errAgainstLostBlock
+				}
+			}
+			w.finish(cause)
+		}
+	}
+}
+
+// openGate ends the hold's time as a lost block, if it is one. The caller must retire or dismiss the hold.
+func (h *hold) openGate() {
+	if h.stopped == nil {
+		return
+	}
+	close(h.stopped)
+	h.stopped = nil
+	lost := h.session.lostBlocks
+	for _, l := range h.locks {
+		if lost[l.name] = without(lost[l.name], h); len(lost[l.name]) == 0 {
+			delete(lost, l.name)
+		}
+	}
+}
+
+func (h *hold) conflictsWith(wanted wantedLock) bool {
+	for i, l := range h.locks {
+		if l.name == wanted.name {
+			return wanted.mode == Exclusive || h.mode(i) == Exclusive
+		}
+	}
+	return false
+}
+
+// hasGrantOf reports whether the hold has used the current grant of this lock, which can be nil.
+func (h *hold) hasGrantOf(l *lock) bool {
+	return h.uses(l) && l.grant != nil && l.grant.token == h.token
+}
+
+// isKept reports whether the grant must stay for a lost block.
+func (l *lock) isKept() bool {
+	for _, h := range l.session.lostBlocks[l.name] {
+		if h.hasGrantOf(l) {
+			return l.waiters.Len() == 0
+		}
+	}
+	return false
+}
+
+// forceLostBlocks ends the lost blocks of a grant that an operator took.
+func (l *lock) forceLostBlocks(token uint64) {
+	for _, h := range append([]*hold(nil), l.session.lostBlocks[l.name]...) {
+		if h.session == l.session && h.token == token {
+			h.openGate()
+			h.dismiss()
+		}
+	}
+}
+
+// lostBlockBefore returns a lost block for which the caller must wait, and the name of the lock, or nil.
+func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, name string) {
+	if g.mayPass {
+		return nil, ""
+	}
+	var stack ownStack
+	for _, one := range wanted {
+		for _, h := range s.lostBlocks[one.name] {
+			if !g.isMet && stack.runs(h) {
+				g.mayPass = true
+				return nil, ""
+			}
+			if h.conflictsWith(one) || h.hasGrantOf(s.locks[one.name]) {
+				blocker, name = h, one.name
+			}
+		}
+	}
+	return blocker, name
+}
+
+// awaitLostBlock unlocks the session while it waits. If it returns nil, the caller must check everything again.
+func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o options, g *gate) error {
+	if !g.isMet {
+		g.isMet, g.opens = true, s.now.mono+s.lease.length
+		s.client.warn("plumeria: %q is %s", name, lostBlockReason)
+	}
+	if o.isTry {
+		return &Error{Name: name, Kind: ErrInUse, Reason: "it is " + lostBlockReason}
+	}
+	var opened <-chan time.Time
+	if !g.isUnrelated {
+		timer := time.NewTimer(g.opens - s.now.mono)
+		defer timer.Stop()
+		opened = timer.C
+	}
+	var closing <-chan struct{}
+	if !o.isOfHook {
+		closing = s.client.context.Done()
+	}
+	stopped := h.stopped
+	s.mu.Unlock()
+	defer s.enter()
+	select {
+	case <-stopped:
+	case <-s.context.Done():
+	case <-opened:
+		g.mayPass = true
+		s.client.warn("plumeria: a call has waited a lease for the lost block of %q, and takes the lock beside it", name)
+	case <-closing:
+		return errClosed
+	case <-ctx.Done():
+		return &Error{Name: name, Kind: ctx.Err(), Reason: "it is " + lostBlockReason}
+	}
+	return nil
+}

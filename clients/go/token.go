@@ -1,0 +1,56 @@
+package plumeria
+
+// grantUse identifies one of the uses that a grant has served.
+type grantUse struct {
+	grant *grant
+	// The value of grant.uses at the start of this use.
+	number uint64
+}
+
+// Token returns the fencing token. A later grant has a greater one. Present it to the resource before
+// the first read, as [Guard.Fence] does.
+//
+// By default, an exclusive use never shares its token with a later use. Call Token before the release: if the
+// first call comes after a later use has had the same grant, Token returns 0, which each fence refuses.
+// With explicit caching, the users of one grant share its token.
+func (h *hold) Token() uint64 {
+	// Tests of a program can use the zero value of a Guard.
+	if h == nil {
+		return 0
+	}
+	h.session.mu.Lock()
+	defer h.session.mu.Unlock()
+	if !h.isSeen && h.isRetired && h.caching == HotCache {
+		h.readTokenLate()
+	}
+	if h.isSeen = true; h.isTokenReused {
+		return 0
+	}
+	return h.token
+}
+
+// readTokenLate handles a first read after the end of the use (C3).
+func (h *hold) readTokenLate() {
+	s, isExclusive := h.session, false
+	for i, use := range h.grants {
+		if h.mode(i) == Exclusive {
+			isExclusive, h.isTokenReused = true, h.isTokenReused || use.grant.uses != use.number
+		}
+	}
+	if h.isTokenReused {
+		s.client.warn("plumeria: the token of %q was first read after its use had ended, and a later use had the same "+
+			"grant; it gets token 0, which each fence refuses; read the token before the release", h.name)
+	} else if isExclusive {
+		s.onEntered()
+		h.reserveToken()
+		s.settle(h.locks...)
+	}
+}
+
+// reserveToken keeps the hold's grants from later uses that must not share its token (C3).
+func (h *hold) reserveToken() {
+	for i, use := range h.grants {
+		g := use.grant
+		g.isSeen, g.isSingleUse = true, g.isSingleUse || h.caching == HotCache && h.mode(i) == Exclusive
+	}
+}
