@@ -31,9 +31,15 @@ const SUITES_AT_ONCE: usize = 4;
 /// The variable `PATH`, with this program as `lock-server` and `lockctl`.
 static PATH: LazyLock<OsString> = LazyLock::new(|| {
     let bin = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
-    empty_folder(&bin).expect("a folder for the programs");
+    fs::create_dir_all(&bin).expect("a folder for the programs");
     for name in ["lock-server", "lockctl"] {
-        fs::hard_link(this_program(), bin.join(name)).expect("a link to this program");
+        // Another run of this program may use the link, so it must never be missing.
+        let new = bin.join(format!("{name}.{}", std::process::id()));
+        fs::hard_link(this_program(), &new)
+            .and_then(|()| fs::rename(&new, bin.join(name)))
+            .expect("a link to this program");
+        // A rename does nothing if both names are links to one file.
+        drop(fs::remove_file(new));
     }
     let inherited = env::var_os("PATH").unwrap_or_default();
     env::join_paths([bin].into_iter().chain(env::split_paths(&inherited))).expect("no folder has a colon")
