@@ -1,5 +1,5 @@
-//! The parts of the client that a simulator or a load generator needs. **Not the API of programs**: it may change with
-//! any version.
+//! The parts of the client that a library, a simulator or a load generator needs. **Not the API of programs**: it may
+//! change with any version.
 //!
 //! [`Opening`] and [`Route`] open a session. [`SimulatedClient`] then runs the client on one
 //! thread, with a clock that its owner sets.
@@ -15,13 +15,33 @@ pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
 pub use crate::shell::connection::clerk::ClerkThread;
+pub use crate::shell::drop_wait::set_drop_wait;
+pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
+pub use crate::shell::locks::receipt::Receipt;
 pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use wire::route::Route;
+
+use crate::{FencingToken, LockClient};
 
 /// Lets the client's clerk run on this thread. The client still has a connection of its own.
 #[must_use]
 pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Builder {
     builder.thread = Some(thread.clone());
     builder
+}
+
+/// The lock with this name, if blocks run under it.
+pub fn blocked_lock(client: &LockClient, name: &str) -> Option<BlockedLock> {
+    client.shared().table.find(name).and_then(BlockedLock::of)
+}
+
+/// All locks under which blocks run.
+pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
+    client.shared().table.locals().into_iter().filter_map(BlockedLock::of).collect()
+}
+
+/// Like [`Receipt::claim`], for a library that counts the uses itself. Returns false if the grant is in use.
+pub fn end_grant(client: &LockClient, name: &str, token: FencingToken) -> bool {
+    client.shared().table.find(name).is_none_or(|local| local.end_grant(token, || true))
 }

@@ -98,7 +98,7 @@ impl LockClient {
         LockClient { handle: Arc::clone(&self.handle), cache_mode }
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }
 

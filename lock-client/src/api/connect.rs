@@ -206,7 +206,7 @@ impl Builder {
     ///
     /// A client believes no server of another cluster. It moves only if its leases have ended, no known
     /// address answers for its cluster, and more than half of its endpoints belong to one new cluster.
-    /// Its sessions are then lost.
+    /// Its sessions are then lost. It opens no session in a cluster whose tokens are below one that it has seen.
     #[must_use]
     pub fn cluster(mut self, identity: &ClusterIdentity) -> Self {
         self.cluster = Some(identity.clone());
@@ -288,15 +288,23 @@ impl Builder {
     fn start(&self, link: Arc<Link>, answer: oneshot::Sender<Result<LockClient, ConnectError>>) -> Start {
         let releaser = Releaser::on_demand(self.flush_limit);
         let (recoverer, limits) = (Recoverer::new(self.recovery_hook(), self.recovery_limit), self.limits);
-        let observer = self.observer.clone();
+        let (observer, cluster) = (self.observer.clone(), Arc::clone(&link.cluster));
+        let (seen, started) = (cluster.identity.greatest_number(), Instant::now());
         Box::new(move |opened| {
             let (in_use, served) = watch::channel(());
             let client = opened.map(|(session, context, runtime)| {
                 tracing::debug!(session = %session.id(), "opened a session");
                 let shared = Shared::new(session, releaser, recoverer, limits, context, Clock::default());
+                shared.identity.get_or_init(|| cluster.identity.clone());
                 LockClient::new(shared, runtime, link, served)
             });
             let shared = client.as_ref().ok().map(|client| Arc::clone(client.shared()));
+            let client = client.and_then(|client| match cluster.check_session(client.session(), seen) {
+                Ok(()) => Ok(client),
+                // The drop of the client ends the session.
+                Err(tried) => Err(ConnectError::NoPrimary { waited: started.elapsed(), tried }),
+            });
+            let observer = observer.filter(|_| client.is_ok());
             // If the caller has dropped the future, this drops the client, which ends the session.
             drop(answer.send(client));
             shared.map(|shared| Served { shared, observer, in_use })

@@ -65,7 +65,7 @@ struct State<T> {
 }
 
 impl<T> FencedStore<T> {
-    /// A resource that no holder has used. It accepts every token.
+    /// A resource that no holder has used. It accepts every token but 0, which no grant has.
     pub fn new(resource: T) -> Self {
         FencedStore::with_greatest(resource, FencingToken(0))
     }
@@ -117,7 +117,7 @@ impl<T> FencedStore<T> {
 }
 
 fn check(token: FencingToken, greatest: FencingToken) -> Result<(), StaleToken> {
-    if token < greatest { Err(StaleToken { token, greatest }) } else { Ok(()) }
+    if token < greatest || token.0 == 0 { Err(StaleToken { token, greatest }) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -127,6 +127,7 @@ mod tests {
     #[test]
     fn a_token_below_the_greatest_that_has_written_is_refused_and_changes_nothing() {
         let store = FencedStore::new(Vec::new());
+        assert!(store.write(FencingToken(0), |all| all.push('z')).is_err(), "no grant has token 0");
         store.write(FencingToken(5), |all| all.push('a')).expect("the first");
         store.write(FencingToken(5), |all| all.push('b')).expect("the same grant");
         store.write(FencingToken(9), |all| all.push('c')).expect("a later grant");

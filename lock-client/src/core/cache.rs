@@ -49,6 +49,7 @@
 //!   for the remaining waiters.
 
 mod answers;
+mod blocks;
 mod cached_use;
 mod closing;
 mod effect;
@@ -101,6 +102,8 @@ struct Yielding {
     starts_until_ns: u64,
     /// The next waiter is served even after `starts_until_ns`.
     owes_first: bool,
+    /// Boot time at which the server last asked for the grant, ns.
+    revoked_ns: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,6 +156,9 @@ pub struct CachedLock<W> {
     /// they have no promise.
     promised_ns: u64,
     stale: Option<StaleUsers>,
+    /// Greatest fencing token under which a lost block runs, or 0. `None` after the close, which does
+    /// not wait for blocks.
+    lost_block: Option<FencingToken>,
     waiters: VecDeque<LocalWaiter<W>>,
     next_waiter: u64,
     /// The lock set that asked for the grant, until its user is served.
@@ -188,6 +194,7 @@ impl<W> CachedLock<W> {
             term,
             promised_ns: 0,
             stale: None,
+            lost_block: Some(FencingToken(0)),
             // Most locks never have two waiters, and an empty queue would grow to four places.
             waiters: VecDeque::with_capacity(1),
             next_waiter: 0,
@@ -415,6 +422,7 @@ impl<W> CachedLock<W> {
             starts_left: YIELD_STARTS_MAX,
             starts_until_ns: now_ns.saturating_add(YIELD_STARTS_NS),
             owes_first,
+            revoked_ns: now_ns,
         }
     }
 

@@ -129,6 +129,11 @@ impl Session {
         KeepAlive { session: self.id, stamp, floor }
     }
 
+    /// Boot time at which an unanswered keep-alive was sent, ns.
+    pub(crate) fn sent_ns(&self, stamp: u64) -> Option<u64> {
+        self.sent.get(&stamp).map(|sent| sent.boot_ns)
+    }
+
     /// A keep-alive was answered. A stamp that is unknown, or older than an answered one, changes
     /// nothing.
     pub fn on_renewed(&mut self, stamp: u64, now: Clocks) -> LeaseChange {

@@ -84,9 +84,18 @@ pub(crate) fn on_renewed(locks: &impl SharedSession, now: Clocks, renewed: Renew
     // before they can report the new deadline (L28).
     let (forced, others) = renewed.notices.into_iter().partition(Notice::is_forced);
     on_notices(locks, forced);
-    let change = locks.session().on_renewed(renewed.stamp, now);
+    let (sent_ns, change) = {
+        let mut session = locks.session();
+        (session.sent_ns(renewed.stamp), session.on_renewed(renewed.stamp, now))
+    };
     on_lease_change(locks, change);
-    on_notices(locks, others)
+    let is_news = on_notices(locks, others);
+    // Only a complete list shows that a revoke has ended.
+    let asked_ns = sent_ns.filter(|_| !renewed.more).unwrap_or(0);
+    for name in locks.take_revoked() {
+        locks.step(&name, false, |lock, step| lock.end_revoke_before(asked_ns, step));
+    }
+    is_news
 }
 
 fn on_lease_change(locks: &impl SharedSession, change: LeaseChange) {

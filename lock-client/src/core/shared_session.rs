@@ -1,5 +1,6 @@
 //! What the clerk needs of a session's shared state. The shell implements it with mutexes and atomics.
 
+use std::collections::BTreeSet;
 use std::ops::DerefMut;
 use std::time::Duration;
 
@@ -52,6 +53,9 @@ pub(crate) trait LockTable {
     /// The lease is in force again: lets every lock serve its users and continue postponed work.
     /// One call handles only some of the locks. [`LockTable::settle_more`] handles the others.
     fn settle_all(&self);
+
+    /// The locks for which [`CachedLock::is_revoked_under_readers`] was true after a step, since the last call.
+    fn take_revoked(&self) -> BTreeSet<LockName>;
 
     /// Continues [`LockTable::settle_all`] if there are locks left.
     fn settle_more(&self);

@@ -56,7 +56,7 @@ pub(crate) struct Leaving {
 }
 
 fn has_stale_users(cache: &CachedLock<Reply>) -> bool {
-    cache.stale_until_ns().is_some()
+    cache.stale_until_ns().is_some() || cache.is_kept_for_block()
 }
 
 impl Shared {

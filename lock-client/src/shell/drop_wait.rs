@@ -3,13 +3,14 @@
 //! A program may end right after that drop, and its clerk's thread with it. If the server has not
 //! heard of the session's end by then, the locks stay taken until the lease ends. So the thread
 //! that drops the last use of a client blocks until the server has confirmed the end, at most
-//! [`WAIT_MAX`].
+//! [`WAIT_MAX_MS`].
 //!
 //! The clerk's thread checks one lock after the other, and records the first one that is in use.
 //! While that lock is in use, other drops return at once: the client still has a user, whose drop
 //! will wait.
 
 use std::cell::Cell as ThreadCell;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,12 @@ use crate::shell::sync::unpoisoned;
 /// Longest wait of one drop. A server confirms the end within about a millisecond, and later if the
 /// machine is busy or the network is slow. The limit also bounds what a silent server, a slow flush
 /// hook or a very large cache can cost the thread, which may run an async executor.
-const WAIT_MAX: Duration = Duration::from_millis(50);
+static WAIT_MAX_MS: AtomicU64 = AtomicU64::new(50);
+
+/// Sets the longest wait of a drop for the whole process, so that a test does not depend on the machine's speed.
+pub fn set_drop_wait(limit: Duration) {
+    WAIT_MAX_MS.store(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+}
 
 #[derive(Debug)]
 enum Progress {
@@ -67,12 +73,12 @@ impl DropWait {
         self.changed.notify_all();
     }
 
-    /// Blocks until the session has ended or a lock in use is found, for at most [`WAIT_MAX`].
+    /// Blocks until the session has ended or a lock in use is found, for at most [`WAIT_MAX_MS`].
     pub(crate) fn wait(&self) {
         if IS_CLERK.get() {
             return;
         }
-        let deadline = Instant::now() + WAIT_MAX;
+        let deadline = Instant::now() + Duration::from_millis(WAIT_MAX_MS.load(Ordering::Relaxed));
         let mut progress = unpoisoned(self.progress.lock());
         loop {
             match &*progress {

@@ -4,11 +4,11 @@
 //! asks the primary, `closing.rs` ends the session, and `locks/maintenance.rs` serves the clerk.
 
 use std::ops::DerefMut;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{DeadSession, Opened, RequestNumber, SessionId};
+use lock_protocol::{DeadSession, FencingToken, Opened, RequestNumber, SessionId};
 use tokio::runtime::Handle;
 
 use crate::core::outbox::Outbox;
@@ -20,6 +20,7 @@ use crate::error::AcquireError;
 use crate::shell::clock::Clock;
 use crate::shell::closing::Closing;
 use crate::shell::connection::calls::Calls;
+use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::connection::inbox::{Inbox, WorkSignal};
 use crate::shell::hooks::recoverer::Recoverer;
 use crate::shell::hooks::releaser::Releaser;
@@ -58,6 +59,8 @@ pub(crate) struct Shared {
     waiters: AtomicUsize,
     /// The clerk's runtime. Its timers also work for callers without a runtime.
     pub(crate) handle: Handle,
+    /// Learns the tokens of this session. A simulated session has none.
+    pub(crate) identity: OnceLock<ClusterIdentity>,
     me: Weak<Shared>,
 }
 
@@ -121,12 +124,20 @@ impl Shared {
             cache_policy: CachePolicy::new(limits.caching),
             waiters: AtomicUsize::new(0),
             handle: context.handle.clone(),
+            identity: OnceLock::new(),
             me: Weak::clone(me),
         })
     }
 
     pub(crate) fn weak(&self) -> &Weak<Shared> {
         &self.me
+    }
+
+    /// A user is about to get this token.
+    pub(crate) fn on_token(&self, token: FencingToken) {
+        if let Some(identity) = self.identity.get() {
+            identity.on_number(token.0);
+        }
     }
 
     pub(crate) fn session_id(&self) -> SessionId {

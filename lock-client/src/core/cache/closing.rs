@@ -25,6 +25,7 @@ impl<W> CachedLock<W> {
         self.end_waiters(step);
         self.suspend(term);
         self.wait_for_stale_users(false);
+        self.lost_block = None;
         self.expire_promise(step.now_ns);
         match self.state {
             State::Held { grant, .. } if grant.used && flushes && !self.has_users() => self.flush(grant, None, step),

@@ -19,6 +19,7 @@ impl<W> CachedLock<W> {
                     Some(yielding) => {
                         let lower = yielding.to.is_some() && target.is_none();
                         yielding.to = if lower { None } else { yielding.to };
+                        yielding.revoked_ns = step.now_ns;
                         lower
                     }
                     None => {
@@ -58,6 +59,23 @@ impl<W> CachedLock<W> {
         };
         self.settle(step);
         is_news
+    }
+
+    /// Whether a revoke keeps new shared users from joining the current ones. A grant that the client
+    /// has given up for another reason has no valid user.
+    pub(crate) fn is_revoked_under_readers(&self) -> bool {
+        self.users > 0 && !self.exclusive && matches!(self.state, State::Held { yielding: Some(_), .. })
+    }
+
+    /// The server has repeated all revokes that are due, after this boot time in ns. So an older revoke
+    /// has lost its cause.
+    pub(crate) fn end_revoke_before(&mut self, asked_ns: u64, step: &mut Step<'_, W>) {
+        if self.is_revoked_under_readers()
+            && let State::Held { yielding, .. } = &mut self.state
+            && yielding.take_if(|yielding| yielding.revoked_ns < asked_ns).is_some()
+        {
+            self.settle(step);
+        }
     }
 
     fn revoked_token(&self, token: FencingToken) -> FencingToken {

@@ -54,6 +54,22 @@ impl<W> CachedLock<W> {
         self.uses.read = self.uses.read.max(token.0);
     }
 
+    /// Gives up the grant with this token, if it has no user and `is_last` agrees (C3). Returns whether
+    /// both conditions hold.
+    pub(crate) fn end_grant(
+        &mut self,
+        token: FencingToken,
+        is_last: impl FnOnce() -> bool,
+        step: &mut Step<'_, W>,
+    ) -> bool {
+        let is_held = matches!(self.state, State::Held { grant, .. } if grant.token == token);
+        let may_end = !(is_held && self.users > 0) && is_last();
+        if may_end && is_held {
+            self.give_up(step);
+        }
+        may_end
+    }
+
     /// Whether the client has no reason to keep this grant, which has no user.
     pub(super) fn is_unwanted(&self, grant: Grant) -> bool {
         self.uses.is_transient && self.reuse.tried != grant.token.0 && self.waiters.is_empty()

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use lock_protocol::{LockServiceClient, ViewSummary};
-use wire::route::Route;
+use lock_protocol::{LockServiceClient, SessionId, ViewSummary};
+use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
@@ -30,6 +30,8 @@ struct Known {
     id: AtomicU64,
     /// Boot time at which the last lease in this cluster ends, ns.
     lease_end_ns: AtomicU64,
+    /// Greatest token or session id so far, also of earlier clusters. Both come from one counter.
+    greatest: AtomicU64,
     /// The members that a primary has reported.
     members: Mutex<Vec<String>>,
 }
@@ -38,6 +40,15 @@ impl ClusterIdentity {
     /// A number that differs between clusters. `None` until the first session is open.
     pub fn fingerprint(&self) -> Option<u64> {
         self.id().map(|id| id.0)
+    }
+
+    pub(crate) fn greatest_number(&self) -> u64 {
+        self.0.greatest.load(Ordering::SeqCst)
+    }
+
+    /// The client has got this token or session id.
+    pub(crate) fn on_number(&self, number: u64) {
+        self.0.greatest.fetch_max(number, Ordering::SeqCst);
     }
 
     fn id(&self) -> Option<Fingerprint> {
@@ -68,7 +79,7 @@ impl ClusterIdentity {
 pub(crate) struct Cluster {
     endpoints: Vec<Endpoint>,
     pub(crate) tls: Option<Tls>,
-    identity: ClusterIdentity,
+    pub(crate) identity: ClusterIdentity,
     /// Describes a move to another cluster, until it is reported.
     moved: Mutex<Option<String>>,
 }
@@ -139,6 +150,23 @@ impl Cluster {
             self.identity.replace(None, id);
         }
         self.check(cluster).map(|()| self.on_lease(lease_end_ns))
+    }
+
+    /// Refuses a new session whose id is not above `seen`, the greatest number before its request.
+    pub(crate) fn check_session(&self, session: SessionId, seen: u64) -> Result<(), Vec<Tried>> {
+        if session.0 > seen {
+            self.identity.on_number(session.0);
+            return Ok(());
+        }
+        let answer = format!(
+            "the cluster has lost data, because its tokens are at {session} and this client has seen {seen}; \
+             restore the cluster with `lock-server restore`, or restart this program"
+        );
+        Err(self
+            .endpoints
+            .iter()
+            .map(|endpoint| Tried { endpoint: endpoint.clone(), answer: answer.clone() })
+            .collect())
     }
 
     /// A session has a lease until this boot time, ns.

@@ -23,9 +23,9 @@ use crate::shell::validity::{self, Loss, Validity};
 /// before you drop the guard.
 #[must_use = "the lock is free again as soon as the guard is dropped"]
 pub struct LockGuard {
-    local: Arc<LocalLock>,
+    pub(super) local: Arc<LocalLock>,
     key: GuardKey,
-    cache_mode: CacheMode,
+    pub(super) cache_mode: CacheMode,
     validity: Validity,
     /// Whether dropping this guard ends a user of the lock. False after a release, and during an
     /// upgrade, whose waiter counts as the user instead.

@@ -22,8 +22,10 @@ use crate::core::outbox::Outbox;
 use crate::error::AcquireError;
 use crate::shell::hooks::releaser::Flush;
 use crate::shell::lease::Lease;
+use crate::shell::locks::blocks::Blocks;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::loan::Loan;
+use crate::shell::locks::receipt::LatestGrant;
 use crate::shell::locks::sets;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
@@ -57,6 +59,7 @@ pub(crate) struct Decided {
     forced: bool,
     unsent: bool,
     wanted: bool,
+    revoked: bool,
     stale_until_ns: Option<u64>,
     trial: Option<bool>,
 }
@@ -77,6 +80,8 @@ pub(crate) struct LocalLock {
     /// so the loan or the mutex orders it before the next use.
     read: atomic::AtomicU64,
     loan: Loan,
+    pub(super) blocks: Blocks,
+    pub(super) latest_grant: LatestGrant,
     cache: Mutex<CachedLock<Reply>>,
 }
 
@@ -85,7 +90,8 @@ impl LocalLock {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
         let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
         let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
-        LocalLock { name, lease, shared, forced, is_pinned, is_hot, read, loan: Loan::default(), cache }
+        let (loan, blocks, latest_grant) = Default::default();
+        LocalLock { name, lease, shared, forced, is_pinned, is_hot, read, loan, blocks, latest_grant, cache }
     }
 
     pub(crate) fn name(&self) -> &LockName {
@@ -344,9 +350,9 @@ impl LocalLock {
         if forced {
             self.forced.store(cache.forced().0, Ordering::Release);
         }
-        let (unsent, wanted) = (outbox.has_unsent(), cache.is_wanted());
+        let (unsent, wanted, revoked) = (outbox.has_unsent(), cache.is_wanted(), cache.is_revoked_under_readers());
         let (stale_until_ns, trial) = (cache.stale_until_ns(), cache.take_trial_result());
-        (result, Decided { effects, forced, unsent, wanted, stale_until_ns, trial })
+        (result, Decided { effects, forced, unsent, wanted, revoked, stale_until_ns, trial })
     }
 
     /// Carries out a decision. The caller holds no mutex.
@@ -356,6 +362,9 @@ impl LocalLock {
         }
         if done.forced {
             self.lease.changed.notify_waiters();
+        }
+        if done.revoked {
+            shared.on_revoked(&self.name);
         }
         if let Some(until_ns) = done.stale_until_ns {
             shared.on_stale(until_ns);
@@ -388,12 +397,17 @@ impl LocalLock {
             cache.keep_until(self.lease.lapsed_deadline_ns());
             cache.suspend(term);
         }
+        // No block is lost in the first term.
+        if term > 0 {
+            cache.set_lost_block(self.blocks.kept_before(term));
+        }
         cache
     }
 
     fn carry_out(self: &Arc<Self>, shared: &Shared, effect: Effect<Reply>) {
         match effect {
             Effect::Serve { waiter, guard } => {
+                shared.on_token(guard.token);
                 let guard = LockGuard::new(Arc::clone(self), guard, waiter.cache_mode);
                 waiter.send(Ok(guard));
             }

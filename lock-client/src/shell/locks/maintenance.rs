@@ -1,6 +1,8 @@
 //! What the clerk does to the locks of its session: it passes events to them, and does their
 //! periodic work in small parts.
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use lock_protocol::LockName;
@@ -11,6 +13,7 @@ use crate::core::shared_session::{Eviction, LockTable};
 use crate::shell::locks::local_lock::Reply;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use crate::shell::sync::unpoisoned;
 
 /// After this many locks, the clerk looks at the lease before it settles others.
 const SETTLED_AT_ONCE: usize = 4096;
@@ -34,6 +37,8 @@ pub(crate) struct Maintenance {
     /// Earliest boot time at which a lock's promise to its stale users ends, ns. `u64::MAX` if there is
     /// none. [`LockTable::settle_all`] computes it again.
     promise_end_ns: AtomicU64,
+    /// See [`LockTable::take_revoked`].
+    revoked: Mutex<BTreeSet<LockName>>,
 }
 
 impl Maintenance {
@@ -44,11 +49,17 @@ impl Maintenance {
             is_crowded: AtomicBool::new(false),
             next_shard: AtomicUsize::new(usize::MAX),
             promise_end_ns: AtomicU64::new(u64::MAX),
+            revoked: Mutex::default(),
         }
     }
 }
 
 impl Shared {
+    /// The next renewal checks whether the revoke of this lock is still due.
+    pub(crate) fn on_revoked(&self, name: &LockName) {
+        unpoisoned(self.maintenance.revoked.lock()).insert(name.clone());
+    }
+
     /// A lock has stale users until this boot time, ns. The clerk lets it settle then.
     pub(crate) fn on_stale(&self, until_ns: u64) {
         if self.maintenance.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
@@ -85,6 +96,10 @@ impl LockTable for Shared {
         self.maintenance.next_shard.store(0, Ordering::Relaxed);
         self.settle_more();
         self.wake_permits();
+    }
+
+    fn take_revoked(&self) -> BTreeSet<LockName> {
+        std::mem::take(&mut *unpoisoned(self.maintenance.revoked.lock()))
     }
 
     fn settle_more(&self) {

@@ -5,10 +5,12 @@
 //! lock stays cached, and [`maintenance`] is the clerk's periodic work on the locks.
 
 pub(crate) mod acquire;
+pub(crate) mod blocks;
 pub(crate) mod caching;
 pub(crate) mod guard;
 pub(crate) mod loan;
 pub(crate) mod local_lock;
 pub(crate) mod maintenance;
+pub(crate) mod receipt;
 pub(crate) mod sets;
 pub(crate) mod table;

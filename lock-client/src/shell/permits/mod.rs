@@ -39,6 +39,9 @@ impl PermitTable {
 
 impl PermitEvents for Shared {
     fn on_permit_outcome(&self, request: Request, outcome: Outcome) {
+        if let Outcome::PermitGranted { token, .. } = outcome {
+            self.on_token(token);
+        }
         let is_release = outcome == Outcome::Cancelled;
         let waker = self.permits.core.lock().on_outcome(request, outcome, &mut self.outbox.lock());
         waker.into_iter().for_each(Waker::wake);
@@ -48,6 +51,7 @@ impl PermitEvents for Shared {
     }
 
     fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
+        self.on_token(token);
         let waker =
             self.permits.core.lock().on_answer(acquire, PermitState::Granted { token, slot }, &mut self.outbox.lock());
         waker.into_iter().for_each(Waker::wake);

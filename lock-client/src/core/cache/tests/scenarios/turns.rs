@@ -143,3 +143,32 @@ pub(crate) fn l27_a_grant_with_a_value_serves_no_user_after_its_last_one() {
     script.end();
     assert_eq!(script.lock.start_cached(Shared, 0, 3), Some(FencingToken(6)), "the next grant has no value");
 }
+
+#[test]
+fn l14_a_revoke_ends_only_if_a_later_renewal_does_not_repeat_it() {
+    let mut script = Script::cached(Shared, 5);
+    script.lock.start_cached(Shared, 0, 2).expect("it is cached");
+    script.revoke(5, None);
+    script.wait('b', Shared);
+    script.now_ns = 20;
+    script.revoke(5, None);
+    script.step(|lock, step| lock.end_revoke_before(10, step));
+    assert!(script.served().is_empty(), "the renewal has repeated it");
+    script.step(|lock, step| lock.end_revoke_before(30, step));
+    assert_eq!(script.served(), ['b']);
+}
+
+#[test]
+fn c11_a_lost_block_keeps_its_grant_from_revokes_and_local_waiters() {
+    let mut script = Script::cached(Shared, 5);
+    let token = script.lock.start_cached(Shared, 0, 2).expect("it is cached");
+    script.lock.suspend(1);
+    script.lock.set_lost_block(token);
+    script.revoke(5, None);
+    script.wait('b', Shared);
+    script.step(|lock, step| lock.end_revoke_before(30, step));
+    assert!(script.effects.is_empty() && script.sent().is_empty());
+    script.lock.set_lost_block(FencingToken(0));
+    script.step(|lock, step| lock.settle(step));
+    assert_eq!(script.flush(), None);
+}

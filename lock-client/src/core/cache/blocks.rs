@@ -1,0 +1,19 @@
+//! A grant stays under a block that has lost its lease (C11).
+//!
+//! A *lost block* still runs, but its lease term has ended. It counts as a user while the lock is Held
+//! with its grant. So only a forced release or the end of the session takes the grant from it.
+
+use lock_protocol::FencingToken;
+
+use super::{CachedLock, State};
+
+impl<W> CachedLock<W> {
+    /// Sets the greatest token that a lost block keeps, or 0. Call [`CachedLock::settle`] if it has fallen.
+    pub(crate) fn set_lost_block(&mut self, token: FencingToken) {
+        self.lost_block = self.lost_block.and(Some(token));
+    }
+
+    pub(crate) fn is_kept_for_block(&self) -> bool {
+        matches!(self.state, State::Held { grant, .. } if Some(grant.token) == self.lost_block)
+    }
+}

@@ -1,0 +1,162 @@
+//! The blocks that run under one lock (C11). Only the libraries on top of this crate have blocks.
+//!
+//! A block changes the list and then reads the lease term. The core reads the list after the term has
+//! ended. So either the core sees the change, or the block sees the end of its term.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use lock_protocol::{FencingToken, LockName, Mode};
+
+use crate::core::cache::{CachedLock, GuardKey};
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::sync::unpoisoned;
+
+/// No other mutex is taken while this one is held.
+#[derive(Debug, Default)]
+pub(super) struct Blocks(Mutex<List>);
+
+#[derive(Debug, Default)]
+struct List {
+    /// The guards of the running blocks, oldest first.
+    running: Vec<GuardKey>,
+    /// Number of [`Pass`] values.
+    passes: u32,
+}
+
+impl Blocks {
+    fn list(&self) -> MutexGuard<'_, List> {
+        unpoisoned(self.0.lock())
+    }
+
+    /// Greatest token that a block of an earlier lease term keeps, or 0.
+    pub(super) fn kept_before(&self, term: u64) -> FencingToken {
+        let list = self.list();
+        let lost = list.running.iter().filter(|key| key.term < term && list.passes == 0);
+        lost.map(|key| key.token).max().unwrap_or(FencingToken(0))
+    }
+}
+
+/// Identifies one lock of one session, while a block runs under it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockId(usize);
+
+/// Keeps the grant of a guard if its lease ends. Drop it before the guard.
+#[derive(Debug)]
+pub struct RunningBlock {
+    lock: BlockedLock,
+    key: GuardKey,
+    follows_lost_block: bool,
+}
+
+impl RunningBlock {
+    /// Records that a block runs under this guard.
+    pub fn begin(guard: &LockGuard) -> Self {
+        let (key, mut list) = (guard.key(), guard.local.blocks.list());
+        list.running.push(key);
+        let follows_lost_block = list.running[0].term < key.term;
+        RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_lost_block }
+    }
+
+    /// Whether its lease term has ended. If that happened before it began, the grant may be gone.
+    pub fn is_lost(&self) -> bool {
+        self.key.term < self.lock.0.lease().term()
+    }
+
+    /// Whether a block of an earlier lease term ran under the lock when this one began.
+    pub fn follows_lost_block(&self) -> bool {
+        self.follows_lost_block
+    }
+
+    /// See [`BlockedLock::id`].
+    pub fn lock_id(&self) -> LockId {
+        self.lock.id()
+    }
+}
+
+impl Drop for RunningBlock {
+    fn drop(&mut self) {
+        if self.lock.0.is_inherited() {
+            return;
+        }
+        let mut list = self.lock.0.blocks.list();
+        if let Some(at) = list.running.iter().rposition(|key| *key == self.key) {
+            list.running.remove(at);
+        }
+        drop(list);
+        if self.is_lost() {
+            self.lock.settle();
+            self.lock.0.lease().changed.notify_waiters();
+        }
+    }
+}
+
+/// A lock under which blocks run. It can outlive its session.
+#[derive(Clone, Debug)]
+pub struct BlockedLock(Arc<LocalLock>);
+
+impl BlockedLock {
+    pub(crate) fn of(local: Arc<LocalLock>) -> Option<Self> {
+        Some(BlockedLock(local)).filter(BlockedLock::has_blocks)
+    }
+
+    /// Name of the lock.
+    pub fn name(&self) -> &LockName {
+        self.0.name()
+    }
+
+    /// Differs from the id of the same name in another session.
+    pub fn id(&self) -> LockId {
+        LockId(Arc::as_ptr(&self.0).addr())
+    }
+
+    /// Whether any block still runs.
+    pub fn has_blocks(&self) -> bool {
+        !self.0.blocks.list().running.is_empty()
+    }
+
+    /// Whether the guard of a block is invalid. That can be so before its lease term has ended.
+    pub fn has_invalid_block(&self) -> bool {
+        let oldest = self.0.blocks.list().running.first().copied();
+        oldest.is_some_and(|key| self.0.valid_for(key).is_zero())
+    }
+
+    /// Whether a lost block conflicts with this mode. A block does not count after a forced release.
+    pub fn excludes(&self, mode: Mode) -> bool {
+        let term = self.0.lease().term();
+        let conflicts = |key: &&GuardKey| key.term < term && (mode == Mode::Exclusive || key.mode == Mode::Exclusive);
+        let token = self.0.blocks.list().running.iter().filter(conflicts).map(|key| key.token).max();
+        token.is_some_and(|token| !self.0.is_forced(token))
+    }
+
+    /// Resolves when [`BlockedLock::excludes`] is false.
+    pub async fn admits(&self, mode: Mode) {
+        self.0.lease().until(|| !self.excludes(mode)).await;
+    }
+
+    /// Lets the session release the grant of a lost block, until the result is dropped.
+    pub fn pass(self) -> Pass {
+        self.0.blocks.list().passes += 1;
+        self.settle();
+        Pass(self)
+    }
+
+    fn settle(&self) {
+        if let Some(shared) = self.0.shared() {
+            self.0.step(&shared, CachedLock::settle);
+        }
+    }
+}
+
+/// See [`BlockedLock::pass`].
+#[derive(Debug)]
+pub struct Pass(BlockedLock);
+
+impl Drop for Pass {
+    fn drop(&mut self) {
+        let Pass(BlockedLock(local)) = self;
+        if !local.is_inherited() {
+            local.blocks.list().passes -= 1;
+        }
+    }
+}
