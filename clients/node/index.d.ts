@@ -199,6 +199,7 @@ export interface Held extends Disposable {
   /**
    * Fencing token of the grant. A later grant has a greater token. If an exclusive use reads it before its release, the
    * next use gets a new grant, unless it asks for `cache: true`. Copying or printing this object reads it, too.
+   * It is 0 if the first read comes after the release, and a later use has had the same grant.
    */
   readonly token: number;
   /** Whether it is still held. Once false, it stays false. It reads the clock, so it needs no turn of the event loop. */

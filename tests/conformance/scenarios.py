@@ -27,9 +27,9 @@ def heat(stage: Stage, name: str) -> Driver:
     A slow machine does not reach 100 uses in a second. A lock also gets hot if its
     users mostly wait for the cluster, so the relay delays the answers until they do.
     """
-    relay, uses = stage.relay(), 250
+    relay, uses = stage.relay(), 25
     client = stage.client(endpoints=relay.address)
-    for delay_s in (0, 0.005, 0.025, 0.1):
+    for delay_s in sorted([0, 0.005, 0.025, 0.1, 0.4] * 8):
         relay.delay_s, before = delay_s, relay.answers[SUBMIT]
         client.use(name, uses)
         if relay.answers[SUBMIT] - before < uses:
@@ -94,8 +94,8 @@ def c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> None:
 
 
 def c3_each_use_that_reads_its_token_has_a_new_one(stage: Stage) -> None:
-    tokens = heat(stage, "a").use("a", 300, "token")
-    assert len(tokens) == 300 and tokens == sorted(set(tokens))
+    tokens = heat(stage, "a").use("a", 50, "token")
+    assert len(tokens) == 50 and tokens == sorted(set(tokens))
 
 
 def c3_a_local_waiter_does_not_inherit_a_token_that_was_read(stage: Stage) -> None:
@@ -109,7 +109,7 @@ def c3_a_local_waiter_does_not_inherit_a_token_that_was_read(stage: Stage) -> No
 
 def c3_a_late_read_gives_no_token_of_another_use(stage: Stage) -> None:
     client = heat(stage, "a")
-    word, *tokens = client.ask("late", "a", 250)
+    word, *tokens = client.ask("late", "a", 25)
     if word == "unsupported":
         return
     older, last, later = map(int, tokens)

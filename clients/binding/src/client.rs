@@ -9,7 +9,7 @@ use plumeria::engine::{Sessions, Watching};
 
 use crate::revocations;
 use crate::v2::{
-    Error, Events, Held, Job, Mutex, ProcessLocal, Request, Revocations, Settings, State, Turn, Wait, Watch,
+    Error, Events, Held, Job, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Turn, Wait, Watch,
 };
 
 /// A client. The other language must not fork while it is inside a method of this type.
@@ -83,13 +83,38 @@ impl Client {
 
     /// See [`Sessions::acquire_cached`].
     pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
-        self.local.lock().get()?.sessions.acquire_cached(request)
+        self.acquire_cached_for(request, Purpose::Guard)
+    }
+
+    /// Like [`Client::acquire_cached`], also for a block.
+    pub fn acquire_cached_for(&self, request: &Request, purpose: Purpose) -> Option<Held> {
+        self.local.lock().get()?.sessions.acquire_cached(request, purpose)
+    }
+
+    /// See [`Sessions::has_lost_block`].
+    pub fn has_lost_block(&self, name: &LockName) -> bool {
+        self.sessions().has_lost_block(name)
+    }
+
+    /// See [`Sessions::end_grant`].
+    pub fn end_grant(&self, name: &str, token: u64) -> bool {
+        self.sessions().end_grant(name, token)
     }
 
     /// See [`Sessions::acquire`].
     pub fn acquire(&self, request: Request, wait: Wait) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
+        self.acquire_for(request, Purpose::Guard, wait)
+    }
+
+    /// Like [`Client::acquire`], also for a block.
+    pub fn acquire_for(
+        &self,
+        request: Request,
+        purpose: Purpose,
+        wait: Wait,
+    ) -> impl Future<Output = Result<Vec<Held>, Error>> + use<> {
         let (sessions, started) = (self.sessions(), Instant::now());
-        async move { sessions.acquire(&request, wait, started).await }
+        async move { sessions.acquire(&request, purpose, wait, started).await }
     }
 
     /// See [`Sessions::acquire_permit`].
@@ -106,8 +131,13 @@ impl Client {
 
     /// See [`Sessions::run_once`].
     pub fn run_once(&self, job: Job) -> impl Future<Output = Result<Turn, Error>> + use<> {
+        self.run_once_for(job, Purpose::Guard)
+    }
+
+    /// Like [`Client::run_once`], also for a block.
+    pub fn run_once_for(&self, job: Job, purpose: Purpose) -> impl Future<Output = Result<Turn, Error>> + use<> {
         let sessions = self.sessions();
-        async move { sessions.run_once(&job).await.map(Turn::from) }
+        async move { sessions.run_once(&job, purpose).await.map(Turn::from) }
     }
 
     /// See [`Sessions::inspect`].

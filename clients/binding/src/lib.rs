@@ -30,8 +30,8 @@ pub use v2::{ErrorKind, Mutex, PendingRevocation, ProcessLocal, Revocations, Upd
 /// The interface that follows the contract of all clients.
 pub mod v2 {
     pub use plumeria::engine::{
-        Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Request, Settings, State,
-        Wait, duration,
+        Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Purpose, Request, Settings,
+        State, Wait, duration,
     };
 
     pub use crate::client::Client;

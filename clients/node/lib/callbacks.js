@@ -3,7 +3,7 @@
 
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const { lostError } = require('./errors.js');
-const { Held } = require('./held.js');
+const { Held, Lock } = require('./held.js');
 const { keepAlive } = require('./waiting.js');
 
 /** @import { LockLostError } from './errors.js' */
@@ -61,6 +61,17 @@ class Callbacks {
     for (const { run, locks } of this.#runners) {
       if (waiting.has(run.name)) locks.forEach(Held.endBlock);
     }
+  }
+
+  /**
+   * Whether a callback under one of these locks awaits the result of this call.
+   * @param {string[]} names
+   */
+  async enclose(names) {
+    await nextTurn();
+    const waiting = namesOfCallers();
+    const isNamed = (/** @type {Held} */ held) => held instanceof Lock && names.includes(held.name);
+    return [...this.#runners].some(({ run, locks }) => waiting.has(run.name) && locks.some(isNamed));
   }
 
   #addRunner() {

@@ -12,6 +12,7 @@ const { Lock, Run } = require('./held.js');
 const { Hook } = require('./hook.js');
 const native = require('./native.js');
 const { Semaphore } = require('./semaphore.js');
+const { Uses } = require('./uses.js');
 const { operations, wait, waitForGrant } = require('./waiting.js');
 const { watch } = require('./watch.js');
 
@@ -24,6 +25,8 @@ const { watch } = require('./watch.js');
 
 /** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
 const REQUESTS_PER_TURN = 1024;
+/** The values of `native.Purpose`. */
+const [GUARD, BLOCK, NESTED_BLOCK] = /** @type {const} */ ([0, 1, 2]);
 
 const { callback: CALLBACK, count, date, flag, logger, mode, object, signal, text, texts, textOrTexts, time } = RULES;
 const CONNECT = {
@@ -72,7 +75,9 @@ async function connect(options = {}) {
     throw error;
   }
   endAtExit(client, settings.hasRevokeHook);
-  const wrapper = new Client(client, new SessionEvents(client, options), onRevoke && new Hook(client, onRevoke));
+  const events = new SessionEvents(client, options);
+  const uses = new Uses(client, events, cache ?? settings.hasRevokeHook);
+  const wrapper = new Client(client, events, uses, onRevoke && new Hook(client, onRevoke));
   // The compiler does not see the property `token` of the locks.
   return /** @type {api.Client} */ (/** @type {unknown} */ (wrapper));
 }
@@ -80,6 +85,7 @@ async function connect(options = {}) {
 class Client {
   #client;
   #events;
+  #uses;
   #hook;
   #callbacks = new Callbacks();
   #requests = 0;
@@ -89,11 +95,13 @@ class Client {
   /**
    * @param {native.Client} client
    * @param {SessionEvents} events
+   * @param {Uses} uses
    * @param {Hook | undefined} hook
    */
-  constructor(client, events, hook) {
+  constructor(client, events, uses, hook) {
     this.#client = client;
     this.#events = events;
+    this.#uses = uses;
     this.#hook = hook;
   }
 
@@ -108,7 +116,7 @@ class Client {
    */
   async request(name, ...rest) {
     const [options, callback] = optionsAndCallback(rest);
-    const lock = await this.acquire(name, options);
+    const lock = await this.#acquire(name, options, BLOCK);
     return await this.#callbacks.run(lock ? [lock] : [], options.signal, () => callback(lock));
   }
 
@@ -117,6 +125,15 @@ class Client {
    * @param {api.LockOptions} options
    */
   async acquire(name, options = {}) {
+    return await this.#acquire(name, options, GUARD);
+  }
+
+  /**
+   * @param {string} name
+   * @param {api.LockOptions} options
+   * @param {native.Purpose} purpose
+   */
+  async #acquire(name, options, purpose) {
     check('the name', name, text);
     checkOptions(options, LOCK);
     const { mode = 'exclusive', cache, maxHold, signal } = options;
@@ -128,12 +145,29 @@ class Client {
     const client = this.#client;
     const isShared = mode === 'shared';
     const key = --this.#key;
-    const token = maxHold === undefined ? client.acquireCached(key, name, isShared, cache) : null;
-    const grant = token !== null
-      ? { key, token, name, mode }
-      : (await waitForGrant((timeout) => client.acquire([[name, isShared]], timeout, cache, maxHold), options))?.[0];
-    if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
-    return grant ? new Lock(client, grant) : null;
+    const token = maxHold === undefined ? client.acquireCached(key, name, isShared, cache, purpose) : null;
+    try {
+      if (token === null && purpose === BLOCK && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
+      const grant = token !== null
+        ? { key, token, name, mode }
+        : (await waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, purpose), options))?.[0];
+      const lock = grant ? new Lock(client, grant, this.#uses.count(grant, cache)) : null;
+      if (grant && lock && purpose === GUARD) this.#uses.expectRelease(lock, grant);
+      if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
+      return lock;
+    } catch (error) {
+      // The caller's stack can overflow after a cached lock was taken.
+      client.release(key, false);
+      throw error;
+    }
+  }
+
+  /**
+   * The purpose of a new callback, while other callbacks have lost these locks and still run.
+   * @param {string[]} names
+   */
+  async #purposeBeside(names) {
+    return (await this.#callbacks.enclose(names)) ? NESTED_BLOCK : BLOCK;
   }
 
   /**
@@ -150,8 +184,10 @@ class Client {
     /** @type {(list: readonly string[], isShared: boolean) => [string, boolean][]} */
     const pairs = (list, isShared) => list.map((name) => [name, isShared]);
     const all = [...pairs(names, false), ...pairs(shared, true)];
-    const grants = await waitForGrant((timeout) => this.#client.acquire(all, timeout, cache, maxHold), options);
-    const locks = grants?.map((grant) => new Lock(this.#client, grant)) ?? [];
+    const lost = [...names, ...shared].filter((name) => this.#client.hasLostBlock(name));
+    const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : BLOCK;
+    const grants = await waitForGrant((timeout) => this.#client.acquire(all, timeout, cache, maxHold, purpose), options);
+    const locks = grants?.map((grant) => new Lock(this.#client, grant, this.#uses.count(grant, cache))) ?? [];
     return await this.#callbacks.run(locks, signal, () => callback(grants && new Map(locks.map((lock) => [lock.name, lock]))));
   }
 
@@ -179,8 +215,10 @@ class Client {
     const schedule = scheduleOf(options);
     check('the job', job, CALLBACK);
     this.#hook?.refuseInside();
-    const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold));
+    const purpose = this.#client.hasLostBlock(name) ? await this.#purposeBeside([name]) : BLOCK;
+    const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold, purpose));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
+    this.#uses.count(turn.grant);
     const run = new Run(this.#client, turn.grant);
     return await this.#callbacks.run([run], undefined, async () => {
       let value;

@@ -37,6 +37,11 @@ class SessionEvents {
     for (let event; (event = this.#client.takeEvent()); ) this.#report(event);
   }
 
+  /** @param {string} message */
+  warn(message) {
+    void shielded('the logger', () => this.#logger.warn(message));
+  }
+
   async #follow() {
     for (let event; (event = await wait(() => this.#client.nextEvent(), undefined, false)); ) this.#report(event);
   }

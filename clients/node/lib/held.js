@@ -21,7 +21,9 @@ class Held {
     configurable: true,
     /** @this {Held} */
     get() {
-      if (!this.#isTokenRead) this.#client.tokenWasRead(this.#key);
+      if (this.#isTokenRead) return this.#token;
+      if (!this.#isReleased) this.#client.tokenWasRead(this.#key);
+      else if (this.#readLate) this.#token = this.#readLate();
       this.#isTokenRead = true;
       return this.#token;
     },
@@ -30,6 +32,7 @@ class Held {
   #client;
   #key;
   #token;
+  #readLate;
   #isTokenRead = false;
   #isBlock = false;
   #isReleased = false;
@@ -62,8 +65,10 @@ class Held {
   /**
    * @param {Client} client
    * @param {Grant} grant
+   * @param {() => number} [readLate] Returns the token if its first read comes after the release.
    */
-  constructor(client, { key, name, token }) {
+  constructor(client, { key, name, token }, readLate) {
+    this.#readLate = readLate;
     this.#client = client;
     this.#key = key;
     this.#token = token;
@@ -130,8 +135,9 @@ class Held {
 
   release() {
     if (this.#isReleased) return;
-    this.#isReleased = true;
+    // If this call overflows the stack, the lock is still held, and the program can release it again.
     const ending = this.#client.release(this.#key, this.#isBlock);
+    this.#isReleased = true;
     if (ending) {
       const { loss, sent } = ending;
       if (sent) this.#sent = wait(() => sent);
@@ -177,9 +183,10 @@ class Lock extends Held {
   /**
    * @param {Client} client
    * @param {Grant} grant
+   * @param {() => number} [readLate]
    */
-  constructor(client, grant) {
-    super(client, grant);
+  constructor(client, grant, readLate) {
+    super(client, grant, readLate);
     this.#client = client;
     this.#key = grant.key;
     this.mode = grant.mode;

@@ -7,6 +7,9 @@ declare const result: unique symbol;
 /** Key of a call that can wait, for `Operations`. */
 export type Operation<T> = number & { [result]?: T };
 
+/** A bare guard, a callback, or a callback that a lost callback of the same lock awaits. */
+export type Purpose = 0 | 1 | 2;
+
 export class Operations {
   constructor(wake: (operation: number) => void);
   poll<T>(operation: Operation<T>): [T] | null;
@@ -64,12 +67,13 @@ export class Client {
   state(): ClientState;
   nextEvent(): Operation<SessionEvent | null>;
   takeEvent(): SessionEvent | null;
-  acquireCached(key: number, name: string, isShared: boolean, cache: boolean | undefined): number | null;
+  acquireCached(key: number, name: string, isShared: boolean, cache: boolean | undefined, purpose: Purpose): number | null;
   acquire(
     names: [name: string, isShared: boolean][],
     timeout: number | undefined,
     cache: boolean | undefined,
     maxHold: number | undefined,
+    purpose: Purpose,
   ): Operation<Grant[]>;
   acquirePermit(
     name: string,
@@ -83,10 +87,13 @@ export class Client {
     schedule: { period?: number; offset?: number; start?: number; end?: number },
     retry: boolean,
     maxHold: number | undefined,
+    purpose: Purpose,
   ): Operation<{ status: 'ran'; grant: Grant & Period } | { status: 'done' | 'active'; by: Party | null }>;
   failed(key: number): Operation<void>;
   succeeded(key: number): Operation<void>;
   tokenWasRead(key: number): void;
+  endGrant(name: string, token: number): boolean;
+  hasLostBlock(name: string): boolean;
   loss(key: number): Loss | null;
   beginBlock(key: number): Loss | null;
   endBlock(key: number): void;

@@ -9,7 +9,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::v2::{self, Error, ErrorKind, Held, Job, PendingRevocation, Request, Wait, Watch};
+use lock_binding::v2::{self, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
 use lock_client::{LockName, PermitSize};
 use napi_derive::napi;
 
@@ -72,9 +72,16 @@ impl Client {
     /// Keeps a lock that is cached and free under `key`, and returns its token. Leaves a wrong name to `acquire`.
     /// JavaScript chooses the key, because a result of two numbers would need an array.
     #[napi]
-    pub fn acquire_cached(&self, key: Key, name: String, is_shared: bool, cache: Option<bool>) -> Option<f64> {
+    pub fn acquire_cached(
+        &self,
+        key: Key,
+        name: String,
+        is_shared: bool,
+        cache: Option<bool>,
+        purpose: u32,
+    ) -> Option<f64> {
         let request = Request { locks: vec![Request::lock(&name, is_shared).ok()?], cache, max_hold: None };
-        let held = self.client.acquire_cached(&request)?;
+        let held = self.client.acquire_cached_for(&request, purpose_of(purpose))?;
         let token = held.peek_token() as f64;
         self.held.insert(key, held);
         Some(token)
@@ -88,13 +95,14 @@ impl Client {
         timeout_ms: Option<f64>,
         cache: Option<bool>,
         max_hold_ms: Option<f64>,
+        purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let request = Request { locks: Request::set(&names)?, cache, max_hold: from_ms(max_hold_ms)? };
             let table = self.held.clone();
             let keep =
                 move |locks: Vec<Held>| locks.into_iter().map(|held| Grant::keep(held, &table)).collect::<Vec<_>>();
-            Ok(self.client.acquire(request, Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
+            Ok(self.client.acquire_for(request, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?)).map_ok(keep))
         })
     }
 
@@ -123,11 +131,12 @@ impl Client {
         schedule: Schedule,
         retry: bool,
         max_hold_ms: Option<f64>,
+        purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let (name, table) = (LockName::new(name).map_err(Error::invalid)?, self.held.clone());
             let job = Job { name, period: schedule.period()?, retry, max_hold: from_ms(max_hold_ms)? };
-            Ok(self.client.run_once(job).map_ok(move |turn| Decision::keep(turn, &table)))
+            Ok(self.client.run_once_for(job, purpose_of(purpose)).map_ok(move |turn| Decision::keep(turn, &table)))
         })
     }
 
@@ -145,6 +154,18 @@ impl Client {
     #[napi]
     pub fn token_was_read(&self, key: Key) {
         self.held.with(key, |held| held.token());
+    }
+
+    /// Ends a grant whose token is read after its use. Returns false if another use has the grant.
+    #[napi]
+    pub fn end_grant(&self, name: String, token: f64) -> bool {
+        self.client.end_grant(&name, token as u64)
+    }
+
+    /// Whether a callback has lost this lock and still runs.
+    #[napi]
+    pub fn has_lost_block(&self, name: String) -> bool {
+        LockName::new(name).is_ok_and(|name| self.client.has_lost_block(&name))
     }
 
     /// Returns why the lock is invalid, or null if it is valid.
@@ -297,6 +318,11 @@ impl Drop for Client {
     fn drop(&mut self) {
         self.exit();
     }
+}
+
+/// `lib/native.d.ts` has the numbers.
+fn purpose_of(number: u32) -> Purpose {
+    if number == 0 { Purpose::Guard } else { Purpose::block(number == 2) }
 }
 
 fn check(held: &Held) -> Result<(), Error> {

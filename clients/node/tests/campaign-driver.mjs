@@ -1,6 +1,7 @@
 // Runs the commands of the fault campaign and of the conformance suite. tests/conformance/README.md describes them. The
 // arguments are the endpoints, the client's name, the lease in ms, and settings as KEY=VALUE.
 
+import { EventEmitter, on } from 'node:events';
 import { appendFileSync, writeSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -48,6 +49,8 @@ const client = connectUntilItWorks();
 const sets = new Map();
 /** @type {Map<string, import('plumeria').Held>} */
 const uses = new Map();
+/** Passes commands to the callbacks of `enter`. The name of each event is an id. */
+const entered = new EventEmitter();
 
 /** @param {string} ms */
 const timeoutOf = (ms) => (ms === '-1' ? undefined : Number(ms));
@@ -132,6 +135,36 @@ const COMMANDS = {
     return '';
   },
 
+  async enter(id, name, word, ms, maxHold = '-1') {
+    const locks = await client;
+    const mode = word === 'shared' ? word : 'exclusive';
+    try {
+      await locks.request(name, { mode, timeout: timeoutOf(ms), maxHold: timeoutOf(maxHold) }, async (lock) => {
+        console.log(id, `granted ${lock.token}`);
+        for await (const [command] of on(entered, id)) {
+          if (command === 'release') break;
+          if (command === 'valid') console.log(id, `valid ${lock.validFor}`);
+          else console.log(id, `nested ${await locks.request(name, (inner) => inner.token)}`);
+        }
+      });
+    } catch (error) {
+      if (!(error instanceof LockLostError)) throw error;
+    }
+    return 'released';
+  },
+
+  async late(_id, name, count) {
+    const locks = await client;
+    const ended = [];
+    for (let uses = 0; uses < Number(count); uses++) ended.push(await locks.request(name, (lock) => lock));
+    return `used ${ended.at(-2)?.token} ${ended.at(-1)?.token} ${await locks.request(name, (lock) => lock.token)}`;
+  },
+
+  async throw(_id, name) {
+    const request = (await client).request(name, () => Promise.reject(new RangeError('thrown')));
+    return await request.catch((/** @type {Error} */ error) => error.message);
+  },
+
   async all(id, ms, ...names) {
     const locks = await client;
     return await new Promise((answer, fail) => {
@@ -177,6 +210,7 @@ function failure(error) {
 
 for await (const line of createInterface(process.stdin)) {
   const [command, id, ...words] = line.split(' ');
+  if (entered.emit(id, command)) continue;
   void COMMANDS[command](id, ...words)
     .catch(failure)
     .then((answer) => ending.signal.aborted || !answer || console.log(id, answer));

@@ -136,6 +136,7 @@ test('the compiler knows the names of a set', async () => {
 test('the compiler accepts the examples of the guide in strict mode', async () => {
   const given = `
     declare const locks: import('plumeria').Client, ADDRESS: string, server: import('node:http').Server;
+    declare const pool: { query(text: string, values?: unknown[]): Promise<{ rows: { items: number }[] }> };
     declare function doOneStep(token: number, options: { signal: AbortSignal }): Promise<void>;`;
   const files = examples(GUIDE).map((text, at) => (text.includes('require(') ? [`${at}.cjs`, text] : [`${at}.mts`, text]));
   const { pass } = await project(TYPESCRIPT, { ...Object.fromEntries(files), 'given.d.ts': given });

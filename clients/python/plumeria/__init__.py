@@ -6,7 +6,7 @@
     with client.lock("orders/42", timeout=5):
         ship(order)
 
-`AsyncClient` has the same methods for asyncio. `plumeria.sql.fence` keeps a holder that
+`AsyncClient` has the same methods for asyncio. `plumeria.sql.fenced` keeps a holder that
 has lost its lock out of a database. `plumeria.testing.Cluster` starts a cluster for
 your tests.
 """

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import _thread
-import contextlib
 import os
 import threading
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _THREAD_PREFIX = "plumeria-"
+# Pause of a background wait after the process has run out of descriptors or memory.
+EXHAUSTED_PAUSE_S = 0.1
 
 
 def has_other_threads() -> bool:
@@ -84,9 +86,18 @@ class Consumer:
         """Starts the thread, unless another caller has just done so."""
         pid, sleep = os.getpid(), sleep_of_new_thread()
 
+        def next_item() -> T | None:
+            while True:
+                try:
+                    return wait(take(), sleep)
+                except (OSError, MemoryError):
+                    time.sleep(EXHAUSTED_PAUSE_S)
+
         def run() -> None:
+            if self._threads.setdefault(pid, thread) is not thread:
+                return
             try:
-                while (item := wait(take(), sleep)) is not None:
+                while (item := next_item()) is not None:
                     self._handle(handle, item)
             except RuntimeError:
                 # A greenlet survives a fork, but its wait belongs to the parent.
@@ -94,8 +105,9 @@ class Consumer:
                     raise
 
         thread = self._make_thread(run)
-        if self._threads.setdefault(pid, thread) is thread:
-            thread.start()
+        # Only a started thread is recorded, so the next call repeats a failed start.
+        thread.start()
+        self._threads.setdefault(pid, thread)
 
     def _make_thread(self, target: Callable[[], None]) -> AnyThread:
         return threading.Thread(target=target, name=self._name, daemon=True)
@@ -130,7 +142,12 @@ class UnlistedConsumer(Consumer):
                 handled.set()
 
         self._handler = threading.Thread(target=run, name=self._name, daemon=True)
-        # No thread starts while the interpreter ends.
-        with contextlib.suppress(RuntimeError):
+        try:
             self._handler.start()
+        except RuntimeError:
+            # The process has too many threads, or the interpreter ends.
+            if threading.main_thread().is_alive():
+                self._handler = threading.current_thread()
+                handle(item)
+        else:
             handled.wait()

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from plumeria._background import Consumer
+from plumeria._background import EXHAUSTED_PAUSE_S, Consumer
 from plumeria._functions import has_run
 from plumeria._waiting import wait_async
 
@@ -99,12 +99,25 @@ class HookTask(Hook):
             self.task = loop.create_task(run, name="plumeria-hook")
 
     async def _run(self, queue: Revocations) -> None:
-        while (revocation := await wait_async(queue.next())) is not None:
+        while (revocation := await _next(queue)) is not None:
             try:
                 with self._call(revocation):
                     result = self._hook(revocation)
                     if inspect.isawaitable(result):
                         result = await result
                     has_run(self._hook, result)
+            except asyncio.CancelledError:
+                # The hook may have awaited a cancelled task. Python 3.10 cannot tell.
+                if getattr(asyncio.current_task(), "cancelling", lambda: True)():
+                    raise
+                _log.exception(_FAILED, revocation.name)
             except Exception:
                 _log.exception(_FAILED, revocation.name)
+
+
+async def _next(queue: Revocations) -> Revocation | None:
+    while True:
+        try:
+            return await wait_async(queue.next())
+        except (OSError, MemoryError):
+            await asyncio.sleep(EXHAUSTED_PAUSE_S)

@@ -25,6 +25,9 @@ Sleep = Callable[[int, float], object]
 
 # Longest single call of poll(), whose limit in ms must fit into a C int.
 _POLL_MAX_S = 86_400.0
+# The same for a thread of the program. An exception that another thread sets, as
+# Dramatiq's time limit does, is raised only when the call returns.
+_PROGRAM_POLL_MAX_S = 0.5
 # The event of gevent's loop for a readable descriptor.
 _GEVENT_READ = 1
 
@@ -48,14 +51,15 @@ def wait_at_most(
 ) -> tuple[T] | None:
     """Returns `(result,)`, or `None` after `timeout` seconds."""
     deadline = None if timeout is None else time.monotonic() + timeout
+    longest = _POLL_MAX_S if sleep else _PROGRAM_POLL_MAX_S
     # No doorbell outlives its wait, so a program can close all descriptors later.
     doorbell = Doorbell()
     try:
         while (result := operation.poll(doorbell, 0)) is None:
-            left = _POLL_MAX_S if deadline is None else deadline - time.monotonic()
+            left = longest if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 break
-            (sleep or _wait_readable)(doorbell.fileno(), min(left, _POLL_MAX_S))
+            (sleep or _wait_readable)(doorbell.fileno(), min(left, longest))
             doorbell.drain()
         return result
     finally:

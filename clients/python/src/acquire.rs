@@ -7,17 +7,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::TryFutureExt;
-use lock_binding::v2::{self as binding, Job, Turn, Wait, between, duration, every};
+use lock_binding::v2::{self as binding, Job, Purpose, Turn, Wait, between, duration, every};
 use lock_client::{Mode, Period};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
-use crate::errors::{Closed, Deadlock, about, exception};
+use crate::errors::{Closed, Deadlock, about, exception, warn};
 use crate::held::Held;
 use crate::holds::{Caller, Hold};
 use crate::operation::Operation;
 use crate::request::{Kind, Request};
-use crate::site::{Site, Stack};
+use crate::site::{Site, Stack, references};
 
 /// The classes of `plumeria._once`. Times are in seconds.
 #[derive(FromPyObject)]
@@ -58,7 +58,8 @@ pub(crate) fn take(
     if client.is_hook_running.load(Ordering::Relaxed) {
         return Ok(None);
     }
-    let Some(lock) = client.client.acquire_cached(&request.request) else { return Ok(None) };
+    let purpose = if block.is_some() { Purpose::Block } else { Purpose::Guard };
+    let Some(lock) = client.client.acquire_cached_for(&request.request, purpose) else { return Ok(None) };
     empty.get().fill(lock);
     add(this, empty.clone_ref(py), None, caller, block)?;
     Ok(Some(empty))
@@ -74,6 +75,8 @@ pub(crate) fn begin(
     if timeout.is_none() {
         check_no_deadlock(this)?;
     }
+    warn_of_dropped(this)?;
+    let purpose = if block.is_some() { purpose_of_block(this, caller) } else { Purpose::Guard };
     let (request, object) = (this.get(), this.clone().unbind());
     let record = move |py: Python<'_>, locks: Vec<binding::Held>| {
         for (lock, empty) in locks.into_iter().zip(empty) {
@@ -88,7 +91,9 @@ pub(crate) fn begin(
             let acquired = client.acquire_permit(request.name().clone(), size, request.request.max_hold, wait);
             Operation::converting(acquired.map_ok(|permit| vec![permit]), record)
         }
-        Kind::Locks | Kind::Reentrant => Operation::converting(client.acquire(request.request.clone(), wait), record),
+        Kind::Locks | Kind::Reentrant => {
+            Operation::converting(client.acquire_for(request.request.clone(), purpose, wait), record)
+        }
     })
 }
 
@@ -103,7 +108,8 @@ pub(crate) fn begin_once(
     let (request, object) = (this.get(), this.clone().unbind());
     let period = periods.current().map_err(exception)?;
     let job = Job { name: request.name().clone(), period, retry, max_hold: request.request.max_hold };
-    Ok(Operation::converting(request.client.get().client.run_once(job), move |py, turn| match turn {
+    let turn = request.client.get().client.run_once_for(job, purpose_of_block(this, caller));
+    Ok(Operation::converting(turn, move |py, turn| match turn {
         Turn::Run(lock) => {
             empty.get().fill(lock);
             add(object.bind(py), empty, None, caller, block)?;
@@ -111,6 +117,36 @@ pub(crate) fn begin_once(
         }
         Turn::Skip { status, by } => (status, by).into_py_any(py),
     }))
+}
+
+/// A block is nested if the calling code uses a lost block of one of its locks.
+fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
+    let (request, py) = (this.get(), this.py());
+    Purpose::block(request.names().filter(|name| request.client.get().client.has_lost_block(name)).any(|name| {
+        let holds: Vec<_> = request.holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
+        let stack = Stack::current(py);
+        holds.iter().any(|hold| hold.block.is_some() && hold.is_used_by(py, caller, &stack))
+    }))
+}
+
+/// Warns if one of the locks has a hold that the program cannot end, because only holds refer to its lock object.
+fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
+    let (request, py) = (this.get(), this.py());
+    let is_bare = |hold: &&Hold| hold.block.is_none() && matches!(hold.request.get().kind, Kind::Locks);
+    for name in request.names() {
+        let oldest = request.holds().of(name).iter().find(is_bare).map(|hold| hold.clone_ref(py));
+        let Some(hold) = oldest.filter(|hold| !hold.request.is(this) && hold.lock().is_valid()) else { continue };
+        // Each name has a hold. The new list has one reference, which stands for that of the copy above.
+        let alone = pyo3::types::PyList::empty(py);
+        if references(hold.request.bind(py))? == references(&alone)? + hold.request.get().names().count() {
+            let remedy = "it stays held until the client is closed; use a with statement";
+            warn(
+                py,
+                &format!("'{name}' was acquired through a lock object that was dropped without a release; {remedy}"),
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// # Errors

@@ -44,3 +44,8 @@ pub(crate) fn about(name: impl std::fmt::Display, error: PyErr) -> PyErr {
 pub(crate) fn invalid(problem: impl std::fmt::Display) -> PyErr {
     exception(Error::invalid(problem))
 }
+
+/// Logs a mistake of the program. It runs Python code, so the caller must hold no mutex.
+pub(crate) fn warn(py: Python<'_>, message: &str) -> PyResult<()> {
+    py.import("logging")?.call_method1("getLogger", ("plumeria",))?.call_method1("warning", ("%s", message)).map(drop)
+}

@@ -1,13 +1,13 @@
 //! The use of one lock.
 
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use lock_binding::v2 as binding;
 use lock_client::Mode;
 use pyo3::prelude::*;
 
-use crate::errors::{NotHeld, exception};
+use crate::errors::{NotHeld, exception, warn};
 use crate::operation::Operation;
 
 /// Base of `plumeria.Held`. Python makes an empty one, and a `Request` fills it.
@@ -16,6 +16,8 @@ pub(crate) struct Held {
     lock: OnceLock<binding::Held>,
     /// Whether the attribute `held` of a lock object has returned this object.
     pub(crate) is_shown: AtomicBool,
+    /// Whether the log has the warning of a token that was read too late.
+    has_warned: AtomicBool,
 }
 
 impl Held {
@@ -36,7 +38,7 @@ impl Held {
 impl Held {
     #[new]
     fn new() -> Self {
-        Held { lock: OnceLock::new(), is_shown: AtomicBool::new(false) }
+        Held { lock: OnceLock::new(), is_shown: AtomicBool::new(false), has_warned: AtomicBool::new(false) }
     }
 
     /// Name of the lock.
@@ -46,10 +48,19 @@ impl Held {
     }
 
     /// Fencing token of the grant. A later grant of this lock has a greater token. Unless caching
-    /// is explicit, no later use of an exclusive lock gets a token that was read.
+    /// is explicit, no later use of an exclusive lock gets a token that was read. It is 0 if the
+    /// first read comes after the release, and a later use has had the same grant.
     #[getter]
-    fn token(&self) -> PyResult<u64> {
-        Ok(self.get()?.token())
+    fn token(&self, py: Python<'_>) -> PyResult<u64> {
+        let (name, token) = (self.get()?.name(), self.get()?.token());
+        if token == 0 && !self.has_warned.swap(true, Ordering::Relaxed) {
+            let message = format!(
+                "the token of '{name}' was first read after its use had ended, and a later use had the same grant; \
+                 it gets token 0, which each fence refuses; read the token before the release"
+            );
+            warn(py, &message)?;
+        }
+        Ok(token)
     }
 
     /// Whether the lock is held in shared mode.

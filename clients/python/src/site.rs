@@ -21,12 +21,18 @@ const INSTRUCTION_BYTES: usize = 2;
 
 static NAMES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static GET_REFCOUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// Imports what this file needs, so that no later call runs an import.
 pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
     NAMES.get_or_try_init(py, || py.import("opcode")?.getattr("opname").map(Bound::unbind))?;
     GET_FRAME.get_or_try_init(py, || py.import("sys")?.getattr("_getframe").map(Bound::unbind))?;
-    Ok(())
+    references(py.None().bind(py)).map(drop)
+}
+
+/// The result of `sys.getrefcount`, which may include references of the call itself.
+pub(crate) fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
+    GET_REFCOUNT.import(object.py(), "sys", "getrefcount")?.call1((object,))?.extract()
 }
 
 pub(crate) struct Site {

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import queue
 import signal
 import sys
 import threading
@@ -25,6 +26,8 @@ KINDS = {
 
 # The use under each id, and the function that ends it.
 uses: dict[str, tuple[plumeria.Held | plumeria.Permit, Callable[[], None]]] = {}
+# Passes commands to the blocks of `enter`, by their id.
+entered: dict[str, queue.SimpleQueue[str]] = {}
 losses: list[plumeria.LockLost] = []
 output = threading.Lock()
 
@@ -134,6 +137,37 @@ def block(key: str, name: str, stop_ms: str) -> None:
         say(key, "left")
 
 
+def enter(key: str, name: str, mode: str, timeout_ms: str, hold_ms: str = "-1") -> str:
+    timeout, hold = seconds(timeout_ms), seconds(hold_ms)
+    lock = client.lock(name, shared=mode == "shared", timeout=timeout, max_hold=hold)
+    with contextlib.suppress(plumeria.LockLost), lock as held:
+        entered[key] = queue.SimpleQueue()
+        say(key, f"granted {held.token}")
+        for command in iter(entered[key].get, "release"):
+            if command == "valid":
+                say(key, f"valid {int(held.valid_for * 1000)}")
+            else:
+                with client.lock(name) as inner:
+                    say(key, f"nested {inner.token}")
+    return "released"
+
+
+def late(_key: str, name: str, count: str) -> str:
+    lock, ended = client.lock(name), []
+    for _ in range(int(count)):
+        with lock as held:
+            ended.append(held)
+    answer = f"used {ended[-2].token} {ended[-1].token}"
+    with lock as held:
+        return f"{answer} {held.token}"
+
+
+def throw(_key: str, name: str) -> str:
+    with contextlib.suppress(MemoryError), client.lock(name):
+        raise MemoryError
+    return "thrown"
+
+
 def watch(_key: str, name: str, form: str) -> str:
     events = client.watch(name, prefix=form == "prefix")
     next(event for event in events if event.kind == "state")
@@ -161,6 +195,9 @@ COMMANDS: dict[str, Callable[..., str | None]] = {
     "use": use,
     "last": last,
     "block": block,
+    "enter": enter,
+    "late": late,
+    "throw": throw,
     "watch": watch,
     "state": state,
     "close": close,
@@ -175,6 +212,9 @@ def describe(error: Exception) -> str:
 
 
 def serve(command: str, key: str, *words: str) -> None:
+    if key in entered:
+        entered[key].put(command)
+        return
     try:
         answer = COMMANDS[command](key, *words)
     except Exception as error:

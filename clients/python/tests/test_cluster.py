@@ -63,18 +63,23 @@ def test_variables_are_read_as_env_files_leave_them(cluster, monkeypatch):
 def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     certs = ["lock-server", "certs", "tls", "--member", "1", "--client", "me"]
+    certs.append("--name=my_cluster")
+    monkeypatch.setenv("LOCK_TLS_CLUSTER", "my_cluster")
     subprocess.run(certs, check=True, capture_output=True)
     rule = '[[rule]]\nclient = "me"\nprefix = "mine/"\nmay = ["acquire"]\n'
     (tmp_path / "rules.toml").write_text(rule)
     with socket.create_server(("127.0.0.1", 0)) as free:
         endpoint = f"127.0.0.1:{free.getsockname()[1]}"
     flags = "--tls-cert=tls/member-1.crt --tls-key=tls/member-1.key --tls-ca=tls/ca.crt"
+    flags += " --tls-cluster=my_cluster"
     flags += f" --id=1 --cluster=1={endpoint} --data-dir=data --allow-volatile"
     member = subprocess.Popen(
         ["lock-server", *flags.split(), "--access-rules=rules.toml"]
     )
     try:
         monkeypatch.setenv("LOCK_TLS_CA", "tls/ca.crt")
+        with pytest.raises(plumeria.InvalidArgument, match=r"member-1\.key"):
+            plumeria.Client(tls_cert="tls/me.crt", tls_key="tls/member-1.key")
         files = {"tls_cert": tmp_path / "tls/me.crt", "tls_key": "tls/me.key"}
         with plumeria.Client(endpoint, connect_timeout=PATIENCE, **files) as client:
             monkeypatch.chdir("/")

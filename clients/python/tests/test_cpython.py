@@ -31,7 +31,7 @@ def cases():
         ("rlock", lock_tests.RLockTests),
     ]:
         for test in unittest.TestLoader().getTestCaseNames(suite):
-            reason = f"{test} needs {EXCLUDED.get(test)}"
+            reason = f"excluded: {test} needs {EXCLUDED.get(test)}"
             skip = pytest.mark.skipif(test in EXCLUDED, reason=reason)
             yield pytest.param(method, suite, test, id=f"{method}-{test}", marks=skip)
 

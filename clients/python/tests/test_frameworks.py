@@ -326,12 +326,16 @@ def test_gunicorn_with_django(shop):
     before = """
         from django.conf import settings
         from django.core.wsgi import get_wsgi_application
-        from django.db import transaction
+        from django.db import connection, transaction
         from django.http import HttpRequest, HttpResponse
         from django.urls import path
+        from plumeria.sql import create_table, fenced
 
         database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
+        database["ATOMIC_REQUESTS"] = True
         settings.configure(ROOT_URLCONF="shop", DATABASES={"default": database})
+        create_table(connection)
+        connection.close()
         client.connect()
     """
     after = """
@@ -353,12 +357,15 @@ import contextlib, sqlite3, time
 from collections.abc import AsyncIterator, Callable
 from typing import TypeVar
 import pytest
-from django.db import transaction  # type: ignore[import-untyped]
 from django.http import HttpRequest, HttpResponse  # type: ignore[import-untyped]
 from fastapi import FastAPI
 from plumeria.testing import Cluster
 
 F = TypeVar("F")
+connection = object()
+class transaction:
+    @staticmethod
+    def non_atomic_requests(view: F) -> F: return view
 class Celery:
     def task(self, soft_time_limit: int) -> Callable[[F], F]: return lambda f: f
 def ship(order: int) -> None: ...

@@ -26,7 +26,7 @@ db.executescript('''
     )''')
 """
     end = "print(*db.execute('SELECT shipped, seen > 0 FROM orders, plumeria_fences'))"
-    program = script(CLIENT + start + example(GUIDE, "fence(") + end)
+    program = script(CLIENT + start + example(GUIDE, "import fenced") + end)
     assert program.finish() == ["(1, 1)"]
 
 

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use plumeria::blocking::{Client, Guard, GuardSet};
@@ -21,6 +22,8 @@ struct Driver {
     client: Client,
     /// The uses by the id of their command.
     uses: Mutex<BTreeMap<String, Use>>,
+    /// Passes commands to the blocks of `enter`, by their id.
+    entered: Mutex<BTreeMap<String, mpsc::Sender<String>>>,
 }
 
 enum Use {
@@ -32,7 +35,7 @@ pub(crate) fn main() -> ExitCode {
     tracing_subscriber::fmt().with_env_filter("plumeria=info").with_ansi(false).with_writer(io::stderr).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let driver = match client(&arguments) {
-        Ok(client) => Arc::new(Driver { client, uses: Mutex::default() }),
+        Ok(client) => Arc::new(Driver { client, uses: Mutex::default(), entered: Mutex::default() }),
         Err(error) => {
             println!("0 invalid {error}");
             return ExitCode::from(2);
@@ -78,6 +81,9 @@ impl Driver {
     fn serve(&self, line: &str) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [command, id, arguments @ ..] = words.as_slice() else { return };
+        if let Some(block) = self.entered.lock().expect("no command panics").get(*id) {
+            return block.send((*command).to_owned()).expect("the block runs");
+        }
         let answer = self.execute(command, id, arguments).unwrap_or_else(|error| Some(refusal(&error)));
         if let Some(answer) = answer {
             println!("{id} {}", answer.trim_end());
@@ -127,6 +133,18 @@ impl Driver {
                 });
                 return ended.or_else(|error| error.loss().map(drop).ok_or(error)).map(|()| None);
             }
+            ("enter", &[name, mode, timeout_ms, ref max_hold_ms @ ..]) => {
+                let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) };
+                let lock = limited(lock, max_hold_ms.first().unwrap_or(&"-1"), Lock::max_hold);
+                let ended = client.with_lock(limited(lock, timeout_ms, Lock::timeout), |guard| self.stay(id, guard));
+                ended.unwrap_or_else(|error| error.loss().map(drop).ok_or(error))?;
+                "released".to_owned()
+            }
+            ("late", _) => "unsupported".to_owned(),
+            ("throw", &[name]) => {
+                let block = || client.with_lock(name, |_| resume_unwind(Box::new(())));
+                catch_unwind(AssertUnwindSafe(block)).unwrap_or_else(|_| Ok("thrown".to_owned()))?
+            }
             ("watch", &[name, form]) => {
                 let mut watch = if form == "prefix" { client.watch_prefix(name)? } else { client.watch(name)? };
                 let Update::State(locks) = watch.next()? else { return Ok(Some("error no state".to_owned())) };
@@ -137,6 +155,21 @@ impl Driver {
             ("close", []) => client.close().map(|()| "closed".to_owned())?,
             _ => format!("error unknown command '{command}'"),
         }))
+    }
+
+    /// Executes the commands for a block until its release.
+    fn stay(&self, id: &str, guard: &Guard) -> Result<(), Error> {
+        let (sender, commands) = mpsc::channel();
+        self.entered.lock().expect("no command panics").insert(id.to_owned(), sender);
+        println!("{id} granted {}", guard.token());
+        for command in commands {
+            match command.as_str() {
+                "valid" => println!("{id} valid {}", guard.valid_for().as_millis()),
+                "nest" => println!("{id} nested {}", self.client.with_lock(guard.name(), Guard::token)?),
+                _ => break,
+            }
+        }
+        Ok(())
     }
 
     fn uses(&self) -> MutexGuard<'_, BTreeMap<String, Use>> {

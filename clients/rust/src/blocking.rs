@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 
 use lock_client::blocking::{block_on, block_until};
 
-use crate::engine::Wait;
+use crate::engine::{Purpose, Wait};
 use crate::guard::Guards;
-use crate::{Builder, Error, Form, Job, Outcome, Request, State, Update, WatchedLock};
+use crate::{Builder, Error, Form, Job, Outcome, Request, State, Update, WatchedLock, nesting};
 
 /// The form of the guards of [`Client`].
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl Client {
         let plan = request.plan();
         match self.0.cached(&plan) {
             Some(guard) => Ok(Guards::of_one(guard)),
-            None => block_on(self.0.acquire(plan, Wait::of(plan.terms.timeout))).map(Guards::of_all),
+            None => block_on(self.0.acquire(plan, Purpose::Guard, Wait::of(plan.terms.timeout))).map(Guards::of_all),
         }
     }
 
@@ -77,10 +77,14 @@ impl Client {
         request: R,
         block: impl FnOnce(&R::Guard<Blocking>) -> T,
     ) -> Result<T, Error> {
-        let guards = self.lock(request)?;
+        let (plan, sessions) = (request.plan(), self.0.sessions()?);
+        let guards: R::Guard<Blocking> = match self.0.cached(&plan).and_then(|guard| guard.for_block(sessions)) {
+            Some(guard) => Guards::of_one(guard),
+            None => Guards::of_all(block_on(self.0.acquire(plan, Purpose::Block, Wait::of(plan.terms.timeout)))?),
+        };
         // In this order, a block that panics ends after its guards.
-        let (_running, guards) = (self.0.sessions()?.enter_block()?, guards);
-        let result = block(&guards);
+        let (_running, guards) = (sessions.enter_block()?, guards);
+        let result = nesting::run(guards.guards(), || block(&guards));
         guards.release_blocking().map(|()| result)
     }
 
@@ -94,7 +98,7 @@ impl Client {
             Ok(guard) => guard,
             Err(skipped) => return Ok(skipped),
         };
-        let result = work(&guard);
+        let result = nesting::run(guard.guards(), || work(&guard));
         block_on(guard.end_run(result.is_ok()))?;
         let value = result?;
         guard.release()?;

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use lock_client::{LockName, PermitSize, WatchedLock};
 
-use crate::engine::{self, ProcessLocal, Session, Sessions, Wait};
+use crate::engine::{self, ProcessLocal, Purpose, Session, Sessions, Wait};
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::request::{Plan, Terms, What};
-use crate::{Async, Builder, Error, ErrorKind, Form, Guard, Request, State, Watch};
+use crate::{Async, Builder, Error, ErrorKind, Form, Guard, Request, State, Watch, nesting};
 
 /// A client of the lock service. Make one for each process: clones are cheap, and share the session.
 ///
@@ -92,7 +92,9 @@ impl Client {
         match self.cached(&plan) {
             Some(guard) => Ok(Guards::of_one(guard)),
             // The box keeps the future small for a cached lock.
-            None => Box::pin(self.acquire(plan, Wait::of(plan.terms.timeout))).await.map(Guards::of_all),
+            None => {
+                Box::pin(self.acquire(plan, Purpose::Guard, Wait::of(plan.terms.timeout))).await.map(Guards::of_all)
+            }
         }
     }
 
@@ -105,7 +107,8 @@ impl Client {
     }
 
     /// Runs a block under a lock, a lock set or a permit, and releases it afterwards. [`Client::close`] waits
-    /// for the block. A loss does not stop the block: it must watch its guard.
+    /// for the block. A loss does not stop the block: it must watch its guard. If the session survives
+    /// the loss, the lock stays taken until the block ends.
     ///
     /// ```no_run
     /// # async fn ship(token: u64) -> std::io::Result<()> { Ok(()) }
@@ -122,10 +125,14 @@ impl Client {
         request: R,
         block: impl AsyncFnOnce(&R::Guard<Async>) -> T,
     ) -> Result<T, Error> {
-        let guards = self.lock(request).await?;
+        let (plan, sessions) = (request.plan(), self.sessions()?);
+        let guards: R::Guard<Async> = match self.cached(&plan).and_then(|guard| guard.for_block(sessions)) {
+            Some(guard) => Guards::of_one(guard),
+            None => Guards::of_all(Box::pin(self.acquire(plan, Purpose::Block, Wait::of(plan.terms.timeout))).await?),
+        };
         // In this order, a cancelled block ends after its guards.
-        let (_running, guards) = (self.sessions()?.enter_block()?, guards);
-        let result = block(&guards).await;
+        let (_running, guards) = (sessions.enter_block()?, guards);
+        let result = nesting::poll(guards.guards(), block(&guards)).await;
         guards.release().await.map(|()| result)
     }
 
@@ -197,13 +204,18 @@ impl Client {
         if let Some(guard) = self.cached(&plan) {
             return Ok(Some(G::of_one(guard)));
         }
-        match Box::pin(self.acquire(plan, Wait::Try)).await {
+        match Box::pin(self.acquire(plan, Purpose::Guard, Wait::Try)).await {
             Err(error) if error.is_in_use() => Ok(None),
             guards => guards.map(G::of_all).map(Some),
         }
     }
 
-    pub(crate) async fn acquire<F: Form>(&self, plan: Plan<'_>, wait: Wait) -> Result<Vec<Guard<F>>, Error> {
+    pub(crate) async fn acquire<F: Form>(
+        &self,
+        plan: Plan<'_>,
+        mut purpose: Purpose,
+        wait: Wait,
+    ) -> Result<Vec<Guard<F>>, Error> {
         let (sessions, started) = (self.sessions_outside_hook()?, Instant::now());
         let Terms { cache, max_hold, .. } = plan.terms;
         let locks = match plan.what {
@@ -215,7 +227,10 @@ impl Client {
                 return Ok(vec![Guard::held(sessions.acquire_permit(&name, size, max_hold, wait, started).await?)]);
             }
         };
-        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, wait, started).await?;
+        if purpose == Purpose::Block {
+            purpose = nesting::purpose(sessions, locks.iter().map(|(name, _)| name));
+        }
+        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, purpose, wait, started).await?;
         Ok(held.into_iter().map(Guard::held).collect())
     }
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::select_all;
+use lock_client::cores::{LockId, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
 
-use crate::engine::Held;
+use crate::engine::{Held, Sessions};
 use crate::{Error, Loss};
 
 /// Whether the methods of a guard are async or block: [`Async`] or [`Blocking`](crate::blocking::Blocking).
@@ -34,6 +35,8 @@ impl Form for Async {
 pub struct Guard<F: Form = Async> {
     /// `None` after the release, which consumes the guard.
     using: Option<Use>,
+    /// Set if a block runs under a [`Use::Cached`].
+    block: Option<RunningBlock>,
     form: PhantomData<F>,
 }
 
@@ -46,11 +49,26 @@ enum Use {
 impl<F: Form> Guard<F> {
     #[inline]
     pub(crate) fn cached(guard: LockGuard) -> Self {
-        Guard { using: Some(Use::Cached(guard)), form: PhantomData }
+        Guard { using: Some(Use::Cached(guard)), block: None, form: PhantomData }
     }
 
     pub(crate) fn held(held: Held) -> Self {
-        Guard { using: Some(Use::Held(Box::new(held))), form: PhantomData }
+        Guard { using: Some(Use::Held(Box::new(held))), block: None, form: PhantomData }
+    }
+
+    /// Turns the guard of a cached lock into that of a block. Returns `None` if a lost block may be in the way.
+    #[inline]
+    pub(crate) fn for_block(mut self, sessions: &Sessions) -> Option<Self> {
+        let Some(Use::Cached(guard)) = &self.using else { return None };
+        sessions.is_clear(guard.name(), self.block.insert(RunningBlock::begin(guard))).then_some(self)
+    }
+
+    /// `None` unless a block runs under this lock.
+    pub(crate) fn lock_id(&self) -> Option<LockId> {
+        match self.using() {
+            Use::Cached(_) => self.block.as_ref().map(RunningBlock::lock_id),
+            Use::Held(held) => held.lock_id(),
+        }
     }
 
     fn using(&self) -> &Use {
@@ -166,6 +184,7 @@ impl<F: Form> Guard<F> {
 
     #[inline]
     fn finish(&mut self) -> Releasing {
+        self.block = None;
         match self.using.take() {
             Some(Use::Cached(guard)) => guard.finish(),
             Some(Use::Held(held)) => {

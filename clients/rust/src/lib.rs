@@ -35,6 +35,7 @@ mod client;
 pub mod engine;
 mod guard;
 mod hook;
+mod nesting;
 mod once;
 mod request;
 pub mod testing;

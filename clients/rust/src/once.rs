@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lock_client::{Holder, LockName, Mark, Period};
 
 use crate::engine::{self, Turn};
-use crate::{Client, Error, Form, Guard};
+use crate::{Client, Error, Form, Guard, nesting};
 
 /// A job for [`Client::run_once`]. Its runs hold the lock with its name, so they never overlap.
 #[derive(Clone, Debug)]
@@ -107,7 +107,7 @@ impl Client {
             Ok(guard) => guard,
             Err(skipped) => return Ok(skipped),
         };
-        let result = work(&guard).await;
+        let result = nesting::poll(std::slice::from_ref(&guard), work(&guard)).await;
         let recorded = guard.end_run(result.is_ok()).await;
         let released = guard.release().await;
         let value = result?;
@@ -120,7 +120,8 @@ impl Client {
         let name = LockName::new(&job.name).map_err(Error::invalid)?;
         let period = job.current_period().map_err(|error| error.about(&name))?;
         let job = engine::Job { name, period, retry: job.retry, max_hold: job.max_hold };
-        Ok(match Box::pin(self.sessions_outside_hook()?.run_once(&job)).await? {
+        let sessions = self.sessions_outside_hook()?;
+        Ok(match Box::pin(sessions.run_once(&job, nesting::purpose(sessions, [&job.name]))).await? {
             Turn::Run(held) if held.begin_block() => Ok(Guard::held(held)),
             Turn::Run(_) => return Err(Error::closed().about(&job.name)),
             Turn::Done(mark) => Err(Outcome::Done(mark)),

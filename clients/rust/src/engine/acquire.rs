@@ -3,18 +3,25 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_client::{LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, WatchedLock};
+use lock_client::cores::end_grant;
+use lock_client::{FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, WatchedLock};
 
 use super::guard::Guard;
 use super::session::Session;
-use super::{Error, ErrorKind, Held, Request, Sessions, Wait};
+use super::{Error, ErrorKind, Held, Purpose, Request, Sessions, Wait};
 
 impl Sessions {
     /// Acquires a single lock if it is cached and free. Never waits.
-    pub fn acquire_cached(&self, request: &Request) -> Option<Held> {
+    pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
-        Some(Held::new(Guard::Lock(guard), Arc::clone(&self.blocks)))
+        let held = Held::new(Guard::Lock(guard), Arc::clone(&self.blocks));
+        (purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block))).then_some(held)
+    }
+
+    /// Ends a grant whose token the program reads after its use. Returns false if another use has the grant.
+    pub fn end_grant(&self, name: &str, token: u64) -> bool {
+        self.current().is_none_or(|session| end_grant(&session.client, name, FencingToken(token)))
     }
 
     /// Acquires the locks, ordered by name. If the session is lost meanwhile, the wait goes on in
@@ -22,11 +29,33 @@ impl Sessions {
     ///
     /// # Errors
     /// The kind is `Timeout` if the wait has ended, and after a try only if a lock is in use.
-    pub async fn acquire(&self, request: &Request, wait: Wait, started: Instant) -> Result<Vec<Held>, Error> {
+    pub async fn acquire(
+        &self,
+        request: &Request,
+        purpose: Purpose,
+        wait: Wait,
+        started: Instant,
+    ) -> Result<Vec<Held>, Error> {
         let attempt = |session: Arc<Session>| async move {
-            let guards = locks(session.caching(request.cache), &request.locks, wait, started).await?;
-            let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
-            guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold)).collect()
+            let _passes = (purpose != Purpose::Block).then(|| session.pass(&request.locks));
+            loop {
+                if purpose == Purpose::Block {
+                    self.after_lost_blocks(&request.locks, wait, started).await?;
+                }
+                let guards = locks(session.caching(request.cache), &request.locks, wait, started).await?;
+                let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
+                let held = guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold));
+                let held = held.collect::<Result<Vec<_>, _>>()?;
+                let is_kept = || held.iter().all(|held| held.keep_for_block(|block| !block.is_lost()));
+                let may_begin = match purpose {
+                    Purpose::Guard => true,
+                    Purpose::Block => is_kept() && self.excluding(&request.locks).is_none(),
+                    Purpose::NestedBlock => is_kept(),
+                };
+                if may_begin {
+                    return Ok(held);
+                }
+            }
         };
         self.call_within(wait, started, attempt).await.map_err(|error| request.named(error))
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use lock_client::cores::{LockId, Receipt, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
 use super::blocks::Blocks;
@@ -29,6 +30,10 @@ pub struct Held {
 struct State {
     /// After the release, why the lock is invalid.
     using: Result<Using, Loss>,
+    /// Exists until the first read, if the use needs a token of its own (C3).
+    receipt: Option<Receipt>,
+    /// The first read of the token came after a later use of the same grant.
+    is_read_late: bool,
     /// The write of the release.
     releasing: Releasing,
     /// Running calls on the guard. The release drops their futures (B2).
@@ -45,6 +50,16 @@ struct Using {
     blocks: Arc<Blocks>,
     /// Whether `blocks` counts this use.
     is_block: bool,
+    /// Keeps the lock of a block after the end of its lease (C11).
+    running: Option<RunningBlock>,
+}
+
+impl Using {
+    /// Returns `None` for a permit, which stays taken in any case.
+    fn keep_for_block(&mut self) -> Option<&RunningBlock> {
+        let guard = self.guard.lock()?;
+        Some(self.running.get_or_insert_with(|| RunningBlock::begin(guard)))
+    }
 }
 
 struct Call {
@@ -61,8 +76,17 @@ impl Held {
             Guard::Permit(permit) => (permit.name().clone(), permit.token(), Mode::Shared, Some(permit.slot()), None),
             Guard::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
-        let using = Ok(Using { guard: Owned::Alone(guard), blocks, is_block: false });
-        let state = State { using, releasing: Releasing::default(), calls: Vec::new(), timer: None, expiry: None };
+        let receipt = guard.lock().and_then(Receipt::take);
+        let using = Ok(Using { guard: Owned::Alone(guard), blocks, is_block: false, running: None });
+        let state = State {
+            using,
+            receipt,
+            is_read_late: false,
+            releasing: Releasing::default(),
+            calls: Vec::new(),
+            timer: None,
+            expiry: None,
+        };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
         Held { name, token: token.0, mode, slot, period, deadline: None, state }
     }
@@ -89,10 +113,15 @@ impl Held {
     }
 
     /// Fencing token of the grant, for the program. Without explicit caching, no later use of an
-    /// exclusive lock gets this grant (C3).
+    /// exclusive lock gets this grant (C3). The result is 0 if one has had it before the first call.
     pub fn token(&self) -> u64 {
-        self.with_using(|using| using.guard.lock().map(LockGuard::token));
-        self.token
+        let Some(mut state) = self.state.get().map(|state| state.lock()) else { return self.token };
+        let receipt = state.receipt.take();
+        match &state.using {
+            Ok(using) => _ = using.guard.lock().map(LockGuard::token),
+            Err(_) => state.is_read_late |= receipt.is_some_and(|receipt| !receipt.claim()),
+        }
+        if state.is_read_late { 0 } else { self.token }
     }
 
     /// The token for a message or a copy. The read has no effect.
@@ -161,12 +190,29 @@ impl Held {
     /// Lets a close wait until this use is released, or until [`Held::end_block`] (C5). Returns false if
     /// a close has begun. The block must not run then.
     pub fn begin_block(&self) -> bool {
-        self.with_using(|using| std::mem::replace(&mut using.is_block, true) || using.blocks.begin()).unwrap_or(true)
+        let begin = |using: &mut Using| {
+            using.keep_for_block();
+            std::mem::replace(&mut using.is_block, true) || using.blocks.begin()
+        };
+        self.with_using(begin).unwrap_or(true)
+    }
+
+    /// Keeps the lock until the release, even if the lease ends (C11). Returns the result of `check`.
+    pub(super) fn keep_for_block(&self, check: impl FnOnce(&RunningBlock) -> bool) -> bool {
+        self.with_using(|using| using.keep_for_block().is_none_or(check)).unwrap_or(true)
+    }
+
+    /// `None` unless a block runs under this lock.
+    pub(crate) fn lock_id(&self) -> Option<LockId> {
+        self.with_using(|using| using.running.as_ref().map(RunningBlock::lock_id))?
     }
 
     /// Makes the use a bare guard again.
     pub fn end_block(&self) {
-        self.with_using(|using| std::mem::take(&mut using.is_block).then(|| using.blocks.end()));
+        self.with_using(|using| {
+            using.running = None;
+            std::mem::take(&mut using.is_block).then(|| using.blocks.end())
+        });
     }
 
     /// Frees the lock. It does not wait until the release has left the process.
@@ -298,6 +344,7 @@ impl State {
         if let Some(expiry) = self.expiry.take() {
             expiry.abort();
         }
+        drop(using.running);
         // After a loss, the next user needs a greater token than the one that may still write.
         self.releasing = using.guard.finish(loss == Loss::Released);
         if using.is_block {

@@ -17,6 +17,7 @@ mod blocks;
 mod error;
 mod guard;
 mod held;
+mod lost_blocks;
 mod mutex;
 mod once;
 mod process_local;
@@ -30,6 +31,7 @@ mod watch;
 
 pub use error::{Error, ErrorKind, Loss};
 pub use held::Held;
+pub use lost_blocks::Purpose;
 pub use mutex::Mutex;
 pub use once::{Job, Turn};
 pub use process_local::ProcessLocal;

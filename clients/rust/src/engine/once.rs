@@ -1,13 +1,13 @@
 //! Jobs that run once per period.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use lock_client::{Holder, LockName, Mark, Once, OnceError, Period, Retry, RunRequest};
+use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
 use super::guard::Guard;
 use super::session::Session;
-use super::{Error, Held, Sessions, Wait};
+use super::{Error, Held, Purpose, Sessions, Wait};
 
 /// A job in one period.
 #[derive(Clone, Debug)]
@@ -37,9 +37,14 @@ impl Sessions {
     ///
     /// # Errors
     /// The caller must not run the job.
-    pub async fn run_once(&self, job: &Job) -> Result<Turn, Error> {
+    pub async fn run_once(&self, job: &Job, purpose: Purpose) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let attempt = |session: Arc<Session>| async move {
+            let lock = [(job.name.clone(), Mode::Exclusive)];
+            let _passes = (purpose != Purpose::Block).then(|| session.pass(&lock));
+            if purpose == Purpose::Block && self.after_lost_blocks(&lock, Wait::Try, Instant::now()).await.is_err() {
+                return self.check_not_closed().map(|()| (session, Ok(Once::Active(None))));
+            }
             let request = RunRequest::new(job.period, retry).reporting_end();
             let once = match session.caching(Some(false)).run_once_with(job.name.as_str(), request).await {
                 Err(OnceError::Acquire(error)) => return Err(Wait::Try.error(error)),

@@ -9,6 +9,7 @@ use lock_client::{AcquireError, CloseError, LockClient, SessionState};
 use tokio::sync::watch;
 
 use super::blocks::{Block, Blocks};
+use super::lost_blocks::FormerLocks;
 use super::session::Session;
 use super::status::Reporter;
 use super::timer::Timer;
@@ -38,7 +39,8 @@ pub struct Sessions {
     is_closed: watch::Sender<bool>,
     /// `None` without a hook, and after the close.
     hook: Mutex<Option<Hook>>,
-    reporter: Reporter,
+    pub(super) reporter: Reporter,
+    pub(super) former: FormerLocks,
     pub(super) blocks: Arc<Blocks>,
     timer: Mutex<Option<Arc<Timer>>>,
 }
@@ -52,6 +54,7 @@ impl Sessions {
             is_closed: watch::Sender::new(false),
             hook: Mutex::new(hook),
             reporter: Reporter::new(listener),
+            former: FormerLocks::default(),
             blocks: Arc::default(),
             timer: Mutex::new(None),
         }
@@ -120,17 +123,22 @@ impl Sessions {
                 }
             }
         };
-        let mut is_closed = self.is_closed.subscribe();
-        let session = tokio::select! {
-            session = attempt.clone() => session.inspect_err(|error| self.report_outage(error))?,
-            _ = is_closed.wait_for(|is_closed| *is_closed) => return Err(Error::closed()),
-        };
+        let session = self.unless_closed(attempt.clone()).await?.inspect_err(|error| self.report_outage(error))?;
         let mut stage = self.stage.lock();
         self.check_not_closed()?;
         if matches!(&*stage, Stage::Opening(current) if current.ptr_eq(&attempt)) {
             *stage = Stage::Open(Arc::clone(&session));
         }
         Ok(session)
+    }
+
+    /// Ends a wait when the program begins to close the client.
+    pub(super) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
+        let mut is_closed = self.is_closed.subscribe();
+        tokio::select! {
+            value = wait => Ok(value),
+            _ = is_closed.wait_for(|is_closed| *is_closed) => Err(Error::closed()),
+        }
     }
 
     fn report_outage(&self, error: &Error) {
@@ -206,6 +214,7 @@ impl Sessions {
     pub(super) fn forget(&self, ended: &Arc<Session>) {
         let mut stage = self.stage.lock();
         if matches!(&*stage, Stage::Open(session) if Arc::ptr_eq(session, ended)) && self.check_not_closed().is_ok() {
+            self.former.add(ended);
             *stage = Stage::Idle;
         }
     }
@@ -277,6 +286,7 @@ impl Sessions {
     /// No primary confirmed the end.
     pub async fn lose_locks(&self) -> Result<(), Error> {
         let Some(session) = self.take() else { return Ok(()) };
+        self.former.add(&session);
         unless_lost(session.lose().await)
     }
 

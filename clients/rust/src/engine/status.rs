@@ -63,6 +63,8 @@ pub enum EventKind {
     Abandoned,
     /// The client is closed. This is the last event.
     Closed,
+    /// A block cannot begin, because another block of the client has lost the same lock and still runs.
+    Blocked,
 }
 
 impl EventKind {
@@ -76,6 +78,7 @@ impl EventKind {
             EventKind::Lost => "lost",
             EventKind::Abandoned => "abandoned",
             EventKind::Closed => "closed",
+            EventKind::Blocked => "blocked",
         }
     }
 

@@ -1,0 +1,74 @@
+// What a client knows of its locks after the program has released or dropped them.
+'use strict';
+
+/**
+ * Counts the uses of one grant. It lives as long as one of their `Lock` objects.
+ * @typedef {{ token: number, uses: number }} Counter
+ */
+
+/** It counts in JavaScript, because a native object with a finalizer would slow down each use of a cached lock. */
+class Uses {
+  #client;
+  #events;
+  #caches;
+  /**
+   * The latest grant of each name.
+   * @type {Map<string, WeakRef<Counter>>}
+   */
+  #latest = new Map();
+  /** @type {FinalizationRegistry<string>} */
+  #counters = new FinalizationRegistry((name) => this.#latest.get(name)?.deref() ?? this.#latest.delete(name));
+  /** @type {FinalizationRegistry<import('./native.js').Grant>} */
+  #guards = new FinalizationRegistry(({ key, name }) => {
+    if (this.#client.loss(key)) return;
+    this.#events.warn(`the lock '${name}' was dropped without a release; it stays held until the client is closed`);
+  });
+
+  /**
+   * @param {import('./native.js').Client} client
+   * @param {import('./events.js').SessionEvents} events
+   * @param {boolean} caches Whether the client caches explicitly.
+   */
+  constructor(client, events, caches) {
+    this.#client = client;
+    this.#events = events;
+    this.#caches = caches;
+  }
+
+  /**
+   * Counts a use. If it needs a token of its own, returns the function that first reads it after the release.
+   * @param {import('./native.js').Grant} grant
+   * @returns {(() => number) | undefined}
+   */
+  count({ name, token, mode }, cache = this.#caches) {
+    const latest = this.#latest.get(name)?.deref();
+    const known = latest?.token === token ? latest : undefined;
+    if (known) known.uses++;
+    if (cache || mode === 'shared') return undefined;
+    const counter = known ?? { token, uses: 1 };
+    if (token > (latest?.token ?? 0)) {
+      this.#latest.set(name, new WeakRef(counter));
+      this.#counters.register(counter, name);
+    }
+    const number = counter.uses;
+    return () => {
+      if (counter.uses === number && this.#client.endGrant(name, token)) return token;
+      this.#events.warn(
+        `the token of '${name}' was first read after its use had ended, and a later use had the same grant; ` +
+          'it gets token 0, which each fence refuses; read the token before the release',
+      );
+      return 0;
+    };
+  }
+
+  /**
+   * Warns if the garbage collector finds this object while its lock is held.
+   * @param {object} lock
+   * @param {import('./native.js').Grant} grant
+   */
+  expectRelease(lock, grant) {
+    this.#guards.register(lock, grant);
+  }
+}
+
+module.exports = { Uses };

@@ -1,0 +1,115 @@
+//! Blocks of one client exclude each other, also after their lease or session has ended (C11).
+//!
+//! A new block looks for lost blocks before its request, and again after its grant. It holds nothing while it
+//! waits for them, so the acquires that may pass a lost block can overtake it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use lock_client::cores::{BlockedLock, Pass, RunningBlock, blocked_lock, blocked_locks};
+use lock_client::{LockName, Mode};
+
+use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
+
+const IN_USE: &str = "it is in use by a block of this client that has lost the lock and still runs";
+
+/// What a lock is acquired for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Purpose {
+    /// A bare guard. It passes a lost block, because it may be acquired inside that block.
+    Guard,
+    /// A block, which waits for lost blocks.
+    Block,
+    /// A block that is certainly inside a lost block of one of its locks. It passes that block.
+    NestedBlock,
+}
+
+impl Purpose {
+    /// The purpose of a block.
+    pub fn block(is_nested: bool) -> Self {
+        if is_nested { Purpose::NestedBlock } else { Purpose::Block }
+    }
+}
+
+/// The locks of ended sessions under which blocks still run.
+#[derive(Default)]
+pub(super) struct FormerLocks {
+    locks: Mutex<Vec<BlockedLock>>,
+    /// False if `locks` is empty. So the use of a cached lock needs no mutex.
+    has_any: AtomicBool,
+}
+
+impl FormerLocks {
+    /// Call it before the next session can open.
+    pub(super) fn add(&self, ended: &Session) {
+        let mut locks = self.locks.lock();
+        locks.extend(blocked_locks(&ended.client));
+        self.has_any.store(!locks.is_empty(), Ordering::Release);
+    }
+
+    #[inline]
+    fn named(&self, name: &LockName) -> Vec<BlockedLock> {
+        if !self.has_any.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let mut locks = self.locks.lock();
+        locks.retain(BlockedLock::has_blocks);
+        self.has_any.store(!locks.is_empty(), Ordering::Release);
+        locks.iter().filter(|lock| lock.name() == name).cloned().collect()
+    }
+}
+
+impl Session {
+    /// The session keeps none of these locks for a lost block, until the result is dropped.
+    pub(super) fn pass(&self, locks: &[(LockName, Mode)]) -> Vec<Pass> {
+        locks.iter().filter_map(|(name, _)| blocked_lock(&self.client, name.as_str())).map(BlockedLock::pass).collect()
+    }
+}
+
+impl Sessions {
+    /// The locks with this name, of any session, under which blocks run.
+    pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = BlockedLock> + use<> {
+        let current = self.with_open(|session| blocked_lock(&session.client, name.as_str()));
+        self.former.named(name).into_iter().chain(current)
+    }
+
+    /// Whether a block with an invalid guard runs under this lock. Only then does [`Purpose::NestedBlock`] matter.
+    pub fn has_lost_block(&self, name: &LockName) -> bool {
+        self.blocked(name).any(|lock| lock.has_invalid_block())
+    }
+
+    /// The quick check for a block under a cached lock. If it fails, the block must acquire the slow way.
+    #[inline]
+    pub(crate) fn is_clear(&self, name: &LockName, block: &RunningBlock) -> bool {
+        !block.is_lost() && !block.follows_lost_block() && self.former.named(name).is_empty()
+    }
+
+    /// One of these locks that has a conflicting lost block, and the wanted mode.
+    pub(super) fn excluding(&self, locks: &[(LockName, Mode)]) -> Option<(BlockedLock, Mode)> {
+        locks.iter().find_map(|(name, mode)| Some((self.blocked(name).find(|lock| lock.excludes(*mode))?, *mode)))
+    }
+
+    /// Waits until no lost block conflicts with these locks.
+    pub(super) async fn after_lost_blocks(
+        &self,
+        locks: &[(LockName, Mode)],
+        wait: Wait,
+        started: Instant,
+    ) -> Result<(), Error> {
+        while let Some((lock, mode)) = self.excluding(locks) {
+            self.check_not_closed()?;
+            self.reporter.report(EventKind::Blocked, format_args!("'{}': {IN_USE}", lock.name()));
+            let admitted = self.unless_closed(lock.admits(mode));
+            match wait {
+                Wait::Try => return Err(Error::new(ErrorKind::Timeout, IN_USE)),
+                Wait::Unlimited => admitted.await?,
+                Wait::AtMost(limit) => {
+                    let admitted = self.timer()?.within(limit.saturating_sub(started.elapsed()), admitted).await;
+                    admitted.ok_or_else(|| Error::timeout(limit, IN_USE, false))??;
+                }
+            }
+        }
+        Ok(())
+    }
+}
