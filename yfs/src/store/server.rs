@@ -132,6 +132,9 @@ impl StoreService for Service {
         if commands.len() > COMMANDS_MAX || commands.iter().any(|command| command.len() > COMMAND_MAX_BYTES) {
             return Err(Refusal::TooLarge);
         }
+        if !commands.iter().all(|command| is_for_clients(command)) {
+            return Ok(vec![Err(Denial::Invalid("the command is unknown or malformed".into())); commands.len()]);
+        }
         self.upgrade_if_new().await?;
         let began = Instant::now();
         while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
@@ -346,6 +349,11 @@ impl Service {
         }
         Ok(Ok(()))
     }
+}
+
+/// Whether a client may put these bytes into the log. A member stops at a command that it does not know.
+fn is_for_clients(command: &[u8]) -> bool {
+    postcard::from_bytes(command).is_ok_and(|command| !matches!(command, Command::Upgrade { .. } | Command::UsePatches))
 }
 
 /// Executes a command if this member is the primary.

@@ -69,6 +69,8 @@ pub(super) struct Progress {
     pub(super) applied: u64,
     /// Last op that the state includes.
     pub(super) included: u64,
+    /// First op whose command this version does not know.
+    pub(super) unknown: Option<u64>,
     /// Op of the last durable checkpoint, or 0.
     durable: u64,
     /// Op of the checkpoint that is being written.

@@ -42,7 +42,7 @@ use crate::model::change::{
     Used,
 };
 use crate::model::inode::{Ino, Inode, Time};
-use crate::model::service::{Marker, Totals};
+use crate::model::service::{DATABASE_REVISION, Marker, PATCH_REVISION, Totals};
 use crate::mutant::{self, Mutant};
 
 /// Objects that are removed together with their inode. [`Command::Reap`] removes further ones.
@@ -400,17 +400,23 @@ impl StateMachine for Store {
         if op <= self.progress.included && !mutant::is(Mutant::RepeatsOps) {
             return Vec::new();
         }
+        let Ok(decoded) = postcard::from_bytes::<Command>(command) else {
+            // No checkpoint may include this op, because a later version has to execute it.
+            self.progress.unknown.get_or_insert(op);
+            return Vec::new();
+        };
         self.progress.included = op;
-        let decoded = postcard::from_bytes::<Command>(command);
-        let result = decoded
-            .map_err(|_| Denial::Invalid("the command is unknown or malformed".into()))
-            .and_then(|command| self.execute(command));
+        let result = self.execute(decoded);
         let answer = postcard::to_stdvec(&result).expect("an answer can be encoded");
         let mut hash = RunningHash(self.head.hash);
         hash.absorb(op, command, &answer);
         self.head.hash = hash.0;
         self.after_command(command.len());
         answer
+    }
+
+    fn unknown_op(&self) -> Option<u64> {
+        self.progress.unknown
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -470,4 +476,12 @@ impl Application for Store {
     fn stopped_serving(&mut self) {}
 
     fn executed(&mut self) {}
+
+    fn needed_revision(&self) -> u32 {
+        match self.head.upgraded {
+            Some(_) if self.head.has_patches => PATCH_REVISION,
+            Some(_) => DATABASE_REVISION,
+            None => 0,
+        }
+    }
 }
