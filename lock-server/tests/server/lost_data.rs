@@ -23,6 +23,10 @@ async fn reports(cluster: &Cluster, id: usize, text: &str) {
     }
 }
 
+fn spawn_with(cluster: &mut Cluster, id: usize, flag: &str) {
+    cluster.spawn_with(id, &[cluster.arguments(id), vec![flag.into()]].concat());
+}
+
 fn lose(cluster: &mut Cluster, id: usize) {
     cluster.kill(id);
     std::fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
@@ -50,7 +54,7 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
         let before = grant(&cluster, "a").await;
         for forbidding in [1, 3] {
             (1..=3).for_each(|id| lose(&mut cluster, id));
-            (1..=3).for_each(|id| cluster.spawn_with(id, &[format!("--no-bootstrap={}", id == forbidding)]));
+            (1..=3).for_each(|id| spawn_with(&mut cluster, id, &format!("--no-bootstrap={}", id == forbidding)));
             reports(&cluster, forbidding, "no-bootstrap forbids a new cluster").await;
         }
         cluster.kill(3);
@@ -58,7 +62,7 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
         assert!(grant(&cluster, "a").await > before);
 
         lose(&mut cluster, 3);
-        cluster.spawn_with(3, &["--no-bootstrap".into()]);
+        spawn_with(&mut cluster, 3, "--no-bootstrap");
         while !cluster.status(3).await.is_some_and(|status| status.serving) {
             tokio::time::sleep(POLL).await;
         }
@@ -69,7 +73,7 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
 fn a_cluster_with_counter_tokens_keeps_them_after_a_start_without_the_setting() {
     run(async {
         let mut cluster = Cluster::stopped(1);
-        cluster.spawn_with(1, &["--tokens=counter".into()]);
+        spawn_with(&mut cluster, 1, "--tokens=counter");
         grant(&cluster, "a").await;
         cluster.kill(1);
         cluster.spawn(1);
@@ -147,7 +151,7 @@ fn a_restore_begins_above_the_tokens_of_an_old_store_whose_clock_was_ahead() {
         let restore = ["restore", "--max-lease=0s", "--no-bootstrap", &old_dir].into_iter();
         let restored = output(&restore.chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>());
         assert!(restored.status.success(), "{restored:?}");
-        new.spawn_with(1, &["--no-bootstrap".into()]);
+        spawn_with(&mut new, 1, "--no-bootstrap");
         assert!(grant(&new, "a").await.0 > YEAR_2100_US);
     });
 }
