@@ -38,6 +38,8 @@ mod hook;
 mod nesting;
 mod once;
 mod request;
+#[cfg(feature = "sqlx")]
+pub mod sql;
 pub mod testing;
 mod watch;
 

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use plumeria::Lock;
-use plumeria::blocking::Client;
+use plumeria::blocking::{Client, Guard};
 use rusqlite::{Connection, Transaction};
 
 const TABLES: &str = "
@@ -12,14 +12,27 @@ const TABLES: &str = "
         seen BIGINT NOT NULL, written BIGINT NOT NULL, PRIMARY KEY (name, slot));
     CREATE TABLE IF NOT EXISTS counter AS SELECT 0 AS n";
 
-/// Records the token of an exclusive lock. Returns an error if a later holder has been here.
-fn fence(transaction: &Transaction<'_>, lock: &str, token: u64) -> Result<(), Box<dyn Error>> {
+/// Runs `work` in a transaction under an exclusive lock. Returns an error if a later holder has been here.
+/// For PostgreSQL, use `plumeria::sql::fenced` instead.
+fn fenced<T>(
+    db: &mut Connection,
+    guard: &Guard,
+    work: impl FnOnce(&Transaction<'_>) -> rusqlite::Result<T>,
+) -> Result<T, Box<dyn Error>> {
+    let (transaction, token) = (db.transaction()?, guard.token());
     let upsert = "INSERT INTO plumeria_fences AS f VALUES (?1, -1, ?2, ?2) ON CONFLICT (name, slot)
                   DO UPDATE SET seen = ?2, written = ?2 WHERE f.seen <= ?2";
-    if transaction.execute(upsert, (lock, i64::try_from(token)?))? != 1 {
+    if transaction.execute(upsert, (guard.name(), i64::try_from(token)?))? != 1 {
         return Err(format!("the fence has a greater token than {token}").into());
     }
-    Ok(())
+    // A later holder can have been here in a transaction that rolled back.
+    guard.check()?;
+    transaction.execute_batch("SAVEPOINT plumeria_fenced")?;
+    let result = work(&transaction)?;
+    // This fails if `work` has ended the transaction.
+    transaction.execute_batch("RELEASE SAVEPOINT plumeria_fenced")?;
+    transaction.commit()?;
+    Ok(result)
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -29,12 +42,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     db.execute_batch(TABLES)?;
 
     let guard = client.lock(Lock::new("counter").timeout(Duration::from_secs(30)))?;
-    let transaction = db.transaction()?;
-    fence(&transaction, guard.name(), guard.token())?;
-    let n: i64 = transaction.query_row("SELECT n FROM counter", [], |row| row.get(0))?;
-    transaction.execute("UPDATE counter SET n = ?1", [n + 1])?;
-    transaction.commit()?;
+    let count = fenced(&mut db, &guard, |transaction| {
+        let n: i64 = transaction.query_row("SELECT n FROM counter", [], |row| row.get(0))?;
+        transaction.execute("UPDATE counter SET n = ?1", [n + 1])?;
+        Ok(n + 1)
+    })?;
     guard.release()?;
-    println!("the counter is {}", n + 1);
+    println!("the counter is {count}");
     Ok(())
 }

@@ -1,0 +1,97 @@
+//! Runs the lines of the scenarios in tests/fencing with sqlx. The argument `checks` runs the other tests.
+
+mod checks;
+
+use std::env;
+
+use plumeria::sql::fenced_with;
+use plumeria::{Client, ErrorKind, Guard};
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Row};
+use tokio::sync::Notify;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Failure> {
+    let (client, url) = (Client::new()?, env::var("DATABASE_URL")?);
+    let connect = || PgPoolOptions::new().test_before_acquire(false).connect_lazy(&url);
+    let (mut pool, mut guard) = (connect()?, None);
+    if env::args().any(|argument| argument == "checks") {
+        // A spawned future must be Send, like the handler of a web server.
+        return tokio::spawn(checks::run(client, pool)).await?;
+    }
+    while let Some((verb, argument)) = next_line().await {
+        let step = async {
+            match verb.as_str() {
+                "reset" => pool = connect()?,
+                "lock" => guard = Some(client.lock(argument.as_str()).await?),
+                "unlock" => guard = None,
+                "begin" => block(&pool, guard.as_ref().ok_or("no lock")?, &argument).await?,
+                "enclose" => return Ok("unsupported".to_owned()),
+                _ => return statement(&mut *pool.acquire().await?, &verb, &argument).await,
+            }
+            Ok("ok".to_owned())
+        };
+        match step.await {
+            Ok(answer) => println!("{answer}"),
+            Err(error) => println!("error {} {error}", kind(&error)),
+        }
+    }
+    Ok(())
+}
+
+async fn next_line() -> Option<(String, String)> {
+    let line = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await.ok()??.ok()?;
+    let (verb, argument) = line.split_once(' ').unwrap_or((&line, ""));
+    Some((verb.to_owned(), argument.to_owned()))
+}
+
+async fn block(pool: &PgPool, guard: &Guard, level: &str) -> Result<(), Failure> {
+    let begin = if level.is_empty() { "BEGIN" } else { format!("BEGIN ISOLATION LEVEL {level}").leak() };
+    let cancel = Notify::new();
+    let call = fenced_with(pool, guard, begin, async |db| {
+        println!("ok");
+        loop {
+            let (verb, argument) = next_line().await.ok_or("the input has ended")?;
+            match verb.as_str() {
+                "end" => return Ok(()),
+                "throw" => return Err("thrown".into()),
+                "cancel" => {
+                    cancel.notify_one();
+                    std::future::pending::<()>().await;
+                }
+                _ => println!("{}", statement(db, &verb, &argument).await?),
+            }
+        }
+    });
+    tokio::select! {
+        outcome = call => outcome,
+        () = cancel.notified() => Err("cancelled".into()),
+    }
+}
+
+async fn statement(db: &mut PgConnection, verb: &str, argument: &str) -> Result<String, Failure> {
+    let sql = match verb {
+        "read" => {
+            let balance: i64 = db.fetch_one("SELECT balance FROM accounts WHERE id = 7").await?.get(0);
+            return Ok(format!("ok {balance}"));
+        }
+        "write" => format!("UPDATE accounts SET balance = {argument} WHERE id = 7"),
+        "sql" | "try" => argument.to_owned(),
+        _ => verb.to_owned(),
+    };
+    match db.execute(AssertSqlSafe(sql)).await {
+        Err(error) if verb != "try" => Err(error.into()),
+        _ => Ok("ok".to_owned()),
+    }
+}
+
+fn kind(error: &Failure) -> &'static str {
+    match error.downcast_ref().map(plumeria::Error::kind) {
+        Some(ErrorKind::Lost) => "lost",
+        Some(ErrorKind::Invalid) => "unsafe",
+        Some(ErrorKind::Other) => "regressed",
+        _ => "other",
+    }
+}

@@ -1,0 +1,18 @@
+"""Rust's `plumeria::sql::fenced`."""
+
+import functools
+import json
+import subprocess
+
+from holders import ROOT
+from servers import find
+
+ADAPTERS: dict[str, tuple[str, ...]] = {"sqlx": ("postgresql",)}
+
+
+@functools.cache
+def command(adapter: str) -> list[str]:
+    build = [find("cargo"), "build", "--package=plumeria", f"--features={adapter}"]
+    build += ["--example=fence-driver", "--message-format=json-render-diagnostics"]
+    messages = map(json.loads, subprocess.check_output(build, cwd=ROOT).splitlines())
+    return [message["executable"] for message in messages if message.get("executable")]

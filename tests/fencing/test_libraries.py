@@ -1,0 +1,82 @@
+"""Tests of the fences for Node, Rust and Spring that the scenarios cannot express."""
+
+import re
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+
+import pytest
+
+import servers
+import stores
+from adapters import wants_all
+from drivers import java, node, rust
+from holders import ROOT
+from plumeria.sql import create_table
+from test_applications import Worker
+
+# A test may have to build its program.
+pytestmark = pytest.mark.timeout(1800)
+# The file that runs the sample of each page.
+SAMPLES = {
+    "node": "sqltest/checks.mjs",
+    "rust": "examples/fence-driver/checks.rs",
+    "java": "sqltest/src/main/java/bank/Bank.java",
+}
+
+
+@pytest.fixture
+def variables(store: stores.Postgresql) -> Iterator[dict[str, str]]:
+    """Leads a program to an empty database and a new cluster."""
+    store.run("CREATE DATABASE checks")
+    with servers.lock_cluster(1) as cluster:
+        url = f"{store.url.rpartition('/')[0]}/checks"
+        yield {"DATABASE_URL": url, "LOCK_ENDPOINTS": cluster.endpoints}
+    store.run("DROP DATABASE checks WITH (FORCE)")
+
+
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("language", ["node", "rust"])
+def test_the_checks_of_the_library_pass(language: str, variables: dict[str, str]) -> None:
+    try:
+        if language == "rust":
+            command = [*rust.command("sqlx"), "checks"]
+        else:
+            command = ["node", str(node.build() / "checks.mjs")]
+            command += ["sqlite"] if wants_all() else []
+    except servers.Missing as missing:
+        pytest.skip(str(missing))
+    environment = servers.clean_environment(**variables)
+    subprocess.run(command, env=environment, check=True, timeout=servers.PATIENCE)
+
+
+@pytest.mark.parametrize("store", ["postgresql"], indirect=True)
+def test_spring_refuses_a_change_of_an_entity_that_was_loaded_earlier(
+    store: stores.Postgresql, cluster: servers.LockCluster
+) -> None:
+    try:
+        command = [*java.application("spring"), "--plumeria.lease=1h"]
+    except servers.Missing as missing:
+        pytest.skip(str(missing))
+    create_table(store.admin)
+    worker = store.closes(Worker(command, store.url, cluster.endpoints))
+    servers.until(worker.listens, "the application")
+
+    def post(path: str) -> str:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://127.0.0.1:{worker.port}/{path}", b"") as response:
+            return str(response.read().decode())
+
+    assert "save them first" in post("mistakes/before")
+    assert "load the entity again" in post("mistakes/inside")
+    post("accounts/7/increment")
+    assert store.balance() == 101
+
+
+@pytest.mark.parametrize("language", SAMPLES)
+def test_the_sample_of_the_page_is_in_the_tests(language: str) -> None:
+    page = (ROOT / f"docs/clients/{language}.md").read_text()
+    blocks = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    (sample,) = [block for block in blocks if re.search(r"fenced[(.]", block)]
+    tested = (ROOT / "clients" / language / SAMPLES[language]).read_text()
+    assert re.sub(r"import .*|\s", "", sample) in re.sub(r"\s", "", tested)
