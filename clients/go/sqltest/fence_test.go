@@ -238,11 +238,9 @@ func withoutTheFence(s stage) {
 }
 
 func afterTheLossOfTheCluster(s stage) {
-	fresh := s.acquire(s.connect(plumeriatest.Start(s, 1)))
-	old := s.acquire(s.one)
-	for ; old.Token() <= fresh.Token(); old = s.acquire(s.one) {
-		check(s.T, old.Release())
-	}
+	// Tokens follow the clock, so the cluster that starts later stands for the lost one.
+	fresh := s.acquire(s.one)
+	old := s.acquire(s.connect(plumeriatest.Start(s, 1)))
 	s.increment(old)
 	err := fresh.Fence(s.ctx, s.begin(), s.dialect)
 	s.expect(err, plumeria.ErrTokenRegressed)
