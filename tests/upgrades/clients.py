@@ -1,0 +1,119 @@
+"""Clients of two versions, which check that the cluster keeps their locks and marks."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+from members import DEADLINE_SECONDS, Cluster, Version, until
+
+# Exit statuses of lockctl.
+UNAVAILABLE, IN_USE, LOST = 69, 75, 76
+
+
+class Holder:
+    """Runs `lockctl run` until `release`. Its lease outlasts each outage."""
+
+    def __init__(self, cluster: Cluster, version: Version, name: str, flags: tuple[str, ...]) -> None:
+        self.name, self.flags = name, flags
+        command = [version.lockctl, f"--connect-timeout={DEADLINE_SECONDS}s", "run", "--lease=5m"]
+        command += [f"--wait={DEADLINE_SECONDS}s", *flags, name, "--", "sh", "-c", "echo $LOCK_TOKEN; cat"]
+        self.process = subprocess.Popen(command, env=cluster.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self.process.stdout
+        line = self.process.stdout.readline()
+        assert line, f"{name} was not granted"
+        self.token = int(line)
+
+    def release(self) -> None:
+        self.process.communicate(timeout=DEADLINE_SECONDS)
+        assert self.process.returncode == 0, f"the holder of {self.name} ended with {self.process.returncode}"
+
+
+class Load:
+    """A client of each version uses one lock again and again. Each use writes its token at its start and its end."""
+
+    def __init__(self, cluster: Cluster, versions: tuple[Version, Version]) -> None:
+        self.cluster = cluster
+        self.uses = dict.fromkeys(versions, 0)
+        self.is_stopped = threading.Event()
+        self.threads = ThreadPoolExecutor()
+        self.workers = [self.threads.submit(self._work, version) for version in versions]
+
+    def _work(self, version: Version) -> None:
+        use = "echo $LOCK_TOKEN >> tokens; sleep 0.05; echo $LOCK_TOKEN >> tokens"
+        while not self.is_stopped.is_set():
+            result = self.cluster.lockctl(
+                "run", "--lease=5s", "--wait=10s", "busy", "--", "sh", "-c", use, version=version
+            )
+            assert result.returncode in (0, UNAVAILABLE, IN_USE, LOST), result
+            self.uses[version] += result.returncode == 0
+
+    def check(self) -> None:
+        before = dict(self.uses)
+
+        def all_were_granted() -> bool:
+            for worker in self.workers:
+                if worker.done():
+                    worker.result()
+            # The first use may have begun before this check.
+            return all(self.uses[version] >= count + 2 for version, count in before.items())
+
+        until(all_were_granted, "grants to the clients of both versions")
+        tokens = [int(line) for line in (self.cluster.folder / "tokens").read_text().split("\n")[:-1]]
+        assert tokens == sorted(tokens), f"two uses overlap, or a token fell: {tokens}"
+        assert all(a < b for a, b in zip(tokens, tokens[2:], strict=False)), f"two uses share a token: {tokens}"
+
+    def stop(self) -> None:
+        self.is_stopped.set()
+        self.threads.shutdown()
+
+
+class Holdings:
+    """The locks, permits and marks that the cluster must never forget."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.holders: list[Holder] = []
+        self.jobs: set[str] = set()
+
+    def hold(self, version: Version, name: str, *flags: str) -> None:
+        self.holders.append(Holder(self.cluster, version, name, flags))
+
+    def use_features(self, version: Version, prefix: str) -> None:
+        """Uses each feature of this version that leaves something in the replicated state."""
+        if version.has("--once-per"):
+            assert self.cluster.ask("run", "--once-per=24h", f"{prefix}/job", "--", "echo", version=version) == "\n"
+            self.jobs.add(f"{prefix}/job")
+        if version.has("--limit"):
+            self.hold(version, f"{prefix}/permit", "--limit=1")
+        if version.has("--value"):
+            self.hold(version, f"{prefix}/leader", "--value=here")
+        self.hold(version, f"{prefix}/lock")
+
+    def check(self) -> None:
+        """Reads the listings, because a client's request could turn on a feature."""
+        rows = json.loads(self.cluster.ask("locks", "--json"))
+        if any("--limit=1" in holder.flags for holder in self.holders):
+            rows += json.loads(self.cluster.ask("semaphores", "--json"))
+        tokens = {row["name"]: [it["token"] for it in row["holders"]] for row in rows}
+        for holder in self.holders:
+            assert tokens.get(holder.name) == [holder.token], f"the cluster forgot {holder.name}: it has {tokens}"
+            assert holder.process.poll() is None, f"the holder of {holder.name} has ended"
+        if self.jobs:
+            marks = {row["name"] for row in json.loads(self.cluster.ask("marks", "--json"))}
+            assert self.jobs <= marks, f"the cluster forgot the marks of {self.jobs - marks}"
+
+    def hand_over(self) -> None:
+        """Another client gets each lock only after its release, and with a greater token."""
+        for holder in self.holders:
+            use = [*holder.flags, holder.name, "--", "printenv", "LOCK_TOKEN"]
+            assert self.cluster.lockctl("run", "--try", *use).stdout == "", f"{holder.name} has two holders"
+            holder.release()
+            assert int(self.cluster.ask("run", *use)) > holder.token
+
+    def kill(self) -> None:
+        for holder in self.holders:
+            holder.process.kill()
+            holder.process.wait()

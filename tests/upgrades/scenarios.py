@@ -1,0 +1,175 @@
+"""Upgrades clusters under load, and rolls them back.
+
+A member of the earlier version must keep all locks and marks, or refuse to start. It must not refuse while the cluster
+has used only features that it knows.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import re
+import shutil
+import signal
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from clients import Holdings, Load
+from members import ALL, Cluster, Version, until
+
+# The members that are rolled back together. All three come first, so that no restart of the new version has touched
+# their stores. Member 3 is the witness, if there is one.
+ROLLBACKS = [(1, 2, 3), (1, 2), (1,)]
+ROLLBACKS_WITH_WITNESS = [*ROLLBACKS, (2, 3), (3,)]
+# This many sets of 64 long names fill a log of 4 MiB, whose first ops then remain only in a snapshot.
+SETS_TO_FILL_LOG = 140
+
+
+def say(text: str) -> None:
+    print(time.strftime("%H:%M:%S"), text, flush=True)
+
+
+@dataclass
+class Upgrade:
+    old: Version
+    new: Version
+    cluster: Cluster
+    holdings: Holdings
+    load: Load
+
+    def check(self, refusing: tuple[int, ...] = (), outdated: int | None = None) -> None:
+        """Checks that exactly these members end, and that a remaining majority serves and has forgotten nothing.
+
+        The member `outdated` runs, but need not count for a majority.
+        """
+        self.cluster.settle(outdated)
+        if len(self.cluster.running() - {outdated}) >= 2:
+            self.holdings.check()
+            self.load.check()
+        until(lambda: self.cluster.running().isdisjoint(refusing), f"the members {refusing} to refuse")
+        ended = {member: it.returncode for member, it in self.cluster.processes.items() if it.poll() is not None}
+        assert ended == dict.fromkeys(refusing, 2), f"members ended with these statuses: {ended}"
+        for member in refusing:
+            assert re.search("^lock-server: .*(format|version)", self.cluster.log(member).read_text(), re.MULTILINE)
+
+    def restart(self, member: int, version: Version) -> None:
+        self.cluster.stop([member], signal.SIGTERM)
+        self.cluster.start([member], version)
+        self.check()
+
+    def upgrade_members(self) -> None:
+        """A feature that one member lacks must be refused or replaced, because that member would stop."""
+        for member in ALL:
+            for flag in ("--value=v", "--limit=1", "--once-per=1h"):
+                self.cluster.lockctl("run", flag, f"mixed/{member}", "--", "true")
+            self.restart(member, self.new)
+
+    def roll_back(self, stage: str, is_possible: bool, witness_refuses: bool = True) -> None:
+        self.check()
+        for members in ROLLBACKS_WITH_WITNESS if self.cluster.witness else ROLLBACKS:
+            say(f"  {stage}: the earlier version must {'serve' if is_possible else 'refuse'} on {list(members)}")
+            self.cluster.stop(members)
+            self.cluster.start(members, self.old)
+            if is_possible:
+                self.check()
+            elif witness_refuses or self.cluster.witness not in members:
+                self.check(refusing=members)
+            else:
+                self.check(tuple(it for it in members if it != self.cluster.witness), outdated=self.cluster.witness)
+            self.cluster.stop(members)
+            self.cluster.start(members, self.new)
+            self.check()
+
+    def replace_disk(self, member: int, version: Version) -> None:
+        self.cluster.stop([member])
+        shutil.rmtree(self.cluster.data(member))
+        for _ in range(SETS_TO_FILL_LOG):
+            self.cluster.ask("run", *(f"{number:0255}" for number in range(64)), "--", "true", version=self.old)
+        self.cluster.start([member], version)
+        log = self.cluster.log(member)
+        until(lambda: re.search("installed_op=[1-9]", log.read_text()), f"a snapshot on member {member}")
+        self.check()
+
+
+@contextlib.contextmanager
+def under_load(old: Version, new: Version, creator: Version, witness: int | None) -> Iterator[Upgrade]:
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="plumeria-upgrade-")))
+        cluster = Cluster(folder, new, witness)
+        holdings = Holdings(cluster)
+        stack.callback(cluster.stop, cluster.processes)
+        stack.callback(holdings.kill)
+        try:
+            cluster.start(ALL, creator)
+            cluster.settle()
+            holdings.use_features(old, "old")
+            load = Load(cluster, (old, new))
+            stack.callback(load.stop)
+            yield Upgrade(old, new, cluster, holdings, load)
+            holdings.hand_over()
+        except Exception:
+            for member in cluster.processes:
+                print(f"== member {member}", *cluster.log(member).read_text().splitlines()[-20:], sep="\n")
+            raise
+
+
+def rollbacks(old: Version, new: Version, witness: int | None = None) -> None:
+    with under_load(old, new, old, witness) as upgrade:
+        upgrade.upgrade_members()
+        upgrade.holdings.hold(new, "upgraded")
+        upgrade.roll_back("all members are upgraded", is_possible=True)
+
+        upgrade.holdings.use_features(new, "new")
+        # The last features that turn on at their first use came together with this flag. They leave no marker in the
+        # store of a witness, which executes no ops.
+        upgrade.roll_back("a new client has run a job", is_possible=old.has("--schedule"), witness_refuses=False)
+
+        upgrade.cluster.ask("upgrade", "--yes")
+        upgrade.holdings.use_features(new, "enabled/new")
+        upgrade.holdings.use_features(old, "enabled/old")
+        upgrade.roll_back("the operator has enabled all features", is_possible=False)
+
+
+def rollbacks_with_witness(old: Version, new: Version) -> None:
+    rollbacks(old, new, witness=3)
+
+
+def new_cluster(old: Version, new: Version) -> None:
+    with under_load(old, new, new, witness=3) as upgrade:
+        upgrade.roll_back("the new version has created the cluster", is_possible=False)
+
+
+def snapshots(old: Version, new: Version) -> None:
+    with under_load(old, new, old, witness=None) as upgrade:
+        say("  the earlier version sends a snapshot to the new one")
+        upgrade.replace_disk(1, new)
+        upgrade.restart(2, new)
+        say("  the new version sends a snapshot to the earlier one")
+        upgrade.replace_disk(3, old)
+        say("  the earlier version opens snapshots that the new one has written")
+        upgrade.restart(1, old)
+        upgrade.restart(2, old)
+
+
+def main() -> None:
+    scenarios = {it.__name__: it for it in (rollbacks, rollbacks_with_witness, new_cluster, snapshots)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("old", help="folder with the earlier lock-server and lockctl")
+    parser.add_argument("new", help="folder with the new ones")
+    parser.add_argument("names", nargs="*", default=list(scenarios), help=", ".join(scenarios))
+    arguments = parser.parse_args()
+    if unknown := set(arguments.names) - scenarios.keys():
+        parser.error(f"unknown scenarios: {', '.join(unknown)}")
+    # The exception then stops the members.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for name in arguments.names:
+        say(f"{name} with {arguments.old}")
+        scenarios[name](Version(arguments.old), Version(arguments.new))
+    say("no lock or mark was lost")
+
+
+if __name__ == "__main__":
+    main()
