@@ -6,7 +6,11 @@ are killed. Members are killed. Once, the lock cluster loses all its data and is
 replaced with `lock-server restore`. Each balance must match the recorded transfers, and
 each confirmed transfer must exist.
 
-Exit status: 0 if that holds, 1 if an update was lost, 2 for any other failure.
+With --careless, an operator instead empties all data directories, puts back older
+copies, and rolls back the version, again and again. Each time, the next token must be
+above all fences, and each worker must resume without a change to the fence table.
+
+Exit status: 0 if all that holds, 1 for a violation, 2 for any other failure.
 """
 
 from __future__ import annotations
@@ -23,12 +27,14 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import psycopg
 
 import servers
+from bank_operator import Operator
 from bank_worker import ACCOUNTS
 from plumeria.sql import create_table
 
@@ -43,8 +49,8 @@ FAULT_INTERVAL, AUDIT_INTERVAL, PROGRESS_INTERVAL = 4, 2, 60
 MOMENTS = ("between-transactions", "before-write", "before-read", "before-commit")
 
 
-class LostUpdate(Exception):
-    """The database does not match the transfers."""
+class Violation(Exception):
+    """The database does not match the transfers, or a token fell."""
 
 
 class Worker:
@@ -101,15 +107,20 @@ class Bank:
         self.events: queue.SimpleQueue[tuple[Worker, Any]] = queue.SimpleQueue()
         self.confirmed: list[str] = []
         self.counts: collections.Counter[str] = collections.Counter()
+        # A cluster that has lost data grants locks whose holders are still valid.
+        self.allows_two_holders = False
         self.moments = itertools.cycle(MOMENTS)
         self.started = self.audited = time.monotonic()
         self.workers = [Worker(self) for _ in range(WORKERS)]
 
-    def run(self, seconds: float) -> None:
+    def run(self, seconds: float, earlier: Path | None) -> None:
         self.wait_for_all_workers()
-        self.inject_faults(seconds * 0.3)
-        self.lose_cluster()
-        self.inject_faults(seconds - LEASE)
+        if earlier:
+            self.operate_carelessly(seconds - LEASE, earlier)
+        else:
+            self.inject_faults(seconds * 0.3)
+            self.lose_cluster()
+            self.inject_faults(seconds - LEASE)
         servers.until(lambda: not self.step(), "the end of the pauses")
         self.wait_for_all_workers()
         for worker in self.workers:
@@ -156,8 +167,42 @@ class Bank:
         self.locks.start(member)
         self.counts["killed members"] += 1
 
-    def lose_cluster(self) -> None:
-        """A paused holder of the old cluster continues after writes of the new one."""
+    def operate_carelessly(self, end: float, earlier: Path) -> None:
+        """Repeats the operator's acts until this second. Each happens at least once."""
+        greatest = 0
+
+        def work() -> None:
+            nonlocal greatest
+            self.wait_for_all_workers()
+            self.pause_holder()
+            ((greatest,),) = self.db.execute("SELECT MAX(seen) FROM plumeria_fences")
+
+        operator = Operator(self.locks, work)
+        sizes = itertools.cycle([3, 2, 1])
+        acts: dict[str, Callable[[], object]] = {
+            "emptied clusters": operator.empty_all_directories,
+            "old copies of one member": operator.put_back_one_directory,
+            "old copies of all members": operator.put_back_all_directories,
+            "rollbacks": lambda: operator.roll_back(
+                earlier, random.sample(list(self.locks.addresses), next(sizes))
+            ),
+        }
+        self.allows_two_holders = True
+        for name in itertools.cycle(acts):
+            if self.counts[name] and time.monotonic() > self.started + end:
+                return
+            acts[name]()
+            self.counts[name] += 1
+            if (token := operator.next_token()) <= greatest:
+                raise Violation(f"token {token} follows token {greatest}")
+            operator.repair()
+            self.wait_for_all_workers()
+            self.check_confirmed()
+            self.say(self.summary())
+            self.inject_faults(time.monotonic() - self.started + LEASE)
+            operator.repair()
+
+    def pause_holder(self) -> None:
         holder = self.idle_worker()
         holder.give("between-transactions")
 
@@ -168,6 +213,10 @@ class Bank:
             return holder.paused_at is not None
 
         servers.until(has_paused, "a paused holder")
+
+    def lose_cluster(self) -> None:
+        """A paused holder of the old cluster continues after writes of the new one."""
+        self.pause_holder()
         self.say(
             "the lock cluster loses all its data, and is restored without a backup"
         )
@@ -218,6 +267,10 @@ class Bank:
                     self.counts["late writes"] += 1
                 case "refused":
                     self.counts["refused"] += 1
+                case "regressed":
+                    if not self.allows_two_holders:
+                        raise Violation("a valid holder has a token below its fence")
+                    self.counts["valid holders refused"] += 1
 
     def wait_for_all_workers(self) -> None:
         since = time.monotonic()
@@ -239,7 +292,7 @@ class Bank:
                 GROUP BY id) changes USING (id)""").fetchall()
         for account, balance, expected in rows:
             if balance != expected:
-                raise LostUpdate(
+                raise Violation(
                     f"account {account} has {balance}, but its transfers give "
                     f"{expected}"
                 )
@@ -251,7 +304,7 @@ class Bank:
     def check_confirmed(self) -> None:
         stored = {row[0] for row in self.db.execute("SELECT id FROM transfers")}
         if missing := set(self.confirmed) - stored:
-            raise LostUpdate(f"{len(missing)} confirmed transfers do not exist")
+            raise Violation(f"{len(missing)} confirmed transfers do not exist")
 
     def summary(self) -> str:
         counts = ", ".join(f"{n} {what}" for what, n in sorted(self.counts.items()))
@@ -261,12 +314,12 @@ class Bank:
         print(f"bank: {time.monotonic() - self.started:.0f} s: {text}", flush=True)
 
 
-def run(minutes: float, is_fenced: bool) -> int:
+def run(minutes: float, is_fenced: bool, earlier: Path | None = None) -> int:
     with servers.postgresql() as url, servers.lock_cluster(3) as locks:
         bank = Bank(url, locks, is_fenced)
         try:
-            bank.run(minutes * 60)
-        except LostUpdate as violation:
+            bank.run(minutes * 60, earlier)
+        except Violation as violation:
             bank.say(f"VIOLATED: {violation}")
             return 1
         else:
@@ -287,13 +340,20 @@ def main() -> int:
     parser.add_argument(
         "--minutes", type=float, default=1, help="duration; open pauses add to it"
     )
-    parser.add_argument(
+    variants = parser.add_mutually_exclusive_group()
+    variants.add_argument(
+        "--careless",
+        type=lambda folder: Path(folder).resolve(),
+        metavar="FOLDER",
+        help="add a careless operator, who rolls back to the lock-server in FOLDER",
+    )
+    variants.add_argument(
         "--no-fence", action="store_true", help="use only the locks, which must fail"
     )
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        return run(arguments.minutes, not arguments.no_fence)
+        return run(arguments.minutes, not arguments.no_fence, arguments.careless)
     except servers.Missing as missing:
         print(f"SKIPPED: the workload with PostgreSQL ({missing})")
         return 0

@@ -24,7 +24,7 @@ from typing import Any
 import psycopg
 
 import plumeria
-from plumeria.sql import StaleToken, fence
+from plumeria.sql import StaleToken, TokenRegressed, fence
 
 ACCOUNTS = 20
 # Longest rest between two transfers, in seconds. It keeps the load low.
@@ -69,6 +69,8 @@ class Worker:
                 self.transfer(accounts, list(held.values()), order, block.close)
         except StaleToken:
             report("refused")
+        except TokenRegressed:
+            report("regressed")
         except (plumeria.LockLost, plumeria.LockTimeout, plumeria.Unavailable):
             pass
         except psycopg.errors.DeadlockDetected:

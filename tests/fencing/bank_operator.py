@@ -1,0 +1,116 @@
+"""A careless operator, who loses the lock cluster's data in ordinary ways."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import uuid
+from collections.abc import Callable
+from pathlib import Path
+
+import servers
+
+
+class Operator:
+    """Acts on three members. `work` returns when clients have used the cluster."""
+
+    def __init__(self, locks: servers.LockCluster, work: Callable[[], object]) -> None:
+        self.locks, self.work = locks, work
+
+    def empty_all_directories(self) -> None:
+        self.work()
+        self.locks.lose_all_data()
+        self.locks.start()
+
+    def put_back_all_directories(self) -> None:
+        self._copy(*self.locks.addresses)
+        self.work()
+        self.locks.kill()
+        self._put_back(*self.locks.addresses)
+        self.locks.start()
+
+    def put_back_one_directory(self, pause: bool = False) -> int:
+        """Leaves the newest entries only on the primary, and kills or pauses it.
+
+        Returns the number of that member.
+        """
+        self.wait_until_in_sync()
+        status = json.loads(self.locks.lockctl("status", "--json").stdout)
+        primary: int = status["view"]["primary"]
+        copied, absent = self.locks.addresses.keys() - {primary}
+        self._copy(copied)
+        self.locks.kill(absent)
+        self.work()
+        if pause:
+            self.locks.running[primary].send_signal(signal.SIGSTOP)
+        else:
+            self.locks.kill(primary)
+        self.locks.kill(copied)
+        self._put_back(copied)
+        self.locks.start(copied, absent)
+        return primary
+
+    def roll_back(self, programs: Path, members: list[int]) -> None:
+        """Runs an earlier version until it refuses or serves, and then upgrades."""
+        self.work()
+        self.locks.kill(*members)
+        for member in members:
+            command = [str(programs / "lock-server"), *self.locks.flags(member)]
+            self.locks.running[member] = servers._start(command, self.log(member))
+        servers.until(
+            lambda: self.ended() >= set(members) or self._is_in_sync(),
+            "the earlier version to refuse or serve",
+        )
+        if not self.ended():
+            self.work()
+        self.locks.kill(*members)
+        self.locks.start(*members)
+
+    def repair(self) -> None:
+        """Starts all members. One that stops gets an empty directory."""
+        for member in self.locks.addresses.keys() - self.locks.running.keys():
+            self.locks.start(member)
+
+        def is_repaired() -> bool:
+            for member in self.ended():
+                print(self.log(member).read_text().splitlines()[-1], flush=True)
+                shutil.rmtree(self.locks.data(member))
+                self.locks.start(member)
+            return self._is_in_sync()
+
+        servers.until(is_repaired, "the repair of the lock cluster")
+
+    def next_token(self) -> int:
+        timeout = f"--connect-timeout={servers.PATIENCE}s"
+        command = [uuid.uuid4().hex, "--", "printenv", "LOCK_TOKEN"]
+        result = self.locks.lockctl(timeout, "run", *command)
+        assert result.stdout, result.stderr
+        return int(result.stdout)
+
+    def wait_until_in_sync(self) -> None:
+        servers.until(self._is_in_sync, "three members in sync")
+
+    def ended(self) -> set[int]:
+        return {n for n, it in self.locks.running.items() if it.poll() is not None}
+
+    def log(self, member: int) -> Path:
+        return self.locks.folder / f"member-{member}.log"
+
+    def _is_in_sync(self) -> bool:
+        return "3 of 3 members in sync" in self.locks.lockctl("status").stdout
+
+    def _copy(self, *members: int) -> None:
+        """Each copy shows one moment, like the snapshot of a volume."""
+        for member in members:
+            data, process = self.locks.data(member), self.locks.running[member]
+            process.send_signal(signal.SIGSTOP)
+            os.waitpid(process.pid, os.WUNTRACED)
+            shutil.copytree(data, data.with_suffix(".copy"))
+            process.send_signal(signal.SIGCONT)
+
+    def _put_back(self, *members: int) -> None:
+        for data in map(self.locks.data, members):
+            shutil.rmtree(data)
+            data.with_suffix(".copy").rename(data)
