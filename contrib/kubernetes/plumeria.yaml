@@ -15,6 +15,9 @@
 #
 #   LOCK_ENDPOINTS=plumeria-1.plumeria:7101,plumeria-2.plumeria:7101,plumeria-3.plumeria:7101
 #
+# When all pods are ready, set LOCK_SERVER_NO_BOOTSTRAP to "true" and apply this file again.
+# Otherwise members that have lost all volumes create an empty cluster.
+#
 # To add a member, put its certificate into the secret, follow docs/operate/members.md, add it to
 # LOCK_SERVER_CLUSTER, and raise `replicas`. After you remove the last member, lower `replicas`.
 ---
@@ -128,6 +131,7 @@ spec:
             - name: LOCK_SERVER_CLUSTER
               value: 1=plumeria-1.plumeria:7101,2=plumeria-2.plumeria:7101,3=plumeria-3.plumeria:7101
             - {name: LOCK_SERVER_NAME, value: "plumeria"}
+            - {name: LOCK_SERVER_NO_BOOTSTRAP, value: "false"}
             # [::] accepts IPv4 and IPv6. If the kernel of the nodes has no IPv6, write 0.0.0.0.
             - {name: LOCK_SERVER_LISTEN, value: "[::]:7101"}
             - {name: LOCK_SERVER_METRICS_LISTEN, value: "[::]:7111"}

@@ -403,3 +403,54 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="PlumeriaJobOverdue", job="a"}', value: 1}
+
+  - name: one cluster starts again without its data, and another replaces a member
+    interval: 5m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_cluster_info{job="a", instance="a1", cluster_id="01"}', values: 1 1 stale}
+      - {series: 'plumeria_cluster_info{job="a", instance="a2", cluster_id="02"}', values: _x6 1x3}
+      - {series: 'plumeria_cluster_info{job="b", instance="b1", cluster_id="03"}', values: 1 1 stale}
+      - {series: 'plumeria_cluster_info{job="b", instance="b2", cluster_id="03"}', values: _ 1x8}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 31m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaClusterReplaced", job="a"}', value: 1}
+
+  - name: a member misses committed entries until its restart
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_lost_commits{job="a", instance="a1"}', values: 0 0 1 1 0x5}
+      - {series: 'plumeria_lost_commits{job="a", instance="a2"}', values: 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaCommitsLost", job="a"}', value: 1}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+
+  - name: tokens stay ahead of the clock through a failover, and the clock of another cluster catches up
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_tokens_ahead_seconds{job="a", instance="a1"}', values: 0 3600-60x2 stale}
+      - {series: 'plumeria_tokens_ahead_seconds{job="a", instance="a2"}', values: _x4 3420-60x5}
+      - {series: 'plumeria_tokens_ahead_seconds{job="b", instance="b1"}', values: 0 90 30 0x6}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaTokensAhead", job="a"}', value: 1}

@@ -12,7 +12,7 @@ groups:
           severity: critical
         annotations:
           summary: No member of {{ $labels.job }} serves.
-          description: A majority of the members is missing. Clients cannot acquire locks, and their leases do not end.
+          description: A majority of the members is missing. Clients cannot acquire locks, and holders lose theirs after a lease.
 
       # Fires for each cluster that has reported in the last 7 days, and without a `job` if none has.
       - alert: PlumeriaNoMetrics
@@ -25,6 +25,38 @@ groups:
         annotations:
           summary: No member of {{ or $labels.job "any Plumeria cluster" }} reports metrics.
           description: All members are down, or Prometheus cannot reach their metrics ports.
+
+      # Fires for a day after the last report of the former id.
+      - alert: PlumeriaClusterReplaced
+        expr: count by (job) (group by (job, cluster_id) (last_over_time(plumeria_cluster_info[1d]))) > 1
+        labels:
+          severity: critical
+        annotations:
+          summary: The cluster id of {{ $labels.job }} has changed.
+          description: >
+            Unless you have restored the cluster, it has lost all its data. A lock may have had two holders, and a job
+            can run again. See "Lost data" in docs/operate/backup.md.
+
+      - alert: PlumeriaCommitsLost
+        expr: plumeria_lost_commits > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} reports that {{ $labels.job }} has lost committed entries."
+          description: >
+            Another member has probably started from an older copy of its disk. A lock may have had two holders, and a
+            job can run again. See "Lost data" in docs/operate/backup.md.
+
+      - alert: PlumeriaTokensAhead
+        expr: max by (job) (plumeria_tokens_ahead_seconds) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The tokens of {{ $labels.job }} are {{ $value | humanizeDuration }} ahead of the clock.
+          description: >
+            Tokens would fall if the cluster lost data. Check the clocks of the members. See "Tokens are ahead of the
+            clock" in docs/operate/troubleshooting.md.
 
       - alert: PlumeriaMemberUnreachable
         expr: max by (job) (plumeria_members{standing="unreachable"}) > 0

@@ -26,6 +26,11 @@ members: 3
 # If that stops a majority, the cluster does not serve until you restore the number. The volumes remain.
 memberChange: ""
 
+# noBootstrap forbids the members to create a cluster. Set it as soon as the cluster serves. Without it, members
+# that have lost all volumes create an empty cluster, and grant locks that clients still hold. `helm upgrade`
+# refuses to turn it off. docs/operate/backup.md#lost-data has the steps after such a loss.
+noBootstrap: false
+
 # clusterName is the cluster's name in the members' certificates. The default is NAME. Unless it is "plumeria",
 # `lock-server certs` needs it as --name, and clients as LOCK_TLS_CLUSTER. It is fixed after the installation.
 clusterName: ""
@@ -137,8 +142,8 @@ monitoring:
   dashboard: false
 
 # env sets variables of the members: RUST_LOG, LOCK_SERVER_LOG_FORMAT, LOCK_SERVER_MAX_CONNECTIONS,
-# LOCK_SERVER_NETWORK_THREADS, LOCK_SERVER_HISTORY_MIB, LOCK_SERVER_HISTORY_THRESHOLD and
-# LOCK_SERVER_OTLP_ENDPOINT. See `lock-server --help`.
+# LOCK_SERVER_NETWORK_THREADS, LOCK_SERVER_HISTORY_MIB, LOCK_SERVER_HISTORY_THRESHOLD,
+# LOCK_SERVER_OTLP_ENDPOINT and LOCK_SERVER_TOKENS. See `lock-server --help`.
 env: {}
 
 # spreadBy is a label of the nodes. No two members run on nodes with the same value of it. Write

@@ -7,7 +7,7 @@ import shutil
 import ssl
 from pathlib import Path
 
-from chart import CERT_MANAGER, Case, install, released, render, scratch
+from chart import CERT_MANAGER, Case, Refused, install, released, render, scratch
 from pods import DEADLINE_SECONDS, Namespace, get
 
 SMALL = {"storage": {"logMib": 4}}
@@ -48,6 +48,37 @@ class Members(Case):
         self.team.apply(released())
         before = self.token(env)
         self.team.roll(objects)
+        self.assertGreater(self.token(env), before)
+
+    def test_with_no_bootstrap_one_lost_volume_is_replaced_and_the_loss_of_all_stops_the_service(self) -> None:
+        def lose_volumes(*pods: str) -> None:
+            for pod in pods:
+                self.team.stop(pod)
+                shutil.rmtree(self.team.folder / pod)
+
+        first, notes = install(SMALL)
+        self.assertIn("--set noBootstrap=true", notes)
+        env = self.team.follow(notes)
+        self.team.apply(first)
+        second, notes = install({**SMALL, "noBootstrap": True}, installed=first)
+        self.assertNotIn("noBootstrap", notes)
+        self.team.roll(second)
+        lose_volumes("plumeria-1")
+        self.team.apply(second)
+        before = self.token(env)
+
+        pods = self.team.pods(second)
+        lose_volumes(*pods)
+        for pod in pods:
+            self.team.start(pod, second)
+        urls = [f"http://{self.team.address(pod)}:7111" for pod in pods]
+        self.team.wait_until(lambda: all("no-bootstrap" in get(f"{url}/readyz")[1] for url in urls))
+        self.assertEqual([get(f"{url}/healthz")[0] for url in urls], [200] * 3)
+
+        with self.assertRaisesRegex(Refused, "helm uninstall"):
+            install(SMALL, installed=second)
+        lose_volumes(*pods)
+        self.team.apply(first)
         self.assertGreater(self.token(env), before)
 
     def test_a_member_is_added_and_removed_as_the_values_describe(self):

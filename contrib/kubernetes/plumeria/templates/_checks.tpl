@@ -72,6 +72,9 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
   {{- if ne $env.LOCK_SERVER_NAME (include "plumeria.clusterName" $) -}}
     {{- fail (printf "clusterName cannot change: the installed cluster has the name %q" $env.LOCK_SERVER_NAME) -}}
   {{- end -}}
+  {{- if and (eq (get $env "LOCK_SERVER_NO_BOOTSTRAP") "true") (not $.Values.noBootstrap) -}}
+    {{- fail "the installed cluster has noBootstrap=true, so add that to your values. To create a new cluster, run `helm uninstall` first." -}}
+  {{- end -}}
   {{- $members := splitList "," $env.LOCK_SERVER_CLUSTER -}}
   {{- if not (has (printf "1=%s" (include "plumeria.address" (list $ 1))) $members) -}}
     {{- fail (printf "clusterDomain cannot change: the installed cluster has the members %s" $env.LOCK_SERVER_CLUSTER) -}}

@@ -54,6 +54,7 @@ spec:
             - name: LOCK_SERVER_CLUSTER
               value: {{ include "plumeria.memberList" . }}
             - {name: LOCK_SERVER_NAME, value: {{ include "plumeria.clusterName" . | quote }}}
+            - {name: LOCK_SERVER_NO_BOOTSTRAP, value: "{{ .Values.noBootstrap | default false }}"}
             # [::] accepts IPv4 and IPv6. If the kernel of the nodes has no IPv6, write 0.0.0.0.
             - {name: LOCK_SERVER_LISTEN, value: "{{ .Values.listenAddress }}:7101"}
             - {name: LOCK_SERVER_METRICS_LISTEN, value: "{{ .Values.listenAddress }}:7111"}
