@@ -183,6 +183,8 @@ def mysql(program: str) -> Iterator[dict[str, Any]]:
         else:
             _prepare([*command, "--initialize-insecure"], log)
             command += ["--mysqlx=OFF", "--skip-log-bin"]
+            # The proxy of the scenarios reads the statements.
+            command += ["--tls-version="]
         command += [
             "--bind-address=127.0.0.1",
             f"--port={port}",
