@@ -158,7 +158,7 @@ func TestDoReleasesTheLockAfterAnErrorOrPanic(t *testing.T) {
 
 func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
 	var n network
-	client, ctx := commonCluster(t).connect(t, Config{Dial: n.dial}), limited(t)
+	client, ctx := ownCluster(t, 1, nil).connect(t, Config{Dial: n.dial}), limited(t)
 	n.reset(true)
 	var all []*future[*Guard]
 	for i := 0; i < 4200; i++ {

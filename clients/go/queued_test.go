@@ -33,7 +33,7 @@ func waitForPermits(t *testing.T, client *Client, name string, count int) (last 
 }
 
 func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testing.T) {
-	c, name, n := commonCluster(t), t.Name(), new(network)
+	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
 	client := c.connect(t, Config{Dial: n.dial, Lease: 5 * time.Second})
 	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
 	waitForPermits(t, client, name, 600)
@@ -82,7 +82,7 @@ func TestL11WithAnOlderMemberALongLeaseDoesNotDelayTheNextRound(t *testing.T) {
 }
 
 func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
-	c, name, n := commonCluster(t), t.Name(), new(network)
+	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
 	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Minute}), 5000
 	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
 	guard := must(client.Acquire(limited(t), name))(t)

@@ -45,7 +45,7 @@ func TestL27AFollowerSeesEachLeaderAndAValueEndsWithItsUser(t *testing.T) {
 }
 
 func TestL26AStateOfSeveralPagesContainsTheChangesBetweenThemOnce(t *testing.T) {
-	c, prefix, ctx := commonCluster(t), t.Name()+"/", limited(t)
+	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", limited(t)
 	holder := c.connect(t, Config{Caching: NeverCache})
 	for set := 0; set < 20; set++ {
 		locks := map[string]Mode{}
