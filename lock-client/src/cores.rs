@@ -15,6 +15,7 @@ pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
 pub use crate::shell::connection::clerk::ClerkThread;
+pub use crate::shell::connection::cluster::DATA_LOST;
 pub use crate::shell::drop_wait::set_drop_wait;
 pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
 pub use crate::shell::locks::receipt::Receipt;

@@ -6,6 +6,12 @@
  * @typedef {{ token: number, uses: number }} Counter
  */
 
+/**
+ * All clients share it, because a program can drop its client together with the lock.
+ * @type {FinalizationRegistry<() => void>}
+ */
+const guards = new FinalizationRegistry((onDrop) => onDrop());
+
 /** It counts in JavaScript, because a native object with a finalizer would slow down each use of a cached lock. */
 class Uses {
   #client;
@@ -18,11 +24,6 @@ class Uses {
   #latest = new Map();
   /** @type {FinalizationRegistry<string>} */
   #counters = new FinalizationRegistry((name) => this.#latest.get(name)?.deref() ?? this.#latest.delete(name));
-  /** @type {FinalizationRegistry<import('./native.js').Grant>} */
-  #guards = new FinalizationRegistry(({ key, name }) => {
-    if (this.#client.loss(key)) return;
-    this.#events.warn(`the lock '${name}' was dropped without a release; it stays held until the client is closed`);
-  });
 
   /**
    * @param {import('./native.js').Client} client
@@ -66,8 +67,11 @@ class Uses {
    * @param {object} lock
    * @param {import('./native.js').Grant} grant
    */
-  expectRelease(lock, grant) {
-    this.#guards.register(lock, grant);
+  expectRelease(lock, { key, name }) {
+    guards.register(lock, () => {
+      if (this.#client.loss(key)) return;
+      this.#events.warn(`the lock '${name}' was dropped without a release; it stays held until the client is closed`);
+    });
   }
 }
 

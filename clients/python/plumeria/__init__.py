@@ -6,9 +6,9 @@
     with client.lock("orders/42", timeout=5):
         ship(order)
 
-`AsyncClient` has the same methods for asyncio. `plumeria.sql.fenced` keeps a holder that
-has lost its lock out of a database. `plumeria.testing.Cluster` starts a cluster for
-your tests.
+`AsyncClient` has the same methods for asyncio. `plumeria.sql.fenced` keeps a holder
+that has lost its lock out of a database. `plumeria.testing.Cluster` starts a cluster
+for your tests.
 """
 
 from plumeria._async_client import AsyncClient

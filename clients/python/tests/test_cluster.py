@@ -2,11 +2,13 @@
 
 import contextlib
 import os
+import pathlib
 import signal
 import socket
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
 
 import pytest
 from support import PATIENCE, in_thread, members, until
@@ -161,3 +163,26 @@ def test_a_waiter_that_exits_while_the_primary_hangs_leaves_the_queue(script, na
                 program.process.send_signal(signal.SIGINT)
                 assert program.finish() == []
                 assert not client.inspect(name).waiters
+
+
+def test_a_watch_reports_a_cluster_that_has_lost_its_data(
+    tmp_path: pathlib.Path,
+) -> None:
+    endpoint = f"127.{os.getpid() % 250 + 2}.7.7:9102"
+
+    @contextlib.contextmanager
+    def member(tokens: str) -> Iterator[None]:
+        flags = f"--id=1 --cluster=1={endpoint} --allow-volatile --log-mib=4"
+        flags += f" --data-dir={tokens} --tokens={tokens}"
+        with subprocess.Popen(["lock-server", *flags.split()], cwd=tmp_path) as process:
+            try:
+                yield
+            finally:
+                process.kill()
+
+    with plumeria.Client(endpoint, lease=2, connect_timeout=PATIENCE) as client:
+        events = client.watch("a")
+        with member("clock"):
+            next(event for event in events if event.kind == "state")
+        with member("counter"), pytest.raises(plumeria.Unavailable, match="lost data"):
+            list(events)

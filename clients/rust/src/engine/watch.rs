@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lock_client::cores::DATA_LOST;
 use lock_client::{LockChange, LockName, WatchEvent, WatchedLock, WatchedState};
 
 use super::session::Session;
@@ -59,7 +60,8 @@ impl Watching {
     /// Waits for the next update. The first one is the state. Dropping the future loses no update.
     ///
     /// # Errors
-    /// No primary has reported the first state, the access rules do not allow the watch, or the client is closed.
+    /// No primary has reported the first state, the access rules do not allow the watch, the cluster has lost data,
+    /// or the client is closed.
     pub async fn next(&mut self) -> Result<Update, Error> {
         if std::mem::take(&mut self.has_resumed) {
             return Ok(Update::Resumed);
@@ -76,6 +78,7 @@ impl Watching {
                     event => event?,
                 },
                 None => match self.sessions.open().await {
+                    Err(error) if error.message().contains(DATA_LOST) => return Err(error),
                     Err(error) if error.is_unavailable() && self.has_begun => WatchEvent::Silent,
                     session => {
                         self.start(session?)?;

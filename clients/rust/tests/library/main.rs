@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use libtest_mimic::{Arguments, Trial};
 use plumeria::testing::Cluster;
 
+mod blocks;
 mod guide;
 mod locks;
 mod losses;
@@ -34,7 +35,8 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         _ => {
-            let trials = [locks::trials(), losses::trials(), guide::trials()].into_iter().flatten().collect();
+            let trials =
+                [blocks::trials(), locks::trials(), losses::trials(), guide::trials()].into_iter().flatten().collect();
             libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
         }
     }

@@ -14,6 +14,8 @@ use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, dial_service, resu
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
+/// Begins the answer in the error for a cluster with smaller tokens. That error comes without a wait.
+pub const DATA_LOST: &str = "the cluster has lost data";
 /// Most addresses of members that are stored. A cluster has fewer.
 const MEMBERS_MAX: usize = 16;
 /// Attempts to lock the list of members. Another thread holds it only to copy it.
@@ -159,7 +161,7 @@ impl Cluster {
             return Ok(());
         }
         let answer = format!(
-            "the cluster has lost data, because its tokens are at {session} and this client has seen {seen}; \
+            "{DATA_LOST}, because its tokens are at {session} and this client has seen {seen}; \
              restore the cluster with `lock-server restore`, or restart this program"
         );
         Err(self

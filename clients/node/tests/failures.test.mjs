@@ -1,0 +1,123 @@
+// A failure of the program leaves the caller with its lock or with nothing.
+
+import assert from 'node:assert/strict';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { LockLostError } from 'plumeria';
+import { ONCE, PATIENCE, Program, cluster, test } from './support.mjs';
+
+/** @import { Client, Held } from 'plumeria' */
+
+/**
+ * @param {Client} client
+ * @param {string} name
+ */
+async function checkNothingIsLeft(client, name) {
+  await client.requestAll([name, `${name}/2`], { timeout: PATIENCE }, () => {});
+  await client.semaphore(name, 1).request({ timeout: PATIENCE }, () => {});
+}
+
+test('ten thousand errors leave no lock and a working client', async ({ open, other, name }) => {
+  let [state, thrown, hooks] = [1, 0, 0];
+  const below = (/** @type {number} */ limit) => (state = (state * 48_271) % 2_147_483_647) % limit;
+  // The client pauses after a failed hook, so only some calls fail.
+  const locks = await open({ onRevoke: () => hooks++ % 50 === 0 && new ArrayBuffer(2 ** 52) });
+  const witness = await locks.acquire(`${name}/witness`);
+  const fault = new RangeError('thrown');
+  const fail = () => {
+    throw fault;
+  };
+  /** @type {Held[]} */
+  const seen = [];
+  /** @type {(() => unknown)[]} */
+  const failures = [fail, () => nextTurn().then(fail), () => ({ then: fail }), () => 'x'.repeat(2 ** 40)];
+  const work = (/** @type {Held} */ held) => (seen.push(held), failures[below(failures.length)]());
+  /** @type {((signal: AbortSignal) => Promise<unknown>)[]} */
+  const rare = [
+    (signal) => locks.request(name, { signal, cache: false }, work),
+    (signal) => locks.requestAll([name, `${name}/2`], { signal }, (set) => work([...set.values()][0])),
+    (signal) => locks.semaphore(name, 1).request({ signal }, work),
+    () => locks.runOnce(name, { ...ONCE, retry: true }, work),
+  ];
+  const task = async () => {
+    while (thrown < 10_000) {
+      const controller = new AbortController();
+      const { signal } = controller;
+      const use = rare[below(300)]?.(signal) ?? locks.request(name, { signal }, work);
+      [queueMicrotask, setImmediate][below(5)]?.(() => controller.abort(fault));
+      await use.catch((error) => (error instanceof RangeError ? thrown++ : assert.fail(error)));
+    }
+  };
+  await Promise.all([task(), task(), task(), task()]);
+  assert(witness.valid && !seen.some((held) => held.valid));
+  await checkNothingIsLeft(other, name);
+  await checkNothingIsLeft(locks, name);
+});
+
+test('a stack overflow at any depth leaves no lock, and lets the process end', async ({ program }) => {
+  const lines = await program(`
+    const locks = await connect({ cache: true });
+    // Node itself reports some overflows in its handler of rejections.
+    process.on('unhandledRejection', () => {});
+    // Calls the function at each depth, from the end of the stack upwards.
+    async function nearTheEnd(call) {
+      const results = [];
+      const descend = () => {
+        try { descend(); } catch {}
+        if (results.length < 200) results[results.length] = call();
+      };
+      descend();
+      return await Promise.allSettled(results);
+    }
+    const options = { timeout: ${PATIENCE} };
+    for (let round = 0; round < 3; round++) {
+      await locks.request(NAME, options, () => {});
+      await nearTheEnd(() => locks.request(NAME, options, () => {}));
+      await nearTheEnd(() => locks.requestAll([NAME], options, () => {}));
+      const lock = await locks.acquire(NAME, options);
+      await nearTheEnd(() => lock.check());
+      await nearTheEnd(() => lock.release());
+    }
+    await (await connect()).request(NAME, options, () => console.log('free'));
+    process.exitCode = 3;`).finish(3);
+  assert.deepEqual(lines, ['free']);
+});
+
+test('only a request that a lost callback awaits passes it', async ({ open, name }) => {
+  const locks = await open({ cache: true, logger: { info() {}, warn() {} } });
+  /** @type {unknown[]} */
+  const results = [];
+  const request = locks.request(name, async ({ token }) => {
+    await cluster.loseLocks(locks);
+    results.push((await locks.runOnce(name, ONCE, () => {})).status);
+    results.push(await locks.requestAll([name], (set) => set.size));
+    results.push(await locks.request(name, (inner) => inner.token > token));
+    await new Promise((resume) => {
+      setImmediate(async () => resume(results.push(await locks.request(name, { ifAvailable: true }, (lock) => lock))));
+    });
+  });
+  await assert.rejects(request, LockLostError);
+  assert.deepEqual(results, ['ran', 1, true, null]);
+});
+
+test('a late read of a token that a waiter has got gives 0', async ({ open, name }) => {
+  /** @type {string[]} */
+  const warnings = [];
+  const locks = await open({ logger: { info() {}, warn: (message) => warnings.push(message) } });
+  const first = await locks.acquire(name);
+  const second = locks.acquire(name);
+  first.release();
+  assert.deepEqual([first.token, first.token, (await second).token > 0], [0, 0, true]);
+  assert.equal(warnings.filter((message) => message.includes('token 0')).length, 1);
+});
+
+test('a dropped lock causes a warning, and a released one does not', async ({ name, defer }) => {
+  const text = `import { connect } from 'plumeria';
+    const warn = (message) => message.includes('dropped') && (console.log(message), clearInterval(timer));
+    const locks = await connect({ logger: { info() {}, warn } });
+    const timer = setInterval(gc, 100);
+    await locks.acquire('${name}/released').then((lock) => lock.release());
+    await locks.acquire('${name}/kept').then(() => {});`;
+  const program = new Program(text, ['--expose-gc']);
+  defer(() => program.process.kill('SIGKILL'));
+  assert.match((await program.finish()).join('\n'), /^.*kept' was dropped.*$/);
+});
