@@ -49,7 +49,8 @@
           <parameters>true</parameters>
           <compilerArgs>
             <!-- A guard in a try statement is useful without a reference to it. -->
-            <arg>-Xlint:all,-try,-processing,-classfile</arg>
+            <!-- A program compiles without the module of the null annotations. -->
+            <arg>-Xlint:all,-try,-exports,-processing,-classfile</arg>
           </compilerArgs>
         </configuration>
       </plugin>

@@ -18,7 +18,6 @@ import org.jspecify.annotations.Nullable;
  *
  * @param <T> what the program gets, and must close
  */
-@SuppressWarnings("exports") // A program compiles without the module of the annotations.
 public abstract sealed class Request<T extends Hold> permits LockRequest, Semaphore {
     /**
      * Work under a lock or permit.
