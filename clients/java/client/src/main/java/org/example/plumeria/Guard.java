@@ -36,15 +36,12 @@ public final class Guard extends Hold implements AutoCloseable {
 
     @Override
     public long token() {
-        if (readToken == UNREAD) {
-            clerk.step(this::readFirst);
-        }
-        return readToken;
+        return readToken == UNREAD ? clerk.getOrClose(this::readFirst) : readToken;
     }
 
-    private void readFirst() {
+    private long readFirst() {
         if (readToken != UNREAD) {
-            return;
+            return readToken;
         }
         boolean isShared = false;
         for (int i = 0; i < grants.size(); i++) {
@@ -66,6 +63,7 @@ public final class Guard extends Hold implements AutoCloseable {
                             + "it gets token 0, which each fence refuses; read the token before the release",
                     null);
         }
+        return readToken;
     }
 
     /**

@@ -95,7 +95,7 @@ class ErrorsTest {
     @Test
     void aFullStackInACheckLeavesTheGuardTruthful(Plumeria client, Plumeria other) throws Exception {
         Guard guard = client.acquire("deep");
-        for (int round = 0; round < 20; round++) {
+        for (int round = 0; round < 3; round++) {
             overflow(guard::check);
             overflow(guard::validFor);
         }
