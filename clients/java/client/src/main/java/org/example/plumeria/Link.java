@@ -150,6 +150,11 @@ final class Link {
         awaitProgress(deadline, () -> batchesWritten >= batch);
     }
 
+    /** Like {@link #awaitWrite}, but until the primary has executed the release. */
+    void awaitOutcome(Guard released) {
+        awaitProgress(Clerk.mono() + WRITE_WAIT, () -> !released.locks.get(0).isReleasing(released.unreadToken()));
+    }
+
     private void awaitProgress(long deadline, BooleanSupplier condition) {
         if (!clerk.await(deadline - Clerk.mono(), () -> isStalled || !isCurrent() || condition.getAsBoolean())) {
             clerk.step(() -> {

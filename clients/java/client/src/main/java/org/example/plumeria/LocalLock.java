@@ -96,6 +96,10 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return grant == null && place == null && toRelease == 0 && !isPending;
     }
 
+    boolean isReleasing(long token) {
+        return toRelease == token;
+    }
+
     boolean isReleaseDue() {
         return due == Due.FREEING && toRelease != 0;
     }

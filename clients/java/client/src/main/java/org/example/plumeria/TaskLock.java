@@ -6,6 +6,7 @@ import java.time.Instant;
 import java.util.Optional;
 import org.example.plumeria.wire.Answers.Written;
 import org.example.plumeria.wire.Call;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The lock of a scheduled task, for adapters of schedulers such as ShedLock. It stays taken at least for one time, and
@@ -53,7 +54,7 @@ public final class TaskLock implements AutoCloseable {
                 }
             } finally {
                 if (taken.isEmpty()) {
-                    guard.release(true);
+                    release(guard);
                 }
             }
         }
@@ -97,11 +98,21 @@ public final class TaskLock implements AutoCloseable {
     /** Releases the lock. It only logs an earlier loss, because an exception could hide that of the task. */
     @Override
     public void close() {
-        Loss loss = guard.release(true);
+        Loss loss = release(guard);
         if (loss != null) {
             guard.clerk.log(
                     Level.WARNING, "the task '" + guard.name() + "' has outlasted its lock: " + loss.text, null);
         }
+    }
+
+    /** Other clients do not wait for a release that is on its way, so this one waits for its outcome. */
+    private static @Nullable Loss release(Guard guard) {
+        Loss loss = guard.release(false);
+        Link link = guard.clerk.link;
+        if (link != null) {
+            link.awaitOutcome(guard);
+        }
+        return loss;
     }
 
     private static Duration checked(Instant start, Duration atLeast, Duration atMost) {
