@@ -37,7 +37,9 @@ def variables(store: stores.Postgresql) -> Iterator[dict[str, str]]:
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("language", ["node", "rust"])
-def test_the_checks_of_the_library_pass(language: str, variables: dict[str, str]) -> None:
+def test_the_checks_of_the_library_pass(
+    language: str, variables: dict[str, str]
+) -> None:
     try:
         if language == "rust":
             command = [*rust.command("sqlx"), "checks"]

@@ -33,7 +33,8 @@ class Bank {
                 .properties(
                         "server.address=127.0.0.1",
                         "server.port=${PORT}",
-                        "plumeria.lease=" + Math.round(Double.parseDouble(System.getenv("LEASE_SECONDS")) * 1000) + "ms",
+                        "plumeria.lease=" + Math.round(Double.parseDouble(System.getenv("LEASE_SECONDS")) * 1000)
+                                + "ms",
                         "spring.datasource.url=" + Driver.url("mariadb"))
                 .run(arguments);
     }

@@ -80,7 +80,9 @@ final class Driver {
         return switch (url.getScheme()) {
             case "sqlite" -> "jdbc:sqlite:" + url.getPath() + "?busy_timeout=60000";
             case "mysql" -> "jdbc:" + mysqlDriver + rest + "&useSSL=false";
-            default -> "jdbc:postgresql" + rest + "&sslmode=disable" + (System.getenv("PGBOUNCER") == null ? "" : "&prepareThreshold=0");
+            default ->
+                "jdbc:postgresql" + rest + "&sslmode=disable"
+                        + (System.getenv("PGBOUNCER") == null ? "" : "&prepareThreshold=0");
         };
     }
 

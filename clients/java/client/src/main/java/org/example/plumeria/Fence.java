@@ -90,7 +90,8 @@ public final class Fence {
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
-    public static <T extends @Nullable Object, E extends Exception> T call(Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
+    public static <T extends @Nullable Object, E extends Exception> T call(
+            Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
         FenceConnection db = new FenceConnection(connection);
         if (db.hasTransaction()) {
             throw new FenceException(hold.name(), ENCLOSED);
@@ -121,7 +122,8 @@ public final class Fence {
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
-    public static <T extends @Nullable Object, E extends Exception> T call(DataSource pool, Hold hold, Work<T, E> work) throws SQLException, E {
+    public static <T extends @Nullable Object, E extends Exception> T call(DataSource pool, Hold hold, Work<T, E> work)
+            throws SQLException, E {
         List<DataSource> open = OPEN_POOLS.get();
         if (open.contains(pool)) {
             throw new FenceException(hold.name(), ENCLOSED);
@@ -144,7 +146,8 @@ public final class Fence {
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
-    public static <E extends Exception> void run(Connection connection, Hold hold, Action<E> work) throws SQLException, E {
+    public static <E extends Exception> void run(Connection connection, Hold hold, Action<E> work)
+            throws SQLException, E {
         call(connection, hold, db -> {
             work.run(db);
             return true;
@@ -181,7 +184,8 @@ public final class Fence {
      * @throws SQLException if the database fails
      * @throws E if the work throws it
      */
-    public static <T extends @Nullable Object, E extends Exception> T within(Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
+    public static <T extends @Nullable Object, E extends Exception> T within(
+            Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
         FenceConnection db = inTransaction(connection, hold);
         String mark = new FenceRows(hold).present(db);
         db.mark();

@@ -66,7 +66,8 @@ class FenceTest {
         db.commit();
     }
 
-    private static String refusalAfterAPause(Connection first, Connection second, Plumeria old, Plumeria next, boolean commits) throws Exception {
+    private static String refusalAfterAPause(
+            Connection first, Connection second, Plumeria old, Plumeria next, boolean commits) throws Exception {
         Guard late = old.acquire("late");
         InvocationHandler pausing = (proxy, method, arguments) -> {
             if (method.getName().equals("prepareStatement") && late.isValid()) {
@@ -97,13 +98,16 @@ class FenceTest {
                 Guard guard = client.acquire("pool")) {
             Fence.createTable(db);
             execute(db, "CREATE TABLE counter AS SELECT 0 AS n");
-            assertThrows(FenceException.class, () -> Fence.run(pool, guard, tx -> Fence.run(pool, guard, FenceTest::read)));
+            assertThrows(
+                    FenceException.class, () -> Fence.run(pool, guard, tx -> Fence.run(pool, guard, FenceTest::read)));
             Hold zero = new Hold(guard.clerk, guard.name(), 0, guard.locks);
             assertThrows(LockLostException.class, () -> Fence.run(db, zero, FenceTest::read));
-            assertThrows(StackOverflowError.class, () -> Fence.run(db, guard, tx -> {
-                execute(tx, "UPDATE counter SET n = 1");
-                throw new StackOverflowError();
-            }));
+            assertThrows(
+                    StackOverflowError.class,
+                    () -> Fence.run(db, guard, tx -> {
+                        execute(tx, "UPDATE counter SET n = 1");
+                        throw new StackOverflowError();
+                    }));
             assertTrue(db.getAutoCommit());
             assertEquals(0, Fence.call(pool, guard, FenceTest::read));
         }

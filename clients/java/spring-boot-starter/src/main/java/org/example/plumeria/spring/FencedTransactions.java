@@ -50,19 +50,24 @@ public final class FencedTransactions {
      * @param definition a writable one with the default propagation
      */
     public FencedTransactions(PlatformTransactionManager manager, TransactionDefinition definition) {
-        if (definition.isReadOnly() || definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_REQUIRED) {
-            throw new IllegalArgumentException("a fenced transaction must be writable and have the default propagation");
+        if (definition.isReadOnly()
+                || definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_REQUIRED) {
+            throw new IllegalArgumentException(
+                    "a fenced transaction must be writable and have the default propagation");
         }
         this.manager = manager;
         this.definition = new DefaultTransactionDefinition(definition);
-        boolean hasJpa = isPresent("org.hibernate.Session") && isPresent("org.springframework.orm.jpa.JpaTransactionManager");
+        boolean hasJpa =
+                isPresent("org.hibernate.Session") && isPresent("org.springframework.orm.jpa.JpaTransactionManager");
         jpa = hasJpa ? JpaContext.of(manager) : null;
         if (jpa != null) {
             dataSource = jpa.dataSource();
         } else if (manager instanceof DataSourceTransactionManager jdbc) {
             dataSource = Objects.requireNonNull(jdbc.getDataSource());
         } else {
-            throw new IllegalArgumentException("a fence needs a DataSourceTransactionManager, or a JpaTransactionManager with Hibernate and a DataSource, not " + manager);
+            throw new IllegalArgumentException(
+                    "a fence needs a DataSourceTransactionManager, or a JpaTransactionManager with Hibernate and a DataSource, not "
+                            + manager);
         }
     }
 
@@ -119,7 +124,8 @@ public final class FencedTransactions {
 
     private <T extends @Nullable Object> T fence(Hold hold, Supplier<T> work, Runnable flush) {
         if (!TransactionSynchronizationManager.hasResource(dataSource)) {
-            throw new IllegalTransactionStateException("the transaction manager does not expose its JDBC connection; give it a HibernateJpaDialect");
+            throw new IllegalTransactionStateException(
+                    "the transaction manager does not expose its JDBC connection; give it a HibernateJpaDialect");
         }
         Connection connection = DataSourceUtils.getConnection(dataSource);
         try {
@@ -129,7 +135,8 @@ public final class FencedTransactions {
                 return result;
             });
         } catch (SQLException e) {
-            DataAccessException translated = new JdbcTemplate(dataSource).getExceptionTranslator().translate("fence", null, e);
+            DataAccessException translated =
+                    new JdbcTemplate(dataSource).getExceptionTranslator().translate("fence", null, e);
             throw translated != null ? translated : new UncategorizedSQLException("fence", null, e);
         } finally {
             DataSourceUtils.releaseConnection(connection, dataSource);

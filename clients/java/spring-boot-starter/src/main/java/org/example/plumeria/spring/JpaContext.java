@@ -25,13 +25,15 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         boolean isChanged(SessionImplementor session) {
             Object[] current = persister.getValues(entity);
             return persister.findDirty(current, state.toArray(), entity, session) != null
-                    || Arrays.stream(current).anyMatch(value -> value instanceof PersistentCollection<?> many && many.isDirty());
+                    || Arrays.stream(current)
+                            .anyMatch(value -> value instanceof PersistentCollection<?> many && many.isDirty());
         }
     }
 
     static @Nullable JpaContext of(PlatformTransactionManager manager) {
         if (manager instanceof JpaTransactionManager jpa && jpa.getDataSource() != null) {
-            return new JpaContext(Objects.requireNonNull(jpa.getEntityManagerFactory()), jpa.getJpaDialect(), jpa.getDataSource());
+            return new JpaContext(
+                    Objects.requireNonNull(jpa.getEntityManagerFactory()), jpa.getJpaDialect(), jpa.getDataSource());
         }
         return null;
     }
@@ -62,7 +64,9 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         for (Loaded loaded : detached) {
             // JPA would ignore this change, or merge it together with stale values.
             if (loaded.isChanged(session)) {
-                throw new IllegalTransactionStateException("the fenced transaction has changed a " + loaded.persister().getEntityName() + " that was loaded before it; load the entity again inside the transaction");
+                throw new IllegalTransactionStateException("the fenced transaction has changed a "
+                        + loaded.persister().getEntityName()
+                        + " that was loaded before it; load the entity again inside the transaction");
             }
         }
         try {
