@@ -33,6 +33,7 @@ class Bank {
                 .properties(
                         "server.address=127.0.0.1",
                         "server.port=${PORT}",
+                        "plumeria.fail-fast=false",
                         "plumeria.lease=" + Math.round(Double.parseDouble(System.getenv("LEASE_SECONDS")) * 1000)
                                 + "ms",
                         "spring.datasource.url=" + Driver.url("mariadb"))

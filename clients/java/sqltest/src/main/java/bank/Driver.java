@@ -6,6 +6,7 @@ import java.io.PrintStream;
 import java.net.URI;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.Map;
 import java.util.Scanner;
 import org.example.plumeria.FenceException;
@@ -61,7 +62,7 @@ final class Driver {
     public static void main(String[] arguments) throws InterruptedException {
         // The libraries log to the standard output.
         System.setOut(System.err);
-        try (Plumeria client = Plumeria.connect()) {
+        try (Plumeria client = Plumeria.builder().lease(Duration.ofHours(1)).build()) {
             Driver driver = new Driver(client, arguments[0]);
             while (INPUT.hasNextLine()) {
                 try {
