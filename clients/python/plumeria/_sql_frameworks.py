@@ -114,9 +114,15 @@ class Alchemy(Database):
             if hasattr(owner, "in_transaction") and owner.in_transaction():
                 raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
         # The rollback after a later refusal would discard the changes.
-        self.unchanged_sessions()
-        with self.connection.begin() as self.begun:
-            yield
+        sessions = self.unchanged_sessions()
+        try:
+            with self.connection.begin() as self.begun:
+                yield
+        except BaseException:
+            # After a commit inside the block, no rollback makes the objects expire.
+            for session in sessions:
+                session.expire_all()
+            raise
 
     def before_block(self, passage: Passage) -> None:
         if self.dialect == "postgresql":
