@@ -26,7 +26,7 @@ from plumeria.sql import create_table
 from proxy import Gate
 from servers import until
 
-LEVELS = ("read uncommitted", "read committed", "repeatable read", "serializable")
+LEVELS = ("read committed", "repeatable read", "serializable")
 ENCLOSED = "^unsafe .*outermost"
 ENDED = "^unsafe .*remove the commit"
 # The holder's lock is valid, because the later holder uses another cluster.
@@ -199,7 +199,7 @@ def a_pause_loses_no_update(begin: str, pair: Pair) -> None:
 
 
 def the_transaction_has_the_chosen_level(pair: Pair) -> None:
-    for level in LEVELS[1:]:
+    for level in LEVELS:
         has_it = f"current_setting('transaction_isolation') = '{level}'"
         count = f"sql UPDATE accounts SET balance = balance + 1 WHERE {has_it}"
         pair.old(f"begin {level}", count, "end")
@@ -269,6 +269,8 @@ TABLE: list[tuple[Any, ...]] = [
     (("postgresql",), the_transaction_has_the_chosen_level),
     (("pgbouncer", "sqlite"), a_pause_loses_no_update, "begin"),
     *((DIRECT, a_pause_loses_no_update, f"begin {level}") for level in LEVELS),
+    # PostgreSQL treats this level as read committed.
+    (("mysql", "mariadb"), a_pause_loses_no_update, "begin read uncommitted"),
     (NETWORK, a_connection_that_dies_in_a_statement_confirms_no_lost_write),
     (NETWORK, a_connection_that_dies_in_an_idle_block_is_reported),
 ]
