@@ -28,6 +28,9 @@ final class Cache {
     private final Map<String, Recent> recent = new LinkedHashMap<>(16, 0.75f, true);
     private long countedSince;
     private int repeats;
+    /** Time for which the counted repeats have waited for their grants. */
+    private long repeatsWaited;
+
     private long hotUntil;
     private long nextSweep;
 
@@ -35,14 +38,19 @@ final class Cache {
         this.clerk = clerk;
     }
 
-    /** Counts the use of a lock that was used a moment ago. */
-    void onRepeat() {
-        if (clerk.now - countedSince > Clerk.SECOND) {
+    /**
+     * Counts the use of a lock that was used a moment ago. On a slow cluster, the repeats may take longer than a second
+     * if they wait for half of the time.
+     */
+    void onRepeat(long waited) {
+        repeatsWaited += waited;
+        long elapsed = clerk.now - countedSince;
+        boolean isTooSlow = elapsed > Math.max(Clerk.SECOND, 2 * repeatsWaited);
+        if (isTooSlow || ++repeats >= HOT_REPEATS) {
+            hotUntil = isTooSlow ? hotUntil : clerk.now + Math.max(Clerk.SECOND, elapsed);
             countedSince = clerk.now;
+            repeatsWaited = 0;
             repeats = 0;
-        }
-        if (++repeats >= HOT_REPEATS) {
-            hotUntil = clerk.now + Clerk.SECOND;
         }
     }
 
@@ -54,10 +62,11 @@ final class Cache {
     boolean admits(LocalLock lock, Caching caching) {
         if (caching == Caching.HOT) {
             Recent uses = recent(lock.name);
-            boolean isRepeat = clerk.now - uses.usedAt < HOT_IDLE && clerk.now >= uses.wantedUntil;
+            long waited = lock.heldGrant().waited;
+            boolean isRepeat = clerk.now - waited - uses.usedAt < HOT_IDLE && clerk.now >= uses.wantedUntil;
             uses.usedAt = clerk.now;
             if (isRepeat) {
-                onRepeat();
+                onRepeat(waited);
             }
             if (!isRepeat || clerk.now >= hotUntil) {
                 return false;

@@ -304,7 +304,7 @@ final class Clerk {
                         return Optional.<Guard>empty();
                     }
                     lock.onStarted(caching);
-                    cache.onRepeat();
+                    cache.onRepeat(0);
                     Guard guard = new Guard(this, lock.alone, caching);
                     add(guard);
                     return Optional.of(guard);

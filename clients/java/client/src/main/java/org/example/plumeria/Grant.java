@@ -36,6 +36,8 @@ final class Grant {
     boolean isWanted;
     /** Monotonic time at which the primary last said so. */
     long wantedAt;
+    /** Time for which its last waiter has waited. */
+    long waited;
     /** Number of failed calls of the hook in a row. */
     int failures;
 

@@ -102,7 +102,10 @@ final class LockWaiter extends Waiter<Guard> {
                 return false;
             }
         }
-        locks.forEach(lock -> lock.onStarted(caching));
+        for (LocalLock lock : locks) {
+            lock.onStarted(caching);
+            lock.heldGrant().waited = clerk.now - began;
+        }
         leave();
         grant(new Guard(clerk, locks, caching));
         return true;
