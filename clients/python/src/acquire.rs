@@ -122,11 +122,21 @@ pub(crate) fn begin_once(
 /// A block is nested if the calling code uses a lost block of one of its locks.
 fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
     let (request, py) = (this.get(), this.py());
-    Purpose::block(request.names().filter(|name| request.client.get().client.has_lost_block(name)).any(|name| {
+    let mut purpose = Purpose::Block;
+    for name in request.names().filter(|name| request.client.get().client.has_lost_block(name)) {
         let holds: Vec<_> = request.holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
         let stack = Stack::current(py);
-        holds.iter().any(|hold| hold.block.is_some() && hold.is_used_by(py, caller, &stack))
-    }))
+        for hold in holds.iter().filter(|hold| hold.block.is_some()) {
+            if hold.is_used_by(py, caller, &stack) {
+                return Purpose::NestedBlock;
+            }
+            // The block is in a suspended generator. The caller may use it, or may have passed it on.
+            if hold.caller == caller {
+                purpose = Purpose::MaybeNestedBlock;
+            }
+        }
+    }
+    purpose
 }
 
 /// Warns if one of the locks has a hold that the program cannot end, because only holds refer to its lock object.

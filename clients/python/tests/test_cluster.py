@@ -73,7 +73,7 @@ def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatc
     with socket.create_server(("127.0.0.1", 0)) as free:
         endpoint = f"127.0.0.1:{free.getsockname()[1]}"
     flags = "--tls-cert=tls/member-1.crt --tls-key=tls/member-1.key --tls-ca=tls/ca.crt"
-    flags += " --tls-cluster=my_cluster"
+    flags += " --name=my_cluster"
     flags += f" --id=1 --cluster=1={endpoint} --data-dir=data --allow-volatile"
     member = subprocess.Popen(
         ["lock-server", *flags.split(), "--access-rules=rules.toml"]

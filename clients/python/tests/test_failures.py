@@ -9,7 +9,7 @@ import random
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from types import FrameType
 
@@ -18,6 +18,7 @@ from support import PATIENCE, Script, in_thread, is_free, until
 
 import plumeria
 from plumeria import Client
+from plumeria.testing import Cluster
 
 ERRORS = (KeyboardInterrupt, SystemExit, MemoryError, RecursionError, OSError)
 LIBRARY = os.path.dirname(plumeria.__file__)
@@ -190,6 +191,24 @@ def test_an_exception_from_another_thread_ends_a_wait(
         )
         assert isinstance(waiter.exception(PATIENCE), SystemExit)
     until(lambda: is_free(other, name))
+
+
+def test_a_block_passes_a_lost_one_in_a_generator_after_a_lease(
+    cluster: Cluster, name: str
+) -> None:
+    @contextlib.contextmanager
+    def locked(timeout: float = PATIENCE) -> Iterator[int]:
+        with client.lock(name, timeout=timeout) as held:
+            yield held.token
+
+    tokens = []
+    with Client(lease=3) as client, pytest.raises(plumeria.LockLost), locked() as first:
+        cluster.lose_locks(client)
+        with pytest.raises(plumeria.LockTimeout), locked(0):
+            pass
+        with locked() as second:
+            tokens.append(second)
+    assert tokens[0] > first
 
 
 def test_an_acquire_warns_of_a_dropped_lock_object(

@@ -37,6 +37,10 @@ impl Sessions {
         started: Instant,
     ) -> Result<Vec<Held>, Error> {
         let attempt = |session: Arc<Session>| async move {
+            if purpose == Purpose::MaybeNestedBlock {
+                let admitted = self.after_lost_blocks(&request.locks, wait, started);
+                self.timer()?.within(session.client.lease(), admitted).await.transpose()?;
+            }
             let _passes = (purpose != Purpose::Block).then(|| session.pass(&request.locks));
             loop {
                 if purpose == Purpose::Block {
@@ -50,7 +54,7 @@ impl Sessions {
                 let may_begin = match purpose {
                     Purpose::Guard => true,
                     Purpose::Block => is_kept() && self.excluding(&request.locks).is_none(),
-                    Purpose::NestedBlock => is_kept(),
+                    Purpose::NestedBlock | Purpose::MaybeNestedBlock => is_kept(),
                 };
                 if may_begin {
                     return Ok(held);

@@ -23,6 +23,8 @@ pub enum Purpose {
     Block,
     /// A block that is certainly inside a lost block of one of its locks. It passes that block.
     NestedBlock,
+    /// A block that may be inside such a block. It waits for one lease, and then passes.
+    MaybeNestedBlock,
 }
 
 impl Purpose {

@@ -41,8 +41,9 @@ impl Sessions {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let attempt = |session: Arc<Session>| async move {
             let lock = [(job.name.clone(), Mode::Exclusive)];
-            let _passes = (purpose != Purpose::Block).then(|| session.pass(&lock));
-            if purpose == Purpose::Block && self.after_lost_blocks(&lock, Wait::Try, Instant::now()).await.is_err() {
+            let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
+            let _passes = may_pass.then(|| session.pass(&lock));
+            if !may_pass && self.after_lost_blocks(&lock, Wait::Try, Instant::now()).await.is_err() {
                 return self.check_not_closed().map(|()| (session, Ok(Once::Active(None))));
             }
             let request = RunRequest::new(job.period, retry).reporting_end();
