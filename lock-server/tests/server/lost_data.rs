@@ -56,6 +56,11 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
             (1..=3).for_each(|id| lose(&mut cluster, id));
             (1..=3).for_each(|id| spawn_with(&mut cluster, id, &format!("--no-bootstrap={}", id == forbidding)));
             reports(&cluster, forbidding, "no-bootstrap forbids a new cluster").await;
+            // A bootstrap needs only a few messages from here.
+            for id in (1..=3).cycle().take(30) {
+                assert!(cluster.status(id).await.is_none_or(|status| status.view.is_none()));
+                tokio::time::sleep(POLL).await;
+            }
         }
         cluster.kill(3);
         cluster.spawn(3);

@@ -36,7 +36,7 @@ fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
         // One revoke exists before the sessions are attached, and one follows.
         assert_eq!((waiter.acquire("a").await, waiter.acquire("c").await), (Outcome::Queued, Outcome::Queued));
         let guessed = SessionProof { nonce: 0, ..proof(&stranger) };
-        let unused = SessionProof { session: SessionId(1 << 40), nonce: 0 };
+        let unused = SessionProof { session: SessionId(1 << 52), nonce: 0 };
         let service = dial(&cluster.endpoints[0]).await.expect("it listens");
         let attached = attach(&service, vec![proof(&first), guessed, proof(&second), unused]).await;
         assert_eq!(attached, Ok(vec![true, false, true, false]));

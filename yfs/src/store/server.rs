@@ -352,7 +352,7 @@ impl Service {
 }
 
 /// Whether a client may put these bytes into the log. A member stops at a command that it does not know.
-fn is_for_clients(command: &[u8]) -> bool {
+pub(super) fn is_for_clients(command: &[u8]) -> bool {
     postcard::from_bytes(command).is_ok_and(|command| !matches!(command, Command::Upgrade { .. } | Command::UsePatches))
 }
 

@@ -77,11 +77,14 @@ fn random_bytes_are_answered_and_do_not_change_the_state() {
         bytes.truncate(bytes.len() - random.below(3).min(bytes.len() as u64) as usize);
         number += 1;
         let reply = Reply::decode(&run.primary.apply(number, &bytes)).expect("a reply");
-        assert_eq!(reply == Reply::Malformed, Op::decode(&bytes).is_err());
+        assert_eq!(
+            reply == Reply::Malformed,
+            Op::decode(&bytes).is_err() && crate::machine::AddedOp::decode(&bytes).is_err()
+        );
         let noise: Vec<u8> = (0..random.below(40)).map(|_| random.next() as u8).collect();
         number += 1;
         run.primary.apply(number, &noise);
-        assert!(Reply::decode(&noise).is_ok() || Reply::decode(&noise).is_err());
+        drop(Reply::decode(&noise)); // It must not panic.
     }
 }
 

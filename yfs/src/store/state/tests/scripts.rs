@@ -336,9 +336,11 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_have_an_answer(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_bytes_have_an_answer_or_stop_the_member_and_are_refused_from_clients(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let (mut script, _) = with_file();
         let answer = script.store.apply(100, &bytes);
-        prop_assert!(postcard::from_bytes::<Result<Done, Denial>>(&answer).is_ok());
+        let has_answer = postcard::from_bytes::<Result<Done, Denial>>(&answer).is_ok();
+        prop_assert_eq!(script.store.unknown_op(), (!has_answer).then_some(100));
+        prop_assert!(has_answer || !crate::store::server::is_for_clients(&bytes));
     }
 }
