@@ -59,7 +59,7 @@
 //! - **L9, lease margin.** The client treats a lease as over a margin early, and also when real
 //!   time has run ahead of boot time by more than the margin. (`lock-client/src/core/session.rs`)
 //! - **L10, suspension.** A guard becomes invalid for good when the lease runs out, and a session that
-//!   requires recovery closes only if it reports its locks as flushed.
+//!   requires recovery closes only if it reports its locks as flushed. A running block keeps its grant.
 //!   (`lock-client/src/core/session_events.rs`)
 //! - **L11, checked waits.** The client lists its waits on each new connection and when a renewal reports
 //!   a new version of them. It repeats the queued acquires that the list lacks, so a lost notice does no
@@ -74,7 +74,8 @@
 //! - **L15, upgrade.** An upgrade succeeds at once or changes nothing, so no session waits for an
 //!   exclusive lock while it holds the lock shared. (`lock-server/src/core/machine/table.rs`)
 //! - **L16, second path.** The answer to a keep-alive repeats the session's revokes, and the client
-//!   attaches the session again if no notice delivered them. (`lock-client/src/core/exchange.rs`)
+//!   attaches the session again if no notice delivered them. A revoke that it omits has ended.
+//!   (`lock-client/src/core/exchange.rs`)
 //! - **L17, flush first.** The client gives back a used lock only after the owner's revoke hook has
 //!   succeeded. (`lock-client/src/core/cache.rs`)
 //! - **L18, try.** A try reports "in use" only if the client itself still needs the lock or the
