@@ -157,6 +157,9 @@ impl StateMachine for LockApplication {
         if reply == *MALFORMED {
             self.unknown_op.get_or_insert(op);
         }
+        if !self.creation.wants_clock_tokens() && matches!(AddedOp::decode(command), Ok(AddedOp::RaiseTokens { .. })) {
+            tracing::warn!("the setting tokens = counter has no effect, because the cluster has clock tokens");
+        }
         reply
     }
 

@@ -165,11 +165,23 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     ))
 }
 
-/// Returns a number that no token in this data directory exceeds.
+/// Returns the greatest token that this data directory knows.
 fn highest_token(dir: &Path) -> Result<u64, String> {
     let stored = rsm::read_store(dir).map_err(|error| error.to_string())?;
     let offset = Machine::token_offset_in(&stored).map_err(|problem| format!("{}: {problem}", dir.display()))?;
-    Ok(rsm::highest_op(dir).map_err(|error| error.to_string())?.saturating_add(offset))
+    let last_op = rsm::highest_op(dir).map_err(|error| error.to_string())?;
+    // A witness's snapshot is empty. An op that cannot be read may have raised the tokens.
+    let covered = stored.snapshot.filter(|image| image.size_bytes() > 0).map_or(0, |image| image.viewstamp.op);
+    let follow =
+        |read: u64, entry: &rsm::Entry| if entry.previous.op <= read { read.max(entry.viewstamp.op) } else { read };
+    if stored.entries.iter().fold(covered, follow) < last_op {
+        rsm_service::say(&format!(
+            "warning: {} is damaged or belongs to a witness, so it may not know the greatest token: check this \
+             host's clock, or pass --token-floor",
+            dir.display()
+        ));
+    }
+    Ok(last_op.saturating_add(offset))
 }
 
 /// Returns the backup of an empty cluster.

@@ -288,7 +288,7 @@ impl<M: StateMachine> Replica<M> {
         let line = format!(
             "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops: \
              committed entries are lost, probably because another member started from an older copy of its data; \
-             check the data that the locks protect, and start this member with an empty directory",
+             check the protected data, keep this directory, and start this member with an empty one",
             self.state.executed()
         );
         self.fail(line, out);
