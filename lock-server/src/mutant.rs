@@ -86,6 +86,30 @@ bug_switch::known_bugs! {
         ForcesPermitAtOnce = "forces-permit-at-once",
         /// L35: a mark keeps out only its own period, so a host with a slow clock replaces it.
         MarkGoesBack = "mark-goes-back",
+        /// L37: each session of an owner gets the whole quota of lock entries.
+        QuotaPerSession = "quota-per-session",
+        /// L37: a lock set counts as one lock for the quota.
+        QuotaIgnoresSets = "quota-ignores-sets",
+        /// L37: a session that has ended still counts for the quota of its owner.
+        QuotaLeaks = "quota-leaks",
+        /// L38: an evicted session loses its locks at once.
+        EvictsAtOnce = "evicts-at-once",
+        /// L38: a keep-alive renews an evicted session.
+        RenewsEvicted = "renews-evicted",
+        /// L38: an evicted session stays in its queues.
+        EvictedWaits = "evicted-waits",
+        /// L38: an evicted session is chosen for a recovery.
+        ChoosesEvicted = "chooses-evicted",
+        /// The withdrawal of an acquire does not report that it was granted.
+        WithdrawalHidesGrant = "withdrawal-hides-grant",
+        /// L39: a run can report its outcome after it has lost its lock.
+        EndsLostRun = "ends-lost-run",
+        /// L39: a failed run marks a period that only a success may mark.
+        FailureMarks = "failure-marks",
+        /// A raise by a slow clock lowers the tokens.
+        RaiseLowers = "raise-lowers",
+        /// A raise follows a clock beyond 2^52 µs.
+        RaiseUnbounded = "raise-unbounded",
     }
 }
 

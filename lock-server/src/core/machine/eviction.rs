@@ -10,9 +10,21 @@ use lock_protocol::{Command, Evicted, Outcome, Request, SessionId};
 use super::Machine;
 use super::op::Reply;
 use super::semaphores::PermitState;
-use super::sessions::Ending;
+use super::sessions::{Ending, Sessions};
 use super::sweep::SWEEP_MAX_STEPS;
 use super::time::ServiceTime;
+use crate::mutant::{self, Mutant};
+
+impl Sessions {
+    /// Whether the session may be chosen for a lock, a permit or a recovery.
+    ///
+    /// Version 0.1.3 also chooses an evicted session, which delays the others until its lease ends. All
+    /// members must choose alike, so this stays while the level of the cluster admits that version.
+    pub(super) fn is_eligible(&self, session: SessionId) -> bool {
+        let skips_evicted = self.skips_evicted && !mutant::is(Mutant::ChoosesEvicted);
+        self.live(session).is_some_and(|entry| !(entry.is_evicted && skips_evicted))
+    }
+}
 
 impl Machine {
     pub(super) fn on_evict(&mut self, session: SessionId, now: bool) -> Reply {
@@ -23,13 +35,13 @@ impl Machine {
         };
         (entry.is_evicted, entry.changed) = (true, self.applied);
         let permits = self.semaphores.of_session(session).map_or(0, |owned| owned.counts.held);
-        if now || (entry.held.is_empty() && permits == 0 && !is_recovering) {
+        if now || mutant::is(Mutant::EvictsAtOnce) || (entry.held.is_empty() && permits == 0 && !is_recovering) {
             self.statistics.forced += entry.held.len() as u64;
             self.end_now(session, Ending::Abandoned);
             return Reply::Evicted { answer: Evicted::Ended, more: false };
         }
         let lease_left_ms = ServiceTime(entry.deadline_us).ms_since(self.time.0);
-        let more = self.end_some_waits(session);
+        let more = !mutant::is(Mutant::EvictedWaits) && self.end_some_waits(session);
         Reply::Evicted { answer: Evicted::Ending { lease_left_ms }, more }
     }
 
@@ -68,6 +80,7 @@ impl Machine {
                 let (table, mut context) = self.table_and_context();
                 table.leave(&mut context, session, command.name());
             }
+            _ if mutant::is(Mutant::WithdrawalHidesGrant) => {}
             (granted @ (Outcome::Granted { .. } | Outcome::PermitGranted { .. }), _) => return granted,
             _ => {}
         }

@@ -16,6 +16,7 @@ use lock_protocol::{
 
 use super::Machine;
 use super::limits::{PERMIT_ENTRIES, PLACE_ENTRIES};
+use crate::mutant::{self, Mutant};
 
 /// A client identity. Empty if the op named none.
 pub(super) type Owner = Arc<str>;
@@ -98,8 +99,8 @@ impl Machine {
     pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
         let (most, entry) = (most?, self.sessions.get(session)?);
         // Sessions without an owner can belong to different clients.
-        let used =
-            if entry.owner.is_empty() { entry.entries } else { self.sessions.owners.of(&entry.owner).lock_entries };
+        let is_alone = entry.owner.is_empty() || mutant::is(Mutant::QuotaPerSession);
+        let used = if is_alone { entry.entries } else { self.sessions.owners.of(&entry.owner).lock_entries };
         (more > 0 && used + more > most).then(|| quota_reached("lock-entries", most, &entry.owner))
     }
 
@@ -110,6 +111,7 @@ impl Machine {
         let more = match command {
             Command::Acquire { name, .. } if self.sessions.get(session)?.held.contains(name) => 0,
             Command::Acquire { name, mode } => each(must_queue(name, *mode)),
+            Command::AcquireAll { .. } if mutant::is(Mutant::QuotaIgnoresSets) => 1,
             Command::AcquireAll { set } => {
                 set.len() as u64 * each(set.iter().any(|(name, mode)| must_queue(name, mode)))
             }

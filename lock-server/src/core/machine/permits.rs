@@ -146,11 +146,11 @@ impl Machine {
         self.grant_permits(&permit.name);
     }
 
-    /// Grants the first waiters as long as they fit. A waiter whose session is dead stays in the way
-    /// until a sweep removes it.
+    /// Grants the first waiters as long as they fit. A waiter whose session is not eligible stays in the
+    /// way until a sweep or its eviction removes it.
     fn grant_permits(&mut self, name: &LockName) {
         while let Some((token, session, slot)) = self.semaphores.next_fitting(name)
-            && self.lives(session)
+            && self.sessions.is_eligible(session)
             && let Some(waiter) = self.semaphores.remove(token)
         {
             self.note_permit(token, &waiter, Ended::Granted);

@@ -7,7 +7,7 @@
 //! assignments of the same dead session have greater tokens. Reports with an earlier token are
 //! refused. So at any op, at most one session has the right to recover.
 //!
-//! **Which session.** The live session of the group with the lowest id that was not tried in this
+//! **Which session.** The eligible session of the group with the lowest id that was not tried in this
 //! round. Sessions are tried in ascending order, and a new session has the highest id. So the
 //! machine has to remember only the last session that it tried. If a round ends because the last
 //! session died or was silent, the next round begins at once. If the last session declined, the
@@ -158,15 +158,6 @@ impl Recoveries {
         }
     }
 
-    /// The session that is tried next. `None` if there is no live session, or if all have been
-    /// tried and the next round does not begin yet.
-    fn next(&self, group: &GroupName, tried: SessionId, cause: Cause) -> Option<SessionId> {
-        let live = &self.groups.get(group)?.live;
-        let next = live.range((Bound::Excluded(tried), Bound::Unbounded)).next();
-        let new_round = || live.first().filter(|_| cause == Cause::Vacated);
-        next.or_else(new_round).copied()
-    }
-
     /// Drops the pending assignments after a snapshot was read. Its recoveries are assigned
     /// already.
     pub(super) fn clear_pending(&mut self) {
@@ -202,6 +193,15 @@ impl Session {
 }
 
 impl Sessions {
+    /// The session that is tried next. `None` if there is no eligible session, or if all have been
+    /// tried and the next round does not begin yet.
+    fn next_recoverer(&self, group: &GroupName, tried: SessionId, cause: Cause) -> Option<SessionId> {
+        let live = &self.recoveries.groups.get(group)?.live;
+        let this_round = live.range((Bound::Excluded(tried), Bound::Unbounded));
+        let new_round = live.iter().take_while(|_| cause == Cause::Vacated);
+        this_round.chain(new_round).copied().find(|&session| self.is_eligible(session))
+    }
+
     /// Replaces the recovery of a dead session, in the session and in the indexes.
     fn set_recovery(&mut self, op: u64, dead: SessionId, next: Option<Recovery>) {
         let Some((group, recovery)) = self.get(dead).and_then(Session::recovery) else { return };
@@ -283,12 +283,12 @@ impl Machine {
         let (group, tried) = (group.clone(), recovery.tried);
         let again_us = self.recovery_deadline_us();
         let recoveries = &self.sessions.recoveries;
-        let next = match recoveries.next(&group, tried, cause) {
+        let next = match self.sessions.next_recoverer(&group, tried, cause) {
             Some(to) => {
                 let token = RecoveryToken(self.applied);
                 Recovery { tried: to, turn: Turn::Assigned { to, token, until_us: again_us } }
             }
-            // All live sessions were tried. The cause was not a new session, because that one would
+            // All eligible sessions were tried. The cause was not a new session, because that one would
             // be next.
             None => {
                 let is_empty = recoveries.groups.get(&group).is_none_or(|group| group.live.is_empty());

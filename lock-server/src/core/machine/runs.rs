@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Machine;
 use super::marks::StoredMark;
 use super::owners::Owner;
+use crate::mutant::{self, Mutant};
 
 /// What a snapshot of format 9 stores with a mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,12 +78,14 @@ impl Machine {
         let own =
             self.marks.by_name.get(name).filter(|stored| (stored.mark.session, stored.number) == (session, number));
         let Some(before) = own.map(|stored| self.job_of(stored).outcome) else { return false };
-        if before != RunOutcome::Running || outcome == RunOutcome::Running {
+        let is_open = before == RunOutcome::Running || (before == RunOutcome::Lost && mutant::is(Mutant::EndsLostRun));
+        if !is_open || outcome == RunOutcome::Running {
             return before == outcome;
         }
         let Some(stored) = self.marks.by_name.get_mut(name) else { return false };
         (stored.run.end, stored.changed) = (Some((outcome, ended_ms)), self.applied);
-        if outcome == RunOutcome::Succeeded && stored.run.done != DonePeriod::OfThisRun {
+        let marks = outcome == RunOutcome::Succeeded || mutant::is(Mutant::FailureMarks);
+        if marks && stored.run.done != DonePeriod::OfThisRun {
             stored.run.done = DonePeriod::OfThisRun;
             self.permit_statistics.marked += 1;
         }

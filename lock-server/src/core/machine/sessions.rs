@@ -81,6 +81,8 @@ pub(super) struct Sessions {
     pub(super) blocked: BlockedLocks,
     pub(super) entries: EntryCount,
     pub(super) owners: Owners,
+    /// See [`Sessions::is_eligible`]. It follows from the level of the cluster.
+    pub(super) skips_evicted: bool,
 }
 
 /// How a session ends.
@@ -292,7 +294,8 @@ impl Sessions {
         if mutant::is(Mutant::Revives) {
             self.revive(id);
         }
-        let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead && !session.is_evicted) else {
+        let is_evicted = |session: &Session| session.is_evicted && !mutant::is(Mutant::RenewsEvicted);
+        let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead && !is_evicted(session)) else {
             return false;
         };
         session.changed = op;
@@ -442,7 +445,7 @@ impl Sessions {
             "session {id} is removed while it is live or has locks"
         );
         self.unswept.remove(&id);
-        self.owners.change(&session.owner, |used| used.sessions -= 1);
+        self.owners.change(&session.owner, |used| used.sessions -= u64::from(!mutant::is(Mutant::QuotaLeaks)));
         if self.nonces.get(&session.nonce) == Some(&id) {
             self.nonces.remove(&session.nonce);
         }

@@ -98,8 +98,8 @@ impl Table {
     pub(super) fn settle_sets(&mut self, context: &mut OpContext<'_>) {
         while let Some(place) = context.sets.pop_first() {
             let Some(set) = self.sets.0.get(&place) else { continue };
-            let is_live = context.sessions.live(self.session_at(set.first(), place)).is_some();
-            if is_live && set.iter().all(|(name, mode)| self.is_free(name, place, mode)) {
+            let is_eligible = context.sessions.is_eligible(self.session_at(set.first(), place));
+            if is_eligible && set.iter().all(|(name, mode)| self.is_free(name, place, mode)) {
                 self.grant_set(context, place);
             }
         }

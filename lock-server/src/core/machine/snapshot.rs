@@ -242,6 +242,7 @@ impl Machine {
         let time = ServiceTime(header.time_us);
         check(may_wait(opens_from_us, time, header.sessions), "it waits after a restore, and has sessions")?;
         let mut sessions = Sessions::default();
+        sessions.skips_evicted = token_offset.is_some();
         let mut forced = Vec::new();
         let mut last = None;
         for _ in 0..header.sessions {

@@ -3,8 +3,8 @@
 //! Every change that frees a lock, or part of it, ends in [`pass_on`] in the same op. It grants the
 //! lock to the head of the queue while the head is compatible with the holders, and stops at the
 //! first waiter that is not. So the queue is served in order, no waiter overtakes an exclusive one,
-//! and shared waiters at the head are granted together. If the session of the head is dead, the
-//! waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`.
+//! and shared waiters at the head are granted together. If the session of the head is not eligible,
+//! the waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -325,14 +325,14 @@ pub(super) fn pass_on(
 ) {
     let token = FencingToken(context.op);
     while let Some((place, head)) = next_single(lock) {
-        let is_live = context.sessions.live(head.session).is_some() || mutant::is(Mutant::GrantsDead);
-        if is_live && !lock.admits(head.mode) {
+        let is_eligible = context.sessions.is_eligible(head.session) || mutant::is(Mutant::GrantsDead);
+        if is_eligible && !lock.admits(head.mode) {
             break;
         }
         lock.queue.leave(place);
-        context.note_wait(name, lock, place, &head, if is_live { Ended::Granted } else { Ended::GaveUp });
+        context.note_wait(name, lock, place, &head, if is_eligible { Ended::Granted } else { Ended::GaveUp });
         let (shared_name, _) = context.remove_waiter(head.session, name);
-        if is_live {
+        if is_eligible {
             let grant = Grant::new(head.session, head.acquire, context.now_us, token, head.mode);
             lock.holders.insert(head.session, grant);
             context.report_grant(name, &grant);

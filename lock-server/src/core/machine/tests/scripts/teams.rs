@@ -1,10 +1,23 @@
 //! Quotas, evictions, and leases of different lengths.
 
-use lock_protocol::{Evicted, ForceRelease, LockSet, OpenWith, PermitSize, SessionEnd, SessionOptions};
+use lock_protocol::{
+    Evicted, ForceRelease, GroupName, LockSet, OpenWith, PermitSize, RecoveryGroup, SessionEnd, SessionOptions,
+};
 
 use super::*;
+use crate::core::machine::{AddedOp, SWEEP_MAX_STEPS};
 
 impl Script {
+    /// Without clock tokens, the machine has to choose sessions as version 0.1.3 does.
+    fn with_clock_tokens(has_them: bool) -> Script {
+        let mut script = Script::new();
+        if has_them {
+            script.op += 1;
+            script.machine.apply(script.op, &AddedOp::RaiseTokens { floor: 0 }.encode());
+        }
+        script
+    }
+
     fn try_open_as(&mut self, nonce: u128, owner: &str, lease_ms: u64, lock_delay_ms: u64) -> Reply {
         let open = Open { nonce, lease_ms, identity: ClientIdentity::default() };
         let open = OpenWith { open, options: SessionOptions { lock_delay_ms, recovery: None } };
@@ -103,6 +116,49 @@ fn l38_an_evicted_session_leaves_its_queues_and_keeps_its_lock_until_its_lease_e
     script.apply(&Op::End { session, end: SessionEnd::Abandoned });
     assert_eq!(script.tick(0, &[session, other]), [session]);
     assert_eq!(script.slow_ticks_until(&[session, other], |machine| machine.holders_of(&name("x")) == [other]), 25);
+}
+
+#[test]
+fn l38_a_session_gets_nothing_between_the_ops_of_its_eviction() {
+    for is_upgraded in [false, true] {
+        let mut script = Script::with_clock_tokens(is_upgraded);
+        let [holder, session, next] = ["a", "b", "c"].map(|owner| script.open_as(owner, 10_000));
+        script.acquire(session, "x", X);
+        let set = Command::AcquireAll { set: LockSet::new([(name("z"), X)]).expect("a set") };
+        for command in [lock("y"), set, permit()] {
+            for asking in [holder, session, next] {
+                script.next(asking, command.clone());
+            }
+        }
+        (0..SWEEP_MAX_STEPS).for_each(|_| drop(script.next(session, permit())));
+        let evict = Op::Evict { session, now: false };
+        assert!(matches!(script.apply(&evict), Reply::Evicted { more: true, .. }));
+        script.apply(&Op::Close { session: holder });
+        script.restart_from_snapshot();
+        script.apply(&evict);
+        let chosen = if is_upgraded { next } else { session };
+        assert_eq!([script.holders("y"), script.holders("z")], [[chosen]; 2]);
+        assert_eq!(script.machine.semaphores.of_session(chosen).map(|owned| owned.counts.held), Some(1));
+    }
+}
+
+#[test]
+fn l38_a_recovery_is_not_assigned_to_an_evicted_session() {
+    for is_upgraded in [false, true] {
+        let mut script = Script::with_clock_tokens(is_upgraded);
+        let [dead, evicted, next] = [1, 2, 3].map(|nonce| {
+            let open = Open { nonce, lease_ms: 10_000, identity: ClientIdentity::default() };
+            let recovery = Some(RecoveryGroup { name: GroupName::new("v").expect("a name"), required: true });
+            script.apply(&Op::OpenWith(OpenWith { open, options: SessionOptions { lock_delay_ms: 0, recovery } }));
+            SessionId(script.op)
+        });
+        script.acquire(dead, "x", X);
+        script.acquire(evicted, "y", X);
+        script.apply(&Op::Evict { session: evicted, now: false });
+        script.restart_from_snapshot();
+        script.apply(&Op::End { session: dead, end: SessionEnd::Abandoned });
+        assert_eq!(script.machine.recoveries_of(if is_upgraded { next } else { evicted }).0.count(), 1);
+    }
 }
 
 #[test]
