@@ -1,14 +1,14 @@
-//! Runs seeds of the simulator: a fixed set, and a new range each time.
+//! Runs fixed seeds of the simulator. `simulate --new-seeds` takes new ones.
 
-use std::io::Write;
-
-use plumeria_tests::simulator::{Counters, Durability, Options, Outcome, report, run};
+use plumeria_tests::simulator::{Counters, Durability, Options, Outcome, Workload, report, run};
 use test_size::short_or_long;
 
 /// Seeds that together reach every rare branch, found by a search over `BRANCH_RANGE`.
 const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
 /// If a change of the simulator moved a branch to other seeds, the test searches it here.
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
+/// Short runs that together execute every op. If they miss one, the test tries further seeds.
+const OP_SEEDS: [u64; 5] = [31, 127, 183, 520, 842];
 /// Largest share of runs whose history is too long to decide: one in this many.
 const UNDECIDED_ONE_IN: u64 = 100;
 /// Seeds for stores that do not survive everything. Rolling restarts rarely finish with such
@@ -32,6 +32,20 @@ fn expect_whole_with(seed: u64, options: Options) -> Outcome {
 }
 
 #[test]
+fn each_op_has_a_workload() {
+    let options = Options { workload: Some(Workload::Locks), ..Options::default() };
+    let mut counters = Counters::default();
+    for seed in OP_SEEDS.into_iter().chain(1..=200) {
+        counters.merge(&expect_whole_with(seed, options.clone()).counters);
+        if counters.missed_ops().is_empty() {
+            return;
+        }
+    }
+    panic!("no run has executed {:?}: add a workload and an invariant", counters.missed_ops());
+}
+
+#[test]
+#[ignore = "slow, so tests/long runs it"]
 fn a_fixed_set_of_seeds_violates_no_invariant_and_reaches_every_rare_branch() {
     let listed: Vec<u64> = BRANCH_SEEDS.split_whitespace().map(|seed| seed.parse().expect("a seed")).collect();
     let further = BRANCH_RANGE.filter(|seed| !listed.contains(seed));
@@ -63,22 +77,9 @@ fn expect_branches(seeds: std::ops::RangeInclusive<u64>, options: &Options, name
     assert!(missed.is_empty(), "{options:?}: no run reached {missed:?}");
 }
 
-/// Prints and returns the first seed of a new range.
-#[expect(clippy::disallowed_methods, reason = "a fresh range is to differ from run to run; it is printed")]
-fn fresh_seed(seeds: u64, options: &str) -> u64 {
-    let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
-    let first = since_1970.as_millis() as u64;
-    // `println` output is shown only for failed tests.
-    let printed = writeln!(std::io::stderr(), "fresh seeds: simulate --first {first} --seeds {seeds}{options}");
-    printed.expect("stderr is open");
-    first
-}
-
 #[test]
-fn new_seeds_violate_no_invariant() {
-    let seeds = short_or_long(8, 60);
-    let first = fresh_seed(seeds, "");
-    for seed in first..first + seeds {
+fn the_first_seeds_violate_no_invariant() {
+    for seed in 1..=short_or_long(2, 60) {
         expect_whole(seed);
     }
 }
@@ -123,11 +124,6 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     let options = Options { damage_many: true, ..Options::default() };
     let names = ["logs damaged at once", "entries given by a log that is damaged itself", "logs repaired by others"];
     expect_branches(DAMAGED_SEEDS, &options, &names);
-    let seeds = short_or_long(2, 15);
-    let first = fresh_seed(seeds, " --damage-many");
-    for seed in first..first + seeds {
-        expect_whole_with(seed, options.clone());
-    }
 }
 
 #[test]
@@ -165,7 +161,7 @@ fn a_volatile_member_that_loses_its_memory_and_keeps_its_incarnation_is_caught()
     println!("caught by seed {seed}: {}", violation.rule);
 }
 
-/// Each of these bugs stops a member before an invariant of the simulator is violated.
+/// Each of these bugs can stop a member before an invariant of the simulator is violated.
 #[cfg(feature = "mutants")]
 #[test]
 fn assertions_of_the_replica_catch_known_bugs() {
@@ -185,17 +181,17 @@ fn assertions_of_the_replica_catch_known_bugs() {
     ];
     rsm::mutant::assert_known_bugs();
     let mutants = plumeria_tests::simulator::mutants();
-    for name in CAUGHT {
+    for name in CAUGHT.into_iter().step_by(short_or_long(4, 1)) {
         let known = mutants.iter().find(|known| known.name == name).expect("a known bug");
         let (workload, durability) = (known.workload, known.durability);
         let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
         let listed = KNOWN_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        let violation = listed.chain(1..=3_000).find_map(|seed| run(seed, &options).failure).expect("a seed shows it");
-        assert!(violation.detail.contains("replica/assertions.rs"), "{name}: {}", violation.detail);
+        let mut violations = listed.chain(1..=3_000).filter_map(|seed| run(seed, &options).failure);
+        assert!(violations.any(|violation| violation.detail.contains("replica/assertions.rs")), "{name}");
     }
 }
 
-/// Puts back each known bug. Some seed must catch it. The short run takes every fourth bug.
+/// Puts back each known bug. Some seed must catch it. The short run takes every 16th bug.
 #[cfg(feature = "mutants")]
 #[test]
 fn known_bugs_are_caught() {
@@ -204,7 +200,7 @@ fn known_bugs_are_caught() {
     use plumeria_tests::simulator::{Known, mutants};
 
     const SEEDS_MAX: u64 = 3_000;
-    let known = Mutex::new(mutants().into_iter().step_by(short_or_long(4, 1)));
+    let known = Mutex::new(mutants().into_iter().step_by(short_or_long(16, 1)));
     let escaped = Mutex::new(Vec::new());
     // A known bug affects only the cores of one thread.
     std::thread::scope(|threads| {

@@ -22,6 +22,9 @@ struct Arguments {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
+    /// Take the first seed from the time of day, and print it.
+    #[arg(long, conflicts_with = "first")]
+    new_seeds: bool,
     /// Number of members, instead of the seed's choice.
     #[arg(long)]
     members: Option<usize>,
@@ -52,7 +55,7 @@ struct Arguments {
     /// Put each known bug back in turn and print how fast it is caught.
     #[arg(long)]
     mutants: bool,
-    /// Write the lists of seeds that `cargo test` uses into this directory, normally tests/tests.
+    /// Update the lists of seeds that `cargo test` uses in this directory, normally tests/tests.
     #[arg(long, value_name = "DIR")]
     write_test_seeds: Option<PathBuf>,
     /// Number of searches for each known bug. The table shows the median.
@@ -73,7 +76,11 @@ const START_STEP: u64 = 1_000_000;
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let mut arguments = Arguments::parse();
+    if arguments.new_seeds {
+        arguments.first = new_seed();
+        println!("first seed {}", arguments.first);
+    }
     if arguments.mutants {
         return table(arguments.starts.max(1), arguments.max_seeds);
     }
@@ -108,11 +115,20 @@ fn main() -> ExitCode {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a soak run is to differ from the last one")]
+fn new_seed() -> u64 {
+    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
 fn write_test_seeds(dir: &Path, max_seeds: u64) -> std::io::Result<()> {
     let lines = |lines: Vec<String>| lines.join("\n") + "\n";
-    let bugs = known_bug_seeds(max_seeds).into_iter().map(|(name, seed)| format!("{name} {seed}")).collect();
+    let former = |file| fs::read_to_string(dir.join(file)).unwrap_or_default();
+    let bugs = known_bug_seeds(&former("known-bug-seeds.txt"), max_seeds);
+    let bugs = bugs.into_iter().map(|(name, seed)| format!("{name} {seed}")).collect();
     fs::write(dir.join("known-bug-seeds.txt"), lines(bugs))?;
-    let branches = branch_seeds(BRANCH_RANGE).into_iter().map(|seed| seed.to_string()).collect();
+    let listed = former("branch-seeds.txt");
+    let seeds = listed.lines().filter_map(|seed| seed.parse().ok()).chain(BRANCH_RANGE);
+    let branches = branch_seeds(seeds).into_iter().map(|seed| seed.to_string()).collect();
     fs::write(dir.join("branch-seeds.txt"), lines(branches))
 }
 

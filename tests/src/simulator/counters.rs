@@ -3,11 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use lock_protocol::{Command, Query};
+use lock_server::machine::{AddedOp, Op};
 use rsm::{Message, Record};
 
+use super::variants::{name_of, names};
+
 /// Branches that a suite of a few hundred seeds must reach.
-pub const MUST_BE_REACHED: [&str; 127] = [
+const MUST_BE_REACHED: &[&str] = &[
     "acquires given up",
+    "acquires refused by a quota",
     "acquires that came after their cancel",
     "answers ok",
     "answers unknown",
@@ -54,19 +59,22 @@ pub const MUST_BE_REACHED: [&str; 127] = [
     "jobs started once",
     "joins",
     "learners promoted",
-    "leases resumed",
     "leases postponed by a long tick",
+    "leases resumed",
     "leases suspended",
     "limits reached",
     "lists of waits",
-    "lost notices of grants",
     "locks had from the cache",
     "locks retained for a lock delay",
     "locks retained for a recovery",
     "logs repaired by others",
     "long pauses",
+    "lost notices of grants",
     "machines of clients stood still",
     "machines put to sleep",
+    "marks deleted by name",
+    "marks deleted by prefix",
+    "marks refused by a quota",
     "mass expiries",
     "members added",
     "members removed",
@@ -76,6 +84,8 @@ pub const MUST_BE_REACHED: [&str; 127] = [
     "members that no guard restored",
     "memories lost",
     "opens repeated",
+    "outcomes recorded",
+    "outcomes refused",
     "packets held back and delivered",
     "pauses",
     "pauses of clients",
@@ -91,6 +101,9 @@ pub const MUST_BE_REACHED: [&str; 127] = [
     "promises that outlived their guard",
     "promotions",
     "queued acquires asked for again",
+    "raises by a clock beyond the limit",
+    "raises by a slow clock",
+    "raises of the tokens",
     "recoveries assigned",
     "recoveries assigned to the next that joined",
     "recoveries begun",
@@ -104,8 +117,11 @@ pub const MUST_BE_REACHED: [&str; 127] = [
     "rolling restarts",
     "sessions attached again",
     "sessions closed or abandoned",
+    "sessions evicted at once",
+    "sessions evicted until their lease ends",
     "sessions lost",
     "sessions on a shared connection",
+    "sessions refused by a quota",
     "sets given up",
     "sets granted at once",
     "sets granted to waiters",
@@ -129,10 +145,13 @@ pub const MUST_BE_REACHED: [&str; 127] = [
     "upgrades refused",
     "upgrades refused by the cache",
     "values published",
+    "values refused by a quota",
     "view changes",
     "views decided and never served",
     "volatile restarts",
+    "waits withdrawn",
     "watches that missed changes",
+    "withdrawals that met their grant",
     "writes stopped by their token",
 ];
 
@@ -148,6 +167,16 @@ impl Counters {
     pub(crate) fn add(&mut self, name: &'static str, times: u64) {
         if times > 0 {
             *self.0.entry(name).or_default() += times;
+        }
+    }
+
+    /// Counts a committed op, and its command or query, under the names of their variants.
+    pub(crate) fn executed(&mut self, op: &Op) {
+        self.hit(name_of(op));
+        match op {
+            Op::Request { request, .. } | Op::RequestWithin { request, .. } => self.hit(name_of(&request.command)),
+            Op::Read(query) => self.hit(name_of(query)),
+            _ => {}
         }
     }
 
@@ -202,8 +231,14 @@ impl Counters {
         self.0.iter().map(|(name, times)| (*name, *times))
     }
 
-    /// Entries of [`MUST_BE_REACHED`] without a hit.
+    /// The rare branches, ops, commands and queries without a hit.
     pub fn missed(&self) -> Vec<&'static str> {
-        MUST_BE_REACHED.into_iter().filter(|name| self.get(name) == 0).collect()
+        MUST_BE_REACHED.iter().copied().filter(|name| self.get(name) == 0).chain(self.missed_ops()).collect()
+    }
+
+    /// The ops, commands and queries that were never executed.
+    pub fn missed_ops(&self) -> Vec<&'static str> {
+        let all = [names::<Op>(), names::<AddedOp>(), names::<Command>(), names::<Query>()].concat();
+        all.into_iter().filter(|name| self.get(name) == 0).collect()
     }
 }

@@ -50,6 +50,7 @@ mod store_losses;
 mod survival;
 mod test_seeds;
 mod trace;
+mod variants;
 mod widespread;
 mod workload;
 mod world;
@@ -58,7 +59,7 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-pub use counters::{Counters, MUST_BE_REACHED};
+pub use counters::Counters;
 pub use invariants::Violation;
 pub use medium_plan::Durability;
 pub use mutation::{Known, mutants};

@@ -2,17 +2,22 @@
 //! each known bug.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 
-use super::{Counters, Known, MUST_BE_REACHED, Options, mutants, run};
+use super::{Counters, Known, Options, mutants, run};
 
-/// A small set of seeds from this range that together reach every rare branch, if the range does.
-pub fn branch_seeds(range: RangeInclusive<u64>) -> Vec<u64> {
-    let reached = |counters: &Counters| -> BTreeSet<&'static str> {
-        MUST_BE_REACHED.into_iter().filter(|name| counters.get(name) > 0).collect()
-    };
-    let mut runs: Vec<_> = range.map(|seed| (seed, reached(&run(seed, &Options::default()).counters))).collect();
-    let mut missing: BTreeSet<&str> = MUST_BE_REACHED.into_iter().collect();
+/// A small set of these seeds that together reach every rare branch and op, if all of them do. It tries
+/// only as many as it needs.
+pub fn branch_seeds(seeds: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut missing: BTreeSet<&str> = Counters::default().missed().into_iter().collect();
+    let (mut runs, mut all) = (Vec::new(), Counters::default());
+    for seed in seeds {
+        let counters = run(seed, &Options::default()).counters;
+        runs.push((seed, counters.iter().map(|(name, _)| name).collect::<BTreeSet<_>>()));
+        all.merge(&counters);
+        if all.missed().is_empty() {
+            break;
+        }
+    }
     let mut chosen = Vec::new();
     // Greedy: the seed that reaches most of what is missing comes next.
     while let Some(best) = runs.iter().max_by_key(|(_, names)| names.intersection(&missing).count()) {
@@ -28,13 +33,14 @@ pub fn branch_seeds(range: RangeInclusive<u64>) -> Vec<u64> {
     chosen
 }
 
-/// The first seed that catches each known bug, with the name of the bug. Omits bugs that the
-/// first `max_seeds` seeds miss.
-pub fn known_bug_seeds(max_seeds: u64) -> Vec<(&'static str, u64)> {
+/// A seed that catches each known bug, with the name of the bug. It tries the seed in the `former` list
+/// first. Omits bugs that the first `max_seeds` seeds miss, too.
+pub fn known_bug_seeds(former: &str, max_seeds: u64) -> Vec<(&'static str, u64)> {
     let first = |known: &Known| {
         let Known { name, workload, durability, .. } = *known;
         let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
-        (1..=max_seeds).find(|seed| run(*seed, &options).failure.is_some())
+        let listed = former.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        listed.chain(1..=max_seeds).find(|seed| run(*seed, &options).failure.is_some())
     };
     mutants().iter().filter_map(|known| Some((known.name, first(known)?))).collect()
 }

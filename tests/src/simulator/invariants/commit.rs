@@ -47,6 +47,7 @@ impl Invariants {
                     let reply = reference.apply(op, command);
                     self.ledger.executed(op, reference.hash(), Some(command))?;
                     if let Some(machine) = reference.locks_mut() {
+                        let op = self.number_of(op, command, machine)?;
                         let effects = machine.take_effects();
                         if self.ledger.has_watchers() {
                             let changes = machine.take_changes();

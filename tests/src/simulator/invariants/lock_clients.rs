@@ -68,6 +68,13 @@ impl Conduct {
         Ok(())
     }
 
+    /// An answer to a keep-alive has listed all notices. A revoke that it does not repeat has ended.
+    pub(crate) fn has_only(&mut self, notices: &[Notice]) {
+        self.wanted.retain(|(wanted, of), _| {
+            notices.iter().any(|it| matches!(it, Notice::Revoke { name, token, .. } if (name, token) == (wanted, of)))
+        });
+    }
+
     pub(crate) fn flushed(&mut self, name: &LockName, token: FencingToken) {
         if self.unflushed.get(name).is_some_and(|(used, _)| *used == token) {
             self.unflushed.remove(name);

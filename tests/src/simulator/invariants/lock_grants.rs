@@ -35,6 +35,8 @@ pub(crate) struct HeldGrants {
     unconfirmed: BTreeMap<(SessionId, LockName), (FencingToken, RequestNumber)>,
     /// Grants ended by force without waiting for the holder. Its guards may look valid for a while.
     voided: BTreeSet<(SessionId, LockName, FencingToken)>,
+    /// Sessions that were evicted without waiting. All their grants count as voided.
+    pub(super) voided_sessions: BTreeSet<SessionId>,
     /// Executed requests. A repeated request changes nothing.
     done: BTreeSet<(SessionId, RequestNumber)>,
 }
@@ -88,7 +90,7 @@ impl HeldGrants {
 
     /// Whether an operator ended the grant without waiting for its holder.
     pub(crate) fn is_voided(&self, session: SessionId, name: &LockName, token: FencingToken) -> bool {
-        self.voided.contains(&(session, name.clone(), token))
+        self.voided_sessions.contains(&session) || self.voided.contains(&(session, name.clone(), token))
     }
 }
 
@@ -217,7 +219,7 @@ impl Invariants {
         notified: &[SessionId],
     ) -> Check {
         let held_grants = &self.locks.held_grants;
-        let renewed = keep_alives.iter().map(|(session, _)| *session);
+        let renewed = keep_alives.iter().map(|(session, _)| *session).filter(|it| !self.locks.evicted.contains(it));
         let mut unconfirmed = renewed.filter(|session| held_grants.is_to_confirm(*session));
         match unconfirmed.find(|session| self.locks.sessions.contains_key(session) && !notified.contains(session)) {
             Some(session) => {

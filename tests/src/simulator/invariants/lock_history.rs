@@ -113,6 +113,10 @@ impl World {
 
     /// The service ended a session.
     pub(super) fn session_is_history(&mut self, session: SessionId) {
+        // The client of such a session can still begin guards from its cache.
+        if self.invariants.locks.held_grants.voided_sessions.contains(&session) {
+            return;
+        }
         let LockHistory { history, guards } = &mut self.invariants.locks.history;
         let last_valid = guards.iter().filter(|guard| guard.session == session).map(|guard| guard.last_valid).max();
         history.add_end(session.0, last_valid.unwrap_or(self.now), Some(self.now));

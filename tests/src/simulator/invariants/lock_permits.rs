@@ -1,12 +1,12 @@
-//! Permits stay within their limit and are granted in order. A period has one start.
+//! Permits stay within their limit and are granted in order.
 //!
 //! The notes are derived from requests and their answers, not from the state of the lock table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lock_protocol::{
-    Command, FencingToken, ForceRelease, ForcedGrant, LockName, Marked, Mode, Notice, Outcome, Period, PermitSize,
-    Request, RequestNumber, SessionId, SetMark,
+    Command, FencingToken, ForceRelease, ForcedGrant, LockName, Notice, Outcome, PermitSize, Request, RequestNumber,
+    SessionId,
 };
 use lock_server::machine::Effect;
 
@@ -30,7 +30,7 @@ struct Permit {
     blocked_until_us: Option<u64>,
 }
 
-/// What the checks remember of permits and marks.
+/// What the checks remember of permits.
 #[derive(Debug, Default)]
 pub(crate) struct PermitTruth {
     /// The permits of living sessions, by the op that asked for them.
@@ -39,8 +39,6 @@ pub(crate) struct PermitTruth {
     released: BTreeSet<Acquire>,
     /// Permits that were taken by force without waiting for the holder.
     voided: BTreeSet<FencingToken>,
-    /// The periods for which a job was started.
-    starts: BTreeMap<LockName, Vec<Period>>,
 }
 
 impl PermitTruth {
@@ -51,6 +49,29 @@ impl PermitTruth {
 
     pub(super) fn session_ended(&mut self, session: SessionId) {
         self.permits.retain(|_, permit| permit.acquire.0 != session);
+    }
+
+    /// Number of a session's permits that wait, are held, or are not confirmed after a forced release.
+    pub(super) fn count_of(&self, session: SessionId) -> usize {
+        let own = self.executed.range((session, RequestNumber(0))..=(session, RequestNumber(u64::MAX)));
+        own.filter(|acquire| !self.released.contains(acquire)).count()
+    }
+
+    pub(super) fn has_holder(&self, session: SessionId) -> bool {
+        self.permits.values().any(|permit| permit.acquire.0 == session && permit.slot.is_some())
+    }
+
+    pub(super) fn is_granted(&self, acquire: Acquire) -> bool {
+        self.permits.values().any(|it| it.acquire == acquire && it.slot.is_some() && it.blocked_until_us.is_none())
+    }
+
+    pub(super) fn end_waits(&mut self, is_meant: impl Fn(Acquire) -> bool) {
+        let ended = self.permits.extract_if(.., |_, permit| permit.slot.is_none() && is_meant(permit.acquire));
+        self.released.extend(ended.map(|(_, permit)| permit.acquire));
+    }
+
+    pub(super) fn void_all_of(&mut self, session: SessionId) {
+        self.voided.extend(self.permits.iter().filter(|(_, it)| it.acquire.0 == session).map(|(token, _)| *token));
     }
 
     /// The end of each blocked permit, with its session.
@@ -109,6 +130,7 @@ impl Invariants {
     }
 
     fn permit_granted(&mut self, acquire: Acquire, token: FencingToken, slot: u32) -> Check {
+        self.chosen_is_not_evicted(acquire.0, "a permit")?;
         let permits = &mut self.locks.permits.permits;
         let wrong =
             |rule| Err(Violation::new(rule, format!("{token:?} with slot {slot} for {acquire:?}: {permits:?}")));
@@ -146,33 +168,6 @@ impl Invariants {
             truth.voided.insert(force.token);
             truth.permits.remove(&force.token);
         }
-        Ok(())
-    }
-
-    pub(super) fn mark_set(&self, set: &SetMark, marked: &Marked) -> Check {
-        let grant = self.locks.held_grants.of(set.session, &set.name);
-        let is_held = grant.is_some_and(|grant| {
-            (grant.token, grant.mode, grant.withheld_until_us) == (set.token, Mode::Exclusive, None)
-        });
-        match is_held == (*marked != Marked::NotHeld) {
-            true => Ok(()),
-            false => Err(Violation::new(
-                "exactly the exclusive holder can set a mark",
-                format!("{set:?}: {marked:?}, {grant:?}"),
-            )),
-        }
-    }
-
-    /// A host has learned that the period is its own, and starts the job.
-    pub(crate) fn job_starts(&mut self, set: &SetMark) -> Check {
-        self.counters.hit("jobs started once");
-        let starts = self.locks.permits.starts.entry(set.name.clone()).or_default();
-        let overlaps =
-            |other: &&Period| other.from_ms() < set.period.until_ms() && set.period.from_ms() < other.until_ms();
-        if let Some(other) = starts.iter().find(overlaps) {
-            return Err(Violation::new("a period has at most one start", format!("{set:?} after {other:?}")));
-        }
-        starts.push(set.period);
         Ok(())
     }
 }

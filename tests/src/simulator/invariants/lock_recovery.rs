@@ -28,6 +28,10 @@ impl Invariants {
         announced: &DeadSession,
     ) -> Check {
         let DeadSession { session, token, group, .. } = announced;
+        // A cluster without clock tokens chooses as version 0.1.3 does.
+        if self.locks.token_offset.is_some() {
+            self.chosen_is_not_evicted(to, "a recovery")?;
+        }
         let options = self.locks.retained.options.get(&to);
         let is_of_group = options.and_then(|it| it.recovery.as_ref()).is_some_and(|own| own.name == *group);
         let dead = self.locks.retained.dead.get_mut(session).filter(|dead| dead.group.as_ref() == Some(group));
@@ -61,7 +65,9 @@ impl Invariants {
             (RecoveryAnswer::Accepted, None) => {
                 return wrong("only the assigned session can report a recovery");
             }
-            (RecoveryAnswer::NotAssigned, _) if has_locks => return wrong("the report of the assigned session counts"),
+            (RecoveryAnswer::NotAssigned, _) if has_locks && !self.locks.evicted.contains(&session) => {
+                return wrong("the report of the assigned session counts");
+            }
             (RecoveryAnswer::NotAssigned, _) => {
                 self.counters.hit("reports of those whose turn it was not");
                 return Ok(());

@@ -95,7 +95,9 @@ impl Invariants {
             {
                 return;
             }
-            Op::End { session: ended, end: SessionEnd::Abandoned } if *ended == session && delay_us > 0 => {
+            Op::End { session: ended, end: SessionEnd::Abandoned } | Op::Evict { session: ended, .. }
+                if *ended == session && delay_us > 0 =>
+            {
                 cap_us(lease_us)
             }
             _ => 0,

@@ -1,10 +1,37 @@
 //! The fencing tokens of a lock increase strictly, also over failovers. An op that grants a lock
 //! to several shared waiters gives all of them the same token.
+//!
+//! A token is the number of an op. A raise moves these numbers up to its floor, and never down.
+
+use lock_server::machine::{AddedOp, Machine};
 
 use super::lock_truth::{Granted, Seen};
-use super::{Check, Invariants, Violation};
+use super::{Check, Invariants, Violation, ensure};
+
+/// A raise ignores a floor from this value on.
+const FLOOR_END: u64 = 1 << 52;
 
 impl Invariants {
+    /// Checks and returns the number that the machine has given to the op at this position of the log.
+    pub(super) fn number_of(&mut self, position: u64, command: &[u8], machine: &Machine) -> Result<u64, Violation> {
+        let mut number = position + self.locks.token_offset.unwrap_or(0);
+        let added = AddedOp::decode(command).ok();
+        if let Some(AddedOp::RaiseTokens { floor }) = added {
+            self.counters.hit(match floor {
+                FLOOR_END.. => "raises by a clock beyond the limit",
+                _ if floor <= number => "raises by a slow clock",
+                _ => {
+                    number = floor;
+                    "raises of the tokens"
+                }
+            });
+            self.locks.token_offset = Some(number - position);
+        }
+        let detail = || format!("op {position} ({added:?}) has the number {}, not {number}", machine.applied());
+        ensure(machine.applied() == number, "tokens rise to each floor below 2^52, and never fall", detail)?;
+        Ok(number)
+    }
+
     pub(super) fn grant_has_a_new_token(&mut self, seen: &Seen<'_>, grant: &Granted) -> Check {
         let last = self.locks.last_token.insert(grant.name.clone(), grant.token);
         let together = last == Some(grant.token) && grant.token.0 == seen.op;

@@ -8,23 +8,27 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lock_protocol::{
-    Command, FencingToken, LockName, LockSet, Mode, OpenWith, Outcome, RequestNumber, Requeued, SessionId,
+    Command, FencingToken, LockName, LockSet, Mode, Nesting, OpenWith, Outcome, RequestNumber, Requeued, SessionId,
 };
-use lock_server::machine::{Effect, Machine, Op, Reply};
+use lock_server::machine::{AddedOp, Effect, Machine, Op, Reply};
 
 use super::lock_grants::HeldGrants;
 use super::lock_history::LockHistory;
 use super::lock_leases::Leases;
 use super::lock_permits::PermitTruth;
+use super::lock_quotas::Quotas;
 use super::lock_recovery::HooksEnded;
 use super::lock_retained::Retained;
+use super::lock_runs::LatestRun;
 use super::lock_watches::WatchTruth;
-use super::{Check, Invariants, Run, Violation};
+use super::{Check, Invariants, Run, Violation, ensure};
+use crate::simulator::variants::name_of;
 
 /// A committed op and its effects.
 #[derive(Debug)]
 pub(crate) struct Seen<'a> {
     pub(crate) view: u64,
+    /// Number of the op in the lock table, which includes the raises.
     pub(crate) op: u64,
     pub(crate) command: &'a [u8],
     pub(crate) reply: &'a [u8],
@@ -64,7 +68,9 @@ pub(crate) struct LockTruth {
     /// Greatest rate of any clock, in millionths.
     pub(crate) rate_max: u64,
     /// Living sessions with their nonces.
-    pub(super) sessions: BTreeMap<SessionId, u128>,
+    pub(crate) sessions: BTreeMap<SessionId, u128>,
+    /// Living sessions that an operator has evicted.
+    pub(super) evicted: BTreeSet<SessionId>,
     /// Sessions that ended since the last look.
     pub(crate) ended: Vec<SessionId>,
     /// Grants since the last look.
@@ -74,6 +80,8 @@ pub(crate) struct LockTruth {
     /// Waiting lock sets.
     pub(super) sets: BTreeMap<(SessionId, RequestNumber), LockSet>,
     pub(super) last_token: BTreeMap<LockName, FencingToken>,
+    /// Sum of all raises. `None` before the first one.
+    pub(super) token_offset: Option<u64>,
     /// Token granted for each request.
     pub(super) granted: BTreeMap<(SessionId, RequestNumber), FencingToken>,
     pub(super) cancelled: BTreeSet<(SessionId, RequestNumber)>,
@@ -90,12 +98,20 @@ pub(crate) struct LockTruth {
     pub(crate) leases: Leases,
     pub(super) watches: WatchTruth,
     pub(crate) permits: PermitTruth,
+    pub(super) quotas: Quotas,
+    pub(super) runs: BTreeMap<LockName, LatestRun>,
 }
 
 impl LockTruth {
     /// The waiter with this request.
-    fn waiting(&self, name: &LockName, session: SessionId, acquire: RequestNumber) -> Option<&Waiting> {
+    pub(super) fn waiting(&self, name: &LockName, session: SessionId, acquire: RequestNumber) -> Option<&Waiting> {
         self.queues.get(name)?.iter().find(|it| (it.session, it.acquire) == (session, acquire))
+    }
+
+    /// The session leaves the queues of all locks.
+    pub(super) fn ends_waits_of(&mut self, session: SessionId) {
+        self.queues.values_mut().for_each(|queue| queue.retain(|waiter| waiter.session != session));
+        self.sets.retain(|(of, _), _| *of != session);
     }
 
     /// The request leaves all queues.
@@ -110,9 +126,18 @@ impl LockTruth {
 impl Invariants {
     /// An op was committed.
     pub(crate) fn seen(&mut self, seen: &Seen<'_>) -> Check {
+        if let Ok(op) = AddedOp::decode(seen.command) {
+            self.counters.hit(name_of(&op));
+            let detail = || format!("{op:?}: {:?}", seen.effects);
+            return ensure(seen.effects.is_empty(), "a raise changes no lock", detail);
+        }
         let (Ok(op), Ok(reply)) = (Op::decode(seen.command), Reply::decode(seen.reply)) else {
             return Err(Violation::new("ops and replies decode", format!("op {}: {:?}", seen.op, seen.command)));
         };
+        self.counters.executed(&op);
+        self.quotas_hold(seen, &op, &reply)?;
+        let op = without_quota(op);
+        self.evicted_are_not_served(seen, &op, &reply)?;
         let mut granted = Vec::new();
         match (&op, &reply) {
             (Op::Open(open) | Op::OpenWith(OpenWith { open, .. }), Reply::Opened(opened)) => {
@@ -131,7 +156,22 @@ impl Invariants {
                 self.permit_requested(seen, *session, request, outcome)?;
             }
             (Op::ForcePermit(force), Reply::Forced(ended)) => self.permit_forced(seen, force, ended)?,
-            (Op::SetMark(set), Reply::Marked(marked)) => self.mark_set(set, marked)?,
+            (Op::SetMark(set), Reply::Marked(marked)) => self.run_begun(&set.clone().into(), "", marked)?,
+            (Op::BeginRun { run, owner, .. }, Reply::Begun(begun)) => self.run_begun(run, owner, &begun.marked)?,
+            (Op::EndRun(end), Reply::Recorded(is_recorded)) => self.run_ended(end, *is_recorded)?,
+            (Op::DeleteMark { name, token }, Reply::DeletedMark(mark)) => {
+                self.mark_deleted(name, *token, mark.is_some())?
+            }
+            (Op::DeleteMarks { prefix, after }, Reply::DeletedMarks(deleted)) => {
+                self.marks_deleted(prefix, after.as_ref(), deleted.count)?
+            }
+            (Op::Evict { session, now }, Reply::Evicted { answer, .. }) => {
+                self.evicted(seen, *session, *now, *answer)?
+            }
+            (Op::Withdraw { session, request }, Reply::Outcome(outcome)) => {
+                self.withdrawn(*session, request, outcome)?
+            }
+            (Op::SetParent(nesting), Reply::Recorded(is_recorded)) => self.nested(seen, *nesting, *is_recorded)?,
             (Op::Request { session, request, .. }, Reply::Outcome(outcome)) => {
                 self.gives_back(seen, *session, request.number, &request.command, outcome)?;
                 self.note_set(seen, *session, request.number, &request.command, outcome, &mut granted)?;
@@ -174,7 +214,19 @@ impl Invariants {
         self.note_effects(seen, &op, &mut granted)?;
         self.check_grants(seen, &granted)?;
         self.permits_granted(seen)?;
+        self.jobs_show_their_runs(seen)?;
+        if matches!(op, Op::Tick { .. }) {
+            self.use_is_counted(seen)?;
+        }
         self.revokes_name_grants(seen)
+    }
+
+    fn nested(&self, seen: &Seen<'_>, nesting: Nesting, is_recorded: bool) -> Check {
+        let Nesting { session, parent } = nesting;
+        let is_valid = parent < session && [session, parent].iter().all(|it| self.locks.sessions.contains_key(it));
+        let is_listed = seen.machine.nestings(None).entries.contains(&nesting);
+        let detail = || format!("{nesting:?}: recorded {is_recorded}, listed {is_listed}");
+        ensure([is_recorded, is_listed] == [is_valid; 2], "the parent of a session is an older live one", detail)
     }
 
     /// Notes what was granted to waiters, and which sessions must recover others.
@@ -208,6 +260,7 @@ impl Invariants {
     }
 
     fn check_grants(&mut self, seen: &Seen<'_>, granted: &[Granted]) -> Check {
+        granted.iter().try_for_each(|grant| self.chosen_is_not_evicted(grant.session, "a lock"))?;
         self.in_order_of_arrival(granted)?;
         self.sets_are_whole(granted)?;
         self.locks.new_grants.extend_from_slice(granted);
@@ -303,11 +356,19 @@ impl Invariants {
             self.locks.leases.ended(*session);
             self.locks.held_grants.session_ended(*session);
             self.locks.permits.session_ended(*session);
-            for queue in self.locks.queues.values_mut() {
-                queue.retain(|waiter| waiter.session != *session);
-            }
-            self.locks.sets.retain(|(of, _), _| of != session);
+            self.locks.ends_waits_of(*session);
+            self.locks.evicted.remove(session);
         }
         self.locks.ended.extend(ended);
+    }
+}
+
+/// The op that has the same effect if no quota is reached.
+fn without_quota(op: Op) -> Op {
+    match op {
+        Op::OpenAs { open, .. } => Op::OpenWith(open),
+        Op::RequestWithin { session, floor, request, .. } => Op::Request { session, floor, request },
+        Op::PublishWithin { publish, .. } => Op::Publish(publish),
+        other => other,
     }
 }

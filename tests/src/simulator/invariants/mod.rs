@@ -32,7 +32,7 @@
 //! - No guard is valid after the end of its session (L9, L10): `lock_holders`.
 //! - No conflicting grant or guard begins within the time that a guard has reported (L28):
 //!   `lock_promises`.
-//! - The fencing tokens of a lock increase strictly (fencing): `lock_tokens`.
+//! - The fencing tokens of a lock increase strictly, whatever the clocks say (fencing): `lock_tokens`.
 //! - An expired session is not granted a lock. After the sweeps, it keeps only retained locks (L7,
 //!   L25): `lock_sessions`.
 //! - A session lives as long as its lease. A nonce opens one session (L1, L3): `lock_leases`,
@@ -54,8 +54,11 @@
 //! - Waiters are served in the order of the log (L14): `lock_order`.
 //! - One op grants all locks of a set, and a waiting session holds none of them (lock sets):
 //!   `lock_sets`.
-//! - Permits are granted in order and within their limit, and count while a job may rely on them. A
-//!   period has at most one start (L33, L34, L35): `lock_permits`.
+//! - Permits are granted in order and within their limit, and count while a job may rely on them
+//!   (L33, L34): `lock_permits`.
+//! - A period has at most one start, and a run has one outcome (L35, L39): `lock_runs`.
+//! - No op brings its owner above a quota, and the use is counted exactly (L37): `lock_quotas`.
+//! - An evicted session keeps what it has, and is never served or chosen (L38): `lock_evictions`.
 //! - Service time is never faster than true time (L1, L5): `lock_time`.
 //! - A protected resource refuses writes of older grants, and only those (fencing): `lock_fencing`.
 
@@ -65,6 +68,7 @@ mod commit;
 mod guards;
 mod history;
 mod lock_clients;
+mod lock_evictions;
 mod lock_fencing;
 mod lock_grants;
 mod lock_history;
@@ -74,9 +78,11 @@ mod lock_order;
 mod lock_permits;
 mod lock_promises;
 mod lock_queries;
+mod lock_quotas;
 mod lock_recovery;
 mod lock_requests;
 mod lock_retained;
+mod lock_runs;
 mod lock_sessions;
 mod lock_sets;
 mod lock_time;
@@ -120,6 +126,11 @@ impl Violation {
 
 /// Result of a check.
 pub(crate) type Check = Result<(), Violation>;
+
+/// Reports a violation of the rule unless it holds.
+fn ensure(holds: bool, rule: &'static str, detail: impl FnOnce() -> String) -> Check {
+    if holds { Ok(()) } else { Err(Violation::new(rule, detail())) }
+}
 
 /// Number of a member's process among all starts.
 pub(crate) type Run = u64;

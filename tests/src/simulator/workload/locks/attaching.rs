@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lock_protocol::{KeepAlive, Load, Refusal, RenewedSessions, RenewedWaits, SessionId, SessionProof};
+use lock_protocol::{KeepAlive, Load, Refusal, RenewedSessions, RenewedWaits, SessionId, SessionProof, WaitsVersion};
 use lock_server::machine::WaitsReader;
 use lock_server::primary::{Renewal, RetryerEvent, RevokerEvent, within_one_answer};
 
@@ -90,12 +90,15 @@ impl World {
 
     pub(super) fn on_list_waits(&mut self, id: LineId, (index, run): (usize, Run), session: SessionId) {
         let refusal = self.not_serving(index);
+        let rules = self.locks.rules.clone();
         let Some(process) = self.process(index, run) else { return };
         let answer =
             process.replica.machine().locks().filter(|_| process.edge.serving).ok_or(refusal).and_then(|machine| {
                 let mut reader = WaitsReader::new(machine, session).ok_or(Refusal::SessionGone)?;
-                while reader.read_page(machine, |_| true) {}
-                Ok(reader.finish())
+                while reader.read_page(machine, |name| rules.allow(name)) {}
+                let mut waits = reader.finish();
+                waits.version.0 ^= rules.version;
+                Ok(waits)
             });
         self.invariants.counters.hit("lists of waits");
         self.send_on(id, false, Packet::Waits(session, answer));
@@ -113,7 +116,9 @@ impl World {
         {
             let load = Load { spread_ms: (spread_us / 1000) as u32, is_crowded: false };
             let machine = process.replica.machine().locks();
-            let versions = answers.iter().map(|(session, _)| machine?.waits_version(*session)).collect();
+            let with_rules = |version: WaitsVersion| WaitsVersion(version.0 ^ self.locks.rules.version);
+            let versions =
+                answers.iter().map(|(session, _)| machine?.waits_version(*session).map(with_rules)).collect();
             let renewed = RenewedSessions { answers: within_one_answer(answers), load };
             self.send_on(line, false, Packet::Renewed(Ok(RenewedWaits { renewed, versions })));
         }

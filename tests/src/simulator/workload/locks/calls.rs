@@ -11,7 +11,7 @@ use lock_protocol::{
     Changes, ForcedGrant, LocksPage, Marked, Opened, Outcome, Published, QueryAnswer, RecoveryAnswer, Refusal,
     Submission,
 };
-use lock_server::machine::Op;
+use lock_server::machine::{AddedOp, Op, Reply};
 use lock_server::primary::answers;
 use rsm::Rejection;
 
@@ -49,6 +49,7 @@ pub(crate) enum Caller {
 #[derive(Clone, Debug)]
 pub(crate) enum Asking {
     Op(Op),
+    Added(AddedOp),
     Submission(Submission),
     Watch(WatchQuestion),
 }
@@ -66,6 +67,8 @@ pub(crate) enum CallAnswer {
     Marked(Marked),
     Page(LocksPage),
     Changes(Changes),
+    /// Only the invariants read the reply.
+    Executed,
 }
 
 /// The kind of answer that an op has.
@@ -78,7 +81,8 @@ pub(crate) enum Kind {
     Recovery,
     Publish,
     Mark,
-    Enable,
+    Run,
+    Other,
 }
 
 /// The calls without an answer.
@@ -97,8 +101,9 @@ impl Kind {
             Op::Recovery(_) => Kind::Recovery,
             Op::Publish(_) => Kind::Publish,
             Op::SetMark(_) => Kind::Mark,
-            Op::EnableTeams => Kind::Enable,
-            _ => Kind::Read,
+            Op::BeginRun { .. } => Kind::Run,
+            Op::Read(_) => Kind::Read,
+            _ => Kind::Other,
         }
     }
 
@@ -108,7 +113,11 @@ impl Kind {
         match self {
             Kind::Open => answers::opened(&bytes).map(CallAnswer::Opened),
             Kind::Close => answers::closed(&bytes).map(|()| CallAnswer::Closed),
-            Kind::Enable => answers::enabled(&bytes).map(|()| CallAnswer::Closed),
+            Kind::Other => Ok(CallAnswer::Executed),
+            Kind::Run => match Reply::decode(&bytes) {
+                Ok(Reply::Begun(begun)) => Ok(CallAnswer::Marked(begun.marked)),
+                other => panic!("a run is answered {other:?}"),
+            },
             Kind::Read => answers::answer(&bytes).map(CallAnswer::Answer),
             Kind::Force => answers::forced(&bytes).map(CallAnswer::Forced),
             Kind::Recovery => answers::recovery(&bytes).map(CallAnswer::Recovery),
@@ -153,7 +162,8 @@ impl World {
         match asking {
             Asking::Submission(submission) => self.on_submission(Submitter::Call(call), member, submission),
             Asking::Watch(question) => self.on_watch_question(member, call, question),
-            Asking::Op(op) => match answers::command(&op) {
+            Asking::Added(op) => self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other)),
+            Asking::Op(op) => match answers::command(&self.under_rules(op.clone())) {
                 Ok(command) => self.submit_command(member, command, false, Asked::Call(call, Kind::of(&op))),
                 Err(refusal) => self.answer_call(call, Err(refusal)),
             },
@@ -183,7 +193,7 @@ impl World {
                 self.invariants.counters.hit("values published");
             }
             (Caller::Publisher, Ok(CallAnswer::Marked(marked))) => match (marked, asking) {
-                (Marked::Yours, Asking::Op(Op::SetMark(set))) => return self.invariants.job_starts(&set),
+                (Marked::Yours, Asking::Op(Op::BeginRun { run, .. })) => self.end_run(run.mark),
                 (Marked::Taken(_), _) => self.invariants.counters.hit("jobs skipped"),
                 _ => {}
             },

@@ -110,6 +110,9 @@ impl World {
             edge.revoker.on_event(local, RevokerEvent::Serving);
             // The index makes the number unique, even if two members begin at the same moment.
             edge.changes.begin(now << 8 | index as u64);
+            if machine.has_clock_tokens() {
+                self.raise_tokens();
+            }
         }
         if !refused.is_empty() {
             let refusal = self.not_serving(index);

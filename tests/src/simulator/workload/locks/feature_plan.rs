@@ -28,9 +28,9 @@ impl FeaturePlan {
         Dice::new(seed.rotate_left(41))
     }
 
-    pub(crate) fn draw(dice: &mut Dice, clients: usize) -> FeaturePlan {
+    pub(crate) fn draw(dice: &mut Dice, clients: usize, has_teams: bool) -> FeaturePlan {
         let sets = if dice.chance(400_000) { *dice.pick(&[100_000, 300_000, 800_000]) } else { 0 };
-        let groups = if dice.chance(400_000) { dice.between((1, 2)) } else { 0 };
+        let groups = if dice.chance(if has_teams { 700_000 } else { 400_000 }) { dice.between((1, 2)) } else { 0 };
         let delay_ms = if dice.chance(350_000) { (10, dice.spread((20, 4_000))) } else { (0, 0) };
         let options: Vec<_> = (0..clients).map(|_| draw_options(dice, groups, delay_ms)).collect();
         let is_kept = options.iter().any(|options| *options != SessionOptions::default());

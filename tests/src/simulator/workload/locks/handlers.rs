@@ -5,7 +5,7 @@
 //! and a request may be executed after its connection has ended.
 
 use lock_client::cores::BatchId;
-use lock_protocol::{ReadLocks, RecoveryReport, Refusal, SessionId, SessionOptions, Submission};
+use lock_protocol::{Outcome, ReadLocks, RecoveryReport, Refusal, SessionId, SessionOptions, Submission};
 use lock_server::machine::Op;
 use lock_server::primary::{SWEEP_PAUSE, answers};
 use rsm::{Input, MemberId, Rejection, Tag};
@@ -41,6 +41,8 @@ pub(super) enum Submitter {
 #[derive(Debug)]
 pub(super) struct Parts {
     of: Submitter,
+    /// Whether the rules deny each request.
+    denied: Vec<bool>,
     answers: Vec<Option<Result<Vec<u8>, Rejection>>>,
 }
 
@@ -77,7 +79,7 @@ impl World {
             Packet::Open(with) => {
                 let is_plain = with.options == SessionOptions::default();
                 let op = if is_plain { Op::Open(with.open) } else { Op::OpenWith(with) };
-                self.submit_op(id, index, &op, Asked::Open(id));
+                self.submit_op(id, index, &self.under_rules(op), Asked::Open(id));
             }
             Packet::Close(session, None) => {
                 self.submit_op(id, index, &Op::Close { session }, Asked::Close(id, session))
@@ -137,14 +139,16 @@ impl World {
     }
 
     pub(super) fn on_submission(&mut self, of: Submitter, index: usize, submission: Submission) {
-        let commands = match answers::commands(submission) {
-            Ok(commands) => commands,
-            Err(refusal) => return self.answer_submitter(of, Err(refusal)),
-        };
+        if let Err(refusal) = answers::bounded(&submission) {
+            return self.answer_submitter(of, Err(refusal));
+        }
+        let Submission { session, floor, requests } = submission;
+        let ops = requests.into_iter().map(|request| self.under_rules(Op::Request { session, floor, request }));
+        let (commands, denied): (Vec<_>, _) = ops.map(|op| (op.encode(), matches!(op, Op::Withdraw { .. }))).unzip();
         let Some(process) = self.members[index].process.as_mut() else { return };
         process.edge.last_submission += 1;
         let number = process.edge.last_submission;
-        process.edge.submissions.insert(number, Parts { of, answers: vec![None; commands.len()] });
+        process.edge.submissions.insert(number, Parts { of, denied, answers: vec![None; commands.len()] });
         for (place, command) in commands.into_iter().enumerate() {
             self.submit_command(index, command, false, Asked::Part(number, place));
         }
@@ -195,12 +199,16 @@ impl World {
         if parts.answers.iter().any(Option::is_none) {
             return;
         }
-        let Some(Parts { of, answers }) = process.edge.submissions.remove(&number) else { return };
+        let Some(Parts { of, denied, answers }) = process.edge.submissions.remove(&number) else { return };
         let outcomes = answers::outcomes(answers.into_iter().flatten().collect());
-        self.answer_submitter(of, outcomes);
+        let reported = |both| match both {
+            (Outcome::Gone, true) => Outcome::Denied { reason: "no rule allows it".to_owned() },
+            (outcome, _) => outcome,
+        };
+        self.answer_submitter(of, outcomes.map(|outcomes| outcomes.into_iter().zip(denied).map(reported).collect()));
     }
 
-    fn answer_submitter(&mut self, of: Submitter, outcomes: Result<Vec<lock_protocol::Outcome>, Refusal>) {
+    fn answer_submitter(&mut self, of: Submitter, outcomes: Result<Vec<Outcome>, Refusal>) {
         match of {
             Submitter::Line(line, session, batch) => {
                 self.send_on(line, false, Packet::Submitted(session, batch, outcomes))

@@ -4,13 +4,16 @@
 
 use lock_client::AcquireError;
 use lock_client::cores::HeldPermit;
-use lock_protocol::{FencingToken, ForceRelease, LockName, Period, PermitSize, SetMark};
+use lock_protocol::{
+    BeginRun, EndRun, FencingToken, ForceRelease, LockName, Period, PermitSize, RunOutcome, Schedule, SetMark,
+};
 use lock_server::machine::Op;
 
 use super::calls::{Asking, Caller};
 use super::pending::Pending;
+use super::teams::owner_of;
 use super::{ClientRun, LockEvent};
-use crate::simulator::dice::Dice;
+use crate::simulator::dice::{Dice, MILLION};
 use crate::simulator::invariants::{Check, Violation};
 use crate::simulator::world::{Event, World};
 
@@ -36,9 +39,13 @@ pub(crate) struct JobPlan {
 }
 
 impl JobPlan {
-    pub(crate) fn draw(seed: u64, clients: usize) -> JobPlan {
+    pub(crate) fn draw(seed: u64, clients: usize, has_teams: bool) -> JobPlan {
         let dice = &mut Dice::new(seed.rotate_left(13));
-        let jobs = if dice.chance(400_000) { dice.between((1, if clients > 5 { 1 } else { 3 })) } else { 0 };
+        let jobs = if dice.chance(if has_teams { 800_000 } else { 400_000 }) {
+            dice.between((1, if clients > 5 { 1 } else { 3 }))
+        } else {
+            0
+        };
         let limit = dice.between((1, 4));
         JobPlan {
             jobs: jobs as usize,
@@ -48,7 +55,7 @@ impl JobPlan {
             drops: *dice.pick(&[10_000, 200_000, 800_000]),
             gives_up: *dice.pick(&[0, 10_000, 100_000]),
             forces: *dice.pick(&[0, 10_000, 100_000]),
-            marks: if jobs > 0 { *dice.pick(&[0, 200_000, 800_000]) } else { 0 },
+            marks: if jobs > 0 { *dice.pick(&[if has_teams { 500_000 } else { 0 }, 200_000, 800_000]) } else { 0 },
         }
     }
 }
@@ -191,6 +198,34 @@ impl World {
         let period = Period::new(from_ms, from_ms + PERIOD_MS).expect("a short period");
         let (name, number) = (name.clone(), self.feature_dice.number());
         let mark = SetMark { session, name, token, number, period, started_ms, only_check: false };
-        self.call(Caller::Publisher, Asking::Op(Op::SetMark(mark)));
+        let op = match self.plan.locks.teams {
+            Some(_) => Op::BeginRun {
+                run: draw_run(&mut self.feature_dice, mark),
+                owner: owner_of(client),
+                quota: self.locks.rules.quota.marks,
+            },
+            None => Op::SetMark(mark),
+        };
+        self.call(Caller::Publisher, Asking::Op(op));
+    }
+
+    /// Reports no outcome of a run, one, or two. The run may have lost its lock by then.
+    pub(super) fn end_run(&mut self, SetMark { session, name, number, .. }: SetMark) {
+        for _ in 0..self.feature_dice.below(3) {
+            let outcome = *self.feature_dice.pick(&[RunOutcome::Succeeded, RunOutcome::Failed { status: Some(1) }]);
+            let end = EndRun { session, name: name.clone(), number, outcome, ended_ms: self.now / 1_000 };
+            self.call(Caller::Publisher, Asking::Op(Op::EndRun(end)));
+        }
+    }
+}
+
+fn draw_run(dice: &mut Dice, mark: SetMark) -> BeginRun {
+    let schedule =
+        Schedule { expression: "* * * * *".into(), time_zone: "UTC".into(), next_start_ms: mark.period.until_ms() };
+    BeginRun {
+        mark: SetMark { only_check: dice.chance(MILLION / 10), ..mark },
+        schedule: dice.chance(MILLION / 2).then_some(schedule),
+        marks_on_success: dice.chance(MILLION / 2),
+        reports_end: dice.chance(MILLION / 2),
     }
 }

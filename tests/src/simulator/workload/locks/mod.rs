@@ -30,6 +30,7 @@ mod session;
 
 mod feature_plan;
 mod strangers;
+mod teams;
 pub(crate) mod users;
 mod vault;
 mod watchers;
@@ -65,6 +66,7 @@ pub(crate) struct LockWorld {
     /// The jobs of each client.
     jobs: Vec<Vec<jobs::Job>>,
     operators: Operators,
+    rules: teams::Rules,
     strangers: Vec<Stranger>,
     watchers: Vec<Watcher>,
     calls: Calls,
@@ -118,6 +120,8 @@ pub(crate) enum LockEvent {
     Handle { line: LineId, member: usize, run: Run, packet: Packet },
     /// An operator acts.
     Operator,
+    /// The administrator acts.
+    Administrator,
     /// A stranger acts.
     Stranger(usize),
     /// A watcher asks.
@@ -163,6 +167,7 @@ impl World {
         let wait = self.dice.spread(self.plan.locks.fault_every_us);
         self.schedule(wait, Event::Lock(LockEvent::Fault));
         self.schedule(wait, Event::Lock(LockEvent::Operator));
+        self.on_administrator();
         for stranger in 0..self.locks.strangers.len() {
             self.schedule(wait, Event::Lock(LockEvent::Stranger(stranger)));
         }
@@ -201,6 +206,7 @@ impl World {
             LockEvent::Close(client, run) => return self.on_close_client(client, run),
             LockEvent::Fault => return self.on_client_fault(),
             LockEvent::Handle { line, member, run, packet } => self.handle(line, member, run, packet),
+            LockEvent::Administrator => self.on_administrator(),
             LockEvent::Operator => self.on_operator(),
             LockEvent::Stranger(stranger) => self.on_stranger(stranger),
             LockEvent::Watcher(watcher) => self.on_watcher(watcher),
@@ -241,6 +247,7 @@ impl World {
             LockEvent::Start(_)
             | LockEvent::Fault
             | LockEvent::Operator
+            | LockEvent::Administrator
             | LockEvent::Stranger(_)
             | LockEvent::Watcher(_)
             | LockEvent::CallAnswered { .. }

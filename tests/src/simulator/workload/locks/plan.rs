@@ -7,6 +7,7 @@ use lock_server::machine::Limits;
 use super::faults::ClientFault;
 use super::feature_plan::FeaturePlan;
 use super::jobs::JobPlan;
+use super::teams::TeamPlan;
 use super::watchers::WatchPlan;
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -54,6 +55,7 @@ pub(crate) struct LockPlan {
     pub(crate) features: FeaturePlan,
     pub(crate) watches: WatchPlan,
     pub(crate) jobs: JobPlan,
+    pub(crate) teams: Option<TeamPlan>,
 }
 
 /// Operators, strangers and limits. They have their own random numbers, so that they do not change
@@ -126,7 +128,8 @@ impl LockPlan {
         let sometimes = |dice: &mut Dice, most: u64| if dice.chance(500_000) { dice.spread((1_000, most)) } else { 0 };
         let clients = if has_many_clients { dice.between((12, 30)) } else { dice.between((1, 5)) } as usize;
         let others = OthersPlan::draw(&mut Dice::new(seed.rotate_left(23)), clients);
-        let features = FeaturePlan::draw(&mut FeaturePlan::dice(seed), clients);
+        let teams = TeamPlan::draw(seed);
+        let features = FeaturePlan::draw(&mut FeaturePlan::dice(seed), clients, teams.is_some());
         LockPlan {
             clients,
             users: if has_many_clients { 1 } else { dice.between((1, 4)) as usize },
@@ -156,7 +159,8 @@ impl LockPlan {
             others,
             features,
             watches: WatchPlan::draw(seed),
-            jobs: JobPlan::draw(seed, clients),
+            jobs: JobPlan::draw(seed, clients, teams.is_some()),
+            teams,
         }
     }
 

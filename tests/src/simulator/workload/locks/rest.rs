@@ -14,6 +14,7 @@ impl World {
     /// Ends all faults of clients and of their links.
     pub(crate) fn make_clients_safe(&mut self) {
         self.locks.lines.calm = true;
+        self.locks.rules.lift();
         for client in 0..self.locks.clients.len() {
             self.heal_lines(client);
             let now = self.now;

@@ -83,6 +83,7 @@ impl World {
         let answers = answer.iter().flat_map(|answer| &answer.renewed.answers);
         let renewed: Vec<_> = answers.filter_map(|(of, answer)| Some((*of, answer.as_ref().ok()?))).collect();
         let own = renewed.iter().filter(|(of, _)| *of == session.id());
+        own.clone().filter(|(_, renewed)| !renewed.more).for_each(|(_, renewed)| conduct.has_only(&renewed.notices));
         let notices: Vec<_> = own.flat_map(|(_, renewed)| renewed.notices.clone()).collect();
         let renewed: Vec<_> = renewed.into_iter().map(|(of, _)| of).collect();
         let is_renewed = renewed.contains(&session.id());

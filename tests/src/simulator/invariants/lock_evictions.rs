@@ -1,0 +1,95 @@
+//! An evicted session keeps what it has until its lease ends, and gets nothing new. A withdrawal ends a
+//! wait, but never a grant.
+
+use lock_protocol::{Evicted, Outcome, Published, Request, SessionId};
+use lock_server::machine::{Op, Reply};
+
+use super::lock_truth::Seen;
+use super::{Check, Invariants, Violation, ensure};
+
+const KEEPS: &str = "an evicted session keeps what it has until its lease ends";
+
+impl Invariants {
+    /// No simulated session has so many waits that its eviction needs a second op.
+    pub(super) fn evicted(&mut self, seen: &Seen<'_>, session: SessionId, now: bool, answer: Evicted) -> Check {
+        let truth = &mut self.locks;
+        let detail = || format!("op {}: session {session}, now {now}: {answer:?}", seen.op);
+        let is_right = truth.sessions.contains_key(&session) == (answer != Evicted::NotFound)
+            && seen.machine.lives(session) == matches!(answer, Evicted::Ending { .. })
+            && !(now && seen.machine.lives(session));
+        ensure(is_right, "an eviction reports what became of the session", detail)?;
+        match answer {
+            Evicted::NotFound => {}
+            Evicted::Ended if now => {
+                truth.held_grants.voided_sessions.insert(session);
+                truth.permits.void_all_of(session);
+                self.counters.hit("sessions evicted at once");
+            }
+            Evicted::Ended => {
+                let holds = truth.held_grants.held.values().any(|holders| holders.contains_key(&session));
+                let mut turns =
+                    truth.retained.dead.values().filter(|dead| !dead.locks.is_empty()).filter_map(|dead| dead.turn);
+                // An evicted session can lose its turn without a successor, which no effect reports.
+                let recovers = turns.any(|(to, _)| to == session) && !truth.evicted.contains(&session);
+                ensure(!(holds || recovers || truth.permits.has_holder(session)), KEEPS, detail)?;
+            }
+            Evicted::Ending { .. } => {
+                truth.evicted.insert(session);
+                truth.ends_waits_of(session);
+                truth.permits.end_waits(|(of, _)| of == session);
+                self.counters.hit("sessions evicted until their lease ends");
+            }
+        }
+        Ok(())
+    }
+
+    /// The service tells the client of an evicted session that it is gone, and ignores its close.
+    pub(super) fn evicted_are_not_served(&self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
+        let (evicted, detail) = (&self.locks.evicted, || format!("op {}: {op:?} is answered {reply:?}", seen.op));
+        let is_served = match (op, reply) {
+            (Op::Request { session, .. } | Op::Withdraw { session, .. }, Reply::Outcome(outcome)) => {
+                evicted.contains(session) && *outcome != Outcome::SessionGone
+            }
+            (Op::Publish(publish), Reply::Published(Published::Done)) => evicted.contains(&publish.session),
+            (Op::Tick { keep_alives, .. }, Reply::Ticked { gone, .. } | Reply::TickedForced { gone, .. }) => {
+                keep_alives.iter().any(|(session, _)| evicted.contains(session) && !gone.contains(session))
+            }
+            _ => false,
+        };
+        ensure(!is_served, "an evicted session is not served", detail)?;
+        let may_end = matches!(op, Op::Tick { .. } | Op::Evict { .. });
+        ensure(may_end || evicted.iter().all(|session| seen.machine.lives(*session)), KEEPS, detail)
+    }
+
+    /// The service has chosen this session for a lock, a permit or a recovery.
+    pub(super) fn chosen_is_not_evicted(&self, session: SessionId, what: &str) -> Check {
+        let detail = || format!("session {session} gets {what}");
+        ensure(!self.locks.evicted.contains(&session), "an evicted session is never chosen", detail)
+    }
+
+    pub(super) fn withdrawn(&mut self, session: SessionId, request: &Request, outcome: &Outcome) -> Check {
+        let (truth, acquire) = (&mut self.locks, (session, request.number));
+        let holds = |name| {
+            let grant = truth.held_grants.of(session, name);
+            grant.is_some_and(|grant| grant.acquire == request.number && grant.withheld_until_us.is_none())
+        };
+        let is_granted = request.command.names().all(holds) || truth.permits.is_granted(acquire);
+        match outcome {
+            Outcome::SessionGone => {}
+            Outcome::Granted { .. } | Outcome::PermitGranted { .. } if is_granted => {
+                self.counters.hit("withdrawals that met their grant");
+            }
+            Outcome::Gone if !is_granted => {
+                let waits = truth.waiting(request.command.name(), session, request.number).is_some();
+                self.counters.add("waits withdrawn", u64::from(waits));
+                truth.leaves_all_queues(session, request.number);
+                truth.permits.end_waits(|of| of == acquire);
+            }
+            _ => {
+                let detail = format!("{request:?} of {session}, granted {is_granted}: {outcome:?}");
+                return Err(Violation::new("a withdrawal reports exactly the grant of its acquire", detail));
+            }
+        }
+        Ok(())
+    }
+}

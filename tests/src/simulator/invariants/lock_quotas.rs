@@ -1,0 +1,168 @@
+//! An op takes nothing that brings its owner above the quota, and a quota refuses only what does not fit.
+//!
+//! These checks use the counts of the lock table. A recount at each tick shows that the counts are right.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lock_protocol::{Amounts, Command, Marked, Outcome, Published, RequestNumber, SessionId};
+use lock_server::machine::{Op, Reply};
+
+use super::lock_truth::Seen;
+use super::{Check, Invariants, ensure};
+
+/// Lock entries of a place in a queue, and of a permit.
+const PLACE_ENTRIES: u64 = 4;
+/// Lock entries of a short value.
+const VALUE_ENTRIES: u64 = 2;
+
+/// The owners and their use.
+#[derive(Debug, Default)]
+pub(super) struct Quotas {
+    /// Owner of each session that has one, also after its end.
+    owners: BTreeMap<SessionId, String>,
+    /// Use of each owner after the previous op.
+    used: BTreeMap<String, Amounts<u64>>,
+    /// Requests that a quota has refused. A repetition gets the same answer.
+    refused: BTreeSet<(SessionId, RequestNumber)>,
+}
+
+/// What an op asked of a quota.
+struct Demand<'a> {
+    owner: &'a str,
+    resource: fn(&Amounts<u64>) -> u64,
+    quota: u64,
+    /// Most units that the op can need. 0 for a repetition or a release.
+    needs: u64,
+    /// Units that it may take beyond the quota.
+    extra: u64,
+    /// Name of the counter, if the quota has refused it.
+    refusal: Option<&'static str>,
+}
+
+impl Invariants {
+    /// Call this before the other checks have noted the op.
+    pub(super) fn quotas_hold(&mut self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
+        let quotas = &mut self.locks.quotas;
+        if let (Op::OpenAs { owner, .. }, Reply::Opened(opened)) = (op, reply) {
+            quotas.owners.entry(opened.session).or_insert_with(|| owner.clone());
+        }
+        if quotas.owners.is_empty() {
+            return Ok(());
+        }
+        let after: BTreeMap<_, _> = seen.machine.usage(None).map(|(owner, used)| (owner.to_owned(), used)).collect();
+        if let Some(Demand { owner, resource, quota, needs, extra, refusal }) = self.demand(op, reply) {
+            let [before, after] = [&self.locks.quotas.used, &after].map(|used| used.get(owner).map_or(0, resource));
+            let detail =
+                || format!("op {}: {op:?} is answered {reply:?}; '{owner}' had {before} and has {after}", seen.op);
+            ensure(after <= before.max(quota + extra), "no op brings its owner above the quota", detail)?;
+            if let Some(counter) = refusal {
+                let is_right = needs > 0 && before + needs > quota && after == before;
+                ensure(is_right, "a quota refuses only what does not fit", detail)?;
+                self.counters.hit(counter);
+            }
+        }
+        if let (Op::RequestWithin { session, request, .. }, true) = (op, is_refused(reply)) {
+            self.locks.quotas.refused.insert((*session, request.number));
+        }
+        self.locks.quotas.used = after;
+        Ok(())
+    }
+
+    fn demand<'a>(&'a self, op: &'a Op, reply: &Reply) -> Option<Demand<'a>> {
+        let truth = &self.locks;
+        let refusal = |counter| is_refused(reply).then_some(counter);
+        // Sessions without an owner do not share their lock entries.
+        let entries = |session, quota: &u64, needs, counter| {
+            let owner = truth.quotas.owners.get(session).filter(|owner| !owner.is_empty())?;
+            Some(Demand {
+                owner,
+                resource: |used| used.lock_entries,
+                quota: *quota,
+                needs,
+                extra: 0,
+                refusal: refusal(counter),
+            })
+        };
+        match op {
+            Op::OpenAs { open, owner, quota: Some(quota) } => Some(Demand {
+                owner,
+                resource: |used| used.sessions,
+                quota: *quota,
+                needs: u64::from(truth.sessions.values().all(|nonce| *nonce != open.open.nonce)),
+                // A client may exceed the quota to recover its group.
+                extra: if open.options.recovery.is_some() && !truth.retained.dead.is_empty() { *quota } else { 0 },
+                refusal: refusal("sessions refused by a quota"),
+            }),
+            Op::BeginRun { run, owner, quota: Some(quota) } => {
+                let known = truth.runs.get(&run.mark.name);
+                Some(Demand {
+                    owner,
+                    resource: |used| used.marks,
+                    quota: *quota,
+                    needs: u64::from(known.is_none()),
+                    // A job without an owner gets one, and no quota stops a job that exists.
+                    extra: if known.is_some_and(|known| known.owner.is_empty()) { truth.runs.len() as u64 } else { 0 },
+                    refusal: refusal("marks refused by a quota"),
+                })
+            }
+            Op::PublishWithin { publish, quota } => {
+                entries(&publish.session, quota, VALUE_ENTRIES, "values refused by a quota")
+            }
+            Op::RequestWithin { session, request, quota, .. }
+                if !truth.quotas.refused.contains(&(*session, request.number)) =>
+            {
+                let is_repeated = truth.granted.contains_key(&(*session, request.number))
+                    || truth.waiting(request.command.name(), *session, request.number).is_some();
+                let places = match &request.command {
+                    _ if is_repeated => 0,
+                    Command::Acquire { .. } | Command::AcquirePermit { .. } => 1,
+                    Command::AcquireAll { set } => set.len() as u64,
+                    _ => 0,
+                };
+                entries(session, quota, places * PLACE_ENTRIES, "acquires refused by a quota")
+            }
+            _ => None,
+        }
+    }
+
+    /// The use of each owner is the sum of what its sessions have, and of its marks.
+    pub(super) fn use_is_counted(&self, seen: &Seen<'_>) -> Check {
+        const RULE: &str = "an owner is charged for exactly what it has";
+        let truth = &self.locks;
+        if truth.quotas.owners.is_empty() {
+            return Ok(());
+        }
+        let (sessions, (locks, more)) =
+            (seen.machine.owned_sessions(None), seen.machine.watched_page("", None, u32::MAX));
+        if sessions.more || more {
+            return Ok(());
+        }
+        let mut used: BTreeMap<String, Amounts<u64>> = BTreeMap::new();
+        for owned in &sessions.entries {
+            let session = owned.entry.session;
+            let held = locks.iter().flat_map(|lock| &lock.holders).filter(|held| held.holder.session == session);
+            let held: u64 = held.map(|held| 1 + u64::from(held.value.is_some()) * VALUE_ENTRIES).sum();
+            let waits = truth.queues.values().flatten().filter(|waiting| waiting.session == session).count();
+            let entries = held + (waits + truth.permits.count_of(session)) as u64 * PLACE_ENTRIES;
+            let is_right = owned.lock_entries == entries || !truth.sessions.contains_key(&session);
+            ensure(is_right, RULE, || format!("op {}: {owned:?} has {entries} entries", seen.op))?;
+            let sum = used.entry(truth.quotas.owners.get(&session).cloned().unwrap_or_default()).or_default();
+            sum.sessions += 1;
+            sum.lock_entries += owned.lock_entries;
+        }
+        truth.runs.values().for_each(|run| used.entry(run.owner.clone()).or_default().marks += 1);
+        ensure(used == truth.quotas.used, RULE, || format!("op {}: {:?}, not {used:?}", seen.op, truth.quotas.used))
+    }
+}
+
+/// Whether a quota has refused the op.
+fn is_refused(reply: &Reply) -> bool {
+    let is_quota = |limit: &str| limit.starts_with("the quota ");
+    match reply {
+        Reply::Refused(limit)
+        | Reply::Outcome(Outcome::LimitReached { limit })
+        | Reply::Published(Published::LimitReached { limit }) => is_quota(limit),
+        Reply::Begun(begun) => matches!(&begun.marked, Marked::LimitReached { limit } if is_quota(limit)),
+        _ => false,
+    }
+}
