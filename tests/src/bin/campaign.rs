@@ -46,6 +46,12 @@ struct Arguments {
     /// Durability mode: nvm, full-ss, epoch-ss or ring. Random by default.
     #[arg(long, value_name = "MODE")]
     durability: Option<Durability>,
+    /// Whether the cluster has TLS, access rules and quotas. Random by default.
+    #[arg(long)]
+    tls: Option<bool>,
+    /// Network threads of each member: 0 to 8. Random by default.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=8))]
+    network_threads: Option<u8>,
     /// Inject only these faults.
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Fault>,
@@ -114,20 +120,15 @@ struct ClientFlags {
     lease_ms: u64,
     #[arg(long)]
     locks: u64,
-    /// Also use semaphores and jobs.
-    #[arg(long)]
-    beyond_locks: bool,
     #[arg(long)]
     driver: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(Role::Client(ClientFlags { endpoints, name, seed, lease_ms, locks, beyond_locks, driver })) =
-        arguments.role
-    {
+    if let Some(Role::Client(ClientFlags { endpoints, name, seed, lease_ms, locks, driver })) = arguments.role {
         let lease = Duration::from_millis(lease_ms);
-        let settings = ClientSettings { endpoints, name, seed, lease, locks, only_locks: !beyond_locks, driver };
+        let settings = ClientSettings { endpoints, name, seed, lease, locks, driver };
         return match run_client(settings) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => complain(&error.to_string()),
@@ -181,6 +182,8 @@ impl Common {
             members: None,
             witness: None,
             durability: None,
+            tls: Some(false),
+            network_threads: Some(0),
             only: Vec::new(),
             time: Duration::ZERO,
             kill_loops: None,
@@ -230,7 +233,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
     let common = arguments.common.settings()?;
     let first = common.seed;
     let missing = common.languages.missing();
-    if !missing.is_empty() {
+    if arguments.common.drivers.is_some() && !missing.is_empty() {
         println!("SKIPPED: clients in {} (no driver; tests/campaign builds them)", missing.join(", "));
     }
     let ground = match space {
@@ -254,6 +257,8 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
             members: arguments.members,
             witness: arguments.witness,
             durability: arguments.durability,
+            tls: arguments.tls,
+            network_threads: arguments.network_threads,
             only: arguments.only.clone(),
             time: Duration::from_secs(arguments.round_seconds),
             ..common.clone()
@@ -290,6 +295,12 @@ fn again(arguments: &Arguments) -> String {
     }
     if let Some(mode) = arguments.durability {
         flags += &format!(" --durability {mode}");
+    }
+    if let Some(tls) = arguments.tls {
+        flags += &format!(" --tls {tls}");
+    }
+    if let Some(threads) = arguments.network_threads {
+        flags += &format!(" --network-threads {threads}");
     }
     if !arguments.only.is_empty() {
         let only: Vec<String> = arguments.only.iter().map(Fault::to_string).collect();

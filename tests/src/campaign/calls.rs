@@ -106,7 +106,7 @@ impl Calls {
                     held.guard.lapsed_at(last_valid, at);
                 }
             }
-            Said::Opened { .. } | Said::Trouble(_) | Said::Ended => {}
+            Said::Opened { .. } | Said::Heated { .. } | Said::Trouble(_) | Said::Ended => {}
         }
     }
 

@@ -1,5 +1,6 @@
 //! A client process: a session whose users compete for a few locks and change what these locks
-//! protect. Other users take permits of a semaphore, or run jobs once per period.
+//! protect. Other users take permits of a semaphore, or run jobs once per period. Every second client
+//! also makes one further lock hot.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lock_client::{LockClient, Mode};
+use lock_client::{Builder, CacheMode, LockClient, LockGuard, Mode, Tls};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 use super::diary::{AcquireOptions, Ask, SEMAPHORE, Said, Store, ToClient, Value};
 use super::driver::Driver;
 use super::library::{Granted, Library, Refused};
-use crate::lab::monotonic;
+use crate::lab::{client_tls, monotonic};
 use crate::linearizability::locks::{HeldPermit, Start};
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -27,6 +28,10 @@ const USERS: [User; 6] = [User::Locks, User::Locks, User::Locks, User::Permits, 
 const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
 /// Periods of the jobs. The longer one outlasts a failover and a restart of all members.
 const PERIODS_MS: [u64; 2] = [300, 5000];
+/// Uses of the hot lock in a row. A lock becomes hot after about 100.
+const HOT_USES: u64 = 200;
+/// Uses after which the user looks whether the client is to finish.
+const HOT_STEP: u64 = 20;
 /// Timeout for finding a primary.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a held guard's validity is reported.
@@ -45,8 +50,6 @@ pub struct ClientSettings {
     pub lease: Duration,
     /// Number of locks.
     pub locks: u64,
-    /// Whether it uses neither semaphores nor jobs.
-    pub only_locks: bool,
     /// Program through which it uses the library of another language. `None` for the Rust client.
     pub driver: Option<PathBuf>,
 }
@@ -57,6 +60,7 @@ enum User {
     Locks,
     Permits,
     Jobs,
+    HotLock,
 }
 
 struct Client {
@@ -95,7 +99,7 @@ pub fn run_client(settings: ClientSettings) -> std::io::Result<()> {
         });
         let mut dice = Dice::new(client.settings.seed);
         match &client.settings.driver {
-            None => client.live(&mut dice).await,
+            None => client.live(tls()?, &mut dice).await,
             Some(program) => {
                 let driver = Driver::start(program, &client.settings)?;
                 client.use_session(&*driver, &mut dice).await;
@@ -107,7 +111,18 @@ pub fn run_client(settings: ClientSettings) -> std::io::Result<()> {
     })
 }
 
+/// The certificate that the libraries of the other languages find through the same variable.
+fn tls() -> std::io::Result<Option<Tls>> {
+    let certificate = std::env::var_os("LOCK_TLS_CERT").map(PathBuf::from);
+    let tls = certificate.as_ref().and_then(|path| path.parent()).map(client_tls).transpose();
+    tls.map_err(|failure| std::io::Error::other(failure.to_string()))
+}
+
 impl Client {
+    fn has_hot_lock(&self) -> bool {
+        self.settings.seed.is_multiple_of(2)
+    }
+
     fn on_message(&self, message: ToClient) {
         match message {
             ToClient::Finish => self.finishing.set(true),
@@ -120,13 +135,15 @@ impl Client {
     }
 
     /// Opens one session after the other, with the Rust client.
-    async fn live(&self, dice: &mut Dice) {
+    async fn live(&self, tls: Option<Tls>, dice: &mut Dice) {
+        let cache_mode = if self.has_hot_lock() { CacheMode::Hot } else { CacheMode::Explicit };
         while !self.finishing.get() {
             let builder = LockClient::builder(&self.settings.endpoints).name(&self.settings.name);
             let builder = builder.lease(self.settings.lease).connect_timeout(CONNECT_TIMEOUT);
+            let builder = tls.iter().cloned().fold(builder, Builder::tls);
             // No primary answered. Try again.
             let Ok(locks) = builder.connect().await else { continue };
-            self.use_session(&locks, dice).await;
+            self.use_session(&locks.with_cache_mode(cache_mode), dice).await;
             // If the server does not confirm this, the locks become free later, when the lease
             // ends.
             drop(locks.close().await);
@@ -136,7 +153,7 @@ impl Client {
     /// Runs all users until the session is lost or the client is to finish.
     async fn use_session(&self, library: &impl Library, dice: &mut Dice) {
         say(&Said::Opened { session: library.session() });
-        let users = USERS.into_iter().filter(|user| matches!(user, User::Locks) || !self.settings.only_locks);
+        let users = USERS.into_iter().chain(self.has_hot_lock().then_some(User::HotLock));
         join_all(users.map(|user| self.user(user, library, Dice::new(dice.number())))).await;
     }
 
@@ -144,7 +161,8 @@ impl Client {
         while !self.finishing.get() {
             let op = self.ops.replace(self.ops.get() + 1);
             let (used, pause_ms) = match user {
-                User::Locks => (self.use_lock(library, op, &mut dice).await, (1, 40)),
+                User::Locks => (self.use_lock(library, op, dice.below(self.settings.locks), &mut dice).await, (1, 40)),
+                User::HotLock => (self.use_hot_lock(library, op, &mut dice).await, (200, 2000)),
                 User::Permits => (use_permit(library, op, &mut dice).await, (1, 100)),
                 User::Jobs => (run_job(library, op, &mut dice).await, (20, 400)),
             };
@@ -156,8 +174,25 @@ impl Client {
         }
     }
 
-    async fn use_lock<L: Library>(&self, library: &L, op: u64, dice: &mut Dice) -> Result<(), Refused> {
-        let (lock, timeout_ms) = (dice.below(self.settings.locks), draw_timeout_ms(dice));
+    /// The history needs tokens, so it has only the last use. The timed store checks the others.
+    async fn use_hot_lock(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+        let lock = self.settings.locks;
+        let add_one = async |guard: &LockGuard| {
+            let until = now() + guard.valid_for().as_nanos() as u64;
+            let ask = |replace| Ask { op, lock, token: 0, until, store: Store::Timed, replace };
+            if let Some(read) = self.ask(ask(None)).await {
+                self.ask(ask(Some(read))).await;
+            }
+        };
+        let name = format!("campaign/{lock}");
+        for _ in (0..HOT_USES / HOT_STEP).take_while(|_| !self.finishing.get()) {
+            say(&Said::Heated { cached: library.heat(op, &name, HOT_STEP, &add_one).await? });
+        }
+        self.use_lock(library, op, lock, dice).await
+    }
+
+    async fn use_lock<L: Library>(&self, library: &L, op: u64, lock: u64, dice: &mut Dice) -> Result<(), Refused> {
+        let timeout_ms = draw_timeout_ms(dice);
         let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
         let (name, mode) = (format!("campaign/{lock}"), if options.exclusive { Mode::Exclusive } else { Mode::Shared });
         say(&Said::Called { op, session: library.session(), at: now(), lock, options });

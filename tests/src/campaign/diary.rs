@@ -76,6 +76,11 @@ pub enum Said {
         /// Its period.
         start: Start,
     },
+    /// A user has used a lock many times in a row without reading a token.
+    Heated {
+        /// Uses that the cache served, as far as the client knows.
+        cached: u64,
+    },
     /// Periodic report of a held guard.
     Valid {
         /// Number of the call.

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
-use lock_client::Mode;
+use lock_client::{LockGuard, Mode};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::ChildStdout;
 use tokio::sync::oneshot;
@@ -137,6 +137,10 @@ impl Library for Driver {
         let command = format!("permit {id} {name} {limit} {weight} {}", timeout_word(timeout));
         let [token, slot] = self.call(id, command, "granted").await?;
         Ok(Granted { hold: id, token, slot: u32::try_from(slot).unwrap_or(u32::MAX) })
+    }
+
+    async fn heat(&self, id: u64, name: &str, count: u64, _: impl AsyncFn(&LockGuard)) -> Result<u64, Refused> {
+        self.call(id, format!("use {id} {name} {count} blind"), "used").await.map(|[]| 0)
     }
 
     async fn valid_for(&self, id: &u64) -> Result<Duration, Refused> {

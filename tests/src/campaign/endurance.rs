@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lock_client::{LockClient, Mode};
+use lock_client::{Builder, Mode};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fault::Fault;
@@ -74,7 +74,7 @@ impl Scene<'_> {
         let (began, name) = (Instant::now(), format!("endured/{}", self.endured));
         let mut last = "no answer".to_owned();
         let attempts = async {
-            while let Err(error) = acquire(&self.crew.endpoints, &name, limit).await {
+            while let Err(error) = acquire(self.cluster.client(), &name, limit).await {
                 last = error.to_string();
                 sleep(PAUSE).await;
             }
@@ -142,8 +142,8 @@ impl Scene<'_> {
 }
 
 /// Opens a session, acquires the lock, and closes the session in the background.
-async fn acquire(endpoints: &[String], name: &str, limit: Duration) -> anyhow::Result<()> {
-    let client = LockClient::builder(endpoints).name("endurance").lease(LEASE).connect_timeout(limit).connect().await?;
+async fn acquire(builder: Builder, name: &str, limit: Duration) -> anyhow::Result<()> {
+    let client = builder.name("endurance").lease(LEASE).connect_timeout(limit).connect().await?;
     // Shared, because an earlier attempt may still hold it.
     drop(client.acquire(name, Mode::Shared).await?);
     tokio::spawn(async move { client.close().await });

@@ -34,6 +34,8 @@ pub(crate) struct Book {
     pub(crate) sessions: BTreeMap<u64, u64>,
     /// What the clients of each language were granted.
     pub(crate) usage: BTreeMap<&'static str, Usage>,
+    /// See [`super::Report::hot_uses`].
+    pub(crate) hot_uses: u64,
     /// First violation.
     pub(crate) violation: Option<String>,
 }
@@ -65,6 +67,7 @@ impl Books {
                 return Some(ToClient::Store { op: ask.op, value });
             }
             Said::Opened { session } => drop(book.sessions.insert(*session, client)),
+            Said::Heated { cached } => book.hot_uses += cached,
             Said::Trouble(why) => {
                 book.violation.get_or_insert(format!("client {client} ({language}): {why}"));
             }
@@ -99,9 +102,7 @@ pub(crate) struct Crew {
     pub(crate) endpoints: Vec<String>,
     pub(crate) lease: Duration,
     pub(crate) locks: u64,
-    /// The languages of clients that also use semaphores and jobs. `None` for clients that use only
-    /// locks, as the program of every release can.
-    pub(crate) languages: Option<Languages>,
+    pub(crate) languages: Languages,
     pub(crate) books: Books,
 }
 
@@ -123,8 +124,7 @@ impl Crew {
         command.arg(format!("--endpoints={}", self.endpoints.join(",")));
         command.args([format!("--name=client-{number}"), format!("--seed={seed}")]);
         command.args([format!("--lease-ms={}", self.lease.as_millis()), format!("--locks={}", self.locks)]);
-        let (language, driver) = self.languages.as_ref().map_or(("rust", None), |languages| languages.of(slot));
-        command.args(self.languages.as_ref().map(|_| "--beyond-locks"));
+        let (language, driver) = self.languages.of(slot);
         command.args(driver.iter().flat_map(|driver| ["--driver".as_ref(), driver.as_os_str()]));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).kill_on_drop(true);
         let mut child = command.spawn()?;

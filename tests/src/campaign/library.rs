@@ -1,7 +1,9 @@
 //! What the users of a client process need from a client library, and how the Rust client offers it.
 
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
+use futures::FutureExt;
 use lock_client::{
     AcquireError, LockClient, LockGuard, Mode, Once, OnceError, Period, Permit, PermitError, QueryError, Retry,
 };
@@ -20,6 +22,10 @@ pub(super) trait Library {
         mode: Mode,
         timeout: Option<Duration>,
     ) -> Result<Granted<Self::Hold>, Refused>;
+
+    /// Runs `count` exclusive blocks in a row that read no token, so that the lock becomes hot. A library in
+    /// this process calls `block` in each, and returns how many of them its cache served.
+    async fn heat(&self, id: u64, name: &str, count: u64, block: impl AsyncFn(&LockGuard)) -> Result<u64, Refused>;
 
     /// `size` is the limit and the weight.
     async fn permit(
@@ -117,6 +123,21 @@ impl Library for LockClient {
             Some(timeout) => self.acquire_timeout(name, mode, timeout).await?,
         };
         Ok(Granted { token: guard.token().0, slot: 0, hold: Hold::Guard(guard) })
+    }
+
+    async fn heat(&self, _: u64, name: &str, count: u64, block: impl AsyncFn(&LockGuard)) -> Result<u64, Refused> {
+        let mut cached = 0;
+        for _ in 0..count {
+            let mut acquire = pin!(self.acquire(name, Mode::Exclusive));
+            let at_once = acquire.as_mut().now_or_never();
+            cached += u64::from(at_once.is_some());
+            let guard = match at_once {
+                Some(answer) => answer?,
+                None => acquire.await?,
+            };
+            block(&guard).await;
+        }
+        Ok(cached)
     }
 
     async fn permit(

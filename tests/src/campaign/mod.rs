@@ -9,6 +9,7 @@
 //!   earlier guard. Porcupine can check the history a second time (`porcupine.rs`).
 //! - A semaphore never exceeds the limit of a request, and no job starts twice in one period.
 //! - Three stores accept writes under a lock. No update may be lost (`stores.rs`).
+//! - In rounds with TLS, a crowd of clients never exceeds its quota (`crowd.rs`).
 //! - While slow disks, slow links, steps of the time of day or blocked output go on, a new client
 //!   is granted a lock within a bounded number of flushes and round trips (`endurance.rs`).
 //! - After the faults, all members get in sync with the same state, and every client is granted a
@@ -39,6 +40,7 @@
 
 mod calls;
 mod client;
+mod crowd;
 mod diary;
 mod driver;
 mod endurance;
@@ -62,7 +64,6 @@ mod stores;
 pub use client::{ClientSettings, run_client};
 pub use diary::{AcquireOptions, Ask, Said, Store, ToClient, Value};
 pub use fault::Fault;
-pub(crate) use fleet::{Books, Client, Crew, all_are_granted};
 pub use ground::Ground;
 pub use kill_loops::KillLoops;
 pub use languages::Languages;

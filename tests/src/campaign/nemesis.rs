@@ -131,6 +131,7 @@ impl<'a> Scene<'a> {
         self.next_client += 1;
         let mut through = self.ground.client_entrance(slot, &mut self.dice);
         through.extend(self.hosts.entrance(client_node(slot))?);
+        through.extend(self.cluster.tls_entrance());
         self.crew.start(number, slot, seed, &through)
     }
 

@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lock_client::{MemberChange, Role, ViewSummary, change_members, member_status};
+use lock_client::{MemberChange, Role, Tls, ViewSummary, change_members, member_status};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,8 +45,8 @@ pub(crate) struct Errand {
 }
 
 impl Errand {
-    fn begin(endpoints: Vec<String>, change: MemberChange) -> Errand {
-        let task = tokio::spawn(ask(endpoints, change.clone()));
+    fn begin(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> Errand {
+        let task = tokio::spawn(ask(endpoints, tls, change.clone()));
         Errand { change, task }
     }
 }
@@ -58,13 +58,14 @@ impl Drop for Errand {
 }
 
 /// Requests a change until it is made. Returns the view that contains it.
-async fn ask(endpoints: Vec<String>, change: MemberChange) -> u64 {
+async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> u64 {
     loop {
         for endpoint in &endpoints {
-            if let Ok(Ok(Ok(view))) = timeout(ANSWER_MAX, change_members(endpoint, None, change.clone())).await {
+            if let Ok(Ok(Ok(view))) = timeout(ANSWER_MAX, change_members(endpoint, tls.as_ref(), change.clone())).await
+            {
                 return view;
             }
-            let status = timeout(ANSWER_MAX, member_status(endpoint, None)).await;
+            let status = timeout(ANSWER_MAX, member_status(endpoint, tls.as_ref())).await;
             if let Ok(Ok(status)) = status
                 && let Some(view) = status.view.filter(|_| status.serving)
                 && is_made(&change, &numbers(&view))
@@ -131,7 +132,7 @@ impl Scene<'_> {
             _ => {}
         }
         self.note(&format!("asked for: {change:?}"));
-        self.errand = Some(Errand::begin(self.cluster.endpoints(), change));
+        self.errand = Some(Errand::begin(self.cluster.endpoints(), self.cluster.tls(), change));
         Ok(true)
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use lock_client::{AcquireError, LockClient, Mode};
+use lock_client::{AcquireError, Builder, Mode};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -36,10 +36,10 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn start(endpoints: Vec<String>) -> Probe {
+    pub(crate) fn start(builder: Builder) -> Probe {
         let gap = Mutex::new(Gap { last: Instant::now(), longest: Duration::ZERO });
         let served = Arc::new(Served { count: AtomicU64::new(0), stop: AtomicBool::new(false), gap });
-        let task = tokio::spawn(Arc::clone(&served).run(endpoints));
+        let task = tokio::spawn(Arc::clone(&served).run(builder));
         Probe { served, task }
     }
 
@@ -58,12 +58,12 @@ impl Probe {
 }
 
 impl Served {
-    async fn run(self: Arc<Self>, endpoints: Vec<String>) {
+    async fn run(self: Arc<Self>, builder: Builder) {
         let goes_on = || !self.stop.load(Ordering::Relaxed);
         let mut number = 0_u64;
         while goes_on() {
             // The cache holds one lock, so each new lock releases another.
-            let builder = LockClient::builder(&endpoints).name("probe").lease(LEASE).cache(1, LEASE);
+            let builder = builder.clone().name("probe").lease(LEASE).cache(1, LEASE);
             let Ok(client) = builder.connect_timeout(TIMEOUT).connect().await else { continue };
             while goes_on() {
                 number += 1;

@@ -26,6 +26,14 @@ pub struct Report {
     pub rounds: u64,
     /// Rounds in each durability mode.
     pub modes: BTreeMap<String, u64>,
+    /// Rounds with TLS and quotas.
+    pub with_tls: u64,
+    /// Rounds with network threads.
+    pub with_threads: u64,
+    /// Acquires that a quota refused.
+    pub beyond_quota: u64,
+    /// Uses of a hot lock that Rust clients served from their cache.
+    pub hot_uses: u64,
     /// Number of times that each fault was injected.
     pub faults: BTreeMap<Fault, u64>,
     /// Operations in the checked histories.
@@ -92,6 +100,10 @@ impl Report {
             sum.starts += usage.starts;
         }
         self.operations += other.operations;
+        self.with_tls += other.with_tls;
+        self.with_threads += other.with_threads;
+        self.beyond_quota += other.beyond_quota;
+        self.hot_uses += other.hot_uses;
         self.calls += other.calls;
         self.grants += other.grants;
         self.probed += other.probed;
@@ -145,6 +157,8 @@ impl fmt::Display for Report {
             self.longest_gap,
             self.longest_convergence
         )?;
+        write!(f, "; {} rounds with TLS, {} with network threads", self.with_tls, self.with_threads)?;
+        write!(f, "; {} refusals by a quota, {} uses of hot locks", self.beyond_quota, self.hot_uses)?;
         for (verdict, count) in &self.porcupine {
             write!(f, "; Porcupine: {count} {verdict}")?;
         }

@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use rsm::Durability;
 use tokio::time::{Instant, sleep};
 
+use super::crowd::{self, Crowd};
 use super::fault::Fault;
 use super::fleet::{Books, Crew, all_are_granted};
 use super::ground::{CLIENTS, Ground};
@@ -47,6 +48,10 @@ pub struct RoundSettings {
     pub witness: Option<bool>,
     /// Durability mode, or `None` for a random one.
     pub durability: Option<Durability>,
+    /// Whether the cluster has TLS, access rules and quotas, or `None` for a random choice.
+    pub tls: Option<bool>,
+    /// Network threads of each member, or `None` for a random number.
+    pub network_threads: Option<u8>,
     /// Faults to inject. Empty for all.
     pub only: Vec<Fault>,
     /// Duration of the random faults.
@@ -57,6 +62,14 @@ pub struct RoundSettings {
     pub verbose: bool,
     /// Directory for the data of failed rounds.
     pub evidence: PathBuf,
+}
+
+/// The first choices of a round.
+struct Setup {
+    size: u64,
+    has_tls: bool,
+    /// Network threads of each member.
+    threads: u8,
 }
 
 /// A failed round.
@@ -75,18 +88,22 @@ pub struct Violation {
 pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Report, Violation> {
     let mut dice = Dice::new(settings.seed);
     let size = settings.members.unwrap_or(*dice.pick(&[1, 3, 3, 3, 5, 5]));
-    let mut scene = match found(settings, ground, size, &mut dice).await {
+    let has_tls = settings.tls.unwrap_or(dice.below(2) == 0);
+    let threads = settings.network_threads.unwrap_or(*dice.pick(&[0, 0, 1, 3]));
+    let mut scene = match found(settings, ground, Setup { size, has_tls, threads }, &mut dice).await {
         Ok(scene) => scene,
         Err(failure) => return Err(Violation { what: failure.to_string(), evidence: PathBuf::new() }),
     };
     let traffic = || ground.network().map(Network::traffic).unwrap_or_default();
     let before = traffic();
-    let outcome = torment(settings, &mut scene).await;
+    let outcome = torment(settings, &mut scene, has_tls || threads > 0).await;
     let after = traffic();
     if let Some(network) = ground.network() {
         network.heal();
     }
     let outcome = outcome.map(|report| Report {
+        with_tls: has_tls.into(),
+        with_threads: (threads > 0).into(),
         passed: after.passed - before.passed,
         dropped: after.dropped - before.dropped,
         duplicated: after.duplicated - before.duplicated,
@@ -96,7 +113,8 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
     outcome.map_err(|failure| {
         let evidence = settings.evidence.join(format!("seed-{}", settings.seed));
         let (mode, disks) = (scene.cluster.durability(), scene.disks.kind);
-        let what = format!("{failure} (seed {}, {size} members, {mode} on {disks})", settings.seed);
+        let network = format!("TLS {has_tls}, {threads} network threads");
+        let what = format!("{failure} (seed {}, {size} members, {mode} on {disks}, {network})", settings.seed);
         if let Err(error) = keep(&evidence, &what, &scene) {
             eprintln!("the data of the failed round cannot be stored in {}: {error}", evidence.display());
         }
@@ -104,11 +122,16 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
     })
 }
 
-async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, size: u64, dice: &mut Dice) -> Checked<Scene<'a>> {
+async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, dice: &mut Dice) -> Checked<Scene<'a>> {
+    let Setup { size, has_tls, threads } = setup;
     let witness = settings.witness.unwrap_or(dice.below(3) == 0) && size >= 3;
     let mut cluster = Cluster::new(&settings.server, ground.places(size, witness)?)?;
     cluster.list(1..=size);
     cluster.set_durability(settings.durability.unwrap_or(draw_mode(dice)))?;
+    cluster.add_flag(&format!("--network-threads={threads}"));
+    if has_tls {
+        cluster.secure_with_quotas(crowd::QUOTA)?;
+    }
     let disks = ground.disks(&cluster, dice)?;
     cluster.pipe_outputs()?;
     let crew = Crew {
@@ -116,7 +139,7 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, size: u64, dice
         endpoints: cluster.endpoints(),
         lease: Duration::from_millis(dice.between(LEASE_MS)),
         locks: dice.between(LOCKS),
-        languages: Some(settings.languages.clone()),
+        languages: settings.languages.clone(),
         books: Books::default(),
     };
     let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
@@ -125,10 +148,6 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, size: u64, dice
     if let Err(failure) = scene.cluster.agree_on_any_view().await {
         drop(scene);
         return Err(Failure::Wrong(format!("{failure}\n{}", last_words())));
-    }
-    for slot in 0..usize::from(CLIENTS) {
-        let client = scene.start_client(slot)?;
-        scene.clients.push(client);
     }
     Ok(scene)
 }
@@ -140,9 +159,14 @@ fn draw_mode(dice: &mut Dice) -> Durability {
     }
 }
 
-async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Report> {
+async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_crowd: bool) -> Checked<Report> {
     let books = scene.crew.books.clone();
-    let probe = Probe::start(scene.crew.endpoints.clone());
+    let crowd = if has_crowd { Some(Crowd::gather(&scene.cluster, books.clone()).await?) } else { None };
+    for slot in 0..usize::from(CLIENTS) {
+        let client = scene.start_client(slot)?;
+        scene.clients.push(client);
+    }
+    let probe = Probe::start(scene.cluster.client());
     let in_namespaces = scene.ground.network().is_some();
     let all = if settings.only.is_empty() { Fault::value_variants() } else { settings.only.as_slice() };
     let among: Vec<Fault> = all.iter().copied().filter(|fault| in_namespaces || !fault.is_of_network()).collect();
@@ -176,6 +200,10 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
     for client in std::mem::take(&mut scene.clients) {
         client.ended().await?;
     }
+    let beyond_quota = match crowd {
+        Some(crowd) => crowd.end().await?,
+        None => 0,
+    };
     let probed = probe.count();
     let longest_gap = probe.end().await;
     scene.cluster.settle(&anywhere).await?;
@@ -195,6 +223,8 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>) -> Checked<Rep
         calls: book.calls.count,
         grants: book.calls.grants,
         probed,
+        beyond_quota,
+        hot_uses: book.hot_uses,
         endured: scene.endured,
         sessions: book.sessions.len() as u64,
         undecided: undecided.into(),

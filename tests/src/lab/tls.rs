@@ -2,13 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use lock_client::{Tls, TlsFiles};
+use lock_client::{Builder, LockClient, Tls, TlsFiles};
 
 use super::cluster::Cluster;
 use super::failure::{Checked, Failure, wrong};
 
-/// Name in the certificate of all clients.
+/// Name in the certificate of ordinary clients.
 const CLIENT: &str = "lab";
+/// Name in the certificate of the clients that have a small quota.
+const CROWD: &str = "crowd";
 const DIR: &str = "certificates";
 
 impl Cluster {
@@ -19,7 +21,7 @@ impl Cluster {
     pub fn secure(&mut self) -> Checked<()> {
         let dir = self.launcher.dir.path().join(DIR);
         let mut command = std::process::Command::new(&self.launcher.program.server);
-        command.arg("certs").arg(&dir).args(["--client", CLIENT]);
+        command.arg("certs").arg(&dir).args(["--client", CLIENT, "--client", CROWD]);
         let output = command.args(self.places().keys().map(|id| format!("--member={id}"))).output()?;
         if !output.status.success() {
             return wrong(format!("no certificates: {}", String::from_utf8_lossy(&output.stderr)));
@@ -31,6 +33,51 @@ impl Cluster {
         }
         self.tls = Some(client_tls(&dir)?);
         Ok(())
+    }
+
+    /// Like [`Cluster::secure`], with quotas. Ordinary clients do not reach theirs. The clients of
+    /// [`Cluster::crowd_client`] share this number of lock entries.
+    pub(crate) fn secure_with_quotas(&mut self, lock_entries: usize) -> Checked<()> {
+        let path = self.launcher.dir.path().join("rules.toml");
+        let rules = format!(
+            r#"[[rule]]
+client = "{CLIENT}"
+may = ["acquire", "list", "members", "promote"]
+quota = {{ sessions = 1000, lock-entries = 10000, marks = 10 }}
+[[rule]]
+client = "{CROWD}"
+may = ["acquire"]
+quota = {{ lock-entries = {lock_entries} }}
+"#
+        );
+        std::fs::write(&path, rules)?;
+        self.add_flag(&format!("--access-rules={}", path.display()));
+        self.secure()
+    }
+
+    /// The certificate of ordinary clients, if the members use TLS.
+    pub(crate) fn tls(&self) -> Option<Tls> {
+        self.tls.clone()
+    }
+
+    /// The settings of an ordinary client.
+    pub(crate) fn client(&self) -> Builder {
+        self.tls().into_iter().fold(LockClient::builder(self.endpoints()), Builder::tls)
+    }
+
+    /// The settings of a client that has the small quota, if there are quotas.
+    pub(crate) fn crowd_client(&self) -> Checked<Builder> {
+        let Some(dir) = self.certificates() else { return Ok(self.client()) };
+        Ok(self.client().tls(Tls::client(files(&dir, CROWD)).map_err(|error| Failure::Wrong(error.to_string()))?))
+    }
+
+    /// Start of a command line that gives a client library its certificate. Empty without TLS.
+    pub(crate) fn tls_entrance(&self) -> Vec<String> {
+        let Some(dir) = self.certificates() else { return Vec::new() };
+        let TlsFiles { certificate, key, authority, .. } = files(&dir, CLIENT);
+        let paths = [("CERT", certificate), ("KEY", key), ("CA", authority)];
+        let variables = paths.map(|(name, path)| format!("LOCK_TLS_{name}={}", path.display()));
+        ["env".to_owned()].into_iter().chain(variables).collect()
     }
 
     /// The directory for [`client_tls`], if the members use TLS.

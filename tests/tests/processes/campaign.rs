@@ -1,5 +1,4 @@
-//! One round of the fault campaign, with a new seed each time. `tests/campaign` runs it
-//! for longer.
+//! One round of the fault campaign, with a fixed seed. `tests/campaign` runs it for longer, with new seeds.
 
 use std::process::Command;
 
@@ -9,8 +8,12 @@ use plumeria_tests::program::expect_success;
 fn under_random_faults_no_lock_is_held_twice_and_no_update_is_lost() {
     let evidence = concat!(env!("CARGO_TARGET_TMPDIR"), "/campaign-failures");
     let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
-    command.args(["--minutes=0.15", "--round-seconds=9", "--server", env!("CARGO_BIN_EXE_lock-server-under-test")]);
+    command.args(["--rounds=1", "--round-seconds=9", "--server", env!("CARGO_BIN_EXE_lock-server-under-test")]);
+    // Handshakes take much CPU time in a build without optimisation.
+    let has_tls = test_size::short_or_long(false, true);
+    command.args(["--seed=1", "--members=3", &format!("--tls={has_tls}"), "--network-threads=2"]);
     let stdout = expect_success(command.args(["--evidence", evidence]));
     assert!(stdout.contains("no violation found"), "{stdout}");
+    assert_eq!(stdout.contains(" 0 refusals by a quota"), !has_tls, "{stdout}");
     assert!(stdout.contains(" permits, ") && !stdout.contains(" 0 permits") && !stdout.contains(" 0 jobs"), "{stdout}");
 }

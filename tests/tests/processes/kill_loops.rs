@@ -9,6 +9,7 @@ fn in_each_durability_mode_replicas_are_killed_and_nothing_acknowledged_is_lost(
     let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
     command.args([
         "kill-loops",
+        "--seed=1",
         "--kills=2",
         "--at-once=1",
         "--evidence",

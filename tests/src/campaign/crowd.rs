@@ -1,0 +1,126 @@
+//! A crowd of clients, each with its own connection and its own lock.
+//!
+//! The crowd fills the main thread of the primary, so that later clients get a network thread. With TLS it
+//! also wants more locks than its quota allows, and must never have more.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lock_client::{AcquireError, Builder, LockClient, LockGuard, Mode};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::fleet::{Books, DEADLINE};
+use crate::lab::{Checked, Cluster, Failure};
+
+/// More clients than the 12 connections that the main thread of a member takes.
+const CLIENTS: usize = 14;
+/// Lock entries of the whole crowd.
+pub(super) const QUOTA: usize = 5;
+/// Time for which a client holds its lock, and then pauses.
+const PAUSE: Duration = Duration::from_millis(400);
+
+/// The running clients.
+pub(super) struct Crowd {
+    shared: Arc<Shared>,
+    tasks: JoinSet<()>,
+}
+
+struct Shared {
+    has_quota: bool,
+    books: Books,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Clients that have had an answer to an acquire.
+    answered: BTreeSet<usize>,
+    guards: BTreeMap<usize, LockGuard>,
+    refusals: u64,
+    is_ending: bool,
+}
+
+impl Crowd {
+    /// Returns when each client has its lock or was refused. None releases before, so the quota is reached.
+    pub(super) async fn gather(cluster: &Cluster, books: Books) -> Checked<Crowd> {
+        let builder = cluster.crowd_client()?.name("crowd").no_cache();
+        let shared = Arc::new(Shared { has_quota: cluster.tls().is_some(), books, state: Mutex::default() });
+        let tasks = (0..CLIENTS).map(|number| Arc::clone(&shared).live(builder.clone(), number)).collect();
+        let deadline = Instant::now() + DEADLINE;
+        while !shared.is_gathered() {
+            if Instant::now() > deadline {
+                return Err(Failure::Wrong(format!("the crowd is not served within {DEADLINE:?}")));
+            }
+            sleep(PAUSE / 10).await;
+        }
+        Ok(Crowd { shared, tasks })
+    }
+
+    /// Closes all sessions. Returns how many acquires the quota has refused.
+    pub(super) async fn end(self) -> Checked<u64> {
+        self.shared.state().is_ending = true;
+        let ended = tokio::time::timeout(DEADLINE, self.tasks.join_all()).await;
+        ended.map_err(|_| Failure::Wrong(format!("the crowd does not finish within {DEADLINE:?}")))?;
+        Ok(self.shared.state().refusals)
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_gathered(&self) -> bool {
+        self.state().answered.len() == CLIENTS
+    }
+
+    /// Opens one session after the other.
+    async fn live(self: Arc<Self>, builder: Builder, number: usize) {
+        while !self.state().is_ending {
+            let Ok(client) = builder.clone().connect().await else {
+                sleep(PAUSE).await;
+                continue;
+            };
+            if let Err(violation) = self.use_session(&client, number).await {
+                self.books.open().violation.get_or_insert(violation);
+            }
+            self.state().guards.remove(&number);
+            // Without a confirmation, the session ends with its lease.
+            drop(client.close().await);
+        }
+    }
+
+    async fn use_session(&self, client: &LockClient, number: usize) -> Result<(), String> {
+        while !self.state().is_ending {
+            match client.acquire(format!("crowd/{}", client.session()), Mode::Exclusive).await {
+                Err(AcquireError::SessionLost) => break,
+                answer => self.note(number, answer)?,
+            }
+            sleep(PAUSE).await;
+            while !self.is_gathered() {
+                sleep(PAUSE).await;
+            }
+            self.state().guards.remove(&number);
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn note(&self, number: usize, answer: Result<LockGuard, AcquireError>) -> Result<(), String> {
+        let mut state = self.state();
+        state.answered.insert(number);
+        match answer {
+            Ok(guard) => drop(state.guards.insert(number, guard)),
+            Err(AcquireError::Limit(_)) if self.has_quota => state.refusals += 1,
+            Err(other) => return Err(format!("an acquire of the crowd was answered '{other}'")),
+        }
+        match state.guards.values().filter(|guard| guard.is_valid()).count() {
+            held if self.has_quota && held > QUOTA => {
+                Err(format!("the crowd has {held} locks with a quota of {QUOTA}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
