@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import http.client
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import time
@@ -41,6 +44,7 @@ class Cluster:
         # Each cluster has a random loopback address, so no other program uses its ports.
         host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
         self.addresses = {member: f"{host}:{9100 + member}" for member in ALL}
+        self.metrics = {member: f"{host}:{9110 + member}" for member in ALL}
         self.folder, self.operator, self.witness = folder, operator, witness
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         # No setting of the user may lead a client to another cluster.
@@ -61,7 +65,7 @@ class Cluster:
         listed = ",".join(f"{n}={it}{'/witness' if n == self.witness else ''}" for n, it in self.addresses.items())
         for member in members:
             command = [version.server, f"--id={member}", f"--cluster={listed}", f"--data-dir={self.data(member)}"]
-            command += ["--allow-volatile", "--log-mib=4"]
+            command += ["--allow-volatile", "--log-mib=4", f"--metrics-listen={self.metrics[member]}"]
             with self.log(member).open("wb") as log:
                 self.processes[member] = subprocess.Popen(command, env={"RUST_LOG": "info"}, stdout=log, stderr=log)
 
@@ -101,6 +105,13 @@ class Cluster:
         states = {(it["applied_op"], it["state_hash"]) for it in status["members"] if it["id"] != self.witness}
         assert len(states) == len(dict(states)), f"members have different states after the same op: {status}"
         return status
+
+    def snapshots(self, member: int) -> int:
+        """The number of snapshots that the member has made durable since its start."""
+        with contextlib.closing(http.client.HTTPConnection(self.metrics[member], timeout=DEADLINE_SECONDS)) as port:
+            port.request("GET", "/metrics")
+            (count,) = re.findall(rb"\nplumeria_snapshots_total (\d+)", port.getresponse().read())
+        return int(count)
 
     def settle(self, ignored: int | None = None) -> None:
         """Waits until each member has ended or has caught up, or until no majority runs."""

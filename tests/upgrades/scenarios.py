@@ -53,7 +53,9 @@ class Upgrade:
         ended = {member: it.returncode for member, it in self.cluster.processes.items() if it.poll() is not None}
         assert ended == dict.fromkeys(refusing, 2), f"members ended with these statuses: {ended}"
         for member in refusing:
-            assert re.search("^lock-server: .*(format|version)", self.cluster.log(member).read_text(), re.MULTILINE)
+            assert re.search(
+                "^lock-server: .*(format|another release)", self.cluster.log(member).read_text(), re.MULTILINE
+            )
 
     def restart(self, member: int, version: Version) -> None:
         self.cluster.stop([member], signal.SIGTERM)
@@ -122,9 +124,12 @@ def rollbacks(old: Version, new: Version, witness: int | None = None) -> None:
         upgrade.holdings.hold(new, "upgraded")
         upgrade.roll_back("all members are upgraded", is_possible=True)
 
+        before = {member: upgrade.cluster.snapshots(member) for member in ALL if member != witness}
         upgrade.holdings.use_features(new, "new")
-        # The last features that turn on at their first use came together with this flag. They leave no marker in the
-        # store of a witness, which executes no ops.
+        # The last features that turn on at their first use came together with this flag. Their marker is a snapshot,
+        # which follows that use. A witness executes no ops and has no such marker.
+        if not old.has("--schedule"):
+            until(lambda: all(upgrade.cluster.snapshots(it) > before[it] for it in before), "a marker on each replica")
         upgrade.roll_back("a new client has run a job", is_possible=old.has("--schedule"), witness_refuses=False)
 
         upgrade.cluster.ask("upgrade", "--yes")
