@@ -290,3 +290,30 @@ def test_django_refuses_atomic_requests_but_not_a_test_case(
         [sys.executable, "-c", DJANGO], cwd=folder, env=variables, check=True
     )
     assert store.balance() == 101
+
+
+@on("postgresql")
+def test_a_session_cannot_route_statements_past_the_fence(store: Sql) -> None:
+    default, other = engine(store), engine(store)
+
+    class Routing(orm.Session):
+        def get_bind(self, mapper: Any = None, **_: Any) -> Any:
+            return other if mapper else default
+
+    session = store.closes(Routing())
+    with (
+        pytest.raises(UnsafeTransaction, match="several binds"),
+        fenced(session, Paused(33)),
+    ):
+        session.get(Account, 7).balance += 1
+    with fenced(session, Paused(33)), session.begin_nested():
+        session.connection()
+    assert session.get(Account, 7).balance == 100
+
+
+@on()
+def test_the_sessions_of_a_connection_are_flushed(store: Sql) -> None:
+    connection = store.closes(engine(store).connect())
+    with orm.Session(connection) as session, fenced(connection, Paused(33)):
+        session.get(Account, 7).balance += 1
+    assert store.balance() == 101

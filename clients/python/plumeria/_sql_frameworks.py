@@ -93,9 +93,11 @@ class Alchemy(Database):
     def driver_connection(self) -> Any:
         return self.core().connection.driver_connection
 
+    def sessions(self) -> list[Any]:
+        return [self.connection] if self.is_session else _sessions_of(self.connection)
+
     def unchanged_sessions(self) -> list[Any]:
-        owner = self.connection
-        sessions = [owner] if self.is_session else _sessions_of(owner)
+        sessions = self.sessions()
         if any(session.dirty or session.deleted for session in sessions):
             raise UnsafeTransaction(_CHANGED_OBJECTS)
         return sessions
@@ -116,13 +118,28 @@ class Alchemy(Database):
         # The rollback after a later refusal would discard the changes.
         sessions = self.unchanged_sessions()
         try:
-            with self.connection.begin() as self.begun:
+            with self.connection.begin() as self.begun, self.one_connection():
                 yield
         except BaseException:
             # After a commit inside the block, no rollback makes the objects expire.
             for session in sessions:
                 session.expire_all()
             raise
+
+    @contextlib.contextmanager
+    def one_connection(self) -> Iterator[None]:
+        """Refuses a second connection, which a session's own `get_bind` can choose."""
+        event, own = importlib.import_module("sqlalchemy.event"), self.core()
+
+        def check(session: object, transaction: object, connection: object) -> None:
+            if connection is not own:
+                raise UnsafeTransaction(_SEVERAL_BINDS)
+
+        with contextlib.ExitStack() as stack:
+            if self.is_session:
+                event.listen(self.connection, "after_begin", check)
+                stack.callback(event.remove, self.connection, "after_begin", check)
+            yield
 
     def before_block(self, passage: Passage) -> None:
         if self.dialect == "postgresql":
@@ -137,8 +154,8 @@ class Alchemy(Database):
     def after_block(self, passage: Passage) -> None:
         if not self.begun.is_active:
             raise UnsafeTransaction(ENDED)
-        if self.is_session:
-            self.connection.flush()
+        for session in self.sessions():
+            session.flush()
         super().after_block(passage)
 
 
