@@ -169,3 +169,18 @@ def test_the_query_of_the_guide_ends_only_a_holder_that_pauses_in_copy(
         later.exception(PATIENCE)
     assert later.result()
     assert store.run("SELECT id FROM accounts", unrelated) == [(7,)]
+
+
+@on("postgresql")
+def test_a_tenants_table_survives_a_race_and_then_needs_no_privilege(
+    store: Sql, roles: list[Any]
+) -> None:
+    ada, bob = roles
+    with ThreadPoolExecutor() as pool, ada.transaction():
+        create_table(ada, schema="Ada")
+        racing = pool.submit(create_table, store.connect(True), schema="Ada")
+        until(lambda: store.run(BLOCKED), "the second worker")
+    racing.result()
+    store.run('GRANT USAGE ON SCHEMA "Ada" TO bob')
+    create_table(bob, schema="Ada")
+    assert store.run(TABLES) == [("Ada",)]

@@ -59,6 +59,12 @@ _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
 # SQLSTATE of PostgreSQL for a statement after a failed one.
 _IN_FAILED_TRANSACTION = "25P02"
+# IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+_IF_ABSENT = f"""DO $$ BEGIN
+    IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
+    {sql.POSTGRESQL_CREATE_IN_SCHEMA};
+EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL;
+END $$"""
 
 ENCLOSED = (
     "a transaction is already open, so the lock could be released before its commit; "
@@ -260,7 +266,7 @@ def create(dialect: Dialect, schema: str | None) -> Steps[None]:
         # Drivers would read other characters, such as % and :, as placeholders.
         if not re.fullmatch(r"[\w-]+", schema):
             raise InvalidArgument(f"schema= takes letters, digits, _ and -: {schema!r}")
-        yield sql.POSTGRESQL_CREATE_IN_SCHEMA.format(schema=f'"{schema}"'), {}
+        yield _IF_ABSENT.format(schema=f'"{schema}"'), {}
     elif dialect == "postgresql":
         yield sql.POSTGRESQL_CREATE, {}
     elif dialect == "sqlite":
