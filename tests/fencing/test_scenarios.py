@@ -83,6 +83,7 @@ def an_enclosing_transaction_is_refused_and_kept(end: str, pair: Pair) -> None:
     try:
         pair.old("enclose", "write 50")
     except Unsupported:
+        assert pair.target.language in ("go", "rust"), "only their types can prevent it"
         return both_continue(pair, 100)
     refusal(pair.old, "begin", match=ENCLOSED)
     pair.old(end)
@@ -108,11 +109,22 @@ def an_inner_end_is_reported(line: str, pair: Pair) -> None:
     both_continue(pair, 100)
 
 
+def can_undo(pair: Pair) -> bool:
+    """Whether the adapter must keep autocommit off after the end of a transaction."""
+    language, adapter, server = pair.target
+    cannot = {("django", "sqlite"), ("sqlalchemy_async", "postgresql")}
+    return (
+        language == "python"
+        and adapter not in ("asyncpg", "psycopg2")
+        and (adapter, server) not in cannot
+    )
+
+
 def a_write_after_an_inner_end_is_undone_or_reported(line: str, pair: Pair) -> None:
     pair.old("begin", "read")
     error = refusal(pair.old, line, "write 1", "end")
     balance = pair.store.balance()
-    assert balance == 100 or "may have been committed" in error
+    assert balance == 100 or not can_undo(pair) and "may have been committed" in error
     both_continue(pair, balance)
 
 
@@ -262,6 +274,11 @@ TABLE: list[tuple[Any, ...]] = [
     *((ALL, an_inner_end_is_reported, end) for end in ENDS),
     *((ALL, a_write_after_an_inner_end_is_undone_or_reported, end) for end in ENDS),
     (ALL, a_second_transaction_does_not_pass_for_the_first),
+    (
+        ("mysql", "mariadb"),
+        a_write_after_an_inner_end_is_undone_or_reported,
+        "sql CREATE TABLE scratch (n INTEGER)",
+    ),
     (ALL, a_savepoint_keeps_the_fence),
     (ALL, ddl_is_fenced_or_reported),
     (ALL, a_swallowed_error_is_no_silent_rollback),
