@@ -17,6 +17,7 @@
 
 -- name: postgresql.create
 -- The advisory lock orders two roles that would each create a table in their own schema. Its key spells "plumeria".
+-- Above READ COMMITTED, the snapshot is older than that lock, so such a race can still create two tables.
 DO $$ DECLARE other TEXT; BEGIN
     IF to_regclass('plumeria_fences') IS NOT NULL THEN RETURN; END IF;
     PERFORM pg_advisory_xact_lock(8100978942446561633);
