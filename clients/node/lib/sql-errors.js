@@ -27,6 +27,7 @@ const MESSAGES = {
     'a statement failed inside the fenced transaction, so nothing was committed; let the error leave the block, or put ' +
     'the statement into a savepoint',
   late: 'the fenced transaction is over; await each statement inside its callback',
+  released: 'the fenced transaction releases its connection itself; remove the call of release',
   asynchronous:
     'the callback must be synchronous with better-sqlite3, because other code would share its transaction; statements ' +
     'after an await have no fence',

@@ -66,7 +66,7 @@ async function transact(db, options, steps) {
   busy.add(connection);
   try {
     const driver = driverOf(connection);
-    const transaction = transactionOf(db, connection, driver);
+    const transaction = transactionOf(db, driver.dialect === 'sqlite' ? connection : expiring(connection, call), driver);
     return await driver.own(() => use({ dialect: driver.dialect, transaction, run: (_, ...rest) => driver.run(...rest) }));
   } finally {
     busy.delete(connection);
@@ -88,43 +88,38 @@ function transactionOf(db, connection, { dialect, run }) {
       // Knex calls its callback even after a failed BEGIN.
       return await db.transaction((/** @type {any} */ tx) => tx.isCompleted() || body(tx), { connection, isolationLevel });
     }
-    const [handle, expire] = expiring(connection);
-    try {
-      if (db.$client) {
-        // Drizzle has no option for the connection of a transaction.
-        if (!db.session?.client) throw new InvalidArgumentError('this version of Drizzle needs an Adapter');
-        const session = Object.create(db.session, { client: { value: handle } });
-        return await session.transaction(body, isolationLevel && { isolationLevel });
-      }
-      const level = isolationLevel ? ` ISOLATION LEVEL ${isolationLevel}` : '';
-      if (level && dialect === 'mysql') await run(`SET TRANSACTION${level}`);
-      await run(dialect === 'mysql' ? 'BEGIN' : `BEGIN${level}`);
-      await body(handle);
-    } finally {
-      expire();
+    if (db.$client) {
+      // Drizzle has no option for the connection of a transaction.
+      if (!db.session?.client) throw new InvalidArgumentError('this version of Drizzle needs an Adapter');
+      const session = Object.create(db.session, { client: { value: connection } });
+      return await session.transaction(body, isolationLevel && { isolationLevel });
     }
+    const level = isolationLevel ? ` ISOLATION LEVEL ${isolationLevel}` : '';
+    if (level && dialect === 'mysql') await run(`SET TRANSACTION${level}`);
+    await run(dialect === 'mysql' ? 'BEGIN' : `BEGIN${level}`);
+    await body(connection);
     return await run('COMMIT');
   };
 }
 
 /**
- * Returns a view of the connection, and a function that ends its use. So a statement that the program has not awaited
- * fails, instead of running without a fence.
+ * Returns a view of the connection that refuses statements once the program's callback has settled. A statement that the
+ * program has not awaited could otherwise follow the check of the mark, or run without a fence after the rollback.
  * @param {any} connection
- * @returns {[unknown, () => void]}
+ * @param {{ isOpen: boolean }} call
  */
-function expiring(connection) {
-  let isOver = false;
-  const view = new Proxy(connection, {
+function expiring(connection, call) {
+  return new Proxy(connection, {
     get(_, key) {
-      if (!connection[key] || (key !== 'query' && key !== 'execute')) return connection[key];
-      return (/** @type {unknown[]} */ ...values) => {
-        if (isOver) throw unsafe('late');
+      if (!connection[key] || (key !== 'query' && key !== 'execute' && key !== 'release')) return connection[key];
+      return (/** @type {any[]} */ ...values) => {
+        if (key === 'release') throw unsafe('released');
+        // Knex and Drizzle end the transaction through this view.
+        if (!call.isOpen && !/^(commit|rollback);?$/i.test(values[0]?.text ?? values[0]?.sql)) throw unsafe('late');
         return connection[key](...values);
       };
     },
   });
-  return [view, () => (isOver = true)];
 }
 
 /** @param {Steps} steps */

@@ -68,6 +68,25 @@ test('a nested call, a concurrent one on one connection, and a late statement ar
   assert.throws(() => leaked.query('SELECT 1'), /await each statement/);
 });
 
+test('a statement that follows the end of the callback is refused, also before the transaction ends', async (t) => {
+  const [lock, before, builder] = [await locks.acquire(t.name), await items(), knex({ client: 'pg', connection: url })];
+  t.after(() => builder.destroy());
+  for (const [method, db] of Object.entries({ execute: drizzle(pool), query: pool, raw: builder })) {
+    for (const fails of [true, false]) {
+      /** @type {Promise<void> | undefined} */
+      let refused;
+      const call = fenced(db, lock, (/** @type {any} */ tx) => {
+        refused = assert.rejects(tx[method]('SELECT 1').then(() => tx[method]('UPDATE orders SET items = 90')));
+        if (fails) throw new Error('thrown');
+      });
+      await (fails ? assert.rejects(call, /thrown/) : call);
+      await refused;
+    }
+  }
+  assert.equal(await items(), before);
+  await assert.rejects(fenced(pool, lock, (tx) => tx.release()), /remove the call/);
+});
+
 test('the token 0 and wrong arguments are refused', async (t) => {
   const lock = await locks.acquire(t.name);
   await assert.rejects(fenced(pool, { ...lock }, nothing), InvalidArgumentError);
