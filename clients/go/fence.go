@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 )
 
 // Dialect is the SQL of a database. A transaction of database/sql does not reveal it.
@@ -19,11 +20,12 @@ const (
 	SQLite
 )
 
-// FenceTable returns the statement of [Database.CreateTable], for a migration.
+// FenceTable returns a plain CREATE TABLE for a migration. Unlike [Database.CreateTable], it does not look
+// for the table in PostgreSQL's other schemas.
 func (d Dialect) FenceTable() string {
 	switch d {
 	case PostgreSQL:
-		return postgresqlCreate
+		return strings.Replace(postgresqlCreateInSchema, "{schema}.", "", 1)
 	case MySQL:
 		return mysqlCreate
 	}

@@ -39,7 +39,8 @@ func (r *Revocation) fencedHold() *hold { return r.hold }
 
 // Fenced runs work in a new transaction that no earlier holder of the lock can follow. It commits if work
 // returns nil, also if work only read. It rolls back after an error or a panic. Do not use values that a
-// failed transaction has read. Only the statements on tx are fenced.
+// failed transaction has read. Only the statements on tx are fenced. For a further lock or permit with
+// database/sql, call its Fence first in work.
 //
 // The error is that of work, of the database, or of [Guard.Fence]. It matches [ErrUnsafeTransaction] if
 // another transaction encloses the call, or if work ends the transaction.
@@ -68,13 +69,17 @@ func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx 
 // this table. In PostgreSQL, it is an error if only a schema outside the search path has the table.
 func (d Database[Tx]) CreateTable(ctx context.Context) error {
 	return d.transact(ctx, "", func(ctx context.Context, _ Tx, tx Transaction) error {
-		if d.Dialect == MySQL {
+		create := d.Dialect.FenceTable()
+		switch d.Dialect {
+		case PostgreSQL:
+			create = postgresqlCreate
+		case MySQL:
 			var found int
 			if err := tx.Query(ctx, mysqlFind, nil, &found); err != nil || found > 0 {
 				return err
 			}
 		}
-		_, err := tx.Exec(ctx, d.Dialect.FenceTable())
+		_, err := tx.Exec(ctx, create)
 		return err
 	})
 }
