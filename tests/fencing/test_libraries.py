@@ -71,6 +71,7 @@ def test_spring_refuses_a_change_of_an_entity_that_was_loaded_earlier(
 
     assert "save them first" in post("mistakes/before")
     assert "load the entity again" in post("mistakes/inside")
+    assert "load the entity again" in post("mistakes/second")
     post("accounts/7/increment")
     assert store.balance() == 101
 

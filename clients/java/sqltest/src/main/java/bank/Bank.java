@@ -61,12 +61,15 @@ class Bank {
         }
     }
 
-    /** Changes an entity that was loaded too early, before the fenced transaction or inside it. */
+    /** Changes an entity that was loaded too early: before a fenced transaction, inside it, or in a second one. */
     @PostMapping("/mistakes/{when}")
     String mistake(@PathVariable String when) throws InterruptedException {
         Account early = entities.find(Account.class, 7);
         early.balance += when.equals("before") ? 1 : 0;
         try (var guard = client.acquire("accounts/7")) {
+            if (when.equals("second")) {
+                fenced.run(guard, () -> {});
+            }
             fenced.run(guard, () -> {
                 early.balance += 1;
                 entities.merge(early);

@@ -77,7 +77,8 @@ public final class Fence {
     /**
      * Runs the work in a new transaction that no earlier holder of the lock can follow. The transaction has the
      * isolation level of the connection. It commits if the work returns, also if the work only read, and otherwise
-     * rolls back. Do not use values that a failed transaction has read.
+     * rolls back. Do not use values that a failed transaction has read. For a further lock or permit, call
+     * {@link #enter} first in the work.
      *
      * @param <T> type of the result
      * @param <E> checked exception of the work

@@ -20,6 +20,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 
 /** Keeps earlier reads out of a fenced transaction. With open-in-view, a persistence context lasts for a request. */
 record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource dataSource) {
+    /** Property of a session with the entities that its earlier fenced transactions have detached. */
+    private static final String DETACHED = "plumeria.detached";
+
     /** An entity, and the state that the database had for it. */
     private record Loaded(Object entity, EntityPersister persister, List<Object> state) {
         boolean isChanged(SessionImplementor session) {
@@ -54,6 +57,10 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
                     detached.add(new Loaded(entry.getKey(), entry.getValue().getPersister(), Arrays.asList(state)));
                 }
             }
+            if (session.getProperties().get(DETACHED) instanceof List<?> earlier) {
+                earlier.forEach(loaded -> detached.add((Loaded) loaded));
+            }
+            session.setProperty(DETACHED, detached);
             session.clear();
         }
         return () -> flush(detached);
