@@ -1,6 +1,10 @@
 // What a client knows of its locks after the program has released or dropped them.
 'use strict';
 
+const { setImmediate } = require('node:timers');
+
+/** @import { Held } from './held.js' */
+
 /**
  * Counts the uses of one grant. It lives as long as one of their `Lock` objects.
  * @typedef {{ token: number, uses: number }} Counter
@@ -17,6 +21,11 @@ class Uses {
   #client;
   #events;
   #caches;
+  /**
+   * The bare guards of this turn of the event loop. Most are released in it, and need no finalizer.
+   * @type {{ lock: Held, key: number }[]}
+   */
+  #recent = [];
   /**
    * The latest grant of each name.
    * @type {Map<string, WeakRef<Counter>>}
@@ -64,10 +73,18 @@ class Uses {
 
   /**
    * Warns if the garbage collector finds this object while its lock is held.
-   * @param {object} lock
+   * @param {Held} lock
    * @param {import('./native.js').Grant} grant
    */
-  expectRelease(lock, { key, name }) {
+  expectRelease(lock, { key }) {
+    if (this.#recent.length === 0) setImmediate(() => this.#recent.splice(0).forEach((guard) => this.#register(guard)));
+    this.#recent.push({ lock, key });
+  }
+
+  /** @param {{ lock: Held, key: number }} guard */
+  #register({ lock, key }) {
+    if (!lock.valid) return;
+    const { name } = lock;
     guards.register(lock, () => {
       if (this.#client.loss(key)) return;
       this.#events.warn(`the lock '${name}' was dropped without a release; it stays held until the client is closed`);
