@@ -37,8 +37,8 @@ func refuseSmallerTokens(ctx context.Context, conn *wire.Conn, session, seen uin
 	wire.Do(ctx, conn, wire.Close(session))
 	conn.Close(errClosed)
 	return &Error{Kind: ErrUnavailable, also: errSmallerTokens, Reason: fmt.Sprintf("%v: its tokens are at %d, but this "+
-		`client has seen %d; restore the cluster with "lock-server restore", or restart this program`,
-		errSmallerTokens, session, seen)}
+		`client has seen %d; restore the cluster with "lock-server restore --token-floor %d", or restart this program`,
+		errSmallerTokens, session, seen, seen)}
 }
 
 // census has the cluster that each address has named in one round over all known addresses. It is nil if

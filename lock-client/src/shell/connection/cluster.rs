@@ -162,7 +162,7 @@ impl Cluster {
         }
         let answer = format!(
             "{DATA_LOST}, because its tokens are at {session} and this client has seen {seen}; \
-             restore the cluster with `lock-server restore`, or restart this program"
+             restore the cluster with `lock-server restore --token-floor {seen}`, or restart this program"
         );
         Err(self
             .endpoints
