@@ -73,7 +73,10 @@ func (o options) with(c *Client, given []Option) options {
 }
 
 // Guard is the use of a lock or of a lock set. Its methods are safe for concurrent use.
-type Guard struct{ *hold }
+type Guard struct {
+	*hold
+	sentinel *sentinel
+}
 
 // Acquire waits for a lock until ctx ends. A cached lock needs no request. Waiters are served in
 // their order, and a wait outlasts a failover or the loss of the session.
@@ -97,7 +100,8 @@ func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (
 // only if ctx was cancelled.
 //
 // While work runs on after the end of its lease, the client does not give the lock back, and calls of Do on other
-// goroutines wait for it. A call that begins after the loss waits for at most a lease. [Client.Acquire] does not wait.
+// goroutines wait for it. A call that begins after the loss waits for at most a lease.
+// [Client.Acquire] passes the lost block: the client releases its grant, and asks for a new one.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
 	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
 	if err != nil {
@@ -205,7 +209,7 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 		}
 		switch h, err := s.take(ctx, wanted, o, flushed, g.mayPass); err {
 		case nil:
-			guard := &Guard{h}
+			guard := &Guard{hold: h}
 			h.handOut(guard)
 			return guard, nil
 		case errBehindLostBlock, errAgainstLostBlock:

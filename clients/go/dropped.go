@@ -3,7 +3,14 @@ package plumeria
 import "runtime"
 
 // handle is the Guard or Permit through which the program can release a hold.
-type handle interface{ warnIfHeld() }
+type handle interface{ keep(*sentinel) }
+
+// sentinel has the finalizer of a handle, because the program may set its own on the handle. Only the handle
+// points to it.
+type sentinel struct{ *hold }
+
+func (g *Guard) keep(own *sentinel)  { g.sentinel = own }
+func (p *Permit) keep(own *sentinel) { p.sentinel = own }
 
 // handOut notes the handle of a hold that the program must release itself. A finalizer would slow down each
 // use of a cached lock, so only a handle that is still held at the next step of the timer gets one.
@@ -18,7 +25,9 @@ func (h *hold) handOut(own handle) {
 func (s *session) watchHandles() {
 	for entry := s.holds.Front(); entry != nil && entry.Value.(*hold).handle != nil; entry = entry.Next() {
 		h := entry.Value.(*hold)
-		runtime.SetFinalizer(h.handle, handle.warnIfHeld)
+		own := &sentinel{h}
+		runtime.SetFinalizer(own, (*sentinel).warnIfHeld)
+		h.handle.keep(own)
 		h.handle = nil
 	}
 }

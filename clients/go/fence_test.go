@@ -14,7 +14,7 @@ func TestAFenceRefusesTheTokenZeroBeforeAnyStatement(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	zero := &Guard{&hold{session: guard.session, name: guard.name}}
+	zero := &Guard{hold: &hold{session: guard.session, name: guard.name}}
 	if err := SQL(nil, SQLite, nil).Fenced(ctx, zero, nil); !errors.Is(err, ErrLost) {
 		t.Fatal(err)
 	}

@@ -268,6 +268,8 @@ func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
 	defer must(client.Acquire(limited(t), name+"/deferred"))(t).Release()
 	released := must(client.Acquire(limited(t), name+"/released"))(t)
 	until(t, "the finalizer", client, func(*session) bool { return released.handle == nil })
+	// This would be fatal if the library had set its finalizer on the same object.
+	runtime.SetFinalizer(released, func(*Guard) {})
 	check(t, released.Release())
 	must(client.Acquire(limited(t), name+"/lock"))(t)
 	must(client.Semaphore(name+"/permit", 1).Acquire(limited(t)))(t)

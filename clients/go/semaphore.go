@@ -41,7 +41,8 @@ func (m Semaphore) WithMaxHold(maxHold time.Duration) Semaphore {
 // A lost permit counts until it is released or its session ends.
 type Permit struct {
 	*hold
-	slot int
+	slot     int
+	sentinel *sentinel
 }
 
 // Slot returns the lowest number, from 0, that no other permit had at the grant. Tokens rise for each
@@ -95,7 +96,7 @@ func (m Semaphore) acquire(ctx context.Context, o options) (*Permit, error) {
 		if s.await(ctx, m.name, &p.wait, func() bool { return p.wasQueued }, p.finish); p.err != nil {
 			return nil, p.err
 		}
-		own := &Permit{p.hold, int(p.slot)}
+		own := &Permit{hold: p.hold, slot: int(p.slot)}
 		own.handOut(own)
 		return own, nil
 	})
