@@ -1,6 +1,6 @@
 //! A client process: a session whose users compete for a few locks and change what these locks
 //! protect. Other users take permits of a semaphore, or run jobs once per period. Every second client
-//! also makes one further lock hot.
+//! also makes further locks hot.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -29,7 +29,9 @@ const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
 /// Periods of the jobs. The longer one outlasts a failover and a restart of all members.
 const PERIODS_MS: [u64; 2] = [300, 5000];
 /// Uses of the hot lock in a row. A lock becomes hot after about 100.
-const HOT_USES: u64 = 200;
+const HOT_USES: u64 = 400;
+/// Locks that can become hot. A client does not cache a lock that others want all the time.
+const HOT_LOCKS: u64 = 8;
 /// Uses after which the user looks whether the client is to finish.
 const HOT_STEP: u64 = 20;
 /// Timeout for finding a primary.
@@ -161,7 +163,11 @@ impl Client {
         while !self.finishing.get() {
             let op = self.ops.replace(self.ops.get() + 1);
             let (used, pause_ms) = match user {
-                User::Locks => (self.use_lock(library, op, dice.below(self.settings.locks), &mut dice).await, (1, 40)),
+                User::Locks => {
+                    // Some of these uses take a hot lock away from its client.
+                    let locks = self.settings.locks + if dice.chance(MILLION / 10) { HOT_LOCKS } else { 0 };
+                    (self.use_lock(library, op, dice.below(locks), &mut dice).await, (1, 40))
+                }
                 User::HotLock => (self.use_hot_lock(library, op, &mut dice).await, (200, 2000)),
                 User::Permits => (use_permit(library, op, &mut dice).await, (1, 100)),
                 User::Jobs => (run_job(library, op, &mut dice).await, (20, 400)),
@@ -174,9 +180,9 @@ impl Client {
         }
     }
 
-    /// The history needs tokens, so it has only the last use. The timed store checks the others.
+    /// The history needs tokens, so it has only the last use. The timed store checks the cached ones.
     async fn use_hot_lock(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
-        let lock = self.settings.locks;
+        let lock = self.settings.locks + dice.below(HOT_LOCKS);
         let add_one = async |guard: &LockGuard| {
             let until = now() + guard.valid_for().as_nanos() as u64;
             let ask = |replace| Ask { op, lock, token: 0, until, store: Store::Timed, replace };

@@ -24,7 +24,7 @@ pub(super) trait Library {
     ) -> Result<Granted<Self::Hold>, Refused>;
 
     /// Runs `count` exclusive blocks in a row that read no token, so that the lock becomes hot. A library in
-    /// this process calls `block` in each, and returns how many of them its cache served.
+    /// this process calls `block` in each one that its cache serves, and returns their number.
     async fn heat(&self, id: u64, name: &str, count: u64, block: impl AsyncFn(&LockGuard)) -> Result<u64, Refused>;
 
     /// `size` is the limit and the weight.
@@ -129,13 +129,14 @@ impl Library for LockClient {
         let mut cached = 0;
         for _ in 0..count {
             let mut acquire = pin!(self.acquire(name, Mode::Exclusive));
-            let at_once = acquire.as_mut().now_or_never();
-            cached += u64::from(at_once.is_some());
-            let guard = match at_once {
-                Some(answer) => answer?,
-                None => acquire.await?,
-            };
-            block(&guard).await;
+            match acquire.as_mut().now_or_never() {
+                Some(answer) => {
+                    block(&answer?).await;
+                    cached += 1;
+                }
+                // The client becomes hot only if its users spend most of their time waiting.
+                None => drop(acquire.await?),
+            }
         }
         Ok(cached)
     }
