@@ -73,7 +73,7 @@ impl MemberWatch {
             slots.filter(|_| status.is_primary || !status.serving).filter_map(|slot| handle.why_outdated(slot.member));
         let lost = handle.lost_commit().map(|entry| {
             format!(
-                "committed entries are lost (up to op {}), so a lock may have had two holders: check the protected \
+                "committed entries are lost (noticed at op {}), so a lock may have had two holders: check the protected \
                  data, then restart this member to clear this report",
                 entry.op
             )

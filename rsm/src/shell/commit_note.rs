@@ -39,11 +39,10 @@ impl CommitNote {
         let Some(cluster) = replica.view().map(|view| view.cluster) else { return };
         let mut known = self.0.lock();
         let noted = known.last.filter(|(of, _)| *of == cluster).map(|(_, entry)| entry).unwrap_or_default();
-        if replica.commit() <= noted {
-            return;
+        if replica.commit() > noted {
+            known.last = Some((cluster, replica.commit()));
         }
-        known.last = Some((cluster, replica.commit()));
-        if replica.has_lost(noted) {
+        if known.lost.is_none() && replica.has_lost(noted) {
             known.lost = Some(noted);
             tracing::error!(
                 entry = %noted,
@@ -86,7 +85,7 @@ fn write(path: PathBuf, commit: Commit) -> io::Result<()> {
 }
 
 impl Handle {
-    /// An entry that this member knew to be committed, and that the cluster's log does not have. This
+    /// The last commit that this member knew when it found that committed entries are lost. This
     /// happens if another member starts from an older copy of its store. A restart clears it.
     pub fn lost_commit(&self) -> Option<Viewstamp> {
         self.shared.inbox.commit_note.0.lock().lost

@@ -110,6 +110,8 @@ pub struct Replica<M> {
     /// Last view of this run that listed this store. If a later view replaces the store, the member
     /// stops.
     listed_in: Option<u64>,
+    /// Whether another member has reported a view that contradicts this member's.
+    has_met_fork: bool,
     contacts: Contacts,
     election: Election,
     pace: Pace,

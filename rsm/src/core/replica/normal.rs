@@ -330,6 +330,11 @@ impl<M: StateMachine> Replica<M> {
         if verified > last {
             return; // Impossible in this view: only this member adds entries.
         }
+        if let Some(previous) = self.log.floor(verified).filter(|previous| *previous != verified) {
+            // The member has executed entries that this log lacks. It stops when it sees the entry in their place.
+            let entries = self.log.next(previous).into_iter().cloned().collect();
+            return self.send(from, Message::Append { view, previous, entries, commit }, out);
+        }
         if verified >= progress.acked {
             progress.refusals = 0;
         }

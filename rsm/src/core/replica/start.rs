@@ -67,6 +67,7 @@ impl<M: StateMachine> Replica<M> {
             may_bootstrap: true,
             paxos: control.config.map(|config| paxos::Node::new(identity.member.0, identity.incarnation.0, config)),
             listed_in: None,
+            has_met_fork: false,
             contacts: Contacts::default(),
             election: Election::new(now),
             pace: Pace::default(),

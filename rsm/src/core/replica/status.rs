@@ -44,9 +44,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether the committed log has passed this entry without containing it. An entry that a snapshot
-    /// covers does not count as lost.
+    /// covers does not count as lost. Also true if the members have decided contradicting views.
     pub(crate) fn has_lost(&self, entry: Viewstamp) -> bool {
-        self.log.commit() >= entry && self.log.base().op <= entry.op && !self.log.contains(entry)
+        self.has_met_fork || (self.log.commit() >= entry && self.log.base().op <= entry.op && !self.log.contains(entry))
     }
 
     fn status_without_view(&self) -> Status {

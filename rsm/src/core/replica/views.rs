@@ -40,11 +40,23 @@ pub(super) const JOINS_NEEDED: u32 = 2;
 /// disk is.
 const PROMOTION_LAG_OPS: u64 = 4096;
 
+/// Whether the two views cannot both have been decided, unless a member has forgotten its votes.
+fn is_fork(own: &View, other: &View) -> bool {
+    match other.number.checked_sub(own.number) {
+        Some(0) => other != own,
+        Some(1) => other.parent != paxos::Decree::hash(own),
+        _ => false,
+    }
+}
+
 impl<M: StateMachine> Replica<M> {
     pub(super) fn on_paxos(&mut self, now: Micros, from: Identity, message: paxos::Message<View>, out: &mut Output) {
         let told = match &message {
             paxos::Message::Decided { value } if !self.is_plausible(from, value) => return,
-            paxos::Message::Decided { value } => Some(value.number),
+            paxos::Message::Decided { value } => {
+                self.has_met_fork |= self.view().is_some_and(|own| is_fork(own, value));
+                Some(value.number)
+            }
             _ => None,
         };
         let Some(node) = &mut self.paxos else {

@@ -63,3 +63,40 @@ fn late_mismatches_do_not_make_the_primary_send_entries_again() {
     let heard = script.heard.take().expect("it was listened for");
     assert!(!heard.iter().any(|(_, _, message)| matches!(message, Message::Append { .. })), "{heard:?}");
 }
+
+/// Members 1 and 2 commit entries. Then 2 starts from an older copy and serves with 3, while 1 is cut off.
+fn after_a_lost_tail(lost_primaries: &[u64]) -> Script {
+    let mut script = Script::serving(3, None);
+    script.commit("a");
+    script.converge();
+    let copy = script.copy_store(2);
+    script.kill(3);
+    for &next in lost_primaries {
+        script.step(3 - next, Input::HandOver { to: Some(MemberId(next)) });
+        script.run_until("the other member serves", |script| script.primary() == Some(next));
+    }
+    (0..5).for_each(|_| script.commit("lost"));
+    script.isolate(1);
+    script.start_from(2, copy);
+    script.start(3);
+    script.run_until("another member serves", |script| script.primary().is_some_and(|id| id != 1));
+    (0..10).for_each(|_| script.commit("b"));
+    script.heal();
+    script
+}
+
+#[test]
+fn a_member_with_lost_entries_stops_even_if_its_acknowledgement_precedes_all_new_entries() {
+    let mut script = after_a_lost_tail(&[]);
+    script.lose(|_, to, message| to == 1 && matches!(message, Message::Append { .. }));
+    script.run(500);
+    script.lose(|_, _, _| false);
+    script.run_until("member 1 stops", |script| script.faults.contains_key(&1));
+    assert!(script.faults[&1].contains("committed entries are lost"));
+}
+
+#[test]
+fn a_lost_tail_with_view_changes_is_reported() {
+    let mut script = after_a_lost_tail(&[2, 1]);
+    script.run_until("a member knows of the loss", |script| script.members.values().any(|member| member.has_met_fork));
+}
