@@ -32,7 +32,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.3"
+    helm.sh/chart: "plumeria-0.1.4"
 spec:
   maxUnavailable: 1
   selector:
@@ -51,7 +51,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.3"
+    helm.sh/chart: "plumeria-0.1.4"
 spec:
   clusterIP: None
   # Members must find each other before they are ready.
@@ -73,7 +73,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.1.3"
+    helm.sh/chart: "plumeria-0.1.4"
 spec:
   serviceName: "plumeria"
   replicas: 3
@@ -91,7 +91,7 @@ spec:
         app.kubernetes.io/instance: "plumeria"
         app.kubernetes.io/part-of: "plumeria"
         app.kubernetes.io/managed-by: "Helm"
-        helm.sh/chart: "plumeria-0.1.3"
+        helm.sh/chart: "plumeria-0.1.4"
     spec:
       # A primary hands over when it is stopped.
       terminationGracePeriodSeconds: 30
@@ -116,7 +116,7 @@ spec:
                   app.kubernetes.io/name: "plumeria"
       containers:
         - name: lock-server
-          image: plumeria:0.1.3
+          image: plumeria:0.1.4
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
