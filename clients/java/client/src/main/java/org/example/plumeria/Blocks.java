@@ -66,13 +66,14 @@ final class Blocks {
             lock.lostBlocks.remove(block);
             clerk.touch(lock);
         }
-        for (LockWaiter waiter : List.copyOf(excluded)) {
-            if (!waiter.meetsLostBlock()) {
-                excluded.remove(waiter);
-                waiter.join();
-            }
-        }
+        List.copyOf(excluded).forEach(this::admitIfAllowed);
         clerk.onProgress();
+    }
+
+    void admitIfAllowed(LockWaiter waiter) {
+        if (!waiter.meetsLostBlock() && excluded.remove(waiter)) {
+            waiter.enqueue();
+        }
     }
 
     /** Whether a lost block has a grant of the current session. */
@@ -82,7 +83,7 @@ final class Blocks {
 
     /** Whether any block, lost or not, depends on the session's renewals. */
     boolean needSession() {
-        return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.isBlock));
+        return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.use != Use.BARE));
     }
 
     void stop() {

@@ -231,7 +231,7 @@ public final class Builder {
                 client.clerk.step(client.clerk::stop);
             }
         });
-        Threads.CALLBACKS.execute(() -> {
+        client.clerk.callbacks.execute(() -> {
             try {
                 client.awaitSession();
                 connected.complete(client);

@@ -12,6 +12,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Queue;
 import java.util.Set;
+import java.util.concurrent.Executor;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.function.Predicate;
@@ -45,6 +46,7 @@ final class Clerk {
     private static final System.Logger LOGGER = System.getLogger("org.example.plumeria");
 
     final Settings settings;
+    final Executor callbacks = Threads.withCurrentLoader(Threads.CALLBACKS);
     private final Mutex mutex = new Mutex();
     /** Completes at the next write, outcome or end of a link or hold. Null if no thread waits for that. */
     private @Nullable Promise<Boolean> progress;
@@ -367,7 +369,7 @@ final class Clerk {
             hold.next.previous = hold.previous;
         }
         hold.previous = hold.next = null;
-        if (isClosing || hold.isBlock) {
+        if (isClosing || hold.use != Use.BARE) {
             onProgress();
         }
     }
@@ -455,7 +457,7 @@ final class Clerk {
         onProgress();
         log(isClosing ? Level.INFO : Level.WARNING, "session " + ended.id + " has ended: " + why, null);
         if (!isClosing) {
-            Threads.CALLBACKS.execute(settings.onSessionLost());
+            callbacks.execute(settings.onSessionLost());
         }
     }
 

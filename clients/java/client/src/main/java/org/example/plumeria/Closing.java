@@ -5,6 +5,8 @@ import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BooleanSupplier;
 import org.example.plumeria.wire.Call;
 
 /** The end of a client (C5). The methods that wait run outside a step. */
@@ -16,16 +18,27 @@ final class Closing {
 
     static void close(Clerk clerk) {
         clerk.hooks.refuseInHook();
+        closeWhen(clerk, 0, () -> true);
+    }
+
+    /** The close begins in the step in which the condition holds. Returns false if it does not within this time. */
+    private static boolean closeWhen(Clerk clerk, long time, BooleanSupplier condition) {
         List<Hold> users = new ArrayList<>();
-        if (!clerk.get(() -> begin(clerk, users))) {
-            clerk.await(Long.MAX_VALUE, () -> clerk.isStopped);
-            return;
+        AtomicBoolean isFirst = new AtomicBoolean();
+        boolean hasBegun = clerk.await(time, () -> {
+            boolean isDue = condition.getAsBoolean();
+            isFirst.set(isDue && begin(clerk, users));
+            return isDue;
+        });
+        if (!isFirst.get()) {
+            return hasBegun && clerk.await(Long.MAX_VALUE, () -> clerk.isStopped);
         }
         try {
             Session session = clerk.session;
             if (session != null) {
                 end(clerk, session, users);
             }
+            return true;
         } finally {
             clerk.getOrClose(() -> {
                 clerk.stop();
@@ -42,15 +55,13 @@ final class Closing {
                 idleLocks(clerk).forEach(LocalLock::giveUp);
             }
         });
-        if (clerk.await(usersWait(clerk), () -> !clerk.blocks.needSession())) {
-            close(clerk);
+        if (closeWhen(clerk, usersWait(clerk), () -> !clerk.blocks.needSession())) {
             return;
         }
         clerk.log(Level.WARNING, "the client stays open until its locks are unlocked or the JVM exits", null);
-        Threads.CALLBACKS.execute(() -> {
-            clerk.await(Long.MAX_VALUE, () -> !clerk.blocks.needSession());
+        clerk.callbacks.execute(() -> {
             try {
-                close(clerk);
+                closeWhen(clerk, Long.MAX_VALUE, () -> !clerk.blocks.needSession());
             } catch (PlumeriaException e) {
                 clerk.log(Level.WARNING, "the client has not closed cleanly", e);
             }
@@ -144,7 +155,7 @@ final class Closing {
         clerk.waiters.forEach(waiter -> waiter.result.fail(clerk.closed(waiter.name)));
         clerk.log(Level.ERROR, "an error has closed the client, and its locks end with the lease", clerk.failure);
         clerk.stop();
-        Threads.CALLBACKS.execute(clerk.settings.onSessionLost());
+        clerk.callbacks.execute(clerk.settings.onSessionLost());
     }
 
     /** Ends the session as if it had expired. */

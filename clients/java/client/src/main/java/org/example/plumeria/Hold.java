@@ -19,8 +19,8 @@ public sealed class Hold permits Guard, Permit {
     long promised;
     /** Whether the hold counts as a user. Then it is in the clerk's list. */
     boolean counts;
-    /** Whether the library knows when the work ends. See {@link Use}. */
-    boolean isBlock;
+
+    Use use = Use.BARE;
     /** The thread that runs the block, if that is known. */
     @Nullable
     Thread runner;
@@ -103,7 +103,7 @@ public sealed class Hold permits Guard, Permit {
         CompletableFuture<Loss> lost = new CompletableFuture<>();
         clerk.step(() -> {
             Promise<Loss> ended = ended();
-            ended.onDone(() -> Threads.CALLBACKS.execute(() -> lost.complete(ended.get())));
+            ended.onDone(() -> clerk.callbacks.execute(() -> lost.complete(ended.get())));
         });
         return lost;
     }
@@ -161,7 +161,7 @@ public sealed class Hold permits Guard, Permit {
     void invalidate(Loss because) {
         if (loss == null) {
             loss = because;
-            if (isBlock
+            if (use != Use.BARE
                     && this instanceof Guard block
                     && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
                 clerk.blocks.onLost(block, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + grace);

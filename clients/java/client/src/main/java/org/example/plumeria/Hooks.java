@@ -15,7 +15,8 @@ final class Hooks {
 
     private final Clerk clerk;
     private final @Nullable RevokeHook hook;
-    private final Executor threads = Threads.pool(AT_ONCE, work -> new HookThread(this, work));
+    private final Executor threads =
+            Threads.withCurrentLoader(Threads.pool(AT_ONCE, work -> new HookThread(this, work)));
 
     volatile @Nullable Throwable lastFailure;
 

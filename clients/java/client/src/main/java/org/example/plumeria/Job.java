@@ -139,7 +139,7 @@ public final class Job {
         CompletableFuture<Turn> result = new CompletableFuture<>();
 
         result.whenComplete((turn, failure) -> wait.cancel(true));
-        Threads.CALLBACKS.execute(() -> {
+        client.clerk.callbacks.execute(() -> {
             wait.run();
             Thread.interrupted(); // The interrupt of a cancel arrives before run returns.
             try {

@@ -216,7 +216,8 @@ final class Keeper {
         regression = null;
         if (opened.id <= seen) {
             String reason = "the cluster has lost data: its tokens are at " + opened.id + ", but this client has seen "
-                    + seen + "; restore the cluster with 'lock-server restore', or restart this program";
+                    + seen + "; restore the cluster with 'lock-server restore --token-floor " + seen
+                    + "', or restart this program";
             regression = reason;
             clerk.log(Level.ERROR, reason, null);
             connection.ask(Call.close(opened.id));

@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -20,6 +21,8 @@ final class LockWaiter extends Waiter<Guard> {
     private final List<LocalLock> locks = new ArrayList<>(1);
     /** Number of the request for the whole set, or 0. */
     long number;
+    /** Whether this block counts as nested in a lost one. */
+    private boolean isNested;
 
     LockWaiter(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold) {
         super(clerk, modes.firstKey(), maxHold);
@@ -39,6 +42,33 @@ final class LockWaiter extends Waiter<Guard> {
 
     @Override
     void join() {
+        List<Guard> lost = new ArrayList<>();
+        modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).lostBlocks));
+        if (lost.isEmpty() || use == Use.TASK) {
+            enqueue();
+            return;
+        }
+        isNested = lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
+        enqueue();
+        // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
+        if (lost.stream().allMatch(block -> block.use == Use.ASYNC_BLOCK)) {
+            clerk.after(clerk.settings.lease().toNanos(), this::assumeNested);
+        }
+    }
+
+    private void assumeNested() {
+        if (!result.isDone() && locks.stream().anyMatch(lock -> !lock.lostBlocks.isEmpty())) {
+            clerk.log(
+                    Level.WARNING,
+                    "'" + name + "' has waited a lease for lost asynchronous work, and goes on beside it",
+                    null);
+            isNested = true;
+            locks.forEach(clerk::touch);
+            clerk.blocks.admitIfAllowed(this);
+        }
+    }
+
+    void enqueue() {
         locks.clear();
         modes.keySet().forEach(wanted -> locks.add(clerk.lock(wanted)));
         for (LocalLock lock : locks) {
@@ -53,10 +83,11 @@ final class LockWaiter extends Waiter<Guard> {
         }
     }
 
-    /** Whether this is a bare acquire, or a block that is certainly nested in a lost one. */
+    /** Whether this is a bare acquire, or a block that counts as nested in a lost one. */
     boolean passesLostBlocks() {
         return use == Use.BARE
-                || (runner != null
+                || isNested
+                || (use == Use.BLOCK
                         && locks.stream()
                                 .flatMap(lock -> lock.lostBlocks.stream())
                                 .anyMatch(block -> block.runner == runner));

@@ -216,7 +216,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             clerk.step(() -> hold.runner = Thread.currentThread());
             CompletableFuture<R> stage = CompletableFuture.completedFuture(hold).thenCompose(work);
             clerk.step(() -> hold.runner = null);
-            stage.whenCompleteAsync(end, Threads.CALLBACKS);
+            stage.whenCompleteAsync(end, clerk.callbacks);
         } catch (Error e) {
             // The work may be running, and nothing would release its lock.
             clerk.failure = e;
@@ -286,7 +286,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
                 waiter.abandon();
             }
         };
-        waiter.result.onDone(() -> Threads.CALLBACKS.execute(deliver));
+        waiter.result.onDone(() -> clerk.callbacks.execute(deliver));
         try {
             waiter.start(timeout);
         } catch (ClosedException e) {
@@ -300,7 +300,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Headroom.require(Headroom.CALL_FRAMES);
         Waiter<T> waiter = waiter();
         waiter.use = use;
-        waiter.runner = use == Use.BLOCK ? Thread.currentThread() : null;
+        waiter.runner = use == Use.BLOCK || use == Use.TASK ? Thread.currentThread() : null;
         return waiter;
     }
 }

@@ -16,8 +16,8 @@ import org.jspecify.annotations.Nullable;
  * longest time ends, by a tenth of that time or of the lease, whichever is shorter.
  */
 public final class TaskLock implements AutoCloseable {
-    /** Shortest refused extension of a mark that is logged. Schedulers repeat the same end with some jitter. */
-    private static final Duration JITTER = Duration.ofSeconds(1);
+    /** Shortest extension of a mark that is stored. Schedulers repeat the same end with some jitter. */
+    private static final Duration JITTER = Duration.ofMillis(100);
 
     private final Guard guard;
     private volatile Instant markedUntil = Instant.EPOCH;
@@ -83,14 +83,13 @@ public final class TaskLock implements AutoCloseable {
         Instant until = start.plus(atLeast);
         try {
             limit(longest);
-            return until.toEpochMilli() <= from.toEpochMilli() || mark(from, until);
+            return atLeast.toMillis() == 0 || until.isBefore(markedUntil.plus(JITTER)) || mark(from, until);
         } catch (LockLostException e) {
             return false;
         } catch (RefusedException e) {
-            if (until.isAfter(from.plus(JITTER))) {
-                guard.clerk.log(
-                        Level.WARNING, "'" + guard.name() + "' can run again at " + from + " instead of " + until, e);
-            }
+
+            guard.clerk.log(
+                    Level.WARNING, "'" + guard.name() + "' can run again at " + from + " instead of " + until, e);
             return true;
         }
     }
@@ -130,9 +129,15 @@ public final class TaskLock implements AutoCloseable {
 
     private boolean isUnmarked(Instant time) throws InterruptedException {
         long ms = time.toEpochMilli();
-        Written answer = guard.ask(Call.setMark(guard.nextWrite(), ms, ms + 1, ms, true));
-        // Only a name without a mark can reach the limit on marks.
-        return answer.limit() != null || guard.checked(answer).takenBy() == null;
+        try {
+            Written answer = guard.ask(Call.setMark(guard.nextWrite(), ms, ms + 1, ms, true));
+            // Only a name without a mark can reach the limit on marks.
+            return answer.limit() != null || guard.checked(answer).takenBy() == null;
+        } catch (RefusedException e) {
+            // This task needs no mark of its own, so a wrong clock must not stop it.
+            guard.clerk.log(Level.WARNING, "'" + guard.name() + "' runs without a check of its mark", e);
+            return true;
+        }
     }
 
     private boolean mark(Instant from, Instant until) throws InterruptedException {

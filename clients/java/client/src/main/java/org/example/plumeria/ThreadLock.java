@@ -17,8 +17,8 @@ import org.jspecify.annotations.Nullable;
  * must still unlock. Until then, this client neither gives the lock back nor lets another thread lock it.
  *
  * <p>If the owner takes the lock again after a loss, {@code lock} throws a {@link LockLostException}, and {@code tryLock}
- * returns {@code false}. A leader's loop does not unlock after that result. So the lost hold then also ends after one
- * lease, or at the thread's next attempt, which acquires the lock anew.
+ * returns {@code false}. The thread's next attempt then acquires the lock anew. A leader's loop does not unlock after
+ * that result, so a hold that began with {@code tryLock} also ends one lease later.
  */
 public final class ThreadLock implements Lock {
     private record Key(Thread thread, String name) {}
@@ -28,7 +28,11 @@ public final class ThreadLock implements Lock {
         final Mode mode;
         int reads;
         int writes;
-        /** Ends the hold after {@code tryLock} has reported its loss. */
+        /** Whether the outermost level came from {@code tryLock}, as in a leader's loop. */
+        boolean beganWithTry;
+        /** Whether {@code tryLock} has reported the loss. */
+        boolean hasFailedTry;
+        /** Ends the hold if both are true. */
         @Nullable
         Timer expiry;
 
@@ -97,7 +101,7 @@ public final class ThreadLock implements Lock {
     @Override
     public void lock() {
         if (!reenters(false)) {
-            keep(request.awaitUninterruptibly(null, Use.BLOCK));
+            keep(request.awaitUninterruptibly(null, Use.BLOCK), false);
         }
     }
 
@@ -105,14 +109,14 @@ public final class ThreadLock implements Lock {
     public void lockInterruptibly() throws InterruptedException {
         checkInterrupt();
         if (!reenters(false)) {
-            keep(request.await(null, Use.BLOCK));
+            keep(request.await(null, Use.BLOCK), false);
         }
     }
 
     @Override
     public boolean tryLock() {
         try {
-            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Use.BLOCK));
+            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Use.BLOCK), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }
@@ -123,7 +127,7 @@ public final class ThreadLock implements Lock {
         Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
         checkInterrupt();
         try {
-            return reenters(true) || keep(request.await(timeout, Use.BLOCK));
+            return reenters(true) || keep(request.await(timeout, Use.BLOCK), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }
@@ -168,13 +172,14 @@ public final class ThreadLock implements Lock {
         }
         // The matching unlock must not overflow the stack.
         Headroom.require(Headroom.CALL_FRAMES);
-        if (owned.expiry != null) {
+        if (owned.hasFailedTry) {
             forget(owned);
             owned.guard.release(false);
             return false;
         }
         if (!owned.guard.isValid()) {
-            if (isTry) {
+            owned.hasFailedTry = isTry;
+            if (isTry && owned.beganWithTry) {
                 Key key = key();
                 owned.expiry = Timer.after(request.clerk.settings.lease().toNanos(), () -> {
                     owners.remove(key, owned);
@@ -191,9 +196,10 @@ public final class ThreadLock implements Lock {
         return true;
     }
 
-    private boolean keep(Guard guard) {
+    private boolean keep(Guard guard, boolean isTry) {
         try {
             Owned owned = new Owned(guard, mode);
+            owned.beganWithTry = isTry;
             owned.add(mode, 1);
             owners.put(key(), owned);
             return true;

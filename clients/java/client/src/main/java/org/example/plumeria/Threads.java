@@ -40,6 +40,20 @@ final class Threads {
         return thread;
     }
 
+    /** Runs tasks with the context class loader of this call, through which frameworks find the program's classes. */
+    static Executor withCurrentLoader(Executor pool) {
+        ClassLoader loader = Thread.currentThread().getContextClassLoader();
+        return task -> pool.execute(() -> {
+            ClassLoader before = Thread.currentThread().getContextClassLoader();
+            Thread.currentThread().setContextClassLoader(loader);
+            try {
+                task.run();
+            } finally {
+                Thread.currentThread().setContextClassLoader(before);
+            }
+        });
+    }
+
     static ThreadFactory named(String job) {
         return work -> new Thread(null, work, "plumeria-" + job, 0, false);
     }

@@ -8,6 +8,6 @@ enum Use {
     BLOCK,
     /** A block on any thread. */
     ASYNC_BLOCK,
-    /** A block on any thread, whose try does not wait for another client to give the lock back. */
+    /** A block that is never nested. Its try does not wait for another client to give the lock back. */
     TASK
 }

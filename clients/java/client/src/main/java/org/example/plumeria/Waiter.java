@@ -19,7 +19,7 @@ abstract class Waiter<T extends Hold> {
     final Promise<T> result = new Promise<>();
 
     Use use = Use.BARE;
-    /** The thread of a {@link Use#BLOCK}. */
+    /** The thread that will run the block, if that is known. */
     @Nullable
     Thread runner;
 
@@ -110,7 +110,7 @@ abstract class Waiter<T extends Hold> {
     }
 
     void grant(T hold) {
-        hold.isBlock = use != Use.BARE;
+        hold.use = use;
         hold.runner = runner;
         clerk.add(hold);
         if (maxHold != null) {

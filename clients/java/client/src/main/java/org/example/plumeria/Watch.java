@@ -119,7 +119,7 @@ public final class Watch implements AutoCloseable {
                 close();
             }
         });
-        Threads.CALLBACKS.execute(() -> {
+        clerk.callbacks.execute(() -> {
             try {
                 event.complete(next());
             } catch (InterruptedException | RuntimeException | Error e) {

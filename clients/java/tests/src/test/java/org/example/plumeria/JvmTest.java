@@ -1,13 +1,18 @@
 package org.example.plumeria;
 
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
 import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.spi.ToolProvider;
 import org.example.plumeria.junit.PlumeriaCluster;
@@ -19,6 +24,26 @@ import org.junit.jupiter.api.io.TempDir;
 class JvmTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    @Test
+    void callbacksAndHooksHaveTheClassLoaderOfTheThreadThatMadeTheClient() throws Exception {
+        CompletableFuture<ClassLoader> ofHook = new CompletableFuture<>();
+        Builder builder = cluster.builder()
+                .cache(false)
+                .onRevoke(lock -> ofHook.complete(Thread.currentThread().getContextClassLoader()));
+        try (URLClassLoader loader = new URLClassLoader(new URL[0]);
+                Plumeria client = get(inThread(() -> {
+                    Thread.currentThread().setContextClassLoader(loader);
+                    return builder.build();
+                }))) {
+            assertEquals(
+                    loader,
+                    get(client.request("loader")
+                            .useAsync(guard -> CompletableFuture.completedFuture(
+                                    Thread.currentThread().getContextClassLoader()))));
+            assertEquals(loader, get(ofHook));
+        }
+    }
 
     @Test
     void aModuleCompilesWithOnlyTheLibrary(@TempDir Path dir) throws Exception {

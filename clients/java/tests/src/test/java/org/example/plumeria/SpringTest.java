@@ -115,11 +115,12 @@ class SpringTest {
                     .orElseThrow()
                     .unlock();
 
-            LockConfiguration hanging = new LockConfiguration(now, "hanging", Duration.ofSeconds(1), Duration.ZERO);
+            LockConfiguration hanging = new LockConfiguration(now, "hanging", Duration.ofHours(1), Duration.ZERO);
             SimpleLock first = provider.lock(hanging).orElseThrow();
             assertEquals(Optional.empty(), provider.lock(hanging));
+            SimpleLock brief = first.extend(Duration.ofMillis(1), Duration.ZERO).orElseThrow();
             application.getBean(Plumeria.class).acquire("hanging", DEADLINE).close();
-            first.unlock();
+            brief.unlock();
         }
     }
 

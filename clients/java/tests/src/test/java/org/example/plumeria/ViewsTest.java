@@ -12,6 +12,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
@@ -101,6 +102,34 @@ class ViewsTest {
     }
 
     @Test
+    void lostWorkCanAcquireAgainAndAFailedTryDoesNotEndAnOuterLock() throws Exception {
+        try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(4)).connect()) {
+            ThreadLock outer = client.lock("outer");
+            outer.lockInterruptibly();
+            LockRequest request = client.request("again");
+            CompletableFuture<Long> first = new CompletableFuture<>();
+            CompletableFuture<Long> second = new CompletableFuture<>();
+            CompletableFuture<Boolean> lost = new CompletableFuture<>();
+            Future<Boolean> work = request.useAsync(guard -> {
+                CompletableFuture<Boolean> rest = lost.thenCompose(unused ->
+                        request.useAsync(inner -> CompletableFuture.completedFuture(second.complete(inner.token()))));
+                first.complete(guard.token());
+                return rest;
+            });
+            get(first);
+            cluster.loseLocks(client);
+            assertFalse(outer.tryLock());
+            lost.complete(true);
+            // This takes a lease, after which a leader's hold would have ended.
+            assertTrue(get(second) > get(first));
+            assertThrows(ExecutionException.class, () -> get(work));
+            assertFalse(get(inThread(() -> outer.tryLock())));
+            get(client.request("outer").useAsync(guard -> CompletableFuture.completedFuture(1)));
+            assertThrows(LockLostException.class, outer::unlock);
+        }
+    }
+
+    @Test
     void aLeaderThatStopsAfterAFailedTryExcludesOthersOnlyForALease() throws Exception {
         try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(2)).connect()) {
             ThreadLock lock = client.lock("leader");
@@ -109,9 +138,9 @@ class ViewsTest {
             long began = System.nanoTime();
             assertFalse(lock.tryLock());
             CompletableFuture<Long> entered = new CompletableFuture<>();
-            get(client.request("leader")
+            get(get(inThread(() -> client.request("leader")
                     .useAsync(guard -> CompletableFuture.completedFuture(entered.complete(System.nanoTime())))
-                    .exceptionally(loss -> false));
+                    .exceptionally(loss -> false))));
             assertTrue(get(entered) - began >= 2 * Clerk.SECOND);
             assertFalse(lock.isHeldByCurrentThread());
         }
