@@ -88,10 +88,15 @@ func (d Database[Tx]) CreateTable(ctx context.Context) error {
 func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 	if d.Dialect != PostgreSQL {
 		return invalid("only PostgreSQL has schemas; call CreateTable")
+	} else if strings.ContainsAny(schema, `"'\$`) {
+		return invalid("the name of a schema must not contain a quote, a backslash or $")
 	}
-	quoted := `"` + strings.ReplaceAll(schema, `"`, `""`) + `"`
+	// IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+	const create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; " +
+		postgresqlCreateInSchema +
+		"; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$"
 	return d.transact(ctx, "", func(ctx context.Context, _ Tx, tx Transaction) error {
-		_, err := tx.Exec(ctx, strings.Replace(postgresqlCreateInSchema, "{schema}", quoted, 1))
+		_, err := tx.Exec(ctx, strings.ReplaceAll(create, "{schema}", `"`+schema+`"`))
 		return err
 	})
 }

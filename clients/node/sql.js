@@ -14,6 +14,10 @@ const { transact } = require('./lib/sql-transaction.js');
 /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
 const LOCK_SLOT = -1;
 const LEVELS = ['read uncommitted', 'read committed', 'repeatable read', 'serializable'];
+/** IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers. */
+const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
+  ${SQL.postgresql.createInSchema};
+  EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$`;
 
 /** @type {typeof import('./sql.js').fenced} */
 const fenced = async (db, held, work, options = {}) => {
@@ -44,7 +48,8 @@ const createTable = async (db, options = {}) => {
   await transact(db, {}, function* ({ dialect, run }) {
     if (schema !== undefined) {
       if (dialect !== 'postgresql') throw new InvalidArgumentError('only PostgreSQL has schemas');
-      yield run(SQL.postgresql.createInSchema.replace('{schema}', () => `"${schema.replaceAll('"', '""')}"`));
+      if (/["'\\$]/.test(schema)) throw new InvalidArgumentError('the name of a schema must not contain a quote, a backslash or $');
+      yield run(CREATE_IF_ABSENT.replaceAll('{schema}', `"${schema}"`));
     } else if (dialect !== 'mysql' || Number((yield run(SQL.mysql.find))[0].found) === 0) {
       yield run(SQL[dialect].create);
     }

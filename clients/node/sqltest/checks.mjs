@@ -138,6 +138,7 @@ test('better-sqlite3 refuses an asynchronous callback', { skip: !process.argv.in
 test('a second table needs the name of its schema', async () => {
   await pool.query('CREATE SCHEMA other; ALTER TABLE plumeria_fences SET SCHEMA other');
   await assert.rejects(createTable(pool), /search_path/);
-  await createTable(pool, { schema: 'public' });
+  await assert.rejects(createTable(pool, { schema: '$$' }), InvalidArgumentError);
+  await Promise.all([1, 2, 3].map(() => createTable(pool, { schema: 'public' })));
   await createTable(pool);
 });

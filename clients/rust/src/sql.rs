@@ -94,10 +94,19 @@ pub async fn create_table(pool: &PgPool) -> Result<(), sqlx::Error> {
 /// Creates a further table for a tenant that has its own schema and data.
 ///
 /// # Errors
-/// The database fails.
+/// The database fails, or the name contains a quote, a backslash or `$`.
 pub async fn create_table_in(pool: &PgPool, schema: &str) -> Result<(), sqlx::Error> {
-    let quoted = format!("\"{}\"", schema.replace('"', "\"\""));
-    pool.execute(AssertSqlSafe(CREATE_IN_SCHEMA.replace("{schema}", &quoted))).await.map(drop)
+    if schema.contains(['"', '\'', '\\', '$']) {
+        let message = "the name of a schema must not contain a quote, a backslash or $";
+        return Err(sqlx::Error::InvalidArgument(message.to_owned()));
+    }
+    // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+    let create = format!(
+        "DO $$ BEGIN IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
+        {CREATE_IN_SCHEMA};
+        EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$"
+    );
+    pool.execute(AssertSqlSafe(create.replace("{schema}", &format!("\"{schema}\"")))).await.map(drop)
 }
 
 /// A [`Guard`], a [`GuardSet`], or the [`Revocation`] that a revoke hook gets.

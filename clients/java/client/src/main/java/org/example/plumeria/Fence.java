@@ -240,8 +240,14 @@ public final class Fence {
         FenceConnection db = new FenceConnection(connection);
         if (db.dialect != Dialect.POSTGRESQL) {
             throw new IllegalArgumentException("only PostgreSQL has schemas");
+        } else if (!schema.matches("[^\"'\\\\$]*")) {
+            throw new IllegalArgumentException("the name of a schema must not contain a quote, a backslash or $");
         }
-        db.execute(FenceSql.POSTGRESQL_CREATE_IN_SCHEMA.replace("{schema}", '"' + schema.replace("\"", "\"\"") + '"'));
+        // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+        String create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; "
+                + FenceSql.POSTGRESQL_CREATE_IN_SCHEMA
+                + "; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$";
+        db.execute(create.replace("{schema}", '"' + schema + '"'));
     }
 
     /**
