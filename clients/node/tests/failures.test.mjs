@@ -16,11 +16,17 @@ async function checkNothingIsLeft(client, name) {
   await client.semaphore(name, 1).request({ timeout: PATIENCE }, () => {});
 }
 
-test('ten thousand errors leave no lock and a working client', async ({ open, other, name }) => {
+/**
+ * Throws 5,000 errors into waits and callbacks.
+ * @param {import('./support.mjs').Context} context
+ * @param {boolean} hasHook
+ */
+async function checkErrors({ open, other, name }, hasHook) {
   let [state, thrown, hooks] = [1, 0, 0];
   const below = (/** @type {number} */ limit) => (state = (state * 48_271) % 2_147_483_647) % limit;
   // The client pauses after a failed hook, so only some calls fail.
-  const locks = await open({ onRevoke: () => hooks++ % 50 === 0 && new ArrayBuffer(2 ** 52) });
+  const onRevoke = () => hooks++ % 50 === 0 && new ArrayBuffer(2 ** 52);
+  const locks = await open(hasHook ? { onRevoke } : {});
   const witness = await locks.acquire(`${name}/witness`);
   const fault = new RangeError('thrown');
   const fail = () => {
@@ -39,7 +45,7 @@ test('ten thousand errors leave no lock and a working client', async ({ open, ot
     () => locks.runOnce(name, { ...ONCE, retry: true }, work),
   ];
   const task = async () => {
-    while (thrown < 10_000) {
+    while (thrown < 5000) {
       const controller = new AbortController();
       const { signal } = controller;
       const use = rare[below(300)]?.(signal) ?? locks.request(name, { signal }, work);
@@ -51,7 +57,10 @@ test('ten thousand errors leave no lock and a working client', async ({ open, ot
   assert(witness.valid && !seen.some((held) => held.valid));
   await checkNothingIsLeft(other, name);
   await checkNothingIsLeft(locks, name);
-});
+}
+
+test('errors leave no lock and a working client', (context) => checkErrors(context, false));
+test('errors leave no lock and a working client with a hook', (context) => checkErrors(context, true));
 
 test('a stack overflow at any depth leaves no lock, and lets the process end', async ({ program }) => {
   const lines = await program(`

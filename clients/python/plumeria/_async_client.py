@@ -7,7 +7,13 @@ import datetime
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
-from plumeria._async_locks import AsyncLock, AsyncLockSet, current_task, finish
+from plumeria._async_locks import (
+    AsyncLock,
+    AsyncLockSet,
+    current_task,
+    finish,
+    task_of_block,
+)
 from plumeria._functions import has_run
 from plumeria._hooks import HookTask
 from plumeria._once import AsyncRun, OnceResult, periods_of
@@ -96,7 +102,7 @@ class AsyncClient(BaseClient):
         lock, run = self.lock(name, cache=False, max_hold=max_hold), AsyncRun()
         self._session.prepare(takes_lock=True)
         try:
-            turn = lock._begin_once(run, periods, retry, current_task())
+            turn = lock._begin_once(run, periods, retry, task_of_block())
             status, by = await wait_async(turn)
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))

@@ -7,6 +7,7 @@ import functools
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
@@ -23,6 +24,11 @@ P = ParamSpec("P")
 R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
 H = TypeVar("H", bound=_native.Held)
+
+# This task and its nearest ancestors, if they have entered a block. The native module
+# reads it to find out whether a lost block may be waiting for the caller.
+_block_tasks: ContextVar[tuple[int, ...]] = ContextVar("block_tasks", default=())
+_ANCESTORS_MAX = 16
 
 
 class AsyncHeld(_native.Held):
@@ -45,6 +51,14 @@ def current_task() -> int:
         return id(asyncio.current_task())
     except RuntimeError:
         return 0
+
+
+def task_of_block() -> int:
+    """Like `current_task`, for a task that enters a block."""
+    task, tasks = current_task(), _block_tasks.get()
+    if task not in tasks:
+        _block_tasks.set((*tasks[-_ANCESTORS_MAX:], task))
+    return task
 
 
 def _as_coroutine_function(function: F) -> F:
@@ -157,7 +171,8 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
     _empty = AsyncHeld
 
     async def __aenter__(self) -> AsyncHeld:
-        return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]
+        locks = await self._acquire(self._timeout, task_of_block(), sys._getframe(1))
+        return locks[0]
 
     @property
     def name(self) -> str:
@@ -177,5 +192,5 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
     _empty = AsyncHeld
 
     async def __aenter__(self) -> dict[str, AsyncHeld]:
-        locks = await self._acquire(self._timeout, current_task(), sys._getframe(1))
+        locks = await self._acquire(self._timeout, task_of_block(), sys._getframe(1))
         return {held.name: held for held in locks}

@@ -123,20 +123,28 @@ pub(crate) fn begin_once(
 fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
     let (request, py) = (this.get(), this.py());
     let mut purpose = Purpose::Block;
-    for name in request.names().filter(|name| request.client.get().client.has_lost_block(name)) {
-        let holds: Vec<_> = request.holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
-        let stack = Stack::current(py);
-        for hold in holds.iter().filter(|hold| hold.block.is_some()) {
-            if hold.is_used_by(py, caller, &stack) {
+    for (name, _) in &request.request.locks {
+        // An enclosing block can also lose its lock during this wait.
+        let is_lost = request.client.get().client.has_lost_block(name);
+        let may_enclose = |hold: &&Hold| hold.block.is_some() && (is_lost || hold.caller == caller);
+        let holds: Vec<_> =
+            request.holds().of(name).iter().filter(may_enclose).map(|hold| hold.clone_ref(py)).collect();
+        for hold in &holds {
+            if (is_lost || hold.ends_in_its_frame(py)) && hold.is_used_by(py, caller, &Stack::current(py)) {
                 return Purpose::NestedBlock;
             }
-            // The block is in a suspended generator. The caller may use it, or may have passed it on.
-            if hold.caller == caller {
+            // The block is in a suspended generator or in a parent task, which may be waiting for the caller.
+            if is_lost && (hold.caller == caller || descends_from(py, hold.caller).unwrap_or(false)) {
                 purpose = Purpose::MaybeNestedBlock;
             }
         }
     }
     purpose
+}
+
+/// Whether this task has started the calling one after it had entered a block.
+fn descends_from(py: Python<'_>, task: Caller) -> PyResult<bool> {
+    py.import("plumeria._async_locks")?.getattr("_block_tasks")?.call_method0("get")?.contains(task)
 }
 
 /// Warns if one of the locks has a hold that the program cannot end, because only holds refer to its lock object.

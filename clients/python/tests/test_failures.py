@@ -211,6 +211,27 @@ def test_a_block_passes_a_lost_one_in_a_generator_after_a_lease(
     assert tokens[0] > first
 
 
+def test_a_child_task_passes_a_lost_block_after_a_lease(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    tokens = []
+
+    async def child(client: plumeria.AsyncClient) -> None:
+        async with client.lock(name, timeout=PATIENCE) as held:
+            tokens.append(held.token)
+
+    async def main() -> None:
+        async with plumeria.AsyncClient(lease=3) as client, client.lock(name) as held:
+            tokens.append(held.token)
+            cluster.lose_locks(client)
+            await asyncio.gather(child(client))
+
+    with pytest.raises(plumeria.LockLost):
+        asyncio.run(main())
+    assert tokens[0] < tokens[1]
+    until(lambda: "may be nested" in caplog.text)
+
+
 def test_an_acquire_warns_of_a_dropped_lock_object(
     client: Client, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -8,7 +8,7 @@ use lock_client::{FencingToken, LockClient, LockGuard, LockName, Mode, Permit, P
 
 use super::guard::Guard;
 use super::session::Session;
-use super::{Error, ErrorKind, Held, Purpose, Request, Sessions, Wait};
+use super::{Error, ErrorKind, EventKind, Held, Purpose, Request, Sessions, Wait};
 
 impl Sessions {
     /// Acquires a single lock if it is cached and free. Never waits.
@@ -39,7 +39,10 @@ impl Sessions {
         let attempt = |session: Arc<Session>| async move {
             if purpose == Purpose::MaybeNestedBlock {
                 let admitted = self.after_lost_blocks(&request.locks, wait, started);
-                self.timer()?.within(session.client.lease(), admitted).await.transpose()?;
+                if self.timer()?.within(session.client.lease(), admitted).await.transpose()?.is_none() {
+                    let message = "a block stops waiting for a lost block that still runs, because it may be nested";
+                    self.reporter.report(EventKind::Blocked, request.named(Error::new(ErrorKind::Other, message)));
+                }
             }
             let _passes = (purpose != Purpose::Block).then(|| session.pass(&request.locks));
             loop {

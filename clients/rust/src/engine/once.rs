@@ -39,9 +39,9 @@ impl Sessions {
     /// The caller must not run the job.
     pub async fn run_once(&self, job: &Job, purpose: Purpose) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
+        let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
         let attempt = |session: Arc<Session>| async move {
             let lock = [(job.name.clone(), Mode::Exclusive)];
-            let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
             let _passes = may_pass.then(|| session.pass(&lock));
             if !may_pass && self.after_lost_blocks(&lock, Wait::Try, Instant::now()).await.is_err() {
                 return self.check_not_closed().map(|()| (session, Ok(Once::Active(None))));
@@ -57,7 +57,16 @@ impl Sessions {
         // repetition would report a run that never began.
         let (session, once) = self.call(attempt).await.map_err(|error| error.about(&job.name))?;
         Ok(match once.map_err(|error| Error::from(error).about(&job.name))? {
-            Once::Run(run) => Turn::Run(self.hold(Guard::Run(Box::new(run)), &session, job.max_hold)?),
+            Once::Run(run) => {
+                let held = self.hold(Guard::Run(Box::new(run)), &session, job.max_hold)?;
+                // The period may be marked, so a run that must not begin is an error and not a skip.
+                let is_lost = purpose != Purpose::Guard && !held.keep_for_block(|block| !block.is_lost());
+                if is_lost || (!may_pass && self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_some()) {
+                    self.check_not_closed().map_err(|error| error.about(&job.name))?;
+                    return Err(held.loss());
+                }
+                Turn::Run(held)
+            }
             Once::Done(mark) => Turn::Done(mark),
             Once::Active(holder) => Turn::Active(holder),
         })

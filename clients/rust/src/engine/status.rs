@@ -113,7 +113,9 @@ impl Reporter {
             (*last, kind),
             (Some(EventKind::Closed), _) | (Some(EventKind::Disconnected), EventKind::Disconnected)
         ) {
-            *last = Some(kind);
+            if kind != EventKind::Blocked {
+                *last = Some(kind);
+            }
             (self.0.listener)(Event { kind, message: message.to_string() });
         }
     }
