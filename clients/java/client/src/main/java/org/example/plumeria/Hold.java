@@ -150,6 +150,10 @@ public sealed class Hold permits Guard, Permit {
         return loss;
     }
 
+    boolean isPastGrace() {
+        return clerk.now - deadline >= grace;
+    }
+
     /** Sets or replaces the maximum hold of a valid hold. */
     void limit(long maxHold, long timeToStop) {
         cancelTimer();

@@ -85,6 +85,10 @@ public final class TaskLock implements AutoCloseable {
             limit(longest);
             return atLeast.toMillis() == 0 || until.isBefore(markedUntil.plus(JITTER)) || mark(from, until);
         } catch (LockLostException e) {
+            // The caller learns that the lock has expired, so other nodes must find it free.
+            if (e.loss() == Loss.MAX_HOLD && guard.clerk.get(guard::isPastGrace)) {
+                release(guard);
+            }
             return false;
         } catch (RefusedException e) {
 
