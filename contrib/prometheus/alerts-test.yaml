@@ -454,3 +454,16 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="PlumeriaTokensAhead", job="a"}', value: 1}
+
+  - name: one cluster returns to data with counter tokens, and another is upgraded
+    interval: 1m
+    input_series:
+      - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x9}
+      - {series: 'plumeria_serving{job="b", instance="b1"}', values: 1x9}
+      - {series: 'plumeria_clock_tokens{job="a", instance="a1"}', values: 1 1 0x7}
+      - {series: 'plumeria_clock_tokens{job="b", instance="b1"}', values: 0 0 1x7}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="PlumeriaClockTokensLost", job="a"}', value: 1}

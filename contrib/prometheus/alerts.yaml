@@ -58,6 +58,19 @@ groups:
             Tokens would fall if the cluster lost data. Check the clocks of the members. See "Tokens are ahead of the
             clock" in docs/operate/troubleshooting.md.
 
+      # Only data from before `lockctl upgrade`, or a new cluster, can turn clock tokens off.
+      - alert: PlumeriaClockTokensLost
+        expr: >
+          max by (job) (plumeria_clock_tokens) < max by (job) (max_over_time(plumeria_clock_tokens[1d]))
+          and max by (job) (plumeria_serving) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has gone back to counter tokens."
+          description: >
+            The cluster has lost data, and its tokens have probably fallen. See "Lost data" in docs/operate/backup.md.
+
       - alert: PlumeriaMemberUnreachable
         expr: max by (job) (plumeria_members{standing="unreachable"}) > 0
         for: 30s

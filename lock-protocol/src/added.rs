@@ -45,6 +45,8 @@ pub struct Level {
     pub has_clock_tokens: bool,
     /// Whether [`AddedCall::Upgrade`] would enable a feature.
     pub can_upgrade: bool,
+    /// Why tokens could fall after a loss of data, for people. Only a primary reports it.
+    pub warning: Option<String>,
 }
 
 /// A request or response of a tarpc service, or an added one. The former keeps its bytes.

@@ -91,11 +91,12 @@ impl LockApplication {
     }
 
     /// The features that this member's state has enabled.
-    pub(crate) fn level(&self) -> Level {
+    pub(crate) fn level(&self, majority_time_us: u64) -> Level {
         let mut level = Level::default();
         level.oldest_version = features::first_version_with(self.machine.needed_revision()).into();
         level.has_clock_tokens = self.machine.has_clock_tokens();
         level.can_upgrade = !level.has_clock_tokens && self.creation.wants_clock_tokens();
+        level.warning = self.outlets.pulse.borrow().serving.and_then(|_| self.machine.clock_problem(majority_time_us));
         level
     }
 
@@ -206,6 +207,7 @@ impl Application for LockApplication {
     }
 
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
+        self.machine.clock_problem(start.majority_time_us).inspect(|problem| tracing::warn!("{problem}"));
         let is_new = self.machine.applied() == 0 && start.lowest_revision >= CLOCK_REVISION;
         (self.machine.has_clock_tokens() || (is_new && self.creation.wants_clock_tokens()))
             .then(|| AddedOp::RaiseTokens { floor: start.majority_time_us }.encode())

@@ -15,6 +15,8 @@ pub(crate) struct Level {
     oldest_version: String,
     tokens: &'static str,
     can_upgrade: bool,
+    #[serde(skip)]
+    pub(crate) warning: Option<String>,
 }
 
 impl Level {
@@ -28,7 +30,12 @@ impl Level {
 impl From<lock_client::Level> for Level {
     fn from(level: lock_client::Level) -> Self {
         let tokens = if level.has_clock_tokens { "clock" } else { "counter" };
-        Level { oldest_version: level.oldest_version, tokens, can_upgrade: level.can_upgrade }
+        Level {
+            oldest_version: level.oldest_version,
+            tokens,
+            can_upgrade: level.can_upgrade,
+            warning: level.warning.as_deref().map(one_line),
+        }
     }
 }
 

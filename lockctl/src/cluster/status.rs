@@ -274,6 +274,7 @@ impl Cluster {
     /// same op, and about endpoints that belong to several clusters.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = [self.expiring.clone(), self.strays()].concat();
+        warnings.extend(self.status.level.as_ref().and_then(|level| level.warning.clone()));
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         for status in statuses(&self.reports) {
             hashes.entry(status.applied_op).or_default().insert(&status.state_hash, status.id);
@@ -285,7 +286,10 @@ impl Cluster {
         let clusters: BTreeSet<u128> =
             statuses(&self.reports).map(|status| status.cluster).filter(|id| *id != 0).collect();
         if clusters.len() > 1 {
-            warnings.push(format!("the endpoints belong to {} different clusters", clusters.len()));
+            warnings.push(format!(
+                "the endpoints belong to {} different clusters, which can grant the same lock: stop all but one",
+                clusters.len()
+            ));
         }
         warnings
     }

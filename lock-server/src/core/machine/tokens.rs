@@ -22,6 +22,17 @@ impl Machine {
         self.token_offset.unwrap_or(0)
     }
 
+    /// Why a raise to this time of day would not be above all present tokens.
+    pub(crate) fn clock_problem(&self, time_us: u64) -> Option<String> {
+        let cause = match self.applied.saturating_sub(time_us) / 1_000_000 {
+            _ if !self.has_clock_tokens() => return None,
+            _ if time_us >= FLOOR_END => "the time of day is too late for a token".to_owned(),
+            ..=1 => return None,
+            seconds => format!("tokens are {seconds} s ahead of the clock"),
+        };
+        Some(format!("{cause}, so tokens would fall after a loss of data: check the members' clocks"))
+    }
+
     pub(super) fn on_raise_tokens(&mut self, floor: u64) -> Reply {
         self.enable_teams();
         self.sessions.skips_evicted = true;

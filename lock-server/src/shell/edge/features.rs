@@ -96,7 +96,8 @@ impl Service {
 
     async fn level(&self) -> Result<Level, Refusal> {
         let _turn = self.query_turn().await;
-        let level = self.edge.handle.visit(|application: &mut LockApplication| application.level()).await;
+        let time_us = self.edge.handle.majority_time_us();
+        let level = self.edge.handle.visit(move |application: &mut LockApplication| application.level(time_us)).await;
         level.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
     }
 

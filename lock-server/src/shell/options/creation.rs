@@ -16,7 +16,8 @@ pub(crate) struct Creation {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
     no_bootstrap: Option<bool>,
     /// Fencing tokens of a new cluster, the same for all members. With clock, they have 16 digits and
-    /// keep rising after a loss of data. With counter, they begin at 1 [default: clock] [env:
+    /// keep rising after a loss of data. With counter, they begin at 1 unless the cluster is restored
+    /// [default: clock] [env:
     /// LOCK_SERVER_TOKENS].
     #[arg(long, value_name = "clock|counter")]
     tokens: Option<Tokens>,

@@ -55,6 +55,8 @@ use crate::shell::program::PROGRAM;
 
 /// Fencing tokens stay below this number. Floating-point numbers are exact up to here.
 const TOKENS_END: u64 = 1 << 53;
+/// Greatest difference between the clocks of two hosts that is not reported, µs.
+const CLOCK_SKEW_MAX_US: u64 = 60_000_000;
 /// End of the year 9999, in ms since 1970. RFC 3339 has no later time.
 const TIME_MAX_MS: u64 = 253_402_300_799_000;
 
@@ -157,6 +159,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     Ok(format!(
         "{} is the store of member {}, the only member of the new cluster {} ({cluster}), restored from {at}\n\
          fencing tokens begin above {op}; clients can connect after the member has served for {wait}\n\
+         do not restore on other hosts: each restore creates a cluster of its own, which grants the same locks\n\
          next: start member {} with the same --cluster and --name, and the others with empty data directories\n{others}",
         node.data_dir.display(),
         node.member,
@@ -203,6 +206,11 @@ fn nothing() -> Vec<u8> {
 
 /// Returns the op after which the new cluster begins.
 fn last_op_before(header: &BackupHeader, old_op: u64, token_floor: u64, now_us: u64) -> Result<u64, String> {
+    if token_floor == 0 && now_us.saturating_add(CLOCK_SKEW_MAX_US) < header.taken_us {
+        return Err("the backup was taken after this host's time of day, so fencing tokens could fall; correct this \
+            host's clock, or pass the greatest token that your stores have seen as --token-floor"
+            .into());
+    }
     let op = header.op.max(old_op).max(token_floor).max(now_us);
     // The other half of the range is for the new cluster's ops.
     match op < TOKENS_END / 2 {
@@ -321,6 +329,13 @@ mod tests {
             let line = last_op_before(&header(1), 1, floor, now).expect_err("no room");
             assert!(line.contains("correct this host's clock"), "{line}");
         }
+    }
+
+    #[test]
+    fn a_restore_on_a_host_whose_clock_is_before_the_backup_needs_a_token_floor() {
+        let header = BackupHeader { taken_us: 1 << 50, ..header(1) };
+        assert!(last_op_before(&header, 0, 0, 5).is_err_and(|line| line.contains("--token-floor")));
+        assert_eq!(last_op_before(&header, 0, 9, 5), Ok(9));
     }
 
     #[test]

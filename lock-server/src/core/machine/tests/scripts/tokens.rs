@@ -49,3 +49,12 @@ fn the_bytes_of_a_raise_and_of_its_snapshot_never_change() {
     let snapshot = script.machine.snapshot();
     assert!(snapshot.starts_with(b"PLUMLK\x00\x0a") && snapshot.ends_with(&[0, 0, 0, 0, 0, 0xab, 2]), "{snapshot:?}");
 }
+
+#[test]
+fn a_time_that_cannot_raise_the_tokens_is_a_problem() {
+    let mut script = Script::new();
+    assert_eq!(script.machine.clock_problem(u64::MAX), None);
+    script.raise(NOW_US);
+    let problems = [0, NOW_US - 1000, NOW_US + 5_000_000, 1 << 52].map(|time_us| script.machine.clock_problem(time_us));
+    assert_eq!(problems.map(|problem| problem.is_some()), [true, false, false, true]);
+}
