@@ -112,12 +112,12 @@ def an_inner_end_is_reported(line: str, pair: Pair) -> None:
 def can_undo(pair: Pair) -> bool:
     """Whether the adapter must keep autocommit off after the end of a transaction."""
     language, adapter, server = pair.target
+    if language == "java":
+        return server != "sqlite"
+    if language != "python":
+        return server in ("mysql", "mariadb")
     cannot = {("django", "sqlite"), ("sqlalchemy_async", "postgresql")}
-    return (
-        language == "python"
-        and adapter not in ("asyncpg", "psycopg2")
-        and (adapter, server) not in cannot
-    )
+    return adapter not in ("asyncpg", "psycopg2") and (adapter, server) not in cannot
 
 
 def a_write_after_an_inner_end_is_undone_or_reported(line: str, pair: Pair) -> None:
