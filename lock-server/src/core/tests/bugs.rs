@@ -10,9 +10,9 @@ use crate::mutant::{self, MUTANTS, Mutant};
 /// Returns whether it goes wrong.
 type Scenario = fn() -> bool;
 
-/// The scenario of each known bug.
-fn scenario(mutant: Mutant) -> Scenario {
-    match mutant {
+/// The scenario of each known bug. `None` if only the simulator has a test for it.
+fn scenario(mutant: Mutant) -> Option<Scenario> {
+    let scenario: Scenario = match mutant {
         Mutant::ClockFirst => keep_alive_in_a_pause_is_cut_short,
         Mutant::ElapsedTwice | Mutant::ExpiresEarly => lease_ends_before_its_time,
         Mutant::FormerTerm => time_of_another_primary_counts_twice,
@@ -50,13 +50,26 @@ fn scenario(mutant: Mutant) -> Scenario {
         Mutant::PermitIgnoresWeights => permits::weights_exceed_the_limit,
         Mutant::ForcesPermitAtOnce => permits::forced_permit_passes_on_before_its_holder_knows,
         Mutant::MarkGoesBack => permits::period_has_two_starts,
-    }
+        Mutant::QuotaPerSession
+        | Mutant::QuotaIgnoresSets
+        | Mutant::QuotaLeaks
+        | Mutant::EvictsAtOnce
+        | Mutant::RenewsEvicted
+        | Mutant::EvictedWaits
+        | Mutant::ChoosesEvicted
+        | Mutant::WithdrawalHidesGrant
+        | Mutant::EndsLostRun
+        | Mutant::FailureMarks
+        | Mutant::RaiseLowers
+        | Mutant::RaiseUnbounded => return None,
+    };
+    Some(scenario)
 }
 
 #[test]
 fn each_known_bug_makes_its_scenario_fail() {
     for &(name, mutant) in MUTANTS {
-        let goes_wrong = scenario(mutant);
+        let Some(goes_wrong) = scenario(mutant) else { continue };
         assert!(!goes_wrong(), "{name}: the scenario goes wrong without the bug");
         assert!(mutant::with(mutant, goes_wrong), "{name} is not noticed");
     }
