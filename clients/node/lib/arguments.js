@@ -66,6 +66,18 @@ function checkOptions(options, rules) {
 }
 
 /**
+ * Checks a function that is to run under a lock or permit.
+ * @param {string} what
+ * @param {unknown} work
+ */
+function checkWork(what, work) {
+  check(what, work, RULES.callback);
+  if (types.isGeneratorFunction(work)) {
+    process.emitWarning(`${what} is a generator function, so its body runs without the lock; call acquire inside it`, 'PlumeriaWarning');
+  }
+}
+
+/**
  * Reads `callback` or `options, callback`.
  * @template {object} O
  * @template {Function} C
@@ -74,7 +86,7 @@ function checkOptions(options, rules) {
  */
 function optionsAndCallback(rest) {
   const [options, callback] = rest.length === 1 ? [undefined, rest[0]] : rest;
-  check('the callback', callback, RULES.callback);
+  checkWork('the callback', callback);
   return [options ?? {}, callback];
 }
 
@@ -97,4 +109,4 @@ function timeoutOf({ ifAvailable, timeout, signal }) {
   return ifAvailable ? 0 : timeout;
 }
 
-module.exports = { RULES, check, checkOptions, notSupported, optionsAndCallback, timeoutOf };
+module.exports = { RULES, check, checkOptions, checkWork, notSupported, optionsAndCallback, timeoutOf };

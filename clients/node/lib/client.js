@@ -3,7 +3,7 @@
 
 const { basename } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
-const { RULES, check, checkOptions, notSupported, optionsAndCallback, timeoutOf } = require('./arguments.js');
+const { RULES, check, checkOptions, checkWork, notSupported, optionsAndCallback, timeoutOf } = require('./arguments.js');
 const { Callbacks } = require('./callbacks.js');
 const { InvalidArgumentError, PlumeriaError, typed } = require('./errors.js');
 const { SessionEvents } = require('./events.js');
@@ -213,7 +213,7 @@ class Client {
     checkOptions(options, ONCE);
     const { retry = false, maxHold } = options;
     const schedule = scheduleOf(options);
-    check('the job', job, CALLBACK);
+    checkWork('the job', job);
     this.#hook?.refuseInside();
     const purpose = this.#client.hasLostBlock(name) ? await this.#purposeBeside([name]) : BLOCK;
     const turn = await wait(() => this.#client.runOnce(name, schedule, retry, maxHold, purpose));

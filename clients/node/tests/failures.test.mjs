@@ -130,3 +130,14 @@ test('a dropped lock causes a warning, and a released one does not', async ({ na
   defer(() => program.process.kill('SIGKILL'));
   assert.match((await program.finish()).join('\n'), /^.*kept' was dropped.*$/);
 });
+
+test('a generator function as a callback causes a warning', async ({ program }) => {
+  const lines = await program(`
+    process.removeAllListeners('warning').on('warning', ({ message }) => message.includes('generator') && console.log(message.split(' is ')[0]));
+    const locks = await connect();
+    await locks.request(NAME, async () => {});
+    await locks.request(NAME, async function* () {});
+    await locks.runOnce(NAME, { period: 3_600_000 }, function* () {});
+  `).finish();
+  assert.deepEqual(lines, ['the callback', 'the job']);
+});
