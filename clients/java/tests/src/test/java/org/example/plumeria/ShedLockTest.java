@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.time.Instant;
@@ -17,6 +18,7 @@ import net.javacrumbs.shedlock.core.LockExtender;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.LockingTaskExecutor;
 import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.LockException;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.example.plumeria.spring.PlumeriaLockProvider;
 import org.junit.jupiter.api.Test;
@@ -89,5 +91,14 @@ class ShedLockTest {
             lock.unlock();
             other.acquire("resumed", DEADLINE).close();
         }
+    }
+
+    @Test
+    void anInterruptIsALockExceptionWithAMessageAsShedLock6Requires(Plumeria client) {
+        LockProvider provider = new PlumeriaLockProvider(client, "");
+        Thread.currentThread().interrupt();
+        LockException failure = assertThrows(LockException.class, () -> provider.lock(task("interrupted", HOUR, HOUR)));
+        assertTrue(Thread.interrupted());
+        assertEquals("the thread was interrupted", failure.getMessage());
     }
 }

@@ -71,7 +71,8 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
 
     private static LockException interrupted(InterruptedException cause) {
         Thread.currentThread().interrupt();
-        return new LockException(cause);
+        // ShedLock 6 has no constructor without a message.
+        return new LockException("the thread was interrupted", cause);
     }
 
     /** A handle stays usable after a failed extension, because ShedLock unlocks it when the task ends. */
