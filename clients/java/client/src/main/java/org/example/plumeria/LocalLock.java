@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -316,6 +317,12 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 held.cachedAs = caching;
                 return;
             }
+        }
+        if (isUnderLostBlock()) {
+            clerk.log(
+                    Level.WARNING,
+                    "'" + name + "' goes back under a lost block, because this client acquires it again",
+                    null);
         }
         held.isSpent = true;
         if (caching == null || !clerk.hooks.start(this, held)) {

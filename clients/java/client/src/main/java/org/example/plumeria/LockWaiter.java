@@ -44,16 +44,42 @@ final class LockWaiter extends Waiter<Guard> {
     void join() {
         List<Guard> lost = new ArrayList<>();
         modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).lostBlocks));
-        if (lost.isEmpty() || use == Use.TASK) {
-            enqueue();
+        isNested = !lost.isEmpty()
+                && use != Use.TASK
+                && lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
+        enqueue();
+        if (blocksCaller) {
+            locks.forEach(this::warnOfOwnBlock);
+        }
+        if (lost.isEmpty() || result.isDone() || use == Use.TASK || passesLostBlocks()) {
             return;
         }
-        isNested = lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
-        enqueue();
         // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
         if (lost.stream().allMatch(block -> block.use == Use.ASYNC_BLOCK)) {
             clerk.after(clerk.settings.lease().toNanos(), this::assumeNested);
         }
+    }
+
+    /** This is no error, because a maximum hold or another thread can end the enclosing use. */
+    private void warnOfOwnBlock(LocalLock lock) {
+        if (!lock.isUsedAgainst(mode(lock))) {
+            return;
+        }
+        Grant held = lock.heldGrant();
+        boolean isOwn = held.mode == Mode.EXCLUSIVE
+                ? isCallersBlock(held.lastUser)
+                : clerk.holds().stream().anyMatch(hold -> isCallersBlock(hold) && hold.locks.contains(lock));
+        if (isOwn) {
+            clerk.log(
+                    Level.WARNING,
+                    "'" + lock.name + "': the thread '" + Thread.currentThread().getName()
+                            + "' waits for its own block without a timeout; only the Lock views are reentrant",
+                    null);
+        }
+    }
+
+    private static boolean isCallersBlock(@Nullable Hold hold) {
+        return hold != null && hold.loss == null && hold.runner == Thread.currentThread();
     }
 
     private void assumeNested() {

@@ -5,6 +5,9 @@ import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ForkJoinTask;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 
@@ -76,7 +79,41 @@ final class Promise<T> {
 
     /** Waits at most for this time in ns, and returns whether the promise is done. */
     boolean await(long time) throws InterruptedException {
+        ForkJoinPool pool = ForkJoinTask.getPool();
+        // A short wait needs no spare thread. A terminating pool can report an interrupt at each attempt.
+        if (pool == null || time <= Clerk.SECOND || pool.isTerminating()) {
+            return awaitLatch(time);
+        }
+        try {
+            ForkJoinPool.managedBlock(new PoolWait(time));
+            return isDone();
+        } catch (RejectedExecutionException e) {
+            return awaitLatch(time);
+        }
+    }
+
+    private boolean awaitLatch(long time) throws InterruptedException {
         return isDone() || done.await(time, TimeUnit.NANOSECONDS);
+    }
+
+    /** Lets a fork-join pool start a spare thread, because the holder of a lock may need that pool to finish. */
+    private final class PoolWait implements ForkJoinPool.ManagedBlocker {
+        private final long time;
+
+        PoolWait(long time) {
+            this.time = time;
+        }
+
+        @Override
+        public boolean block() throws InterruptedException {
+            awaitLatch(time);
+            return true;
+        }
+
+        @Override
+        public boolean isReleasable() {
+            return isDone();
+        }
     }
 
     /** Like {@link #await}, but an interrupt only sets the thread's status. */

@@ -101,6 +101,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * Acquires, runs the work on this thread, and releases. If the hold is lost in an outage, this client neither gives
      * the lock back nor starts other such work under it before the work has ended.
      *
+     * <p>The hold does not cover a future that the work only starts. Use {@link #useAsync(Duration, Function)} for that.
+     *
      * @param <E> the exception of the work
      * @param timeout the longest wait; zero is a try
      * @param work the work
@@ -247,6 +249,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             throw new InterruptedException();
         }
         Waiter<T> waiter = newWaiter(use);
+        waiter.blocksCaller = timeout == null;
         try {
             waiter.start(timeout);
             waiter.result.await(Long.MAX_VALUE);
@@ -260,6 +263,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     /** An interrupt costs the waiter neither its place nor the thread's interrupt status. */
     T awaitUninterruptibly(@Nullable Duration timeout, Use use) {
         Waiter<T> waiter = newWaiter(use);
+        waiter.blocksCaller = timeout == null;
         try {
             waiter.start(timeout);
             waiter.result.awaitUninterruptibly(Long.MAX_VALUE);

@@ -1,7 +1,10 @@
 package org.example.plumeria;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
@@ -18,7 +21,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>If the owner takes the lock again after a loss, {@code lock} throws a {@link LockLostException}, and {@code tryLock}
  * returns {@code false}. The thread's next attempt then acquires the lock anew. A leader's loop does not unlock after
- * that result, so a hold that began with {@code tryLock} also ends one lease later.
+ * that result, so a hold that began with {@code tryLock} also ends one lease later. Either end is logged, and a later
+ * {@code unlock} of that hold throws a {@link LockLostException}.
  */
 public final class ThreadLock implements Lock {
     private record Key(Thread thread, String name) {}
@@ -54,20 +58,26 @@ public final class ThreadLock implements Lock {
         }
     }
 
+    /** Levels that a thread has not unlocked since {@code tryLock} reported their loss. They outlast their hold. */
+    private record LostLevels(long count, Loss loss) {}
+
     /** The locks that threads own through the views of one client. */
     static final class Owners {
         private final Map<Key, Owned> owned = new ConcurrentHashMap<>();
+
+        @SuppressWarnings("ThreadLocalUsage") // An entry must end with its thread or its client.
+        private final ThreadLocal<Map<String, LostLevels>> lost = ThreadLocal.withInitial(HashMap::new);
     }
 
     record Pair(Lock readLock, Lock writeLock) implements ReadWriteLock {}
 
-    private final Map<Key, Owned> owners;
+    private final Owners owners;
     private final String name;
     private final Mode mode;
     private final LockRequest request;
 
     ThreadLock(Owners owners, String name, Mode mode, LockRequest request) {
-        this.owners = owners.owned;
+        this.owners = owners;
         this.name = name;
         this.mode = mode;
         this.request = request;
@@ -142,12 +152,19 @@ public final class ThreadLock implements Lock {
     @Override
     public void unlock() {
         try {
-            Owned owned = own();
+            Owned owned = owned();
+            if (owned == null) {
+                Loss loss = endLostLevel();
+                throw loss == null ? notOwned() : new LockLostException(name, loss, "");
+            }
             if (owned.count(mode) == 0) {
                 throw new IllegalMonitorStateException("'" + name + "': this thread does not own the "
                         + (mode == Mode.SHARED ? "read" : "write") + " lock");
             }
             owned.add(mode, -1);
+            if (owned.hasFailedTry) {
+                endLostLevel();
+            }
             if (owned.reads > 0 || owned.writes > 0) {
                 owned.guard.check();
             } else {
@@ -174,16 +191,25 @@ public final class ThreadLock implements Lock {
         Headroom.require(Headroom.CALL_FRAMES);
         if (owned.hasFailedTry) {
             forget(owned);
-            owned.guard.release(false);
+            endWithoutUnlock(owned);
             return false;
         }
         if (!owned.guard.isValid()) {
             owned.hasFailedTry = isTry;
+            if (isTry) {
+                owners.lost
+                        .get()
+                        .merge(
+                                name,
+                                new LostLevels(
+                                        (long) owned.reads + owned.writes, Objects.requireNonNull(owned.guard.loss)),
+                                (outer, inner) -> new LostLevels(outer.count() + inner.count(), inner.loss()));
+            }
             if (isTry && owned.beganWithTry) {
                 Key key = key();
                 owned.expiry = Timer.after(request.clerk.settings.lease().toNanos(), () -> {
-                    owners.remove(key, owned);
-                    owned.guard.release(false);
+                    owners.owned.remove(key, owned);
+                    endWithoutUnlock(owned);
                 });
             }
             owned.guard.check();
@@ -196,12 +222,29 @@ public final class ThreadLock implements Lock {
         return true;
     }
 
+    private void endWithoutUnlock(Owned owned) {
+        owned.guard.release(false);
+        request.clerk.log(
+                Level.WARNING,
+                "the lost hold of '" + name + "' ends without an unlock, because tryLock has returned false",
+                null);
+    }
+
+    /** Returns null if this thread has no such level. */
+    private @Nullable Loss endLostLevel() {
+        LostLevels levels = owners.lost.get().remove(name);
+        if (levels != null && levels.count() > 1) {
+            owners.lost.get().put(name, new LostLevels(levels.count() - 1, levels.loss()));
+        }
+        return levels == null ? null : levels.loss();
+    }
+
     private boolean keep(Guard guard, boolean isTry) {
         try {
             Owned owned = new Owned(guard, mode);
             owned.beganWithTry = isTry;
             owned.add(mode, 1);
-            owners.put(key(), owned);
+            owners.owned.put(key(), owned);
             return true;
         } catch (Error e) {
             guard.release(false);
@@ -210,7 +253,7 @@ public final class ThreadLock implements Lock {
     }
 
     private void forget(Owned owned) {
-        owners.remove(key());
+        owners.owned.remove(key());
         if (owned.expiry != null) {
             owned.expiry.cancel();
         }
@@ -225,13 +268,17 @@ public final class ThreadLock implements Lock {
     private Owned own() {
         Owned owned = owned();
         if (owned == null) {
-            throw new IllegalMonitorStateException("'" + name + "': this thread does not own the lock");
+            throw notOwned();
         }
         return owned;
     }
 
+    private IllegalMonitorStateException notOwned() {
+        return new IllegalMonitorStateException("'" + name + "': this thread does not own the lock");
+    }
+
     private @Nullable Owned owned() {
-        return owners.get(key());
+        return owners.owned.get(key());
     }
 
     private Key key() {

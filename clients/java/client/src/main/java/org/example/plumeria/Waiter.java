@@ -24,6 +24,8 @@ abstract class Waiter<T extends Hold> {
     Thread runner;
 
     boolean isTry;
+    /** Whether the calling thread waits for the result without a timeout. */
+    boolean blocksCaller;
     /** Position among all waiters of the client. */
     long arrival;
 

@@ -3,6 +3,7 @@ package org.example.plumeria;
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
 import static org.example.plumeria.Support.inThread;
+import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -54,6 +55,22 @@ class ViewsTest {
             }
         } finally {
             small.shutdown();
+        }
+    }
+
+    @Test
+    void aHolderCanUseAForkJoinPoolWhoseThreadsWaitForIt(Plumeria client) throws Exception {
+        ForkJoinPool pool = new ForkJoinPool(2);
+        try (Guard holder = client.acquire("pool")) {
+            CompletableFuture<?>[] tasks = new CompletableFuture<?>[8];
+            for (int task = 0; task < tasks.length; task++) {
+                tasks[task] = CompletableFuture.runAsync(() -> under(client.lock("pool"), () -> {}), pool);
+            }
+            waitUntil(() -> client.clerk.get(client.clerk.waiters::size) >= pool.getParallelism());
+            pool.execute(holder::close);
+            get(CompletableFuture.allOf(tasks));
+        } finally {
+            pool.shutdown();
         }
     }
 
@@ -138,11 +155,12 @@ class ViewsTest {
             long began = System.nanoTime();
             assertFalse(lock.tryLock());
             CompletableFuture<Long> entered = new CompletableFuture<>();
-            get(get(inThread(() -> client.request("leader")
+            get(inThread(() -> get(client.request("leader")
                     .useAsync(guard -> CompletableFuture.completedFuture(entered.complete(System.nanoTime())))
                     .exceptionally(loss -> false))));
             assertTrue(get(entered) - began >= 2 * Clerk.SECOND);
             assertFalse(lock.isHeldByCurrentThread());
+            assertThrows(LockLostException.class, lock::unlock);
         }
     }
 }
