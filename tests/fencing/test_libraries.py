@@ -53,13 +53,15 @@ def test_the_checks_of_the_library_pass(
 
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
-def test_spring_refuses_a_change_of_an_entity_that_was_loaded_earlier(
-    store: stores.Postgresql, cluster: servers.LockCluster
+@pytest.mark.parametrize("open_in_view", [True, False])
+def test_spring_refuses_stale_entities_and_survives_a_broken_connection(
+    store: stores.Postgresql, cluster: servers.LockCluster, open_in_view: bool
 ) -> None:
     try:
         command = [*java.application("spring"), "--plumeria.lease=1h"]
     except servers.Missing as missing:
         pytest.skip(str(missing))
+    command.append(f"--spring.jpa.open-in-view={open_in_view}")
     create_table(store.admin)
     worker = store.closes(Worker(command, store.url, cluster.endpoints))
     servers.until(worker.listens, "the application")
@@ -69,11 +71,18 @@ def test_spring_refuses_a_change_of_an_entity_that_was_loaded_earlier(
         with opener.open(f"http://127.0.0.1:{worker.port}/{path}", b"") as response:
             return str(response.read().decode())
 
-    assert "save them first" in post("mistakes/before")
-    assert "load the entity again" in post("mistakes/inside")
-    assert "load the entity again" in post("mistakes/second")
+    if open_in_view:
+        assert "save them first" in post("mistakes/before")
+        assert "load the entity again" in post("mistakes/inside")
+        assert "load the entity again" in post("mistakes/second")
+    assert "may be stale" in post("mistakes/merge")
     post("accounts/7/increment")
     assert store.balance() == 101
+    assert post("retries/false") == "RecoverableDataAccessException"
+    assert post("retries/true") == "LockLostException"
+    assert store.balance() == 103
+    post("accounts/8")
+    assert store.run("SELECT balance FROM accounts WHERE id = 8") == [(0,)]
 
 
 @pytest.mark.parametrize("language", SAMPLES)

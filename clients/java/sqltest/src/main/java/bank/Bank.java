@@ -2,10 +2,12 @@ package bank;
 
 import jakarta.persistence.EntityManager;
 import java.util.Objects;
+import org.example.plumeria.LockLostException;
 import org.example.plumeria.Plumeria;
 import org.example.plumeria.spring.FencedTransactions;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.dao.RecoverableDataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.web.bind.annotation.PathVariable;
@@ -61,7 +63,37 @@ class Bank {
         }
     }
 
-    /** Changes an entity that was loaded too early: before a fenced transaction, inside it, or in a second one. */
+    /** Merges a new entity and a managed one. */
+    @PostMapping("/accounts/{id}")
+    void open(@PathVariable int id) throws InterruptedException {
+        Account account = new Account();
+        account.id = id;
+        try (var guard = client.acquire("accounts/" + id)) {
+            fenced.run(guard, () -> entities.merge(entities.merge(account)));
+        }
+    }
+
+    /** Loses the connection, and perhaps the lock. Then it tries again, and returns the first error. */
+    @PostMapping("/retries/{losesLock}")
+    String retry(@PathVariable boolean losesLock) throws InterruptedException {
+        var guard = client.acquire("accounts/7");
+        try {
+            fenced.run(guard, () -> {
+                entities.find(Account.class, 7).balance += 1000;
+                if (losesLock) {
+                    guard.close();
+                }
+                jdbc.execute("SELECT pg_terminate_backend(pg_backend_pid())");
+            });
+            return "committed";
+        } catch (LockLostException | RecoverableDataAccessException e) {
+            guard.close();
+            increment(7);
+            return e.getClass().getSimpleName();
+        }
+    }
+
+    /** Merges an entity from before the lock, or changes it before a fenced transaction, in it, or in a second one. */
     @PostMapping("/mistakes/{when}")
     String mistake(@PathVariable String when) throws InterruptedException {
         Account early = entities.find(Account.class, 7);
@@ -71,8 +103,11 @@ class Bank {
                 fenced.run(guard, () -> {});
             }
             fenced.run(guard, () -> {
-                early.balance += 1;
-                entities.merge(early);
+                if (when.equals("merge")) {
+                    entities.merge(early);
+                } else {
+                    early.balance += 1;
+                }
             });
             return "committed";
         } catch (IllegalTransactionStateException e) {

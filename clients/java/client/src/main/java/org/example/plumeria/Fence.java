@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.SQLRecoverableException;
 import java.util.ArrayList;
 import java.util.List;
 import javax.sql.DataSource;
@@ -25,6 +26,10 @@ public final class Fence {
     private static final int TABLE_ACCESS_DENIED = 1142;
     /** Most causes of an exception that are examined. A chain can have a cycle. */
     private static final int CAUSES_MAX = 10;
+    /** SQLSTATE of a broken connection. */
+    private static final String CONNECTION_FAILURE = "08006";
+    /** Longest wait for the test of a connection, in seconds. */
+    private static final int PING_SECONDS = 10;
 
     private static final String ENCLOSED =
             "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: end the other one first, and in SQLite turn auto-commit on";
@@ -202,6 +207,17 @@ public final class Fence {
                 if (cause instanceof SQLException failure && IN_FAILED_TRANSACTION.equals(failure.getSQLState())) {
                     throw new FenceException(hold.name(), ABORTED, e);
                 }
+            }
+            if (!connection.isValid(PING_SECONDS)) {
+                // The work's exception can be a mere consequence: Hibernate's find returns null after an idle timeout.
+                try {
+                    hold.check();
+                } catch (LockLostException lost) {
+                    lost.initCause(e);
+                    throw lost;
+                }
+                throw new SQLRecoverableException(
+                        "the connection broke inside the fenced transaction", CONNECTION_FAILURE, e);
             }
             throw e;
         }

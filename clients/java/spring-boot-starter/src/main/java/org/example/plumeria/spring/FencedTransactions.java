@@ -79,7 +79,8 @@ public final class FencedTransactions {
      * @param hold a guard, a permit, or the argument of a revoke hook
      * @param work the code of the transaction
      * @return the result of the work
-     * @throws IllegalTransactionStateException if a transaction is open, or an entity that was loaded earlier is changed
+     * @throws IllegalTransactionStateException if a transaction is open, or the work merges a detached entity without
+     *     a version, or changes an entity that the call has detached
      * @throws org.example.plumeria.LockLostException if the lock is invalid
      * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence refuses a valid lock
      */
@@ -87,7 +88,19 @@ public final class FencedTransactions {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new IllegalTransactionStateException(ENCLOSED);
         }
-        Runnable flush = jpa == null ? () -> {} : jpa.forgetReads();
+        if (jpa == null) {
+            return transact(hold, work);
+        }
+        Supplier<T> checked = jpa.forgetReads(work);
+        try {
+            return transact(hold, checked);
+        } catch (RuntimeException e) {
+            jpa.disconnect(e);
+            throw e;
+        }
+    }
+
+    private <T extends @Nullable Object> T transact(Hold hold, Supplier<T> work) {
         TransactionStatus status = manager.getTransaction(definition);
         if (!status.isNewTransaction()) {
             // The manager has turned synchronization off. This call only leaves the outer transaction.
@@ -96,7 +109,7 @@ public final class FencedTransactions {
         }
         T result;
         try {
-            result = fence(hold, work, flush);
+            result = fence(hold, work);
         } catch (Throwable e) {
             try {
                 manager.rollback(status);
@@ -122,18 +135,14 @@ public final class FencedTransactions {
         });
     }
 
-    private <T extends @Nullable Object> T fence(Hold hold, Supplier<T> work, Runnable flush) {
+    private <T extends @Nullable Object> T fence(Hold hold, Supplier<T> work) {
         if (!TransactionSynchronizationManager.hasResource(dataSource)) {
             throw new IllegalTransactionStateException(
                     "the transaction manager does not expose its JDBC connection; give it a HibernateJpaDialect");
         }
         Connection connection = DataSourceUtils.getConnection(dataSource);
         try {
-            return Fence.within(connection, hold, db -> {
-                T result = work.get();
-                flush.run();
-                return result;
-            });
+            return Fence.within(connection, hold, db -> work.get());
         } catch (SQLException e) {
             DataAccessException translated =
                     new JdbcTemplate(dataSource).getExceptionTranslator().translate("fence", null, e);

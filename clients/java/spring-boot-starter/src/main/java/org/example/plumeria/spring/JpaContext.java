@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Objects;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.SessionImplementor;
@@ -41,8 +42,8 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         return null;
     }
 
-    /** Detaches all entities. Returns the flush that must follow the work. */
-    Runnable forgetReads() {
+    /** Detaches all entities. Returns the work together with its checks and its flush. */
+    <T extends @Nullable Object> Supplier<T> forgetReads(Supplier<T> work) {
         List<Loaded> detached = new ArrayList<>();
         SessionImplementor session = session();
         if (session != null) {
@@ -63,7 +64,24 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
             session.setProperty(DETACHED, detached);
             session.clear();
         }
-        return () -> flush(detached);
+        return () -> {
+            T result = FenceMergeCheck.during(Objects.requireNonNull(session()), work);
+            flush(detached);
+            return result;
+        };
+    }
+
+    /** Gives back the connection of a request's session, which would keep even a broken one for each retry. */
+    void disconnect(Throwable cause) {
+        try {
+            SessionImplementor session = session();
+            // The connection of an enclosing transaction must stay.
+            if (session != null && !TransactionSynchronizationManager.hasResource(dataSource)) {
+                session.getJdbcCoordinator().getLogicalConnection().manualDisconnect();
+            }
+        } catch (RuntimeException failure) {
+            cause.addSuppressed(failure);
+        }
     }
 
     private void flush(List<Loaded> detached) {
