@@ -208,7 +208,7 @@ impl Application for LockApplication {
 
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
         self.machine.clock_problem(start.majority_time_us).inspect(|problem| tracing::warn!("{problem}"));
-        let is_new = self.machine.applied() == 0 && start.lowest_revision >= CLOCK_REVISION;
+        let is_new = self.machine.applied() == 0 && start.founding_revision >= Some(CLOCK_REVISION);
         (self.machine.has_clock_tokens() || (is_new && self.creation.wants_clock_tokens()))
             .then(|| AddedOp::RaiseTokens { floor: start.majority_time_us }.encode())
     }

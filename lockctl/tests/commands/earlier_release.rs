@@ -73,7 +73,7 @@ fn commands_for_locks_work_and_the_others_say_that_the_release_is_too_old() {
         "held": 2, "waiting": 0
     }]);
     assert_eq!(server.json(&["sessions"]), expected);
-    assert!(server.text(&["sessions"]).starts_with("SESSION  CLIENT"));
+    assert!(server.text(&["sessions"]).trim_start().starts_with("SESSION  CLIENT"));
     assert_eq!(output(&server.endpoint, &["locks"]).2, "");
     assert_eq!(output(&server.endpoint, &["force-release", "a", "--token", "0"]).0, 1);
 

@@ -127,6 +127,7 @@ pub trait Application: StateMachine + Any + Send {
 pub struct ViewStart {
     /// See [`crate::Handle::majority_time_us`].
     pub majority_time_us: u64,
-    /// The lowest [`wire::REVISION`] with which a member has first answered this process.
-    pub lowest_revision: u32,
+    /// The lowest [`wire::REVISION`] with which a member has first answered this process. `None` unless
+    /// this process has helped to create the cluster.
+    pub founding_revision: Option<u32>,
 }

@@ -70,10 +70,10 @@ impl Versions {
         let primary =
             self.primary_with(|status| status.waits_for.as_ref().is_some_and(|why| why.contains(&reason))).await;
         assert!(!primary.view.expect("a view").in_sync.contains(&id));
-        let guard = self.connect().await?.acquire(format!("without/{id}").as_str(), Mode::Exclusive).await?;
+        let _guard = self.connect().await?.acquire(format!("without/{id}").as_str(), Mode::Exclusive).await?;
         until(async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason)).await;
         let status = until(async || self.cluster.status(id).await).await;
-        assert!(!status.serving && status.last_op < guard.token().0, "{status:?}");
+        assert!(!status.serving && status.last_op <= primary.last_op, "{status:?}");
         Ok(())
     }
 }

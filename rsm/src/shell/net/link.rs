@@ -194,7 +194,7 @@ impl Links {
 
     pub(crate) fn view_start(&self, view: &View) -> ViewStart {
         let majority_time_us = self.context.clocks.majority_time_us(view, self.context.identity().member);
-        ViewStart { majority_time_us, lowest_revision: self.revisions().lowest() }
+        ViewStart { majority_time_us, founding_revision: self.revisions().lowest_since_founding() }
     }
 
     pub(crate) fn set_serving_view(&self, view: &View) {

@@ -65,9 +65,9 @@ impl Revisions {
         }
     }
 
-    /// See [`crate::ViewStart::lowest_revision`].
-    pub(super) fn lowest(&self) -> u32 {
-        self.members.lock().values().map(|seen| seen.first).fold(wire::REVISION, u32::min)
+    /// See [`crate::ViewStart::founding_revision`].
+    pub(super) fn lowest_since_founding(&self) -> Option<u32> {
+        self.founders.get().map(|_| self.members.lock().values().map(|seen| seen.first).fold(wire::REVISION, u32::min))
     }
 
     pub(super) fn current(&self, member: MemberId) -> Option<u32> {
