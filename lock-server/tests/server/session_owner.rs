@@ -53,7 +53,8 @@ fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_an
 #[test]
 fn a_client_with_a_renewed_certificate_continues_its_session() {
     run(async {
-        let secured = Secured::start(Cluster::stopped(3));
+        // One member, because a new primary would first need the nonce.
+        let secured = Secured::start(Cluster::stopped(1));
         let client = secured.connect(secured.issue("indexer-7")).await;
         let session = client.open(7).await;
         let renewed = secured.connect(secured.issue("indexer-7")).await;

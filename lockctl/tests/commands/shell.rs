@@ -6,7 +6,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use lock_client::{Mode, blocking};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -110,12 +109,8 @@ fn a_release_reports_a_lock_that_was_lost() {
     let mut shell = started(script(&cluster, &dir, text));
     pid_in(&dir.path().join("token"));
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    // This lease has the same length and began later. So when it is over, the lease of the script
-    // is over, too.
-    let builder = blocking::LockClient::builder(cluster.addresses()).lease(Duration::from_secs(1));
-    let client = blocking::LockClient::connect(builder).expect("a session");
-    let later = client.acquire("m", Mode::Exclusive).expect("it is free");
-    until("both leases are over", || !later.is_valid());
+    // The lease counts from a renewal that was sent before the freeze.
+    std::thread::sleep(Duration::from_secs(1));
     fs::remove_file(dir.path().join("token")).expect("it is there");
     assert_eq!(exit_of(&mut shell), Some(76));
     let said = fs::read_to_string(dir.path().join("said")).expect("text");
