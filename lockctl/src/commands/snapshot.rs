@@ -52,7 +52,7 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
     };
     // Signals are handled only if there is an incomplete file to remove. Otherwise a signal must
     // end the program even while a slow reader blocks the output.
-    let header = if is_file { unless_interrupted(work).await? } else { work.await? };
+    let header = if is_file { unless_interrupted(Box::pin(work)).await? } else { work.await? };
     let description = describe(&save.file, &header, common)?;
     match is_stdout {
         true => messages::write(description),
