@@ -98,5 +98,22 @@ fn a_member_with_lost_entries_stops_even_if_its_acknowledgement_precedes_all_new
 #[test]
 fn a_lost_tail_with_view_changes_is_reported() {
     let mut script = after_a_lost_tail(&[2, 1]);
-    script.run_until("a member knows of the loss", |script| script.members.values().any(|member| member.has_met_fork));
+    script.run_until("a member stops", |script| script.faults.values().any(|line| line.contains("entries are lost")));
+}
+
+#[test]
+fn only_a_view_that_contradicts_the_own_one_is_reported_as_a_loss() {
+    for (step, is_forked) in [(0, false), (0, true), (1, false), (1, true)] {
+        let mut script = Script::serving(3, None);
+        let mut value = script.view(3);
+        if is_forked {
+            value.primary = MemberId(2);
+        }
+        if step == 1 {
+            value = value.successor(MemberId(2), &[], &[]);
+        }
+        let (cluster, from) = (value.cluster, Identity { member: MemberId(2), incarnation: Incarnation(2) });
+        script.step(3, Input::Message { cluster, from, message: Message::Paxos(paxos::Message::Decided { value }) });
+        assert_eq!(script.members[&3].has_lost(Viewstamp::default()), is_forked);
+    }
 }
