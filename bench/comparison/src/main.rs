@@ -15,10 +15,6 @@
 //! - If the leader fails, the benchmark gives clients of etcd and ZooKeeper the other members, and
 //!   repeats requests without an answer after 100 ms. With their default settings, these clients
 //!   take longer. Plumeria's client does both itself.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "a benchmark runs real processes in real time; the bans are for the simulator"
-)]
 
 mod adaptation;
 mod alone;
