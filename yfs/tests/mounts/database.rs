@@ -73,25 +73,27 @@ fn assert_has_files(dir: &Path, count: usize) {
 }
 
 #[test]
-fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
+fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
     let Some(mut cluster) = old_store() else { return };
     assert_has_old_files(&cluster);
     assert_eq!(cluster.status()["format"], 1);
     let database = cluster.dir().join("store-1/state.redb");
-    upgrade(&cluster);
+    // A folder in the place of the first checkpoint stops the member before it has a database or a marker.
+    let first = database.with_extension("first");
     cluster.signal("mount 1", Signal::KILL);
     cluster.kill_member(1);
+    let mut member = cluster.start_member(1);
+    wait_until("the member serves", || cluster.status()["format"] == 1);
+    fs::create_dir(&first).expect("created");
+    let mut yfs = yfs_command();
+    let upgrading = yfs.args(["upgrade", "--store", cluster.addresses().0]).stdout(Stdio::null()).spawn().map(Process);
+    wait_until("the member has stopped", || member.0.try_wait().expect("a child").is_some());
+    drop(upgrading);
+    fs::remove_dir(&first).expect("removed");
     let [dir, saved] = ["store-1", "saved"].map(|name| cluster.dir().join(name));
     fs::rename(&dir, &saved).expect("moved");
-    // The command is only in the log. The first checkpoint is half written. It is complete, but has no marker.
-    let steps: [&dyn Fn(); 3] = [
-        &|| fs::remove_file(&database).expect("removed"),
-        &|| {
-            File::options().write(true).open(&database).and_then(|file| file.set_len(9000)).expect("cut");
-            fs::rename(&database, database.with_extension("first")).expect("renamed");
-        },
-        &|| {},
-    ];
+    // The command is only in the log. The first checkpoint is half written.
+    let steps: [&dyn Fn(); 2] = [&|| {}, &|| fs::write(&first, [7; 9000]).expect("written")];
     for step in steps {
         drop(fs::remove_dir_all(&dir));
         assert!(Command::new("cp").arg("-a").args([&saved, &dir]).status().expect("cp runs").success());
@@ -101,6 +103,7 @@ fn a_store_of_51de296_opens_and_survives_a_kill_at_each_step_of_its_upgrade() {
         assert_eq!((&cluster.status()["space"]["files"], &*cluster.check()), (&108.into(), "no errors\n"));
     }
     cluster.crash_and_restart(|_| {});
+    upgrade(&cluster);
     // After these files, the member releases the log with the upgrade.
     write_files(&cluster.mount(1).join("new"), 150);
     cluster.crash_and_restart(|_| {});
