@@ -5,7 +5,7 @@
 //! cluster they may take longer, if their users waited for half of that time.
 //!
 //! The repeats of all locks count together, because a loop over many locks uses each of them rarely
-//! until they are cached.
+//! until they are cached. `spec/hot-locks.txt` has the traces that all three clients follow.
 
 use std::collections::BTreeSet;
 
@@ -87,37 +87,23 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn name(number: u64) -> LockName {
-        LockName::new(format!("l{number}")).expect("a name")
-    }
-
-    /// Number of the first use that is hot, in a loop over `names` locks.
-    fn first_hot(names: u64, interval_ms: u64, waited_ms: u64) -> Option<u64> {
-        let mut heat = Heat::default();
-        (0..3000).find(|n| heat.on_use(&name(n % names), (5000 + n * interval_ms) * MS, waited_ms * MS))
-    }
-
     #[test]
-    fn c1_a_client_is_hot_after_a_hundred_repeats_within_a_second() {
-        assert_eq!([first_hot(1, 1, 0), first_hot(1, 10, 0), first_hot(250, 1, 0)], [Some(100), Some(100), Some(349)]);
-    }
-
-    #[test]
-    fn c1_rare_uses_and_names_that_are_used_once_never_make_a_client_hot() {
-        assert_eq!([first_hot(1, 11, 0), first_hot(1, 100, 40), first_hot(u64::MAX, 1, 1)], [None; 3]);
-    }
-
-    #[test]
-    fn c1_a_tight_loop_becomes_hot_on_a_slow_cluster() {
-        assert_eq!(first_hot(1, 50, 49), Some(100));
-    }
-
-    #[test]
-    fn c1_a_hot_client_keeps_no_lock_that_it_uses_once_and_is_cold_after_a_rest() {
-        let mut heat = Heat::default();
-        assert!((0..200).map(|n| heat.on_use(&name(0), n * MS, 0)).fold(false, |_, is_hot| is_hot));
-        assert!(!heat.on_use(&name(1), 200 * MS, 0));
-        assert!(heat.on_use(&name(1), 201 * MS, 0));
-        assert!(!heat.on_use(&name(1), 1300 * MS, 0));
+    fn c1_the_decisions_are_those_of_the_shared_traces() {
+        let (mut heat, mut trace) = (Heat::default(), "");
+        let lines = include_str!("../../../spec/hot-locks.txt").lines();
+        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let (numbers, last) = line.rsplit_once(' ').expect("two words");
+            if numbers == "trace" {
+                (heat, trace) = (Heat::default(), last);
+                continue;
+            }
+            let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().expect("a number")).collect();
+            let [count, at_ms, every_ms, waited_ms, first, names] = numbers[..] else { panic!("{line}") };
+            for i in 0..count {
+                let name = LockName::new((first + i % names).to_string()).expect("a name");
+                let keeps = heat.on_use(&name, (at_ms + i * every_ms) * MS, waited_ms * MS);
+                assert_eq!(if keeps { "keep" } else { "release" }, last, "{trace}: use {i} of `{line}`");
+            }
+        }
     }
 }
