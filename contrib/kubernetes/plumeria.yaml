@@ -13,13 +13,14 @@
 # Set `image` to the place in your registry to which you pushed the image. Clients in the same
 # namespace use tls/me.crt, tls/me.key, tls/ca.crt and
 #
-#   LOCK_ENDPOINTS=plumeria-1.plumeria:7101,plumeria-2.plumeria:7101,plumeria-3.plumeria:7101
+#   LOCK_ENDPOINTS=plumeria-member-1:7101,plumeria-member-2:7101,plumeria-member-3:7101
 #
 # When all pods are ready, set LOCK_SERVER_NO_BOOTSTRAP to "true" and apply this file again.
 # Otherwise members that have lost all volumes create an empty cluster.
 #
 # To add a member, put its certificate into the secret, follow docs/operate/members.md, add it to
-# LOCK_SERVER_CLUSTER, and raise `replicas`. After you remove the last member, lower `replicas`.
+# LOCK_SERVER_CLUSTER, give it a Service, and raise `replicas`.
+# After you remove the last member, lower `replicas`.
 ---
 # Source: plumeria/templates/poddisruptionbudget.yaml
 # Kubernetes may stop one member at a time.
@@ -61,6 +62,85 @@ spec:
   ports:
     - {name: locks, port: 7101}
     - {name: metrics, port: 7111}
+---
+# Source: plumeria/templates/service.yaml
+# Resolves while a ready member is not being stopped. Members look it up before they stop.
+apiVersion: v1
+kind: Service
+metadata:
+  name: plumeria-ready
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.4"
+spec:
+  clusterIP: None
+  selector:
+    app.kubernetes.io/name: "plumeria"
+  ports:
+    - {name: locks, port: 7101}
+---
+# Source: plumeria/templates/service.yaml
+# Gives member 1 an IP address that outlives its pods, so clients may cache it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: plumeria-member-1
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.4"
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: "plumeria"
+    statefulset.kubernetes.io/pod-name: plumeria-1
+  ports:
+    - {name: locks, port: 7101}
+---
+# Source: plumeria/templates/service.yaml
+# Gives member 2 an IP address that outlives its pods, so clients may cache it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: plumeria-member-2
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.4"
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: "plumeria"
+    statefulset.kubernetes.io/pod-name: plumeria-2
+  ports:
+    - {name: locks, port: 7101}
+---
+# Source: plumeria/templates/service.yaml
+# Gives member 3 an IP address that outlives its pods, so clients may cache it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: plumeria-member-3
+  labels:
+    app.kubernetes.io/name: "plumeria"
+    app.kubernetes.io/instance: "plumeria"
+    app.kubernetes.io/part-of: "plumeria"
+    app.kubernetes.io/managed-by: "Helm"
+    helm.sh/chart: "plumeria-0.1.4"
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: "plumeria"
+    statefulset.kubernetes.io/pod-name: plumeria-3
+  ports:
+    - {name: locks, port: 7101}
 
 ---
 # Source: plumeria/templates/statefulset.yaml
@@ -93,8 +173,8 @@ spec:
         app.kubernetes.io/managed-by: "Helm"
         helm.sh/chart: "plumeria-0.1.4"
     spec:
-      # A primary hands over when it is stopped.
-      terminationGracePeriodSeconds: 30
+      # The longest time for which a member that the majority needs delays its stop.
+      terminationGracePeriodSeconds: 3600
       automountServiceAccountToken: false
       # Kubernetes would add a variable for each service. The programs need none of them.
       enableServiceLinks: false
@@ -140,6 +220,42 @@ spec:
             - {name: LOCK_SERVER_TLS_CA, value: /etc/plumeria/tls/ca.crt}
             - {name: LOCK_SERVER_TLS_CERT, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).crt}
             - {name: LOCK_SERVER_TLS_KEY, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).key}
+            # These are for the hook below, and for `kubectl exec POD -- lockctl`.
+            - {name: LOCK_ENDPOINTS, value: "plumeria-1.plumeria:7101,plumeria-2.plumeria:7101,plumeria-3.plumeria:7101"}
+            - {name: LOCK_TLS_CLUSTER, value: "plumeria"}
+            - {name: LOCK_TLS_CA, value: /etc/plumeria/tls/ca.crt}
+            - {name: LOCK_TLS_CERT, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).crt}
+            - {name: LOCK_TLS_KEY, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).key}
+            - {name: READY_SERVICE, value: plumeria-ready}
+          # A rolling update ignores the disruption budget, and deletes a pod even if another one is down.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /bin/bash
+                  - -c
+                  - |
+                    # Delays the stop of this member while the majority needs it.
+                    # shellcheck shell=bash
+                    doubts=0
+                    # A failover or a failed DNS query must not end the wait, so only five doubts in a row do.
+                    while ((doubts < 5)); do
+                        members=$(lockctl members --json | grep -o '{"id":[^}]*')
+                        working=$(grep -E '"role":"(primary|backup|witness)"' <<< "$members" | grep '"in_sync":true')
+                        voters=$(grep -v '"role":"learner"' <<< "$members" | grep -c .)
+                        others=$(grep -v "^{\"id\":$LOCK_SERVER_ID," <<< "$working" | grep -c .)
+                        if ((others > voters / 2 || voters == 1 || voters == 2)); then
+                            break
+                        fi
+                        # Waiting is useless if the majority is lost already, or if all ready pods are being stopped.
+                        if (($(grep -c . <<< "$working") > voters / 2)) && getent hosts "$READY_SERVICE" > /dev/null; then
+                            doubts=0
+                            echo "the stop waits for another member: only $others of $voters members would remain" >> /proc/1/fd/2
+                        else
+                            ((doubts += 1))
+                        fi
+                        sleep 2
+                    done
           ports:
             - {name: locks, containerPort: 7101}
             - {name: metrics, containerPort: 7111}
@@ -148,11 +264,13 @@ spec:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
             failureThreshold: 120
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+            terminationGracePeriodSeconds: 30
           # A rolling update stops the next member when this one has caught up.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}

@@ -29,7 +29,7 @@ spec:
           command: [/usr/bin/lockctl, serve, --metrics-listen, "[::]:7181", --stop-timeout, 2s]
           env:
             - name: LOCK_ENDPOINTS
-              value: plumeria-1.plumeria:7101,plumeria-2.plumeria:7101,plumeria-3.plumeria:7101
+              value: plumeria-member-1:7101,plumeria-member-2:7101,plumeria-member-3:7101
             - {name: LOCK_TLS_CA, value: /etc/plumeria/tls/ca.crt}
             - {name: LOCK_TLS_CERT, value: /etc/plumeria/tls/me.crt}
             - {name: LOCK_TLS_KEY, value: /etc/plumeria/tls/me.key}

@@ -13,12 +13,12 @@ members: 3
 #
 # To add member 4 (without cert-manager, first put its certificate into the secret):
 #
-#   lockctl members add 4 NAME-4.NAME:7101
+#   kubectl exec NAME-1 -- lockctl members add 4 NAME-4.NAME:7101
 #   helm upgrade RELEASE CHART --reuse-values --set members=4,memberChange=3-to-4
 #
 # Only the member with the highest number can leave. To remove member 4:
 #
-#   lockctl members remove 4
+#   kubectl exec NAME-1 -- lockctl members remove 4
 #   helm upgrade RELEASE CHART --reuse-values --set members=3,memberChange=4-to-3
 #   kubectl delete pvc data-NAME-4
 #
@@ -28,8 +28,37 @@ memberChange: ""
 
 # noBootstrap forbids the members to create a cluster. Set it as soon as the cluster serves. Without it, members
 # that have lost all volumes create an empty cluster, and grant locks that clients still hold. `helm upgrade`
-# refuses to turn it off. docs/operate/backup.md#lost-data has the steps after such a loss.
+# refuses to turn it off. docs/operate/kubernetes.md#restore has the steps after such a loss.
 noBootstrap: false
+
+# updates protects the majority while pods are replaced. See docs/operate/kubernetes.md#updates.
+updates:
+  # updates.waitSeconds is the longest time for which a member that the majority needs delays its stop.
+  waitSeconds: 3600
+  # updates.forceRevision allows one upgrade although the majority has no member to spare. It is the number of the
+  # new Helm revision, which the refusal names.
+  forceRevision: 0
+
+backup:
+  # backup.schedule is a cron expression in UTC, such as "0 * * * *". If it is empty, there are no backups.
+  schedule: ""
+  # backup.claimName is your PersistentVolumeClaim for the files NAME/TIME.backup. The chart never deletes it.
+  claimName: ""
+  # backup.keep is the number of files that are kept.
+  keep: 24
+
+# restore creates a new cluster after the loss of the volumes. Follow docs/operate/kubernetes.md#restore.
+restore:
+  # restore.enabled runs only member 1, and restores its empty volume first.
+  enabled: false
+  # restore.file is the path of the backup in backup.claimName, such as "plumeria/2026-01-31T120000Z.backup".
+  file: ""
+  # restore.withoutBackup creates an empty cluster instead, which also waits for the leases of the old one.
+  withoutBackup: false
+  # restore.maxLease is the longest lease of your clients plus their lock delay. No session opens for this time.
+  maxLease: "1h"
+  # restore.tokenFloor is the greatest fencing token that your stores have seen. All new tokens are greater.
+  tokenFloor: 0
 
 # clusterName is the cluster's name in the members' certificates. The default is NAME. Unless it is "plumeria",
 # `lock-server certs` needs it as --name, and clients as LOCK_TLS_CLUSTER. It is fixed after the installation.
@@ -62,7 +91,8 @@ storage:
   # storage.logMib is the size of the log in MiB, from 4 to 65536.
   logMib: 64
 
-# resources has the requests and limits of each member. A member that a CPU limit throttles can cause a failover.
+# resources has the requests and limits of each member, and of the pod that saves a backup.
+# A member that a CPU limit throttles can cause a failover.
 resources:
   requests:
     cpu: "500m"

@@ -93,6 +93,9 @@ class Namespace:
         if pod not in self.addresses:
             self.addresses[pod] = f"127.0.1.{len(self.addresses) + 1}"
             names = f"{pod}.{service} {pod}.{service}.team.svc.cluster.local" if service else pod
+            if service:
+                fixed = "-member-".join(pod.rsplit("-", 1))
+                names += f" {fixed} {fixed}.team.svc.cluster.local"
             with self.hosts.open("a") as hosts:
                 print(self.addresses[pod], names, file=hosts)
         return self.addresses[pod]

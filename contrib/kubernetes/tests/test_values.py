@@ -27,7 +27,10 @@ from chart import (
 )
 
 RULE = {"client": "nightly", "may": ["acquire"]}
+BACKUP = {"schedule": "0 * * * *", "claimName": "backups"}
+RESTORE = {"noBootstrap": True, "backup": BACKUP, "restore": {"enabled": True, "file": "a.backup"}}
 EVERYTHING = {
+    "backup": BACKUP,
     "tls": {"certManager": {**CERT_MANAGER, "clients": ["nightly", "web"]}},
     "access": {"enabled": True, "rules": [RULE]},
     "web": {"enabled": True, "tokenSecretName": "token", "service": {"enabled": True, "httpsSecretName": "https"}},
@@ -56,7 +59,7 @@ class Manifest(Case):
 
     def test_the_manifest_keeps_the_names_and_immutable_fields_of_the_earlier_one(self):
         old, new = released(), render()
-        self.assertEqual(old.keys(), new.keys())
+        self.assertLessEqual(old.keys(), new.keys())
         for objects in (old, new):
             del objects["StatefulSet/plumeria"]["spec"]["template"]
         for name in old:
@@ -132,7 +135,8 @@ class Values(Case):
         for objects in (first, second, released()):
             for it in objects.values():
                 if selector := it.get("spec", {}).get("selector"):
-                    name = it["metadata"]["name"]
+                    name = re.sub(r"-(ready|member-\d)$", "", it["metadata"]["name"])
+                    selector.pop("statefulset.kubernetes.io/pod-name", None)
                     expected = f"Deployment/{name}" if name.endswith("-web") else f"StatefulSet/{name}"
                     self.assertEqual([key for key, pods in workloads.items() if selects(selector, pods)], [expected])
 
@@ -165,6 +169,12 @@ class Values(Case):
             Path(folder, "rules.json").write_text(json.dumps(rules["spec"]))
             Path(folder, "test.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))
             subprocess.run(["promtool", "test", "rules", "test.json"], cwd=folder, check=True)
+
+    def test_a_restore_runs_one_member_and_keeps_all_digits_of_the_token_floor(self) -> None:
+        objects = valid({**RESTORE, "restore": {"enabled": True, "withoutBackup": True, "tokenFloor": 2**51 + 1}})
+        members = objects["StatefulSet/plumeria"]
+        self.assertEqual((members["spec"]["replicas"], objects["CronJob/plumeria"]["spec"]["suspend"]), (1, True))
+        self.assertEqual(pod_spec(members)["initContainers"][0]["command"][-1], f"--token-floor={2**51 + 1}")
 
     def test_the_dashboard_is_unchanged(self):
         data = render({"monitoring": {"dashboard": True}})["ConfigMap/plumeria-dashboard"]["data"]
@@ -202,6 +212,12 @@ class Values(Case):
             (rule(prefix="a/*"), "a prefix takes no"),
             (rule(prefix="a/", may=["backup"]), "need a rule without prefix"),
             ({"web": {"enabled": True, "service": {"enabled": True}}}, "needs web.enabled, web.tokenSecretName"),
+            ({"backup": {"schedule": "@daily"}}, "needs backup.claimName"),
+            ({"backup": {**BACKUP, "keep": 0}}, "backup.keep"),
+            ({**RESTORE, "noBootstrap": False}, "needs noBootstrap"),
+            ({**RESTORE, "backup": {}}, "needs backup.claimName"),
+            ({**RESTORE, "restore": {"enabled": True}}, "either restore.file or"),
+            ({"restore": {"file": "a.backup"}}, "without restore.enabled"),
             ({"monitoring": {"alerts": True}}, "needs monitoring.podMonitor"),
         ]
         for values, message in cases:

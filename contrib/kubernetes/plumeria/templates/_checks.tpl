@@ -49,6 +49,10 @@
   {{- end -}}
 {{- end -}}
 
+{{- if and (.Values.backup).schedule (not (.Values.backup).claimName) -}}
+  {{- fail "backup.schedule needs backup.claimName" -}}
+{{- end -}}
+
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
   {{- fail "monitoring.alerts needs monitoring.podMonitor, which sets the label that the alerts select" -}}
 {{- end -}}
@@ -102,5 +106,63 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
     {{- $commands = append $commands (printf "`lockctl members remove %d`" .) -}}
   {{- end -}}
   {{- fail (printf "members is %d, but the installed cluster has %d. Set members=%d to keep it. To change it, first run %s, then set memberChange=%s.%s" $after $before $before (join " and " $commands) $change $remedy) -}}
+{{- end -}}
+{{- end }}
+
+{{/* Refuses a restore beside members of the old cluster, because both clusters would grant the same locks. */}}
+{{- define "plumeria.checkRestore" -}}
+{{- $name := include "plumeria.fullname" . -}}
+{{- $restore := .Values.restore | default dict -}}
+{{- $installed := (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) -}}
+{{- $isRestoring := false -}}
+{{- range dig "spec" "template" "spec" "initContainers" list $installed -}}
+  {{- $isRestoring = or $isRestoring (eq .name "restore") -}}
+{{- end -}}
+{{- if $restore.enabled -}}
+  {{- if not .Values.noBootstrap -}}
+    {{- fail "restore.enabled needs noBootstrap=true, so that the other members create no cluster of their own" -}}
+  {{- else if eq (empty $restore.file) (empty $restore.withoutBackup) -}}
+    {{- fail "restore.enabled needs either restore.file or restore.withoutBackup=true" -}}
+  {{- else if and $restore.file (not (.Values.backup).claimName) -}}
+    {{- fail "restore.file needs backup.claimName" -}}
+  {{- else if and $installed (not $isRestoring) -}}
+    {{- fail "restore.enabled would replace the installed cluster. Set it to false to keep the cluster. To restore, first run `helm uninstall` and delete the members' volume claims." -}}
+  {{- end -}}
+  {{- range untilStep (ternary 2 1 $isRestoring) 10 1 -}}
+    {{- if (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+      {{- fail (printf "a restore needs empty volumes, but the claim data-%s-%d exists. Delete the claims of all members first." $name .) -}}
+    {{- end -}}
+  {{- end -}}
+{{- else if and (or $restore.file $restore.withoutBackup) (not .Values.noBootstrap) -}}
+  {{- fail "the values in restore have no effect without restore.enabled, and the members would create an empty cluster" -}}
+{{- else if and $isRestoring (not (dig "status" "readyReplicas" 0 $installed)) -}}
+  {{- fail (printf "the restore has not finished; see `kubectl logs %s-1 -c restore`" $name) -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+Refuses an update whose first step would stop a member that the majority needs. A rolling update begins with the
+highest pod, and waits until that pod is ready. files/before-stop.bash guards the later steps.
+*/}}
+{{- define "plumeria.checkMajority" -}}
+{{- $name := include "plumeria.fullname" . -}}
+{{- $installed := (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) -}}
+{{- $count := min .Values.members (dig "spec" "replicas" 0 $installed) | int -}}
+{{- $down := list -}}
+{{- range untilStep 1 (add1 $count | int) 1 -}}
+  {{- $podName := printf "%s-%d" $name . -}}
+  {{- $pod := (lookup "v1" "Pod" $.Release.Namespace $podName) -}}
+  {{- $isReady := false -}}
+  {{- range dig "status" "conditions" list $pod -}}
+    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) -}}
+  {{- end -}}
+  {{- if not $isReady -}}
+    {{- $down = append $down $podName -}}
+  {{- end -}}
+{{- end -}}
+{{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) -}}
+{{- $isConfirmed := eq (int (.Values.updates).forceRevision) .Release.Revision -}}
+{{- if and $down $hasNoSpare (not (has (printf "%s-%d" $name $count) $down)) (not $isConfirmed) -}}
+  {{- fail (printf "the majority needs all running members, because these pods are not ready: %s. Repeat the upgrade when they are ready. If it changes no pod, or if it repairs these pods, read docs/operate/kubernetes.md#updates and set updates.forceRevision=%d." (join ", " $down) .Release.Revision) -}}
 {{- end -}}
 {{- end }}

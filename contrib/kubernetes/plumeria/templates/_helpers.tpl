@@ -64,9 +64,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- end -}}
 {{- end }}
 
-{{/* The value of LOCK_ENDPOINTS. */}}
+{{/* The value of LOCK_ENDPOINTS for clients: the Services with fixed addresses. */}}
 {{- define "plumeria.endpoints" -}}
-{{- regexReplaceAll "[0-9]=" (include "plumeria.memberList" .) "" -}}
+{{- range $index := until (int .Values.members) -}}
+{{ if $index }},{{ end }}{{ include "plumeria.fullname" $ }}-member-{{ add1 $index }}
+{{- with $.Values.clusterDomain }}.{{ $.Release.Namespace }}.svc.{{ . }}{{ end }}:7101
+{{- end -}}
 {{- end }}
 
 {{- define "plumeria.tlsSecretName" -}}

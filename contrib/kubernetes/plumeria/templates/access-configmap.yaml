@@ -1,5 +1,8 @@
 {{- if .Values.access.enabled }}
 {{- $rules := .Values.access.rules | default list }}
+{{- /* The key of a member already gives control of the cluster. Backups and `kubectl exec` use it. */}}
+{{- $member := printf "member.%s" (include "plumeria.clusterName" .) }}
+{{- $rules = append $rules (dict "client" $member "may" (list "list" "force-release" "members" "promote" "backup")) }}
 {{- if .Values.web.enabled }}
 {{- $rules = append $rules (dict "client" .Values.web.clientName "may" (list "list")) }}
 {{- end }}

@@ -14,3 +14,34 @@ spec:
   ports:
     - {name: locks, port: 7101}
     - {name: metrics, port: 7111}
+---
+# Resolves while a ready member is not being stopped. Members look it up before they stop.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "plumeria.fullname" . }}-ready
+  labels:
+    {{- include "plumeria.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "plumeria.selector" . | nindent 4 }}
+  ports:
+    - {name: locks, port: 7101}
+{{- range untilStep 1 (add1 .Values.members | int) 1 }}
+---
+# Gives member {{ . }} an IP address that outlives its pods, so clients may cache it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "plumeria.fullname" $ }}-member-{{ . }}
+  labels:
+    {{- include "plumeria.labels" $ | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "plumeria.selector" $ | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ include "plumeria.fullname" $ }}-{{ . }}
+  ports:
+    - {name: locks, port: 7101}
+{{- end }}

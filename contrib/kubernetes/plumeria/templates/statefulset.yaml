@@ -1,5 +1,9 @@
 {{- include "plumeria.checkValues" . -}}
+{{- include "plumeria.checkRestore" . -}}
 {{- include "plumeria.checkInstalled" . -}}
+{{- include "plumeria.checkMajority" . -}}
+{{- /* `--reuse-values` leaves out the defaults that the installed chart did not have, so the templates repeat them. */ -}}
+{{- $restore := .Values.restore | default dict -}}
 {{- $name := include "plumeria.fullname" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -9,7 +13,7 @@ metadata:
     {{- include "plumeria.labels" . | nindent 4 }}
 spec:
   serviceName: {{ quote $name }}
-  replicas: {{ int .Values.members }}
+  replicas: {{ if $restore.enabled }}1{{ else }}{{ int .Values.members }}{{ end }}
   # The number in a pod's name is the member's id.
   ordinals: {start: 1}
   # A member is ready only when a majority runs, so all must start at once.
@@ -26,8 +30,8 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      # A primary hands over when it is stopped.
-      terminationGracePeriodSeconds: 30
+      # The longest time for which a member that the majority needs delays its stop.
+      terminationGracePeriodSeconds: {{ (.Values.updates).waitSeconds | default 3600 | int }}
       {{- include "plumeria.pod" . | nindent 6 }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ quote . }}
@@ -42,34 +46,52 @@ spec:
                 matchLabels:
                   {{- include "plumeria.selector" $ | nindent 18 }}
       {{- end }}
+      {{- if $restore.enabled }}
+      initContainers:
+        - name: restore
+          {{- include "plumeria.container" . | nindent 10 }}
+          command:
+            - /bin/bash
+            - -c
+            - |
+              {{- .Files.Get "files/restore.bash" | trim | nindent 14 }}
+            - restore
+            - --max-lease={{ $restore.maxLease | default "1h" }}
+            - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
+            {{- with $restore.file }}
+            - {{ printf "/backup/%s" . | quote }}
+            {{- end }}
+          env:
+            {{- include "plumeria.memberEnv" . | nindent 12 }}
+          {{- with .Values.resources }}
+          resources:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            {{- include "plumeria.memberMounts" . | nindent 12 }}
+            {{- if $restore.file }}
+            - {name: backup, mountPath: /backup, readOnly: true}
+            {{- end }}
+      {{- end }}
       containers:
         - name: lock-server
           {{- include "plumeria.container" . | nindent 10 }}
           # Replaces the arguments of the image, which name a configuration file.
           command: [/usr/bin/lock-server]
           env:
-            - name: LOCK_SERVER_ID
-              valueFrom:
-                fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
-            - name: LOCK_SERVER_CLUSTER
-              value: {{ include "plumeria.memberList" . }}
-            - {name: LOCK_SERVER_NAME, value: {{ include "plumeria.clusterName" . | quote }}}
-            - {name: LOCK_SERVER_NO_BOOTSTRAP, value: "{{ .Values.noBootstrap | default false }}"}
-            # [::] accepts IPv4 and IPv6. If the kernel of the nodes has no IPv6, write 0.0.0.0.
-            - {name: LOCK_SERVER_LISTEN, value: "{{ .Values.listenAddress }}:7101"}
-            - {name: LOCK_SERVER_METRICS_LISTEN, value: "{{ .Values.listenAddress }}:7111"}
-            - {name: LOCK_SERVER_DATA_DIR, value: /var/lib/plumeria/data}
-            - {name: LOCK_SERVER_LOG_MIB, value: "{{ int .Values.storage.logMib }}"}
-            - {name: LOCK_SERVER_TLS_CA, value: /etc/plumeria/tls/ca.crt}
-            - {name: LOCK_SERVER_TLS_CERT, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).crt}
-            - {name: LOCK_SERVER_TLS_KEY, value: /etc/plumeria/tls/member-$(LOCK_SERVER_ID).key}
-            {{- if .Values.access.enabled }}
-            - {name: LOCK_SERVER_ACCESS_RULES, value: /etc/plumeria/access/rules.toml}
-            {{- end }}
-            {{- range $variable, $value := .Values.env }}
-            {{- /* Unlike `quote`, `toJson` writes a large number without an exponent. */}}
-            - {name: {{ $variable }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
-            {{- end }}
+            {{- include "plumeria.memberEnv" . | nindent 12 }}
+            # These are for the hook below, and for `kubectl exec POD -- lockctl`.
+            {{- include "plumeria.lockctlEnv" (list . "$(LOCK_SERVER_ID)") | nindent 12 }}
+            - {name: READY_SERVICE, value: {{ $name }}-ready}
+          # A rolling update ignores the disruption budget, and deletes a pod even if another one is down.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /bin/bash
+                  - -c
+                  - |
+                    {{- .Files.Get "files/before-stop.bash" | trim | nindent 20 }}
           ports:
             - {name: locks, containerPort: 7101}
             - {name: metrics, containerPort: 7111}
@@ -78,11 +100,13 @@ spec:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
             failureThreshold: 120
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+            terminationGracePeriodSeconds: 30
           # A rolling update stops the next member when this one has caught up.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
@@ -93,31 +117,13 @@ spec:
             {{- toYaml . | nindent 12 }}
           {{- end }}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/plumeria}
-            - {name: tls, mountPath: /etc/plumeria/tls, readOnly: true}
-            {{- if .Values.access.enabled }}
-            - {name: access, mountPath: /etc/plumeria/access, readOnly: true}
-            {{- end }}
+            {{- include "plumeria.memberMounts" . | nindent 12 }}
       volumes:
-        - name: tls
-          {{- if .Values.tls.certManager.enabled }}
-          projected:
-            defaultMode: 0440
-            sources:
-              - secret:
-                  name: {{ .Values.tls.certManager.caSecretName | default (printf "%s-member-1" $name) | quote }}
-                  items:
-                    - {key: ca.crt, path: ca.crt}
-              {{- range untilStep 1 (add1 .Values.members | int) 1 }}
-              - secret:
-                  name: {{ $name }}-member-{{ . }}
-                  items:
-                    - {key: tls.crt, path: member-{{ . }}.crt}
-                    - {key: tls.key, path: member-{{ . }}.key}
-              {{- end }}
-          {{- else }}
-          secret: {secretName: {{ include "plumeria.tlsSecretName" . | quote }}, defaultMode: 0440}
-          {{- end }}
+        {{- include "plumeria.tlsVolume" . | nindent 8 }}
+        {{- if and $restore.enabled $restore.file }}
+        - name: backup
+          persistentVolumeClaim: {claimName: {{ quote .Values.backup.claimName }}}
+        {{- end }}
         {{- if .Values.access.enabled }}
         - name: access
           configMap: {name: {{ $name }}-access}
