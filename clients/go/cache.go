@@ -107,9 +107,10 @@ func (s *session) onUsed(l *lock) {
 		return
 	}
 	if !g.isExplicit {
-		g.isRepeated = g.isRepeated || s.cache.heat.note(l.name)
-		order, g.isHot = &s.cache.hot, g.isRepeated && s.cache.heat.onRepeat(s.now.mono, g.waited)
-		g.waited = 0
+		order = &s.cache.hot
+		if !g.isCounted {
+			g.isCounted, g.isHot = true, s.cache.heat.onUse(l.name, s.now.mono, g.waited)
+		}
 	}
 	l.lastUsed = s.now.mono
 	if l.cachedIn == order {

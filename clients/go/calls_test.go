@@ -15,35 +15,6 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-func TestC1OnlyAHundredRepeatsWithinASecondMakeAClientHot(t *testing.T) {
-	var h heat
-	now, waited := time.Hour, time.Duration(0)
-	repeat := func(count int, pause time.Duration) (isHot bool) {
-		for i := 0; i < count; i++ {
-			now += pause
-			isHot = h.onRepeat(now, waited)
-		}
-		return isHot
-	}
-	equal(t, repeat(99, time.Millisecond), false)
-	equal(t, repeat(1, time.Millisecond), true)
-	equal(t, repeat(1000, 9*time.Millisecond), true)
-	equal(t, repeat(100, 20*time.Millisecond), false)
-	equal(t, repeat(200, time.Millisecond), true)
-	equal(t, repeat(1, 201*time.Millisecond), false)
-	waited = 20 * time.Millisecond
-	equal(t, repeat(300, 50*time.Millisecond), false)
-	// A tight loop on a slow cluster.
-	waited = 299 * time.Millisecond
-	equal(t, repeat(100, 300*time.Millisecond), true)
-
-	equal(t, fmt.Sprint(h.note("a"), h.note("a"), h.note("b")), "false true false")
-	h.onTime(now)
-	equal(t, h.note("a"), true)
-	h.onTime(now + hotWindow)
-	equal(t, fmt.Sprint(h.note("a"), h.note("b")), "true false")
-}
-
 // spiedSocket counts the writes that contain a name. They can be held up.
 type spiedSocket struct {
 	net.Conn

@@ -27,13 +27,15 @@ func (l *lines) logf(format string, arguments ...any) {
 	l.text += fmt.Sprintf(format, arguments...) + "\n"
 }
 
+func (l *lines) count(text string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Count(l.text, text)
+}
+
 func (l *lines) await(t *testing.T, text string) {
 	t.Helper()
-	eventually(t, "the line "+text, func() bool {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		return strings.Contains(l.text, text)
-	})
+	eventually(t, "the line "+text, func() bool { return l.count(text) > 0 })
 }
 
 // readToken is an exclusive use that reads its token before the release.
@@ -73,6 +75,7 @@ func TestC1AFewUsesLeaveNoLockAndATightLoopLeavesNoneAfterARest(t *testing.T) {
 		return true
 	})
 	untilState(t, client, name, 0, 0)
+	until(t, "a cold client", client, func(s *session) bool { return s.now.mono >= s.cache.heat.hotUntil })
 	rises(t, use(t, client, name), use(t, client, name))
 }
 

@@ -144,6 +144,15 @@ func TestAnIdleSessionRestsUnlessAContextDependsOnItsTimer(t *testing.T) {
 	eventually(t, "the next rest", isResting)
 }
 
+func TestAnIdleSessionSleepsUntilTheAnswerToItsKeepAliveIsOverdue(t *testing.T) {
+	sent := instant{mono: time.Hour}
+	s := &session{now: sent, lease: lease{length: 15 * time.Second}, pace: pace{lastKeepAlive: sent.mono}}
+	s.link = &link{session: s, keepAlives: []*instant{&sent}}
+	equal(t, s.rest(), s.lease.tick()+suspicionTime)
+	s.link.calls = []*time.Duration{&sent.mono}
+	equal(t, s.rest(), suspicionTime)
+}
+
 func TestTheTimerOfAnEndedSessionStaysStopped(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
 	s := client.current.Load()

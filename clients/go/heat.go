@@ -3,30 +3,46 @@ package plumeria
 import "time"
 
 const (
-	// A client is hot while it repeats this many uses within hotWindow (C1).
+	// A client becomes hot when it repeats this many uses within hotWindow (C1).
 	hotRepeats = 100
 	hotWindow  = time.Second
-	// A lock goes back, and the client stops being hot, after this time without a repeated use.
+	// A hot lock goes back after this time without a use.
 	hotIdle = 200 * time.Millisecond
-	// Most names that the client remembers for each window.
-	recentNamesMax = 100_000
+	// Most names that the client stores for each window.
+	recentNamesMax = 16_384
 )
 
 // heat decides whether caching saves so many requests that the client does it by default. A process
-// that dies keeps its cached locks for a lease, so a small saving is not enough.
+// that dies keeps its cached locks for a lease, so a small saving is not enough. spec/hot-locks.txt has the rule.
 type heat struct {
-	// Names that were used in the current window and in the one before it.
+	// Number of the current window of the monotonic clock.
+	window int64
+	// Names that were used in that window and in the one before it.
 	current, previous map[string]struct{}
-	// Number of repeated uses since countedFrom, and the time for which they have waited.
+	// Number of repeats in the current series, and the time for which all but the first have waited.
 	repeats int
 	waited  time.Duration
-
 	// Monotonic times.
-	namesFrom, countedFrom, lastRepeat, hotUntil time.Duration
+	seriesBegan, hotUntil time.Duration
 }
 
-// note remembers a name, and reports whether it was used shortly before.
-func (h *heat) note(name string) bool {
+// onUse counts a use that has waited for a new grant, and reports whether the lock is hot.
+func (h *heat) onUse(name string, now, waited time.Duration) bool {
+	h.onTime(now)
+	if !h.remember(name) {
+		return false
+	}
+	h.waited += waited
+	if age := now - h.seriesBegan; h.repeats == 0 || age > longer(hotWindow, 2*h.waited) {
+		h.repeats, h.waited, h.seriesBegan = 1, 0, now
+	} else if h.repeats++; h.repeats == hotRepeats {
+		h.repeats, h.hotUntil = 0, now+longer(hotWindow, age)
+	}
+	return now < h.hotUntil
+}
+
+// remember stores a name, and reports whether it was stored before.
+func (h *heat) remember(name string) bool {
 	if _, isKnown := h.current[name]; isKnown {
 		return true
 	}
@@ -40,27 +56,13 @@ func (h *heat) note(name string) bool {
 	return isKnown
 }
 
-// onRepeat counts a repeated use that has waited this long for its grant, and reports whether the client
-// is hot. On a slow cluster the repeats may take longer than hotWindow, if they wait for half of the time.
-func (h *heat) onRepeat(now, waited time.Duration) bool {
-	hasRested := now-waited-h.lastRepeat > hotIdle
-	if hasRested {
-		h.hotUntil = 0
-	}
-	if h.waited += waited; hasRested || now-h.countedFrom > longer(hotWindow, 2*h.waited) {
-		h.repeats, h.waited, h.countedFrom = 0, 0, now
-	}
-	h.lastRepeat = now
-	if h.repeats++; h.repeats >= hotRepeats {
-		h.hotUntil = now + longer(hotWindow, now-h.countedFrom)
-		h.repeats, h.waited, h.countedFrom = 0, 0, now
-	}
-	return now < h.hotUntil
-}
-
 // onTime forgets old names.
 func (h *heat) onTime(now time.Duration) {
-	if now-h.namesFrom >= hotWindow {
-		h.previous, h.current, h.namesFrom = h.current, nil, now
+	window := int64(now / hotWindow)
+	if window == h.window+1 {
+		h.previous, h.current = h.current, nil
+	} else if window != h.window {
+		h.previous, h.current = nil, nil
 	}
+	h.window = window
 }

@@ -82,12 +82,14 @@ type grant struct {
 	isSeen bool
 	// A user has asked for explicit caching.
 	isExplicit bool
-	// The name had been used shortly before, and the client was hot at the end of the last use (C1).
-	isRepeated, isHot bool
-	// Time for which the first user has waited. It is 0 after that use.
+	// Whether the rule for hot locks has seen the grant, and its decision (C1).
+	isCounted, isHot bool
+	// Time for which the first user has waited.
 	waited time.Duration
 	// The grant serves no further user.
 	isSpent bool
+	// The client has logged that the grant goes back under a lost block.
+	hasWarned bool
 	// The hook has succeeded, and the grant must become shared.
 	mustDowngrade bool
 	// Number of failed calls of the hook in a row.
@@ -323,6 +325,7 @@ func (l *lock) giveBack() {
 	needsNewGrant := w != nil && (w.isSet() || w.wants[0].mode == Exclusive)
 	switch {
 	case l.users == 0 && (g.isSpent || g.isSingleUse || !g.isUsed() || g.demand == demandRelease || needsNewGrant):
+		l.warnIfUnderLostBlock()
 		g.isSpent = true
 		l.flush(false)
 	case g.demand == demandShare && !l.isExclusive && !g.isSpent && !needsNewGrant:

@@ -276,9 +276,7 @@ func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
 	warnings := func(text string) int {
 		time.Sleep(50 * time.Millisecond)
 		runtime.GC()
-		log.mu.Lock()
-		defer log.mu.Unlock()
-		return strings.Count(log.text, `dropped "`+name+text)
+		return log.count(`dropped "` + name + text)
 	}
 	eventually(t, "the warnings", func() bool { return warnings("/lock")+warnings("/permit") == 2 })
 	equal(t, warnings(""), 2)

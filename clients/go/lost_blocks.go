@@ -96,13 +96,23 @@ func (h *hold) hasGrantOf(l *lock) bool {
 }
 
 // isKept reports whether the grant must stay for a lost block.
-func (l *lock) isKept() bool {
+func (l *lock) isKept() bool { return l.waiters.Len() == 0 && l.isUnderLostBlock() }
+
+func (l *lock) isUnderLostBlock() bool {
 	for _, h := range l.session.lostBlocks[l.name] {
 		if h.hasGrantOf(l) {
-			return l.waiters.Len() == 0
+			return true
 		}
 	}
 	return false
+}
+
+// warnIfUnderLostBlock runs when the grant begins to go back. A failed hook repeats that step.
+func (l *lock) warnIfUnderLostBlock() {
+	if !l.grant.hasWarned && l.isUnderLostBlock() {
+		l.grant.hasWarned = true
+		l.session.client.warn("plumeria: %q goes back under a lost block, because this client acquires it again", l.name)
+	}
 }
 
 // forceLostBlocks ends the lost blocks of a grant that an operator took.

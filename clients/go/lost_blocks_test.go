@@ -56,7 +56,7 @@ func TestC11AfterAnOutageALockStaysTakenAndUnflushedUntilItsBlockEnds(t *testing
 	untilDone(t, work)
 	waiters := []*future[uint64]{earlier, doing(ctx, one.Client, name), doing(ctx, c.connect(t, Config{}), name)}
 	token := untilState(t, one.Client, name, 1, 1).Holders[0].Token
-	one.lines.await(t, "still runs")
+	eventually(t, "a warning for each block", func() bool { return one.lines.count("still runs") == 2 })
 	expect(t, errorOf(doing(within(t, quietTime), one.Client, name).get()), context.DeadlineExceeded, "")
 	equal(t, must(one.RunOnce(ctx, name, Schedule{Period: time.Hour}, nil))(t).Ran, false)
 	for _, waiter := range waiters {
@@ -96,6 +96,10 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 		return nil
 	}), ErrLost, "")
 	use(t, other, name+"/kept")
+	for _, passed := range []string{"/bare", "/nested"} {
+		one.lines.await(t, passed+`" goes back under a lost block`)
+	}
+	equal(t, one.lines.count("goes back"), 2)
 }
 
 func TestC11OnlyABlockThatBeganAfterTheLossPassesAfterALease(t *testing.T) {

@@ -49,9 +49,6 @@ func (s *session) rest() time.Duration {
 	if oldest := s.cache.explicit.Front(); oldest != nil {
 		rest = shorter(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
 	}
-	if heat := &s.cache.heat; heat.current != nil || heat.previous != nil {
-		rest = shorter(rest, heat.namesFrom+hotWindow-now)
-	}
 	if k := s.link; k != nil {
 		if k.noticeDue != 0 {
 			return 0

@@ -18,13 +18,17 @@ const (
 	questionsEach = 3
 )
 
-// waited returns the longest time for which an answer has been due.
+// waited returns the longest time for which an answer has been due. It is negative while only a keep-alive is
+// unanswered, and the primary may still hold back that answer.
 func (k *link) waited() time.Duration {
-	s, waited := k.session, k.oldestCall()
-	if len(k.keepAlives) > 0 {
-		waited = longer(waited, s.now.mono-k.keepAlives[0].mono-s.lease.tick())
+	if len(k.keepAlives) == 0 {
+		return k.oldestCall()
 	}
-	return waited
+	waited := k.session.now.mono - k.keepAlives[0].mono - k.session.lease.tick()
+	if len(k.submissions)+len(k.calls) == 0 {
+		return waited
+	}
+	return longer(waited, k.oldestCall())
 }
 
 // untilSuspect returns the time after which to ask other members if no answer arrives. All clients of a
