@@ -19,16 +19,20 @@ func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 
 // query is like call, but gives up if no primary answers for a while.
 func query[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
-	s.enter()
-	timeout := s.timeout(answerWait)
-	s.mu.Unlock()
-	limited, cancel := context.WithTimeout(ctx, timeout)
+	limited, cancel := context.WithTimeout(ctx, s.answerTimeout())
 	defer cancel()
 	answer, err := call(limited, s, c)
 	if errors.Is(err, ErrUnavailable) {
 		err = s.client.unavailable("", ctx.Err())
 	}
 	return answer, err
+}
+
+// answerTimeout takes the mutex.
+func (s *session) answerTimeout() time.Duration {
+	s.enter()
+	defer s.mu.Unlock()
+	return s.timeout(answerWait)
 }
 
 // callWith is like call. A fetch may wait at the server, and learns whether other fetches need its
@@ -69,11 +73,19 @@ func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(i
 func finalError(refusal *wire.Refusal) error {
 	switch refusal.Kind {
 	case wire.RefusedInvalid:
-		return &Error{Kind: ErrInvalid, Reason: refusal.Text}
+		return refused(ErrInvalid, refusal)
 	case wire.RefusedDenied:
-		return &Error{Kind: ErrDenied, Reason: refusal.Text}
+		return refused(ErrDenied, refusal)
 	}
 	return nil
+}
+
+// refused returns an error that matches kind. If a limit is the cause, its own kind is ErrLimit.
+func refused(kind error, refusal *wire.Refusal) error {
+	if refusal.IsLimit() {
+		return &Error{Kind: ErrLimit, Reason: refusal.Text, inner: kind}
+	}
+	return &Error{Kind: kind, Reason: refusal.Text}
 }
 
 var errInterrupted = errors.New("the call or its connection has ended")

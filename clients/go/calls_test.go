@@ -43,7 +43,7 @@ func spiedClient(t *testing.T) (*Client, spiedSocket) {
 func TestC2AReleaseIsWrittenBeforeItReturns(t *testing.T) {
 	client, spy := spiedClient(t)
 	ctx := limited(t)
-	for i := 0; i < 20; i++ {
+	for i := 0; i < shortOrLong(3, 20); i++ {
 		// More releases in a row than submissions that are normally in flight.
 		releases := []func() error{must(client.Semaphore(t.Name(), 1).Acquire(ctx))(t).Release}
 		for j := 0; j < 2*submissionsMax; j++ {

@@ -168,7 +168,7 @@ func (c *Client) open() error {
 		}
 		var refusal *wire.Refusal
 		if opened, err = wire.Do(ctx, conn, wire.Open(open)); errors.As(err, &refusal) && finalError(refusal) != nil {
-			return final{&Error{Kind: ErrDenied, Reason: refusal.Text}}
+			return final{refused(ErrDenied, refusal)}
 		} else if err != nil {
 			return err
 		}

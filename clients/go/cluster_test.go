@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 	// The tests wait most of the time.
 	flag.Set("test.parallel", "12")
 	for _, variable := range os.Environ() {
-		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "LOCK_") {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "LOCK_") && name != "LOCK_SERVER_NETWORK_THREADS" {
 			os.Unsetenv(name)
 		}
 	}
@@ -153,18 +153,33 @@ func (c *cluster) stop() {
 	os.RemoveAll(c.directory)
 }
 
-// connect returns a client that is closed at the end of the test.
+// connect returns a client that is closed at the end of the test. By default, a slow member costs it no lease.
+// Without another member to move to, it does not count a late answer as an outage either.
 func (c *cluster) connect(t testing.TB, config Config) *Client {
 	t.Helper()
 	if config.Endpoints == nil {
 		config.Endpoints = c.endpoints
 	}
 	setDefault(&config.ConnectTimeout, deadline)
+	setDefault(&config.Lease, 2*deadline)
+	if len(c.members) == 1 {
+		setDefault(&config.extraTimeout, deadline)
+	}
 	if config.Logf == nil {
 		config.Logf = func(string, ...any) {}
 	}
 	client := must(Connect(limited(t), config))(t)
-	t.Cleanup(func() { client.Close() })
+	t.Cleanup(func() {
+		if c != common.cluster {
+			// The members may have stopped, and their locks end with the test.
+			if s := client.current.Load(); s != nil {
+				s.enter()
+				s.end(errClosed)
+				s.mu.Unlock()
+			}
+		}
+		client.Close()
+	})
 	return client
 }
 

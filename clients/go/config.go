@@ -68,6 +68,8 @@ type Config struct {
 
 	// Tests replace the clocks.
 	clock func() instant
+	// Tests add this time to the timeouts for answers, so that a slow host does not look like an outage.
+	extraTimeout time.Duration
 }
 
 const (

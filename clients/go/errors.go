@@ -21,7 +21,8 @@ var (
 	ErrUnavailable = errors.New("no primary answers")
 	// ErrDenied means that a certificate was refused, or that the access rules forbid the call.
 	ErrDenied = errors.New("denied")
-	// ErrLimit means that a limit of the cluster is reached.
+	// ErrLimit means that a quota or a limit of the cluster is reached. For a session or a watch, the error
+	// also matches ErrDenied, ErrInvalid or ErrUnavailable, so test for ErrLimit first.
 	ErrLimit = errors.New("limit reached")
 	// ErrInvalid means that an argument, a variable or a TLS file is wrong, or that the cluster
 	// refused a request as invalid.

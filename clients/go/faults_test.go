@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
 )
 
 func TestLocksPermitsAndWaitersOutlastAKilledAndAPausedPrimary(t *testing.T) {
@@ -171,11 +174,13 @@ func TestL2TheLeaseCountsFromTheSendingOfAKeepAlive(t *testing.T) {
 		return answer
 	}}
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, Dial: n.dial, clock: clock.read})
-	until(t, "a renewal", client, func(s *session) bool { return s.link != nil && s.link.hasServed })
-	guard := must(client.Acquire(limited(t), t.Name()))(t)
-	defer guard.Release()
-	if left := guard.ValidFor(); left > 49*time.Minute {
-		t.Fatal("the guard is valid for ", left)
+	var left time.Duration
+	until(t, "a renewal", client, func(s *session) bool {
+		left = s.lease.left(s.now)
+		return s.link != nil && s.link.hasServed
+	})
+	if left > 49*time.Minute {
+		t.Fatal("the lease lasts for ", left)
 	}
 }
 
@@ -272,6 +277,53 @@ func TestL23AGrantThatWasForcedBeforeTheClientLearnedOfItIsNotUsed(t *testing.T)
 	n.setFilter(withoutNotices)
 	n.reset(false)
 	rises(t, forced, must(set.get())(t).Token())
+}
+
+func TestAFullClusterRefusesASessionWithALimit(t *testing.T) {
+	t.Parallel()
+	for text, isLimit := range map[string]bool{"at most 9 sessions": true, "this member is overloaded": false} {
+		var c Client
+		c.route.onFailure("backup:1", &wire.Refusal{Kind: wire.RefusedNotPrimary})
+		c.route.onFailure("primary:1", &wire.Refusal{Kind: wire.RefusedBusy, Text: text})
+		expect(t, c.unavailable("", context.DeadlineExceeded), ErrUnavailable, text)
+		expect(t, c.unavailable("", context.DeadlineExceeded), context.DeadlineExceeded, "")
+		equal(t, errors.Is(c.unavailable("", nil), ErrLimit), isLimit)
+	}
+}
+
+// resettingSocket ends the connection in place of the next write, if resets is set.
+type resettingSocket struct {
+	net.Conn
+	resets *atomic.Bool
+}
+
+func (s resettingSocket) Write(frames []byte) (int, error) {
+	if s.resets.Swap(false) {
+		s.Close()
+	}
+	return s.Conn.Write(frames)
+}
+
+func TestTheOutcomeOfARunAndACloseAreSentAgainAfterAReset(t *testing.T) {
+	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	var resets atomic.Bool
+	client := c.connect(t, Config{Lease: time.Hour, Dial: func(ctx context.Context, kind, address string) (net.Conn, error) {
+		socket, err := new(net.Dialer).DialContext(ctx, kind, address)
+		return resettingSocket{socket, &resets}, err
+	}})
+	var token uint64
+	must(client.RunOnce(ctx, name, Schedule{Period: periodMax}, func(_ context.Context, run Run) error {
+		token = run.Guard.Token()
+		resets.Store(true)
+		return nil
+	}))(t)
+	c.expectOutcome(t, name, token, succeeded)
+
+	use(t, client, name, AlwaysCache)
+	resets.Store(true)
+	check(t, client.Close())
+	equal(t, resets.Load(), false)
+	use(t, c.connect(t, Config{}), name)
 }
 
 func TestABusyServerIsAskedAgainAndALimitIsReported(t *testing.T) {

@@ -69,7 +69,7 @@ type pace struct {
 
 // timeout returns least, unless the cluster is slow or has many clients.
 func (s *session) timeout(least time.Duration) time.Duration {
-	return longer(least, shorter(2*s.pace.answerTime, s.lease.length)) + s.pace.spread
+	return longer(least, shorter(2*s.pace.answerTime, s.lease.length)) + s.pace.spread + s.config.extraTimeout
 }
 
 // stayConnected serves the session on one connection after the other, until the session ends.

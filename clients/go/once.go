@@ -207,7 +207,7 @@ func (r *runRecord) report(hasSucceeded bool) bool {
 	}
 	r.isOpen = false
 	// The wait ends before the lease. Otherwise the release would report a loss for finished work.
-	ctx, cancel := context.WithTimeout(context.Background(), shorter(answerWait, r.guard.ValidFor()/2))
+	ctx, cancel := context.WithTimeout(context.Background(), shorter(r.guard.session.answerTimeout(), r.guard.ValidFor()/2))
 	defer cancel()
 	if hasSucceeded && r.job.RetryAfterFailure {
 		// This outcome marks the period, so it is worth a wait until the guard ends.

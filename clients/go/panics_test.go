@@ -101,8 +101,8 @@ func (i *injector) step(parent context.Context, random *rand.Rand, client *Clien
 }
 
 // This test is not parallel, because its load would delay the answers of other tests.
-func TestC12TenThousandPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testing.T) {
-	const failures = 10_000
+func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testing.T) {
+	failures := shortOrLong[int64](1000, 10_000)
 	c, ctx, i := must(newCluster(1, nil))(t), within(t, 5*deadline), &injector{t: t}
 	t.Cleanup(c.stop)
 	var n network

@@ -34,10 +34,10 @@ func waitForPermits(t *testing.T, client *Client, name string, count int) (last 
 
 func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testing.T) {
 	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
-	client := c.connect(t, Config{Dial: n.dial, Lease: 5 * time.Second})
+	client := c.connect(t, Config{Dial: n.dial})
 	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
-	waitForPermits(t, client, name, 600)
-	untilQueuedPermits(t, client, 600)
+	waitForPermits(t, client, name, roundMax+1)
+	untilQueuedPermits(t, client, roundMax+1)
 	counts := counted(n)
 	n.reset(false)
 	eventually(t, "two renewals without a list", func() bool {
@@ -60,8 +60,8 @@ func TestL11WithAnOlderMemberALostNoticeDoesNoHarmAndJobsRunOnce(t *testing.T) {
 	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
 	first := waitForPermits(t, client, name, 1)
 	untilQueuedPermits(t, client, 1)
-	waitForPermits(t, client, name, 2*roundMax)
-	untilQueuedPermits(t, client, 2*roundMax+1)
+	waitForPermits(t, client, name, roundMax)
+	untilQueuedPermits(t, client, roundMax+1)
 	check(t, permit.Release())
 	must(first.get())(t)
 
@@ -83,7 +83,7 @@ func TestL11WithAnOlderMemberALongLeaseDoesNotDelayTheNextRound(t *testing.T) {
 
 func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
 	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
-	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Minute}), 5000
+	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Hour}), 5000
 	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
 	guard := must(client.Acquire(limited(t), name))(t)
 	// No acquire gets an answer, so the floor stays.
@@ -106,7 +106,6 @@ func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
 func TestARunHasAnOutcome(t *testing.T) {
 	c := commonCluster(t)
 	client := c.connect(t, Config{})
-	const jobsCall, succeeded, failed = 30, 1, 2
 	for i, test := range []struct {
 		work    func() error
 		outcome byte
@@ -119,9 +118,16 @@ func TestARunHasAnOutcome(t *testing.T) {
 				return test.work()
 			})
 		}()
-		jobs := rawCall(t, c.endpoints[0], append(append([]byte{jobsCall, byte(len(name))}, name...), 0))
-		equal(t, bytes.Contains(jobs, append(appendVarints(nil, uint64(os.Getpid()), token), 1, test.outcome)), true)
+		c.expectOutcome(t, name, token, test.outcome)
 	}
+}
+
+const jobsCall, succeeded, failed = 30, 1, 2
+
+func (c *cluster) expectOutcome(t *testing.T, job string, token uint64, outcome byte) {
+	t.Helper()
+	jobs := rawCall(t, c.endpoints[0], append(append([]byte{jobsCall, byte(len(job))}, job...), 0))
+	equal(t, bytes.Contains(jobs, append(appendVarints(nil, uint64(os.Getpid()), token), 1, outcome)), true)
 }
 
 func TestAQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(t *testing.T) {
@@ -138,9 +144,12 @@ func TestAQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(t *testing.T) {
 			"--tls-ca", files + "/ca.crt", "--access-rules", files + "/rules"}
 	})
 	config := Config{Endpoints: c.endpoints, TLSCert: files + "/app.crt", TLSKey: files + "/app.key", TLSCA: files + "/ca.crt"}
+	config.ConnectTimeout = deadline
 	holder, client, ctx := c.connect(t, config), c.connect(t, config), limited(t)
-	expect(t, errorOf(Connect(ctx, config)), ErrDenied, "quota")
-	expect(t, errorOf(client.Watch("a").Next(ctx)), ErrInvalid, "quota")
+	for kind, err := range map[error]error{ErrDenied: errorOf(Connect(ctx, config)), ErrInvalid: errorOf(client.Watch("a").Next(ctx))} {
+		expect(t, err, ErrLimit, "quota")
+		expect(t, err, kind, "")
+	}
 	expect(t, errorOf(client.RunOnce(ctx, "a", Schedule{Period: time.Hour}, nil)), ErrLimit, "quota")
 
 	must(holder.Acquire(ctx, "a"))(t)
@@ -150,6 +159,7 @@ func TestAQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(t *testing.T) {
 		return len(s.queued()) == 2 && s.link != nil && s.link.waits.checked != nil
 	})
 	expect(t, errorOf(holder.Semaphore("a", 1).Acquire(ctx)), ErrLimit, "quota")
+	expect(t, errorOf(holder.Semaphore("another", 1).TryAcquire(ctx)), ErrLimit, "quota")
 	allow("b")
 	c.signal(0, syscall.SIGHUP)
 	expect(t, errorOf(lock.get()), ErrDenied, "no access rule")

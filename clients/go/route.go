@@ -145,6 +145,9 @@ func (r *route) failure(kind error) *Error {
 	var lines []string
 	for endpoint, err := range r.failures {
 		lines = append(lines, fmt.Sprintf("%s: %v", endpoint, err))
+		if refusal := new(wire.Refusal); errors.As(err, &refusal) && refusal.IsLimit() {
+			failure.Kind, failure.inner = ErrLimit, kind
+		}
 	}
 	sort.Strings(lines)
 	failure.Reason = strings.Join(lines, "; ")

@@ -174,7 +174,7 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 		eventually(t, "progress", func() bool { return uses.Load() >= goal })
 	}
 	for round := 0; round < shortOrLong(2, 12); round++ {
-		for i := 0; i < 10; i++ {
+		for i := 0; i < shortOrLong(3, 10); i++ {
 			progress(25)
 			networks[random.Intn(len(networks))].reset(false)
 		}

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"math"
+	"strings"
 	"time"
 )
 
@@ -53,6 +54,13 @@ type Refusal struct {
 	Kind RefusalKind
 	// The address of the primary, or the reason. It can be empty.
 	Text string
+}
+
+// IsLimit reports whether a quota, the limit on connections or the limit on sessions is the cause.
+func (r *Refusal) IsLimit() bool {
+	begins := func(text string) bool { return strings.HasPrefix(r.Text, text) }
+	return r.Kind == RefusedInvalid && (begins("the quota ") || begins("the primary has reached its limit ")) ||
+		r.Kind == RefusedBusy && begins("at most ")
 }
 
 func (r *Refusal) Error() string {
