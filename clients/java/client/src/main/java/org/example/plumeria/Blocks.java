@@ -1,6 +1,5 @@
 package org.example.plumeria;
 
-import java.lang.System.Logger.Level;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -14,7 +13,7 @@ import java.util.Set;
 final class Blocks {
     private final Clerk clerk;
     /** Each lost block, with the timer that ends it. */
-    private final Map<Guard, Timer> lost = new HashMap<>();
+    private final Map<HoldState, Timer> lost = new HashMap<>();
     /** Waiters that a lost block excludes. They are in no queue of a lock, so other waiters can overtake them. */
     private final Set<LockWaiter> excluded = new LinkedHashSet<>();
 
@@ -23,7 +22,7 @@ final class Blocks {
     }
 
     /** The block counts until its release, but at most for this time. */
-    void onLost(Guard block, long limit) {
+    void onLost(HoldState block, long limit) {
         lost.put(block, clerk.after(limit, () -> end(block)));
         block.locks.forEach(lock -> lock.lostBlocks.add(block));
         for (LocalLock lock : block.locks) {
@@ -38,10 +37,7 @@ final class Blocks {
         waiter.leave();
         waiter.number = 0;
         excluded.add(waiter);
-        clerk.log(
-                Level.WARNING,
-                "'" + waiter.name + "' is in use by a block of this client that has lost the lock and still runs",
-                null);
+        waiter.warnOfLostBlock();
         if (waiter.isTry) {
             waiter.fail(new InUseException(waiter.name));
         }
@@ -55,8 +51,8 @@ final class Blocks {
         excluded.remove(waiter);
     }
 
-    /** Does nothing unless the guard is a lost block. */
-    void end(Guard block) {
+    /** Does nothing unless the hold is a lost block. */
+    void end(HoldState block) {
         Timer timer = lost.isEmpty() ? null : lost.remove(block);
         if (timer == null) {
             return;

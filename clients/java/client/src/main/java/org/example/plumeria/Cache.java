@@ -1,76 +1,73 @@
 package org.example.plumeria;
 
-import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
+import org.jspecify.annotations.Nullable;
 
 /** Decides which idle locks stay with the client (C1). Any decision is safe. */
 final class Cache {
-    /** Repeated uses within a second from which on locks count as hot. */
-    private static final int HOT_REPEATS = 100;
-
     private static final long HOT_IDLE = 200 * Clerk.MS;
     /** Time for which a lock is not hot after another client has asked for it. */
     private static final long WANTED_TIME = 10 * Clerk.SECOND;
-    /** Most names whose last use the client remembers. */
-    private static final int RECENT_MAX = 16_384;
-
-    private static final class Recent {
-        long usedAt = -HOT_IDLE;
-        long wantedUntil;
-    }
 
     private final Clerk clerk;
     private final Set<LocalLock> hot = new LinkedHashSet<>();
     private final Set<LocalLock> explicit = new LinkedHashSet<>();
-    private final Map<String, Recent> recent = new LinkedHashMap<>(16, 0.75f, true);
-    private long countedSince;
-    private int repeats;
-    /** Time for which the counted repeats have waited for their grants. */
-    private long repeatsWaited;
+    private final Heat heat = new Heat();
+    /** Monotonic times until which names are not hot, the earliest first. */
+    private final Map<String, Long> wantedUntil = new LinkedHashMap<>();
 
-    private long hotUntil;
     private long nextSweep;
 
     Cache(Clerk clerk) {
         this.clerk = clerk;
     }
 
-    /**
-     * Counts the use of a lock that was used a moment ago. On a slow cluster, the repeats may take longer than a second
-     * if they wait for half of the time.
-     */
-    void onRepeat(long waited) {
-        repeatsWaited += waited;
-        long elapsed = clerk.now - countedSince;
-        boolean isTooSlow = elapsed > Math.max(Clerk.SECOND, 2 * repeatsWaited);
-        if (isTooSlow || ++repeats >= HOT_REPEATS) {
-            hotUntil = isTooSlow ? hotUntil : clerk.now + Math.max(Clerk.SECOND, elapsed);
-            countedSince = clerk.now;
-            repeatsWaited = 0;
-            repeats = 0;
+    /** Starts a use without a waiter if the lock is cached and free. Call it outside a step. */
+    @Nullable
+    Guard use(String name, Mode mode, Caching caching, Use use) {
+        clerk.hooks.refuseInHook();
+        if (use != Use.BARE) {
+            // The end of the block must not overflow the stack.
+            Headroom.require(Headroom.CALL_FRAMES);
         }
+        return clerk.getOrClose(() -> start(name, mode, caching, use)).orElse(null);
+    }
+
+    private Optional<Guard> start(String name, Mode mode, Caching caching, Use use) {
+        LocalLock lock = clerk.locks.get(name);
+        if (lock == null
+                || !clerk.isLive
+                || clerk.isClosing
+                || !lock.waiters.isEmpty()
+                || !lock.lostBlocks.isEmpty()
+                || !lock.admits(mode, caching)
+                || lock.heldGrant().isWanted) {
+            return Optional.empty();
+        }
+        lock.onStarted(caching);
+        Guard guard = new Guard(clerk, lock.alone, caching);
+        guard.state.begin(guard, use, use.runner());
+        return Optional.of(guard);
     }
 
     void onWanted(String name) {
-        recent(name).wantedUntil = clerk.now + WANTED_TIME;
+        wantedUntil.remove(name);
+        wantedUntil.put(name, clerk.now + WANTED_TIME);
+        if (wantedUntil.size() > Heat.NAMES_MAX) {
+            wantedUntil.remove(wantedUntil.keySet().iterator().next());
+        }
     }
 
     /** Decides after the first use of a grant whether the lock stays, and enters it if so. */
     boolean admits(LocalLock lock, Caching caching) {
-        if (caching == Caching.HOT) {
-            Recent uses = recent(lock.name);
-            long waited = lock.heldGrant().waited;
-            boolean isRepeat = clerk.now - waited - uses.usedAt < HOT_IDLE && clerk.now >= uses.wantedUntil;
-            uses.usedAt = clerk.now;
-            if (isRepeat) {
-                onRepeat(waited);
-            }
-            if (!isRepeat || clerk.now >= hotUntil) {
-                return false;
-            }
+        if (caching == Caching.HOT
+                && (!heat.onUse(lock.name, clerk.now, lock.heldGrant().waited)
+                        || clerk.now < wantedUntil.getOrDefault(lock.name, 0L))) {
+            return false;
         }
         if (caching == Caching.NEVER || clerk.settings.cacheLocks() == 0) {
             return false;
@@ -116,15 +113,5 @@ final class Cache {
                 lock.giveUp();
             }
         }
-    }
-
-    private Recent recent(String name) {
-        Recent uses = recent.computeIfAbsent(name, unused -> new Recent());
-        if (recent.size() > RECENT_MAX) {
-            Iterator<String> oldest = recent.keySet().iterator();
-            oldest.next();
-            oldest.remove();
-        }
-        return uses;
     }
 }

@@ -93,7 +93,7 @@ final class Clerk {
     private boolean isStarted;
     long sessionEndedAt;
     /** First of the holds that count as users. */
-    private @Nullable Hold holds;
+    private @Nullable HoldState holds;
 
     private final Queue<LocalLock> touched = new ArrayDeque<>();
 
@@ -200,7 +200,7 @@ final class Clerk {
             isLive = false;
             ticker.soon();
             long deadline = openSession().lease.deadline();
-            for (Hold hold : holds()) {
+            for (HoldState hold : holds()) {
                 // After a step of the time of day, users get the rest of the lease to stop.
                 hold.promised = Math.max(hold.promised, deadline);
                 hold.lose(Loss.LEASE_ENDED);
@@ -267,8 +267,12 @@ final class Clerk {
                 + (session == null ? settings.connectTimeout().toNanos() : 0);
     }
 
-    UnavailableException unavailable(String name, boolean isTimeout) {
-        return new UnavailableException(name, keeper.route.failures(), isTimeout);
+    /** The error of a call that no primary has served. A full cluster is no outage. */
+    PlumeriaException unavailable(String name, boolean isTimeout) {
+        String failures = keeper.route.failures();
+        return keeper.route.hasMetLimit()
+                ? new LimitException(name, failures)
+                : new UnavailableException(name, failures, isTimeout);
     }
 
     ClosedException closed(String name) {
@@ -286,32 +290,6 @@ final class Clerk {
             writer.start();
             Threads.start("reader", () -> runOrClose(keeper::run));
         }
-    }
-
-    /** Starts a use without a waiter if the lock is cached and free. */
-    @Nullable
-    Guard useCached(String name, Mode mode, Caching caching) throws InterruptedException {
-        if (Thread.interrupted()) {
-            throw new InterruptedException();
-        }
-        hooks.refuseInHook();
-        return getOrClose(() -> {
-                    LocalLock lock = locks.get(name);
-                    if (lock == null
-                            || !isLive
-                            || isClosing
-                            || !lock.waiters.isEmpty()
-                            || !lock.admits(mode, caching)
-                            || lock.heldGrant().isWanted) {
-                        return Optional.<Guard>empty();
-                    }
-                    lock.onStarted(caching);
-                    cache.onRepeat(0);
-                    Guard guard = new Guard(this, lock.alone, caching);
-                    add(guard);
-                    return Optional.of(guard);
-                })
-                .orElse(null);
     }
 
     /** Settling removes the state again when it is not needed. */
@@ -349,7 +327,7 @@ final class Clerk {
         return session == null ? Outbox.Due.NONE : due;
     }
 
-    void add(Hold hold) {
+    void add(HoldState hold) {
         hold.counts = true;
         hold.next = holds;
         if (holds != null) {
@@ -358,7 +336,7 @@ final class Clerk {
         holds = hold;
     }
 
-    void remove(Hold hold) {
+    void remove(HoldState hold) {
         hold.counts = false;
         if (hold.previous != null) {
             hold.previous.next = hold.next;
@@ -374,17 +352,17 @@ final class Clerk {
         }
     }
 
-    List<Hold> holds() {
-        List<Hold> all = new ArrayList<>();
-        for (Hold hold = holds; hold != null; hold = hold.next) {
+    List<HoldState> holds() {
+        List<HoldState> all = new ArrayList<>();
+        for (HoldState hold = holds; hold != null; hold = hold.next) {
             all.add(hold);
         }
         return all;
     }
 
     /** The primary blocks a forced lock for the current lease, so its users get that time to stop (L23). */
-    void force(Predicate<Hold> isForced) {
-        for (Hold hold : holds()) {
+    void force(Predicate<HoldState> isForced) {
+        for (HoldState hold : holds()) {
             if (isForced.test(hold)) {
                 hold.promised = Math.max(hold.promised, openSession().lease.deadline());
                 hold.lose(Loss.FORCED);
@@ -448,7 +426,7 @@ final class Clerk {
         sessionEndedAt = now;
         ticker.soon();
         isLive = false;
-        for (Hold hold : holds()) {
+        for (HoldState hold : holds()) {
             hold.invalidate(isClosing ? Loss.CLOSED : Loss.SESSION_LOST);
             hold.stopCounting();
         }

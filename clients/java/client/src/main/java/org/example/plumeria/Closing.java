@@ -23,7 +23,7 @@ final class Closing {
 
     /** The close begins in the step in which the condition holds. Returns false if it does not within this time. */
     private static boolean closeWhen(Clerk clerk, long time, BooleanSupplier condition) {
-        List<Hold> users = new ArrayList<>();
+        List<HoldState> users = new ArrayList<>();
         AtomicBoolean isFirst = new AtomicBoolean();
         boolean hasBegun = clerk.await(time, () -> {
             boolean isDue = condition.getAsBoolean();
@@ -69,15 +69,13 @@ final class Closing {
     }
 
     /** Returns false if another caller closes the client. */
-    private static boolean begin(Clerk clerk, List<Hold> users) {
+    private static boolean begin(Clerk clerk, List<HoldState> users) {
         if (clerk.isClosing) {
             return false;
         }
         clerk.isClosing = true;
         clerk.failWaiters(clerk::closed);
-        clerk.holds().stream()
-                .filter(hold -> hold instanceof Guard || hold instanceof Permit)
-                .forEach(users::add);
+        clerk.holds().stream().filter(hold -> !hold.isOfHook()).forEach(users::add);
         users.forEach(hold -> hold.invalidate(Loss.CLOSED));
         return true;
     }
@@ -86,7 +84,7 @@ final class Closing {
         return Math.min(clerk.settings.lease().toNanos(), USERS_WAIT);
     }
 
-    private static void end(Clerk clerk, Session session, List<Hold> users) {
+    private static void end(Clerk clerk, Session session, List<HoldState> users) {
         boolean areUsersLeft = !clerk.await(
                 usersWait(clerk), () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.blocks.keepAnyGrant());
         List<LocalLock> idle = clerk.get(() -> idleLocks(clerk));
@@ -148,7 +146,7 @@ final class Closing {
         if (link != null) {
             link.end(new IOException("the client has failed"));
         }
-        for (Hold hold : clerk.holds()) {
+        for (HoldState hold : clerk.holds()) {
             hold.invalidate(Loss.CLOSED);
             hold.counts = false;
         }

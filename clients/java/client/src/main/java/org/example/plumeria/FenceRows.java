@@ -99,14 +99,14 @@ final class FenceRows {
     private static List<Claim> claims(Hold hold) {
         // The token comes first, so that a valid hold has read it before the release.
         long token = hold.token();
-        return hold.clerk.get(() -> {
+        return hold.state.clerk.get(() -> {
             hold.check();
             if (token == 0) {
                 throw new LockLostException(hold.name(), Loss.RELEASED, "; the token 0 belongs to no grant");
             } else if (hold instanceof Permit permit) {
                 return List.of(new Claim(hold, hold.name(), permit.slot(), token, false));
             }
-            return hold.locks.stream()
+            return hold.state.locks.stream()
                     .map(lock -> new Claim(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
                     .toList();
         });

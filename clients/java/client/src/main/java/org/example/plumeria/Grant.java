@@ -18,7 +18,7 @@ final class Grant {
     final List<Grant> alone = List.of(this);
     /** The use that began last. */
     @Nullable
-    Guard lastUser;
+    HoldState lastUser;
 
     /** The caching of its last user. Null if it has had none, and so needs no hook. */
     @Nullable

@@ -12,31 +12,27 @@ public final class Guard extends Hold implements AutoCloseable {
 
     private static final long UNREAD = -1;
 
-    /** The grant of each lock, in the same order. */
-    private final List<Grant> grants;
-
     private final Caching caching;
     /** The result of the first read of the token. */
     private volatile long readToken = UNREAD;
 
     Guard(Clerk clerk, List<LocalLock> locks, Caching caching) {
-        super(clerk, locks.get(0).name, locks.get(0).heldGrant().token, locks);
+        super(new HoldState(clerk, locks.get(0).name, locks.get(0).heldGrant().token, locks, grantsOf(locks), null));
         this.caching = caching;
-        grants = locks.size() == 1
-                ? locks.get(0).heldGrant().alone
-                : locks.stream().map(LocalLock::heldGrant).toList();
-        for (int i = 0; i < grants.size(); i++) {
-            grants.get(i).lastUser = this;
+        for (int i = 0; i < state.grants.size(); i++) {
+            state.grants.get(i).lastUser = state;
         }
     }
 
-    Mode mode(LocalLock lock) {
-        return grants.get(locks.indexOf(lock)).mode;
+    private static List<Grant> grantsOf(List<LocalLock> locks) {
+        return locks.size() == 1
+                ? locks.get(0).heldGrant().alone
+                : locks.stream().map(LocalLock::heldGrant).toList();
     }
 
     @Override
     public long token() {
-        return readToken == UNREAD ? clerk.getOrClose(this::readFirst) : readToken;
+        return readToken == UNREAD ? state.clerk.getOrClose(this::readFirst) : readToken;
     }
 
     private long readFirst() {
@@ -44,19 +40,19 @@ public final class Guard extends Hold implements AutoCloseable {
             return readToken;
         }
         boolean isShared = false;
-        for (int i = 0; i < grants.size(); i++) {
-            Grant grant = grants.get(i);
-            if (grant.mode == Mode.EXCLUSIVE && grant.lastUser != this) {
+        for (int i = 0; i < state.grants.size(); i++) {
+            Grant grant = state.grants.get(i);
+            if (grant.mode == Mode.EXCLUSIVE && grant.lastUser != state) {
                 isShared |= caching != Caching.EXPLICIT;
             } else if (grant.mode == Mode.EXCLUSIVE) {
                 grant.isTokenRead = true;
                 grant.isLastUse |= caching != Caching.EXPLICIT;
-                clerk.touch(locks.get(i));
+                state.clerk.touch(state.locks.get(i));
             }
         }
-        readToken = isShared ? 0 : unreadToken();
+        readToken = isShared ? 0 : state.token;
         if (isShared) {
-            clerk.log(
+            state.clerk.log(
                     Level.WARNING,
                     "the token of '" + name()
                             + "' was first read after its use had ended, and a later use had the same grant; "
@@ -76,25 +72,25 @@ public final class Guard extends Hold implements AutoCloseable {
      */
     public void publish(String value) throws InterruptedException {
         Names.checkText("a value", value, VALUE_MAX_BYTES);
-        if (locks.size() > 1) {
-            throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + locks.size());
+        if (state.locks.size() > 1) {
+            throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + state.locks.size());
         }
         checked(ask(Call.publish(nextWrite(), value)));
     }
 
     /** Numbers a value or mark. */
     Call.Write nextWrite() {
-        return clerk.get(() -> {
+        return state.clerk.get(() -> {
             check();
-            locks.get(0).endAfterUse();
-            Session session = clerk.openSession();
-            return new Call.Write(session.id, name(), unreadToken(), ++session.writes);
+            state.locks.get(0).endAfterUse();
+            Session session = state.clerk.openSession();
+            return new Call.Write(session.id, name(), state.token, ++session.writes);
         });
     }
 
     /** Makes a call about the grant. It waits as long as the guard is valid. */
     <T> T ask(Call<T> call) throws InterruptedException {
-        Promise<T> answer = clerk.get(() -> {
+        Promise<T> answer = state.clerk.get(() -> {
             check();
             return query(call);
         });
@@ -105,14 +101,14 @@ public final class Guard extends Hold implements AutoCloseable {
             }
             return answer.get();
         } finally {
-            clerk.step(answer::cancel);
+            state.clerk.step(answer::cancel);
         }
     }
 
     /** Starts a call that is cancelled when the guard becomes invalid. */
     <T> Promise<T> query(Call<T> call) {
-        Promise<T> answer = clerk.queries.start(name(), call, false);
-        answer.cancelOn(ended());
+        Promise<T> answer = state.clerk.queries.start(name(), call, false);
+        answer.cancelOn(state.ended());
         return answer;
     }
 
@@ -120,15 +116,15 @@ public final class Guard extends Hold implements AutoCloseable {
     Written checked(Written written) {
         if (!written.isHeld()) {
             // Unless the guard has ended meanwhile, the notice of a forced release is on its way.
-            clerk.step(() -> {
-                if (loss == null) {
-                    locks.get(0).onForced(unreadToken());
+            state.clerk.step(() -> {
+                if (state.loss == null) {
+                    state.locks.get(0).onForced(state.token);
                 }
             });
             check();
         }
         if (written.limit() != null) {
-            throw new RefusedException(name(), written.limit());
+            throw new LimitException(name(), written.limit());
         }
         return written;
     }

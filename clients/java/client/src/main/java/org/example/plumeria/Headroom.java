@@ -18,9 +18,10 @@ final class Headroom {
 
     /** The values are needed after the call, so compiled frames also have to store them. */
     private static long descend(int frames, long a, long b, long c, long d, long e, long f, long g) {
-        return frames == 0
-                ? 0
-                : (((descend(frames - 1, a + b, b + c, c + d, d + e, e + f, f + g, g + a) * a + b) * c + d) * e + f)
-                        * g;
+        if (frames == 0) {
+            return 0;
+        }
+        long below = descend(frames - 1, a + b, b + c, c + d, d + e, e + f, f + g, g + a);
+        return ((below ^ a) + (below ^ b)) ^ ((below ^ c) + (below ^ d)) ^ ((below ^ e) + (below ^ f) + (below ^ g));
     }
 }

@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.lang.System.Logger.Level;
+import java.util.List;
 import java.util.concurrent.Executor;
 import org.jspecify.annotations.Nullable;
 
@@ -53,12 +54,12 @@ final class Hooks {
 
     /** Whatever stops a hook, settling the lock starts it again if it is still due. */
     private void run(RevokeHook chosen, LocalLock lock, Grant grant) {
-        Hold hold = new Hold(clerk, lock.name, grant.token, lock.alone);
+        HoldState hold = new HoldState(clerk, lock.name, grant.token, lock.alone, List.of(), null);
         if (!clerk.get(() -> begin(hold, lock, grant))) {
             return;
         }
         try {
-            chosen.beforeRelease(hold);
+            chosen.beforeRelease(new Hold(hold));
             clerk.step(() -> end(hold, lock, null));
         } catch (Throwable failure) {
             clerk.log(Level.WARNING, "the revoke hook of '" + lock.name + "' failed", failure);
@@ -66,7 +67,7 @@ final class Hooks {
         }
     }
 
-    private boolean begin(Hold hold, LocalLock lock, Grant grant) {
+    private boolean begin(HoldState hold, LocalLock lock, Grant grant) {
         if (!clerk.isLive || lock.grant != grant || lock.isForced()) {
             resume(lock);
             return false;
@@ -76,7 +77,7 @@ final class Hooks {
         return true;
     }
 
-    private void end(Hold hold, LocalLock lock, @Nullable Throwable failure) {
+    private void end(HoldState hold, LocalLock lock, @Nullable Throwable failure) {
         boolean wasValid = hold.loss == null;
         hold.invalidate(Loss.RELEASED);
         hold.stopCounting();

@@ -198,7 +198,7 @@ public final class Job {
             return turn;
         } finally {
             if (!runs) {
-                guard.release(true);
+                guard.state.release(true);
             }
         }
     }

@@ -19,6 +19,7 @@ import java.util.UUID;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
@@ -126,15 +127,15 @@ final class Keeper {
             wasCutShort = true;
         }
         if (failure instanceof Refusal refusal && refusal.isFinal()) {
-            clerk.step(() -> refuseWithoutSession(refusal.text));
+            clerk.step(() -> refuseWithoutSession(name -> RefusedException.of(name, refusal)));
         }
     }
 
     /** A session that exists keeps trying, because the operator can still repair the fault. */
-    private void refuseWithoutSession(String reason) {
+    private void refuseWithoutSession(Function<String, RuntimeException> failure) {
         if (clerk.session == null) {
-            clerk.failWaiters(name -> new RefusedException(name, reason));
-            clerk.queries.failAll(name -> new RefusedException(name, reason));
+            clerk.failWaiters(failure);
+            clerk.queries.failAll(failure);
         }
     }
 
@@ -144,7 +145,7 @@ final class Keeper {
             clerk.log(Level.WARNING, "no primary answers: " + route.failures(), null);
         }
         if (route.allFailedInTls()) {
-            refuseWithoutSession(route.failures());
+            refuseWithoutSession(name -> new RefusedException(name, route.failures()));
         }
         if (cluster.equals(Connection.NO_CLUSTER) || clerk.isLive || wasCutShort || welcomes.containsValue(cluster)) {
             return;

@@ -27,6 +27,8 @@ final class Link {
     private static final int KEEP_ALIVES_MAX = 8;
     /** Longest interval between the renewals of a session that waits. Only they show that the primary hangs. */
     private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
+    /** The clients of a JVM renew in this many groups, because the first renewal after a sleep costs the most. */
+    private static final int RENEWAL_GROUPS = 4;
 
     private static final long BUSY_PAUSE = 20 * Clerk.MS;
     private static final long MEMBERS_INTERVAL = 60 * Clerk.SECOND;
@@ -60,6 +62,10 @@ final class Link {
     private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
     private long batchesTaken;
     private long batchesWritten;
+    /** Id of the call in the last frame, or 0 if that frame was a cancel. */
+    private long lastSent;
+    /** Whether the member has answered that call. It has then read all frames, so the socket's buffer is empty. */
+    private boolean isDrained;
     /** Whether a wait for a write has expired since the last answer to a submission. */
     private boolean isStalled;
     /** Whether the member has renewed the lease or executed a submission. */
@@ -105,6 +111,7 @@ final class Link {
 
     private void onResponse(long id, Decoder response) {
         Pending<?> call = forget(id);
+        isDrained |= id == lastSent;
         try {
             if (call != null && isCurrent()) {
                 call.answer(response);
@@ -143,7 +150,7 @@ final class Link {
     }
 
     /** Waits outside a step until the release has left the process (C2). A member that hangs costs only one such wait. */
-    void awaitWrite(Hold released) {
+    void awaitWrite(HoldState released) {
         long deadline = Clerk.mono() + WRITE_WAIT;
         awaitProgress(deadline, () -> !released.isReleaseDue());
         long batch = clerk.getOrClose(() -> batchesTaken);
@@ -151,8 +158,8 @@ final class Link {
     }
 
     /** Like {@link #awaitWrite}, but until the primary has executed the release. */
-    void awaitOutcome(Guard released) {
-        awaitProgress(Clerk.mono() + WRITE_WAIT, () -> !released.locks.get(0).isReleasing(released.unreadToken()));
+    void awaitOutcome(HoldState released) {
+        awaitProgress(Clerk.mono() + WRITE_WAIT, () -> !released.locks.get(0).isReleasing(released.token));
     }
 
     private void awaitProgress(long deadline, BooleanSupplier condition) {
@@ -180,8 +187,7 @@ final class Link {
     }
 
     <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
-        long id = connection.nextId();
-        pending.put(id, new Pending<>(call, onAnswer, onRefusal));
+        long id = expect(call, onAnswer, onRefusal);
         if (isPrompt) {
             awaited.put(id, clerk.now);
             clerk.ticker.soon();
@@ -191,8 +197,34 @@ final class Link {
         return id;
     }
 
+    private <T> long expect(Call<T> call, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
+        lastSent = connection.nextId();
+        isDrained = false;
+        pending.put(lastSent, new Pending<>(call, onAnswer, onRefusal));
+        return lastSent;
+    }
+
+    /**
+     * Waking the writer would be a large part of the cost of an idle client. So the step writes the frame itself if that
+     * cannot block: the writer rests, the socket is empty, and no provider of TLS is involved.
+     */
+    private long sendKeepAlive(Call<Renewed> call, Consumer<Renewed> onAnswer) {
+        if (!isDrained || batchesWritten < batchesTaken || clerk.settings.tls() != null) {
+            return send(call, false, onAnswer, this::onRefusal);
+        }
+        long id = expect(call, onAnswer, this::onRefusal);
+        try {
+            connection.write(call.frame(id));
+        } catch (IOException | OutOfMemoryError e) {
+            connection.close(new IOException("a write failed: " + e, e));
+        }
+        return id;
+    }
+
     void cancel(long id) {
         if (forget(id) != null) {
+            lastSent = 0;
+            isDrained = false;
             unwritten.writeBytes(Call.cancelFrame(id));
         }
     }
@@ -299,7 +331,11 @@ final class Link {
             return lastKeepAlive + length / 10 + clerk.pace.spread;
         }
         long interval = length / (clerk.isLive ? 5 : 10);
-        return lastKeepAlive + (clerk.waiters.isEmpty() ? interval : Math.min(interval, WAITING_RENEWAL));
+        if (!clerk.waiters.isEmpty()) {
+            interval = Math.min(interval, WAITING_RENEWAL);
+        }
+        long spacing = interval / RENEWAL_GROUPS;
+        return (lastKeepAlive + interval) / spacing * spacing;
     }
 
     /** Monotonic time at which the link needs a tick. A repeated question about the members waits for the next renewal. */
@@ -362,7 +398,7 @@ final class Link {
         if (!knows(call)) {
             call = Call.renew(session.id, session.stamp, session.outbox.floor());
         }
-        keepAlives.put(send(call, false, answer -> onRenewed(renewed, answer), this::onRefusal), clerk.now);
+        keepAlives.put(sendKeepAlive(call, answer -> onRenewed(renewed, answer)), clerk.now);
     }
 
     private void onRenewed(Lease renewed, Renewed answer) {

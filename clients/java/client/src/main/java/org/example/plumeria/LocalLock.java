@@ -46,7 +46,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** The waiters that have not learned yet that the lock is in use. */
     final Set<LockWaiter> uninformed = new LinkedHashSet<>();
     /** See {@link Blocks}. */
-    final List<Guard> lostBlocks = new ArrayList<>();
+    final List<HoldState> lostBlocks = new ArrayList<>();
     /** Number of holds that rely on the grant, including invalid ones with a promise (L28). */
     int users;
     /** Monotonic time at which the last user stopped. */
@@ -136,7 +136,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         Grant held = grant;
         return !lostBlocks.isEmpty()
                 && held != null
-                && lostBlocks.stream().anyMatch(block -> block.unreadToken() == held.token);
+                && lostBlocks.stream().anyMatch(block -> block.token == held.token);
     }
 
     /** A program that acquires again after a loss gets a new grant, even inside its lost block. */
@@ -196,7 +196,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             if (isForced()) {
                 clerk.force(hold -> hold.locks.contains(this));
                 lostBlocks.stream()
-                        .filter(block -> block.unreadToken() == token)
+                        .filter(block -> block.token == token)
                         .toList()
                         .forEach(clerk.blocks::end);
             }
@@ -236,6 +236,10 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             if (first != null && first.number != 0 && !isAssembling(first)) {
                 first.dissolve();
             }
+        }
+        if (isKeptForLostBlock()) {
+            // A shared block does not conflict with a shared lost one, but needs a new grant.
+            waiters.forEach(LockWaiter::warnOfLostBlock);
         }
         if (!uninformed.isEmpty()
                 && (users > 0 || isInHook || place != null || isBehindBusySet() || isKeptForLostBlock())) {
@@ -318,7 +322,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 return;
             }
         }
-        if (isUnderLostBlock()) {
+        if (isUnderLostBlock() && held.failures == 0) {
             clerk.log(
                     Level.WARNING,
                     "'" + name + "' goes back under a lost block, because this client acquires it again",
@@ -437,7 +441,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             isPending = false;
             handler.onOutcome(number, outcome);
             if (outcome.isRefusal()) {
-                List.copyOf(waiters).forEach(waiter -> waiter.fail(new RefusedException(name, outcome.text())));
+                List.copyOf(waiters).forEach(waiter -> waiter.fail(RefusedException.of(name, outcome)));
             }
             clerk.touch(this);
         };

@@ -76,11 +76,10 @@ public final class LockRequest extends Request<Guard> {
     }
 
     @Override
-    Guard await(@Nullable Duration timeout, Use use) throws InterruptedException {
-        boolean isPlain = locks.size() == 1 && maxHold == null && use == Use.BARE;
-        Guard cached = isPlain
-                ? clerk.useCached(locks.firstKey(), locks.values().iterator().next(), caching)
+    @Nullable
+    Guard useCached(Use use) {
+        return locks.size() == 1 && maxHold == null
+                ? clerk.cache.use(locks.firstKey(), locks.values().iterator().next(), caching, use)
                 : null;
-        return cached != null ? cached : super.await(timeout, use);
     }
 }

@@ -24,6 +24,8 @@ final class LockWaiter extends Waiter<Guard> {
     /** Whether this block counts as nested in a lost one. */
     private boolean isNested;
 
+    private boolean hasWarnedOfLostBlock;
+
     LockWaiter(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold) {
         super(clerk, modes.firstKey(), maxHold);
         this.modes = modes;
@@ -42,7 +44,7 @@ final class LockWaiter extends Waiter<Guard> {
 
     @Override
     void join() {
-        List<Guard> lost = new ArrayList<>();
+        List<HoldState> lost = new ArrayList<>();
         modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).lostBlocks));
         isNested = !lost.isEmpty()
                 && use != Use.TASK
@@ -78,7 +80,7 @@ final class LockWaiter extends Waiter<Guard> {
         }
     }
 
-    private static boolean isCallersBlock(@Nullable Hold hold) {
+    private static boolean isCallersBlock(@Nullable HoldState hold) {
         return hold != null && hold.loss == null && hold.runner == Thread.currentThread();
     }
 
@@ -119,9 +121,19 @@ final class LockWaiter extends Waiter<Guard> {
                                 .anyMatch(block -> block.runner == runner));
     }
 
+    void warnOfLostBlock() {
+        if (!hasWarnedOfLostBlock) {
+            hasWarnedOfLostBlock = true;
+            clerk.log(
+                    Level.WARNING,
+                    "'" + name + "' is in use by a block of this client that has lost the lock and still runs",
+                    null);
+        }
+    }
+
     boolean meetsLostBlock() {
         for (LocalLock lock : locks) {
-            for (Guard block : lock.lostBlocks) {
+            for (HoldState block : lock.lostBlocks) {
                 if (mode(lock) == Mode.EXCLUSIVE || block.mode(lock) == Mode.EXCLUSIVE) {
                     return !passesLostBlocks();
                 }
@@ -185,7 +197,7 @@ final class LockWaiter extends Waiter<Guard> {
                 clerk.touch(lock);
             }
             if (outcome.isRefusal()) {
-                fail(new RefusedException(name, outcome.text()));
+                fail(RefusedException.of(name, outcome));
             }
         });
         number = entry.request.number();

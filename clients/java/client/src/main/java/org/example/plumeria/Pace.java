@@ -9,6 +9,8 @@ final class Pace {
     long spread;
     /** Number of members in a row that the client has left because they were silent. */
     int silences;
+    /** Tests add this time to each timeout, so that a slow host does not look like an outage. */
+    long extraTimeout;
 
     Pace(long lease) {
         this.lease = lease;
@@ -16,7 +18,7 @@ final class Pace {
 
     /** Returns {@code least}, unless the cluster is slow or has many clients. */
     long timeout(long least) {
-        return Math.max(least, Math.min(2 * answerTime, lease)) + spread;
+        return Math.max(least, Math.min(2 * answerTime, lease)) + spread + extraTimeout;
     }
 
     void onRenewed(long took, long spreadMs) {

@@ -4,12 +4,11 @@ import java.util.List;
 
 /** A permit of a semaphore. Any thread may close it. */
 public final class Permit extends Hold implements AutoCloseable {
-    final PermitWaiter request;
+
     private final int slot;
 
     Permit(PermitWaiter request, long token, int slot) {
-        super(request.clerk, request.name, token, List.of());
-        this.request = request;
+        super(new HoldState(request.clerk, request.name, token, List.of(), List.of(), request));
         this.slot = slot;
     }
 
@@ -26,15 +25,5 @@ public final class Permit extends Hold implements AutoCloseable {
     @Override
     public void close() {
         releaseOrThrow();
-    }
-
-    @Override
-    void onStopped() {
-        request.leave();
-    }
-
-    @Override
-    boolean isReleaseDue() {
-        return request.due == Outbox.Due.FREEING;
     }
 }

@@ -88,7 +88,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
             token = notice.token();
             slot = (int) notice.slot();
         } else if (result.isDone()) {
-            clerk.force(hold -> hold instanceof Permit permit && permit.request == this);
+            clerk.force(hold -> hold.permit == this);
         } else {
             mustRelease = true;
         }
@@ -176,7 +176,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
                 forget();
                 fail(new InUseException(name));
             }
-            case LIMIT_REACHED, DENIED -> fail(new RefusedException(name, outcome.text()));
+            case LIMIT_REACHED, DENIED -> fail(RefusedException.of(name, outcome));
             // An operator took the permit before the client learned of its grant.
             default -> mustRelease = true;
         }

@@ -6,6 +6,7 @@ import java.util.Optional;
 import java.util.concurrent.locks.ReadWriteLock;
 import org.example.plumeria.wire.Answers.Page;
 import org.example.plumeria.wire.Call;
+import org.jspecify.annotations.Nullable;
 
 /**
  * A client of a cluster. Make one for the whole program, and close it at the end.
@@ -53,7 +54,7 @@ public final class Plumeria implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public Guard acquire(String name) throws InterruptedException {
-        Guard cached = clerk.useCached(name, Mode.EXCLUSIVE, clerk.settings.caching());
+        Guard cached = useCached(name);
         return cached != null ? cached : request(name).acquire();
     }
 
@@ -67,7 +68,7 @@ public final class Plumeria implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public Guard acquire(String name, Duration timeout) throws InterruptedException {
-        Guard cached = timeout.isNegative() ? null : clerk.useCached(name, Mode.EXCLUSIVE, clerk.settings.caching());
+        Guard cached = timeout.isNegative() ? null : useCached(name);
         return cached != null ? cached : request(name).acquire(timeout);
     }
 
@@ -265,6 +266,11 @@ public final class Plumeria implements AutoCloseable {
             clerk.start(name);
             return clerk.queries.start(name, call, isFetch);
         });
+    }
+
+    private @Nullable Guard useCached(String name) throws InterruptedException {
+        Threads.checkInterrupt();
+        return clerk.cache.use(name, Mode.EXCLUSIVE, clerk.settings.caching(), Use.BARE);
     }
 
     private <T> T awaitAnswer(String name, Promise<T> answer, long timeout) throws InterruptedException {

@@ -89,7 +89,7 @@ final class Queries {
 
         private void onRefusal(Link link, Refusal refusal) {
             if (refusal.isFinal()) {
-                answer.fail(new RefusedException(name, refusal.text));
+                answer.fail(RefusedException.of(name, refusal));
             } else {
                 end();
                 unsent.add(this);

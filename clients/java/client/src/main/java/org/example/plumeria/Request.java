@@ -44,6 +44,12 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
 
     abstract Waiter<T> waiter();
 
+    /** Returns null if the request needs a waiter. */
+    @Nullable
+    T useCached(Use use) {
+        return null;
+    }
+
     /**
      * Waits without a limit.
      *
@@ -192,7 +198,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             if (refusal != null) {
                 result.completeExceptionally(refusal);
             } else if (result.isDone()) {
-                hold.release(false);
+                hold.state.release(false);
             } else {
                 startWork(hold, work, result);
             }
@@ -215,9 +221,9 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         };
         try {
             // Only while the function runs is a call of this thread nested in the work.
-            clerk.step(() -> hold.runner = Thread.currentThread());
+            clerk.step(() -> hold.state.runner = Thread.currentThread());
             CompletableFuture<R> stage = CompletableFuture.completedFuture(hold).thenCompose(work);
-            clerk.step(() -> hold.runner = null);
+            clerk.step(() -> hold.state.runner = null);
             stage.whenCompleteAsync(end, clerk.callbacks);
         } catch (Error e) {
             // The work may be running, and nothing would release its lock.
@@ -245,15 +251,17 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     T await(@Nullable Duration timeout, Use use) throws InterruptedException {
-        if (Thread.interrupted()) {
-            throw new InterruptedException();
+        Threads.checkInterrupt();
+        T cached = useCached(use);
+        if (cached != null) {
+            return cached;
         }
         Waiter<T> waiter = newWaiter(use);
         waiter.blocksCaller = timeout == null;
         try {
             waiter.start(timeout);
             waiter.result.await(Long.MAX_VALUE);
-            return waiter.result.get();
+            return waiter.take();
         } catch (InterruptedException | Error e) {
             waiter.abandon();
             throw e;
@@ -262,12 +270,16 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
 
     /** An interrupt costs the waiter neither its place nor the thread's interrupt status. */
     T awaitUninterruptibly(@Nullable Duration timeout, Use use) {
+        T cached = useCached(use);
+        if (cached != null) {
+            return cached;
+        }
         Waiter<T> waiter = newWaiter(use);
         waiter.blocksCaller = timeout == null;
         try {
             waiter.start(timeout);
             waiter.result.awaitUninterruptibly(Long.MAX_VALUE);
-            return waiter.result.get();
+            return waiter.take();
         } catch (Error e) {
             waiter.abandon();
             throw e;
@@ -286,7 +298,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             RuntimeException failure = waiter.result.failure();
             if (failure != null) {
                 future.completeExceptionally(failure);
-            } else if (!future.complete(waiter.result.get())) {
+            } else if (!future.complete(waiter.take())) {
                 waiter.abandon();
             }
         };
@@ -304,7 +316,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Headroom.require(Headroom.CALL_FRAMES);
         Waiter<T> waiter = waiter();
         waiter.use = use;
-        waiter.runner = use == Use.BLOCK || use == Use.TASK ? Thread.currentThread() : null;
+        waiter.runner = use.runner();
         return waiter;
     }
 }

@@ -20,6 +20,7 @@ import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
 /** What the client knows about the members, and how it dials them. It does not use the clerk's mutex. */
@@ -116,6 +117,10 @@ final class Route {
                 .map(last -> last.getKey() + ": " + last.getValue().getMessage())
                 .sorted()
                 .collect(Collectors.joining("; "));
+    }
+
+    boolean hasMetLimit() {
+        return failures.values().stream().anyMatch(last -> last instanceof Refusal refusal && refusal.isLimit());
     }
 
     /** Whether the handshake with each configured member has failed because of TLS itself, and not of the network. */

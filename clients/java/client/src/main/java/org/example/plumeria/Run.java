@@ -26,7 +26,7 @@ final class Run {
     Run(Guard guard, Instant start, Instant end, boolean marksOnSuccess) {
         this.guard = guard;
         this.marksOnSuccess = marksOnSuccess;
-        clerk = guard.clerk;
+        clerk = guard.state.clerk;
         write = guard.nextWrite();
         fromMs = start.toEpochMilli();
         untilMs = end.toEpochMilli();

@@ -86,13 +86,13 @@ public final class TaskLock implements AutoCloseable {
             return atLeast.toMillis() == 0 || until.isBefore(markedUntil.plus(JITTER)) || mark(from, until);
         } catch (LockLostException e) {
             // The caller learns that the lock has expired, so other nodes must find it free.
-            if (e.loss() == Loss.MAX_HOLD && guard.clerk.get(guard::isPastGrace)) {
+            if (e.loss() == Loss.MAX_HOLD && guard.state.clerk.get(guard.state::isPastGrace)) {
                 release(guard);
             }
             return false;
         } catch (RefusedException e) {
 
-            guard.clerk.log(
+            guard.state.clerk.log(
                     Level.WARNING, "'" + guard.name() + "' can run again at " + from + " instead of " + until, e);
             return true;
         }
@@ -103,17 +103,17 @@ public final class TaskLock implements AutoCloseable {
     public void close() {
         Loss loss = release(guard);
         if (loss != null) {
-            guard.clerk.log(
+            guard.state.clerk.log(
                     Level.WARNING, "the task '" + guard.name() + "' has outlasted its lock: " + loss.text, null);
         }
     }
 
     /** Other clients do not wait for a release that is on its way, so this one waits for its outcome. */
     private static @Nullable Loss release(Guard guard) {
-        Loss loss = guard.release(false);
-        Link link = guard.clerk.link;
+        Loss loss = guard.state.release(false);
+        Link link = guard.state.clerk.link;
         if (link != null) {
-            link.awaitOutcome(guard);
+            link.awaitOutcome(guard.state);
         }
         return loss;
     }
@@ -124,10 +124,10 @@ public final class TaskLock implements AutoCloseable {
     }
 
     private void limit(Duration atMost) {
-        guard.clerk.step(() -> {
+        guard.state.clerk.step(() -> {
             guard.check();
-            long grace = Math.min(atMost.toNanos() / 10, guard.clerk.margin());
-            guard.limit(atMost.toNanos() - grace, grace);
+            long grace = Math.min(atMost.toNanos() / 10, guard.state.clerk.margin());
+            guard.state.limit(atMost.toNanos() - grace, grace);
         });
     }
 
@@ -139,7 +139,7 @@ public final class TaskLock implements AutoCloseable {
             return answer.limit() != null || guard.checked(answer).takenBy() == null;
         } catch (RefusedException e) {
             // This task needs no mark of its own, so a wrong clock must not stop it.
-            guard.clerk.log(Level.WARNING, "'" + guard.name() + "' runs without a check of its mark", e);
+            guard.state.clerk.log(Level.WARNING, "'" + guard.name() + "' runs without a check of its mark", e);
             return true;
         }
     }

@@ -117,7 +117,7 @@ public final class ThreadLock implements Lock {
 
     @Override
     public void lockInterruptibly() throws InterruptedException {
-        checkInterrupt();
+        Threads.checkInterrupt();
         if (!reenters(false)) {
             keep(request.await(null, Use.BLOCK), false);
         }
@@ -135,7 +135,7 @@ public final class ThreadLock implements Lock {
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
         Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
-        checkInterrupt();
+        Threads.checkInterrupt();
         try {
             return reenters(true) || keep(request.await(timeout, Use.BLOCK), true);
         } catch (InUseException | LockLostException e) {
@@ -202,7 +202,8 @@ public final class ThreadLock implements Lock {
                         .merge(
                                 name,
                                 new LostLevels(
-                                        (long) owned.reads + owned.writes, Objects.requireNonNull(owned.guard.loss)),
+                                        (long) owned.reads + owned.writes,
+                                        Objects.requireNonNull(owned.guard.state.loss)),
                                 (outer, inner) -> new LostLevels(outer.count() + inner.count(), inner.loss()));
             }
             if (isTry && owned.beganWithTry) {
@@ -223,7 +224,7 @@ public final class ThreadLock implements Lock {
     }
 
     private void endWithoutUnlock(Owned owned) {
-        owned.guard.release(false);
+        owned.guard.state.release(false);
         request.clerk.log(
                 Level.WARNING,
                 "the lost hold of '" + name + "' ends without an unlock, because tryLock has returned false",
@@ -247,7 +248,7 @@ public final class ThreadLock implements Lock {
             owners.owned.put(key(), owned);
             return true;
         } catch (Error e) {
-            guard.release(false);
+            guard.state.release(false);
             throw e;
         }
     }
@@ -256,12 +257,6 @@ public final class ThreadLock implements Lock {
         owners.owned.remove(key());
         if (owned.expiry != null) {
             owned.expiry.cancel();
-        }
-    }
-
-    private static void checkInterrupt() throws InterruptedException {
-        if (Thread.interrupted()) {
-            throw new InterruptedException();
         }
     }
 

@@ -22,6 +22,12 @@ final class Threads {
 
     private Threads() {}
 
+    static void checkInterrupt() throws InterruptedException {
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
+    }
+
     static boolean isVital() {
         return Thread.currentThread() instanceof Vital;
     }

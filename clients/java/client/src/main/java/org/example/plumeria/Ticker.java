@@ -10,12 +10,15 @@ import org.jspecify.annotations.Nullable;
 final class Ticker {
     /** Longest sleep while a lock is in use. Timers stand still while the machine is suspended. */
     private static final long HOLDING_SLEEP_MAX = 5 * Clerk.SECOND;
+    /** Shortest time between two searches for dropped holds. A search causes no tick of its own. */
+    private static final long DROP_CHECK_INTERVAL = 2 * Clerk.SECOND;
 
     private final Clerk clerk;
     /** Spacing of the grid. It is at most half of the margin, so a hold learns of its loss before the lease ends. */
     private final long spacing;
 
     private @Nullable Timer next;
+    private long nextDropCheck;
 
     Ticker(Clerk clerk) {
         this.clerk = clerk;
@@ -64,6 +67,10 @@ final class Ticker {
             clerk.link.onTick();
         }
         clerk.cache.onTick();
+        if (clerk.now >= nextDropCheck) {
+            nextDropCheck = clerk.now + DROP_CHECK_INTERVAL;
+            clerk.holds().forEach(HoldState::warnIfDropped);
+        }
         if (clerk.session == null) {
             long since = clerk.now - clerk.settings.connectTimeout().toNanos();
             for (Waiter<?> waiter : List.copyOf(clerk.waiters)) {

@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CancellationException;
 import org.jspecify.annotations.Nullable;
 
@@ -16,7 +17,9 @@ abstract class Waiter<T extends Hold> {
 
     final Clerk clerk;
     final String name;
-    final Promise<T> result = new Promise<>();
+    final Promise<HoldState> result = new Promise<>();
+    /** The hold from its grant until the caller takes it. The client must not keep it reachable. */
+    private @Nullable T granted;
 
     Use use = Use.BARE;
     /** The thread that will run the block, if that is known. */
@@ -112,14 +115,21 @@ abstract class Waiter<T extends Hold> {
     }
 
     void grant(T hold) {
-        hold.use = use;
-        hold.runner = runner;
-        clerk.add(hold);
+        granted = hold;
+        hold.state.begin(hold, use, runner);
         if (maxHold != null) {
-            hold.limit(maxHold.toNanos(), clerk.margin());
+            hold.state.limit(maxHold.toNanos(), clerk.margin());
         }
-        result.complete(hold);
+        result.complete(hold.state);
         end();
+    }
+
+    /** Returns the hold of a wait that has ended, or throws its failure. Call it once. */
+    T take() {
+        result.get();
+        T hold = Objects.requireNonNull(granted);
+        granted = null;
+        return hold;
     }
 
     /** Does nothing if the wait has ended. */

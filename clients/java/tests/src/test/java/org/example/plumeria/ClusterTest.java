@@ -8,6 +8,7 @@ import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -20,6 +21,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Endpoint;
+import org.example.plumeria.wire.Refusal;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.io.TempDir;
@@ -146,6 +149,17 @@ class ClusterTest {
         }
     }
 
+    @Test
+    void aClusterWithoutRoomForASessionIsNoOutage() {
+        try (Plumeria client = cluster.builder().build()) {
+            Endpoint member = client.clerk.settings.endpoints().get(0);
+            client.clerk.keeper.route.onFailure(member, new Refusal(Refusal.Kind.BUSY, "at most 9 sessions"));
+            assertInstanceOf(LimitException.class, client.clerk.unavailable("a", false));
+            client.clerk.keeper.route.onFailure(member, new Refusal(Refusal.Kind.BUSY, "this member is overloaded"));
+            assertInstanceOf(UnavailableException.class, client.clerk.unavailable("a", false));
+        }
+    }
+
     private static String anyAddress() {
         return "127.0." + new Random().nextInt(1, 255) + "." + new Random().nextInt(2, 255) + ":9102";
     }
@@ -172,6 +186,7 @@ class ClusterTest {
         Throwable failure =
                 assertThrows(ExecutionException.class, () -> get(call)).getCause();
         assertTrue(failure instanceof RefusedException && failure.getMessage().contains(text), failure::toString);
+        assertEquals(text.equals("quota"), failure instanceof LimitException);
     }
 
     @Test
@@ -209,6 +224,7 @@ class ClusterTest {
                             .count()
                     == 2));
             assertRefused("quota", inThread(() -> holder.semaphore("a", 1).acquire()));
+            assertRefused("quota", inThread(() -> holder.semaphore("another", 1).tryAcquire()));
             Files.writeString(dir.resolve("rules"), rule + "prefix = 'b'\n");
             waits.forEach(wait -> assertRefused("no access rule", wait));
             assertTrue(guard.isValid() && permit.isValid());

@@ -25,16 +25,18 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.Lock;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.function.Executable;
 
 /** Failures of the application and of the JVM (C12). */
+@ExtendWith(LongTimeouts.class)
 class ErrorsTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
 
     private static final long SEED = Long.getLong("seed", 1);
-    private static final int ERRORS = "1".equals(System.getenv("PLUMERIA_LONG_TESTS")) ? 10_000 : 1000;
+    private static final int ERRORS = Support.shortOrLong(1000, 10_000);
 
     /** The client's clock throws at the read that counts this down to zero, on whichever thread that is. */
     private final AtomicInteger readsUntilError = new AtomicInteger(-1);
@@ -186,7 +188,7 @@ class ErrorsTest {
 
     @Test
     void anErrorInsideTheClientClosesItAndEndsAllWaits(Plumeria other) throws Exception {
-        int rounds = 30;
+        int rounds = Support.shortOrLong(8, 30);
         other.acquire("awaited");
         for (int round = 0; round < rounds; round++) {
             Plumeria client = connect(Duration.ofSeconds(2));

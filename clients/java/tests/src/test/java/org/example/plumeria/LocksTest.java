@@ -35,8 +35,10 @@ import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReadWriteLock;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
+@ExtendWith(LongTimeouts.class)
 class LocksTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -57,9 +59,7 @@ class LocksTest {
 
     private static int useAtRandom(Plumeria client, Random random, AtomicIntegerArray users) throws Exception {
         int uses = 0;
-        // A slow disk means fewer rounds.
-        long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(5);
-        for (int round = 0; round < 100 && (uses < 5 || System.nanoTime() < end); round++) {
+        for (int round = 0; round < Support.shortOrLong(20, 100); round++) {
             int[] locks = random.ints(1 + random.nextInt(2), 0, users.length())
                     .distinct()
                     .toArray();
@@ -247,7 +247,7 @@ class LocksTest {
     void permitsHaveWeightsAndSlotsAndATryFollowsTheOwnRelease(Plumeria client) throws Exception {
         Semaphore pool = client.semaphore("pool", 3);
         try (Permit large = pool.weight(2).acquire()) {
-            for (int round = 0; round < 50; round++) {
+            for (int round = 0; round < Support.shortOrLong(10, 50); round++) {
                 try (Permit small = pool.tryAcquire().orElseThrow()) {
                     assertEquals(List.of(0, 1), List.of(large.slot(), small.slot()));
                     assertEquals(Optional.empty(), pool.tryAcquire());

@@ -22,8 +22,10 @@ import net.javacrumbs.shedlock.support.LockException;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.example.plumeria.spring.PlumeriaLockProvider;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
+@ExtendWith(LongTimeouts.class)
 class ShedLockTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -86,7 +88,7 @@ class ShedLockTest {
             Guard guard = PlumeriaLockProvider.currentGuard();
             step.set(2000);
             assertFalse(guard.isValid());
-            waitUntil(() -> client.clerk.get(() -> client.clerk.isLive && !guard.counts));
+            waitUntil(() -> client.clerk.get(() -> client.clerk.isLive && !guard.state.counts));
             assertEquals(Optional.empty(), other.tryAcquire("resumed"));
             lock.unlock();
             other.acquire("resumed", DEADLINE).close();

@@ -18,6 +18,7 @@ import net.javacrumbs.shedlock.core.SimpleLock;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.example.plumeria.spring.PlumeriaLockProvider;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.DisposableBean;
@@ -30,6 +31,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
 import org.springframework.integration.support.locks.LockRegistry;
 
+@ExtendWith(LongTimeouts.class)
 class SpringTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();

@@ -19,6 +19,10 @@ final class Support {
 
     private Support() {}
 
+    static int shortOrLong(int brief, int full) {
+        return "1".equals(System.getenv("PLUMERIA_LONG_TESTS")) ? full : brief;
+    }
+
     static void waitUntil(Callable<Boolean> condition) throws Exception {
         for (long end = System.nanoTime() + DEADLINE.toNanos(); !condition.call(); Thread.sleep(20)) {
             assertTrue(System.nanoTime() < end, "not in time");

@@ -21,9 +21,11 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.Lock;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
 /** The views for {@code java.util.concurrent.locks}. */
+@ExtendWith(LongTimeouts.class)
 class ViewsTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -71,6 +73,22 @@ class ViewsTest {
             get(CompletableFuture.allOf(tasks));
         } finally {
             pool.shutdown();
+        }
+    }
+
+    @Test
+    void aCachedViewNeedsNoWaiterButDoesNotPassALostBlock() throws Exception {
+        try (Plumeria client =
+                cluster.builder().lease(Duration.ofHours(1)).cache(true).connect()) {
+            Lock lock = client.lock("cached");
+            under(lock, () -> {});
+            Thread.currentThread().interrupt();
+            assertTrue(lock.tryLock() && Thread.interrupted());
+            assertEquals(1, client.clerk.get(() -> client.clerk.arrivals));
+            cluster.loseLocks(client);
+            client.acquire("cached", DEADLINE).close();
+            assertFalse(get(inThread(() -> lock.tryLock())));
+            assertThrows(LockLostException.class, lock::unlock);
         }
     }
 

@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import static org.example.plumeria.Support.inThread;
 import static java.util.concurrent.CompletableFuture.completedFuture;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
@@ -25,14 +26,17 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
 /** Short timeouts and asynchronous waits. */
+@ExtendWith(LongTimeouts.class)
 class WaitsTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -307,6 +311,34 @@ class WaitsTest {
         client.job("outcome/2", day, Duration.ZERO).begin().close();
         String jobs = lockctl(cluster.endpoints(), "marks", "--jobs", "--json", "outcome/");
         assertTrue(jobs.matches("(?s).*\"succeeded\".*\"failed\".*\"unknown\".*"), jobs);
+    }
+
+    @Test
+    void theOutcomeOfARunAndACloseAreSentAgainAfterAReset(Plumeria other) throws Exception {
+        Plumeria client = cluster.builder().lease(Duration.ofHours(1)).connect();
+        client.clerk.step(() -> client.clerk.pace.extraTimeout = DEADLINE.toNanos());
+        client.request("reset/cached").cache(true).acquire().close();
+        try (Turn turn =
+                client.job("reset/job", Duration.ofDays(1), Duration.ZERO).begin()) {
+            loseNextCall(client, turn::failed);
+        }
+        assertTrue(lockctl(cluster.endpoints(), "marks", "--jobs", "--json", "reset/")
+                .contains("\"failed\""));
+        loseNextCall(client, client::close);
+        other.acquire("reset/cached", DEADLINE).close();
+    }
+
+    /** The member dies with the call in its socket, and starts again. */
+    private static void loseNextCall(Plumeria client, Runnable call) throws Exception {
+        run("sh", "-c", "kill -STOP " + primaryPid());
+        Future<?> done = inThread(Executors.callable(call));
+        try {
+            waitUntil(() -> client.clerk.get(client.clerk.queries::size) > 0 || done.isDone());
+        } finally {
+            cluster.stopMember(1);
+            cluster.startMember(1);
+        }
+        get(done);
     }
 
     @Test

@@ -4,23 +4,31 @@ import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
 import static org.example.plumeria.Support.inThread;
 import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
+import java.util.function.Function;
 import java.util.logging.Logger;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
 /** Uses that the client allows, but logs. */
+@ExtendWith(LongTimeouts.class)
 class WarningsTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -39,7 +47,54 @@ class WarningsTest {
     }
 
     private static void awaitLine(String name, String text) throws Exception {
-        waitUntil(() -> LINES.stream().anyMatch(line -> line.contains("'" + name + "'") && line.contains(text)));
+        waitUntil(() -> count(name, text) > 0);
+    }
+
+    private static long count(String name, String text) {
+        return LINES.stream()
+                .filter(line -> line.contains("'" + name + "'") && line.contains(text))
+                .count();
+    }
+
+    @Test
+    void aDroppedGuardOrPermitStaysTaken(Plumeria client) throws Exception {
+        try (Guard kept = client.acquire("kept")) {
+            client.request("limited").maxHold(Duration.ofHours(1)).acquire();
+            client.request("dropped/cached").cache(true).acquire().close();
+            client.acquire("dropped/cached");
+            get(client.request("dropped/async").acquireAsync());
+            client.semaphore("dropped/permit", 1).acquire();
+            for (String kind : List.of("cached", "async", "permit")) {
+                waitUntil(() -> {
+                    client.clerk.step(client.clerk.ticker::soon);
+                    System.gc();
+                    Thread.sleep(500);
+                    return count("dropped/" + kind, "has dropped") == 1;
+                });
+            }
+            assertEquals(0, count("kept", "") + count("limited", ""));
+            assertEquals(1, client.inspect("dropped/async").holders().size());
+        }
+    }
+
+    @Test
+    void eachBlockBehindALostOneIsReportedOnce(Plumeria client) throws Exception {
+        Function<Mode, Future<Integer>> block =
+                mode -> client.request("behind", mode).useAsync(guard -> CompletableFuture.completedFuture(1));
+        List<Future<Integer>> blocks = new ArrayList<>();
+        assertThrows(
+                LockLostException.class,
+                () -> client.request("behind", Mode.SHARED).use(guard -> {
+                    blocks.add(block.apply(Mode.EXCLUSIVE));
+                    blocks.add(block.apply(Mode.SHARED));
+                    client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
+                    blocks.add(get(inThread(() -> block.apply(Mode.SHARED))));
+                    waitUntil(() -> count("behind", "still runs") == blocks.size());
+                }));
+        for (Future<Integer> waiting : blocks) {
+            get(waiting);
+        }
+        assertEquals(blocks.size(), count("behind", "still runs"));
     }
 
     @Test
@@ -60,7 +115,7 @@ class WarningsTest {
         assertThrows(
                 LockLostException.class,
                 () -> client.request("passed", Mode.SHARED).use(guard -> {
-                    client.clerk.step(() -> guard.lose(Loss.LEASE_ENDED));
+                    client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
                     get(inThread(() -> client.acquire("passed", DEADLINE))).close();
                 }));
         awaitLine("passed", "goes back under a lost block");

@@ -43,6 +43,13 @@ public final class Refusal extends IOException {
         return kind == Kind.INVALID || kind == Kind.DENIED;
     }
 
+    /** Whether a quota, the limit on connections or the limit on sessions is the cause. */
+    public boolean isLimit() {
+        return kind == Kind.INVALID
+                ? text.startsWith("the quota ") || text.startsWith("the primary has reached its limit ")
+                : kind == Kind.BUSY && text.startsWith("at most ");
+    }
+
     static Refusal read(Decoder in) throws ProtocolException {
         Kind kind = Kind.values()[in.variant(Kind.values().length)];
         return new Refusal(

@@ -1,0 +1,251 @@
+package org.example.plumeria;
+
+import java.lang.System.Logger.Level;
+import java.lang.ref.WeakReference;
+import java.util.List;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The client's state of one use. The program has the {@link Hold}. They are two objects, so that the garbage collector
+ * can find a hold that the program has dropped.
+ */
+final class HoldState {
+    final Clerk clerk;
+    final String name;
+    final long token;
+    /** Empty for a permit. */
+    final List<LocalLock> locks;
+    /** The grant of each lock, in the same order. Empty for a permit or a revoke hook. */
+    final List<Grant> grants;
+    /** Null unless this is a permit. */
+    final @Nullable PermitWaiter permit;
+
+    /** Why the hold is invalid, or null. */
+    volatile @Nullable Loss loss;
+    /** Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28). */
+    long promised;
+    /** Whether the hold counts as a user. Then it is in the clerk's list. */
+    boolean counts;
+
+    Use use = Use.BARE;
+    /** The thread that runs the block, if that is known. */
+    @Nullable
+    Thread runner;
+
+    @Nullable
+    HoldState previous;
+
+    @Nullable
+    HoldState next;
+    /** Monotonic time at which the maximum hold ends. */
+    private volatile long deadline = Long.MAX_VALUE;
+    /** Time that the user gets to stop after its maximum hold. */
+    private long grace;
+
+    private boolean isReleased;
+    private @Nullable Timer timer;
+    private @Nullable Promise<Loss> end;
+
+    /** A bare hold until its first check. A weak reference from the start would slow down each use of a cached lock. */
+    private @Nullable Hold unwatched;
+
+    private @Nullable WeakReference<Hold> watched;
+
+    HoldState(
+            Clerk clerk,
+            String name,
+            long token,
+            List<LocalLock> locks,
+            List<Grant> grants,
+            @Nullable PermitWaiter permit) {
+        this.clerk = clerk;
+        this.name = name;
+        this.token = token;
+        this.locks = locks;
+        this.grants = grants;
+        this.permit = permit;
+    }
+
+    /** Begins the use by the program. */
+    void begin(Hold hold, Use kind, @Nullable Thread blockRunner) {
+        use = kind;
+        runner = blockRunner;
+        unwatched = kind == Use.BARE ? hold : null;
+        clerk.add(this);
+    }
+
+    /** It releases nothing, because the program may still rely on the lock. */
+    void warnIfDropped() {
+        if (unwatched != null) {
+            watched = new WeakReference<>(unwatched);
+            unwatched = null;
+        } else if (watched != null && watched.refersTo(null) && timer == null) {
+            watched = null;
+            clerk.log(
+                    Level.WARNING,
+                    "the program has dropped '" + name
+                            + "' without closing it, so it stays taken until the client closes",
+                    null);
+        }
+    }
+
+    boolean isOfHook() {
+        return grants.isEmpty() && permit == null;
+    }
+
+    Mode mode(LocalLock lock) {
+        return grants.get(locks.indexOf(lock)).mode;
+    }
+
+    /** Returns the time for which the user may rely on the grant, and keeps the grant that long (L28). */
+    long promise() {
+        long left = updatedLoss() == null ? Math.min(clerk.leaseLeft(), deadline - clerk.now) : 0;
+        promised = Math.max(promised, clerk.now + left);
+        return left;
+    }
+
+    Promise<Loss> ended() {
+        Loss lost = updatedLoss();
+        end = end == null ? new Promise<>() : end;
+        if (lost != null) {
+            end.complete(lost);
+        }
+        return end;
+    }
+
+    /**
+     * A valid hold needs no mutex. A step makes the holds of an ended lease invalid before it renews the lease, so the
+     * loss is read after the lease.
+     */
+    @Nullable
+    Loss currentLoss() {
+        long now = Clerk.mono();
+        if (loss == null && (now >= deadline || !clerk.isLeased(now))) {
+            clerk.step(this::updatedLoss);
+        }
+        return loss;
+    }
+
+    @Nullable
+    Loss updatedLoss() {
+        if (clerk.failure != null) {
+            invalidate(Loss.CLOSED);
+        }
+        if (loss == null && clerk.now >= deadline) {
+            promised = Math.max(promised, clerk.now + grace);
+            lose(Loss.MAX_HOLD);
+        }
+        return loss;
+    }
+
+    boolean isPastGrace() {
+        return clerk.now - deadline >= grace;
+    }
+
+    /** Sets or replaces the maximum hold of a valid hold. */
+    void limit(long maxHold, long timeToStop) {
+        cancelTimer();
+        deadline = clerk.now + maxHold;
+        grace = timeToStop;
+        timer = clerk.after(maxHold, this::updatedLoss);
+    }
+
+    void invalidate(Loss because) {
+        if (loss == null) {
+            loss = because;
+            if (use != Use.BARE && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
+                clerk.blocks.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + grace);
+            }
+        }
+        if (end != null) {
+            end.complete(loss);
+        }
+    }
+
+    /** Its grants serve no further user, and go back after the release or at the end of the promise (L10, L28). */
+    void lose(Loss because) {
+        if (loss != null) {
+            return;
+        }
+        invalidate(because);
+        locks.forEach(LocalLock::giveUp);
+        if (permit != null && because == Loss.LEASE_ENDED) {
+            // It counts against the limit until the job has stopped (L34), or its maximum hold has passed.
+            if (deadline == Long.MAX_VALUE) {
+                return;
+            }
+            promised = Math.max(promised, deadline + grace);
+        }
+        if (promised <= clerk.now) {
+            stopCounting();
+        } else {
+            cancelTimer();
+            timer = clerk.after(promised - clerk.now, this::stopCounting);
+        }
+    }
+
+    void stopCounting() {
+        cancelTimer();
+        if (counts) {
+            clerk.remove(this);
+            onStopped();
+        }
+    }
+
+    private void onStopped() {
+        if (permit != null) {
+            permit.leave();
+        }
+        for (int i = 0; i < locks.size(); i++) {
+            locks.get(i).onStopped();
+        }
+    }
+
+    /** Whether the release of this hold waits for its place in a submission. */
+    boolean isReleaseDue() {
+        for (int i = 0; i < locks.size(); i++) {
+            if (locks.get(i).isReleaseDue()) {
+                return true;
+            }
+        }
+        return permit != null && permit.due == Outbox.Due.FREEING;
+    }
+
+    private void cancelTimer() {
+        if (timer != null) {
+            timer.cancel();
+        }
+    }
+
+    /** Ends the use. The first call returns the loss that came before it, or null. */
+    @Nullable
+    Loss release(boolean waits) {
+        Released released;
+        try {
+            released = clerk.getOrClose(this::stop);
+        } catch (Error e) {
+            if (!isReleased) {
+                clerk.failure = e; // Otherwise the client would keep the lock forever.
+            }
+            throw e;
+        }
+        Link link = released.unwrittenOn();
+        if (waits && link != null) {
+            link.awaitWrite(this);
+        }
+        return released.earlierLoss();
+    }
+
+    private record Released(
+            @Nullable Loss earlierLoss, @Nullable Link unwrittenOn) {}
+
+    private Released stop() {
+        Loss before = isReleased ? null : updatedLoss();
+        isReleased = true;
+        invalidate(Loss.RELEASED);
+        stopCounting();
+        clerk.blocks.end(this);
+        clerk.settle();
+        return new Released(before, isReleaseDue() ? clerk.link : null);
+    }
+}

@@ -1,0 +1,21 @@
+package org.example.plumeria;
+
+import java.lang.reflect.Method;
+import org.junit.jupiter.api.extension.ExtensionContext;
+import org.junit.jupiter.api.extension.InvocationInterceptor;
+import org.junit.jupiter.api.extension.ReflectiveInvocationContext;
+
+/** Keeps the clients among the parameters of a test from treating a slow host as an outage. */
+final class LongTimeouts implements InvocationInterceptor {
+    @Override
+    public void interceptTestMethod(
+            Invocation<Void> test, ReflectiveInvocationContext<Method> call, ExtensionContext context)
+            throws Throwable {
+        for (Object argument : call.getArguments()) {
+            if (argument instanceof Plumeria client) {
+                client.clerk.step(() -> client.clerk.pace.extraTimeout = Support.DEADLINE.toNanos());
+            }
+        }
+        test.proceed();
+    }
+}
