@@ -16,16 +16,17 @@ fn server() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"))
 }
 
-/// Number of a member's requests whose kind begins with this text.
-fn requests(cluster: &Cluster, member: u64, kind: &str) -> Checked<u64> {
-    let (page, sample) = (cluster.metrics(member)?, format!("_requests_total{{kind=\"{kind}"));
-    let lines = page.lines().filter(|line| line.contains(&sample));
+/// Number of these members' requests whose kind begins with this text.
+fn requests(cluster: &Cluster, members: &[u64], kind: &str) -> Checked<u64> {
+    let pages = members.iter().map(|member| cluster.metrics(*member)).collect::<Result<Vec<_>, _>>()?;
+    let sample = format!("_requests_total{{kind=\"{kind}");
+    let lines = pages.iter().flat_map(|page| page.lines()).filter(|line| line.contains(&sample));
     Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum())
 }
 
-async fn until_requests(cluster: &Cluster, member: u64, kind: &str, count: u64) -> Checked<()> {
+async fn until_requests(cluster: &Cluster, members: &[u64], kind: &str, count: u64) -> Checked<()> {
     let began = Instant::now();
-    while requests(cluster, member, kind)? < count {
+    while requests(cluster, members, kind)? < count {
         assert!(began.elapsed() < DEADLINE, "fewer than {count} requests of the kind {kind}");
         sleep(Duration::from_millis(50)).await;
     }
@@ -69,22 +70,29 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
         assert!(matches!(slots(client).try_acquire().await, Ok(None)));
     }
 
-    let old = cluster.agree_on_any_view().await?.primary;
-    cluster.stop(old, Blow::Kill).await?;
-    let primary = cluster.agree_on_any_view().await?.primary;
-    until_requests(&cluster, primary, "query", clients).await?;
-    let (began, before) = (Instant::now(), requests(&cluster, primary, "")?);
-    let renewals = requests(&cluster, primary, "keep_alive")?;
-    until_requests(&cluster, primary, "keep_alive", renewals + (clients + 1) * short_or_long(2, 8)).await?;
-    let rate = (requests(&cluster, primary, "")? - before) as f64 / began.elapsed().as_secs_f64();
-    let (acquires, lists) = (requests(&cluster, primary, "acquire")?, requests(&cluster, primary, "query")?);
+    // On a busy machine, the view can change at any time. So each member may have been the primary, or may become it.
+    let old = cluster.agree_on_any_view().await?;
+    let others: Vec<u64> = (1..=3).filter(|member| *member != old.primary).collect();
+    let (old_acquires, old_lists) = (requests(&cluster, &others, "acquire")?, requests(&cluster, &others, "query")?);
+    cluster.stop(old.primary, Blow::Kill).await?;
+    until_requests(&cluster, &others, "query", old_lists + clients).await?;
+    let (began, before) = (Instant::now(), requests(&cluster, &others, "")?);
+    let renewals = requests(&cluster, &others, "keep_alive")?;
+    until_requests(&cluster, &others, "keep_alive", renewals + (clients + 1) * short_or_long(2, 8)).await?;
+    let idle = requests(&cluster, &others, "")? - before;
+    let rate = idle as f64 / began.elapsed().as_secs_f64();
+    let acquires = requests(&cluster, &others, "acquire")? - old_acquires;
+    let lists = requests(&cluster, &others, "query")? - old_lists;
+    let failovers = cluster.agree_on_any_view().await?.view - old.view;
     writeln!(
         std::io::stderr(),
         "{count} idle waiters of {clients} clients: {rate:.1} requests/s with renewals; \
          since the failover {acquires} acquires and {lists} lists"
     )?;
     // The first renewal can raise the floor, which changes the version.
-    assert!(rate < 100.0 && acquires == 0 && lists <= 3 * clients);
+    assert!(lists <= 3 * clients * failovers, "{lists} lists after {failovers} failovers");
+    assert_eq!(acquires, 0);
+    assert!(idle < count / 10, "{idle} requests");
 
     drop(permit);
     assert!(matches!(waiters.join_next().await, Some(Ok(true))));
@@ -110,7 +118,7 @@ fn with_flushes_of_200_ms_a_release_overtakes_20_000_acquires_of_its_client() {
             assert!(futures::poll!(waiter).is_pending());
         }
         permit.release().await?;
-        let sent = requests(&cluster, 1, "acquire_permit")?;
+        let sent = requests(&cluster, &[1], "acquire_permit")?;
         assert!((2..20_000).contains(&sent), "the release has followed {sent} acquires");
         assert!(waiters.remove(0).await.is_ok());
         Ok(())
