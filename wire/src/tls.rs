@@ -94,6 +94,8 @@ struct Reading {
     sides: Sides,
     /// State of the files at the last attempt, successful or not.
     stamps: [Option<Stamp>; 3],
+    /// Whether the last attempt has failed.
+    is_rejected: bool,
 }
 
 /// TLS settings for the listening and for the dialling side.
@@ -102,6 +104,7 @@ pub(crate) struct Sides {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     validity: RangeInclusive<SystemTime>,
+    authorities_fingerprint: u32,
 }
 
 /// Which member must answer a dial.
@@ -149,7 +152,7 @@ impl Tls {
 
     fn read(files: TlsFiles, member: Option<u64>) -> Result<Tls, TlsError> {
         let stamps = files.stamps();
-        let first = Reading { sides: files.read(member)?, stamps };
+        let first = Reading { sides: files.read(member)?, stamps, is_rejected: false };
         Ok(Tls(Arc::new(Inner { files, member, first, last: PerProcess::new() })))
     }
 
@@ -166,21 +169,39 @@ impl Tls {
         let has_changed = self.last_reading().stamps != stamps;
         if has_changed {
             self.read_again();
+        } else if self.is_rejected() {
+            // Unchanged files can become right, through their permissions or the start of their validity.
+            drop(self.try_to_read());
         }
     }
 
     /// Reads the files again, even if they have not changed.
     pub fn read_again(&self) {
+        if let Err(problem) = self.try_to_read() {
+            tracing::warn!(%problem, "the new TLS files are wrong; the old ones stay in use");
+        }
+    }
+
+    fn try_to_read(&self) -> Result<(), TlsError> {
         let Inner { files, member, .. } = &*self.0;
         // Taken before the files are read. So a change during the reading causes another reading.
         self.last_reading().stamps = files.stamps();
-        match files.read(*member) {
-            Ok(read) => {
-                self.last_reading().sides = read;
-                tracing::info!(certificate = %files.certificate.display(), "TLS files read again");
-            }
-            Err(problem) => tracing::warn!(%problem, "the new TLS files are wrong; the old ones stay in use"),
-        }
+        let read = files.read(*member);
+        self.last_reading().is_rejected = read.is_err();
+        self.last_reading().sides = read?;
+        tracing::info!(certificate = %files.certificate.display(), "TLS files read again");
+        Ok(())
+    }
+
+    /// Returns whether the files were wrong at their last reading, so that earlier ones are in use.
+    pub fn is_rejected(&self) -> bool {
+        self.last_reading().is_rejected
+    }
+
+    /// Returns a checksum of the names and keys of the accepted authorities, whatever their order. It
+    /// is the same in all versions.
+    pub fn authorities_fingerprint(&self) -> String {
+        format!("{:08x}", self.last_reading().sides.authorities_fingerprint)
     }
 
     /// Returns the period in which others accept the certificate in use, with its intermediate

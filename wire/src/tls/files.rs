@@ -1,5 +1,6 @@
 //! Reads the three files of [`Tls`](super::Tls) and checks them as the other side will.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -38,6 +39,7 @@ impl TlsFiles {
             let added = roots.add(root);
             added.map_err(|error| wrong_authority(format!("line {line}: {}", words(&error, "this certificate"))))?;
         }
+        let authorities_fingerprint = fingerprint(&roots);
         let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let verifier = verifier.build().map_err(|error| wrong_authority(error.to_string()))?;
@@ -58,7 +60,7 @@ impl TlsFiles {
         let client = client.map_err(unfit)?.with_root_certificates(roots);
         let mut client = client.with_client_auth_cert(chain, key).map_err(unfit)?;
         client.resumption = Resumption::disabled();
-        Ok(Sides { server: Arc::new(server), client: Arc::new(client), validity })
+        Ok(Sides { server: Arc::new(server), client: Arc::new(client), validity, authorities_fingerprint })
     }
 
     fn check_client_use(
@@ -100,6 +102,16 @@ impl TlsFiles {
         }
         Ok(())
     }
+}
+
+/// The first bytes of a SHA-256.
+fn fingerprint(roots: &RootCertStore) -> u32 {
+    let sorted: BTreeSet<[&[u8]; 2]> =
+        roots.roots.iter().map(|root| [&*root.subject, &*root.subject_public_key_info]).collect();
+    let suite = ring::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().expect("it is a suite of TLS 1.3");
+    let mut hash = suite.common.hash_provider.start();
+    sorted.into_iter().flatten().for_each(|part| hash.update(part));
+    hash.finish().as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
 }
 
 /// Reads a certificate with its intermediate certificates, and its private key, from PEM files.
