@@ -11,6 +11,8 @@ use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tarpc::RequestName;
 
+use crate::history::{HistoryFilter, HistoryPage, HistoryQuery};
+
 /// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
 pub const CLOCK_REVISION: u32 = 7;
 /// Number of the variant [`Extended::Added`] on the wire.
@@ -25,6 +27,8 @@ pub enum AddedCall {
     /// Enables all features of the primary's version, and returns the new level. It needs the right
     /// `members`. Repeating the call is safe.
     Upgrade,
+    /// Reads this member's history. The filter applies before the query's limit.
+    History(Box<(HistoryQuery, HistoryFilter)>),
 }
 
 /// The answer to an [`AddedCall`]. Variants are only added at the end.
@@ -33,9 +37,11 @@ pub enum AddedCall {
 pub enum AddedAnswer {
     /// To `Level` and `Upgrade`.
     Level(Level),
+    /// To `History`.
+    History(HistoryPage),
 }
 
-/// The features that a cluster has enabled.
+/// The features that a cluster has enabled, and the files that the answering member uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Level {
@@ -47,6 +53,16 @@ pub struct Level {
     pub can_upgrade: bool,
     /// Why tokens could fall after a loss of data, for people. Only a primary reports it.
     pub warning: Option<String>,
+    /// Checksum of the member's access rules, or "none" if it has no such file.
+    pub rules_fingerprint: String,
+    /// Whether the member has refused the present content of that file.
+    pub has_rejected_rules: bool,
+    /// Checksum of the certificate authorities that the member accepts. `None` without TLS.
+    pub authorities_fingerprint: Option<String>,
+    /// Whether the member has refused the present content of its TLS files.
+    pub has_rejected_tls: bool,
+    /// The prefixes that the calling client may list, sorted. None of them begins with another one.
+    pub listable_prefixes: Vec<String>,
 }
 
 /// A request or response of a tarpc service, or an added one. The former keeps its bytes.
@@ -64,6 +80,7 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
             Extended::Base(request) => request.name(),
             Extended::Added(AddedCall::Level) => "LockService.level",
             Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
+            Extended::Added(AddedCall::History(_)) => "LockService.history",
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Each member keeps its own history and answers a [`HistoryQuery`] alone, also without a primary.
 //! A client asks all members and merges their pages. Times are in ms since 1970, by the member's clock.
 
+mod filter;
 mod json;
 mod selection;
 
@@ -11,6 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::{ClientIdentity, FencingToken, LockName, LockValue, Mode, Resource, SessionId};
+pub use filter::{HistoryFilter, Position};
 pub use json::RecordJson;
 pub use selection::Selection;
 

@@ -9,14 +9,15 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 pub use lock_protocol::history::{
-    BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Kind, Order, RECORDS_MAX, Record,
-    RecordJson,
+    BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryFilter, HistoryPage, HistoryQuery, Kind, Order, Position,
+    RECORDS_MAX, Record, RecordJson,
 };
-use lock_protocol::{LockServiceClient, Refusal, TEAM_REVISION};
+use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, LockServiceClient, Refusal, TEAM_REVISION};
 use serde::{Serialize, Serializer};
 use wire::{Endpoint, Tls};
 
 use crate::api::members::{answer_of, dial_member};
+use crate::api::operator::level;
 use crate::error::QueryError;
 use crate::shell::connection::dial::{Ends, context};
 
@@ -35,6 +36,9 @@ pub struct History {
     pub threshold_ms: u64,
     /// Whether further records match.
     pub more: bool,
+    /// Text of the [`Position`] below which the next page begins. Only with [`HistoryFilter::by_position`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
     /// The records, in the order of the query.
     #[serde(serialize_with = "flat")]
     pub records: Vec<Record>,
@@ -68,13 +72,26 @@ pub enum HistoryError {
 /// # Errors
 /// See [`HistoryError`].
 pub async fn read(endpoints: &[Endpoint], tls: Option<&Tls>, query: &HistoryQuery) -> Result<History, HistoryError> {
+    read_filtered(endpoints, tls, query, &HistoryFilter::default()).await
+}
+
+/// Like [`read`], with a filter. Members before 0.1.4 apply the limit first, and give no further pages.
+///
+/// # Errors
+/// See [`HistoryError`].
+pub async fn read_filtered(
+    endpoints: &[Endpoint],
+    tls: Option<&Tls>,
+    query: &HistoryQuery,
+    filter: &HistoryFilter,
+) -> Result<History, HistoryError> {
     let (members, mut unanswered) = find_members(endpoints, tls).await;
     let clusters: BTreeSet<u128> = members.iter().map(|member| member.ends.cluster).filter(|id| *id != 0).collect();
     if clusters.len() > 1 {
         return Err(HistoryError::Unavailable("the endpoints belong to different clusters".into()));
     }
     let (mut pages, mut denial, mut is_unavailable) = (Vec::new(), None, members.is_empty() || !unanswered.is_empty());
-    for answer in join_all(members.iter().map(|member| member.ask(query))).await {
+    for answer in join_all(members.iter().map(|member| member.ask(tls, query, filter))).await {
         match answer {
             Ok(page) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
             Ok(page) => pages.push(page),
@@ -86,7 +103,9 @@ pub async fn read(endpoints: &[Endpoint], tls: Option<&Tls>, query: &HistoryQuer
         }
     }
     if !pages.is_empty() {
-        return Ok(History { unanswered, ..merge::merge(query, pages) });
+        let mut history = History { unanswered, ..merge::merge(query, filter, pages) };
+        history.next.take_if(|_| members.iter().all(|member| member.ends.revision < CLOCK_REVISION));
+        return Ok(history);
     }
     let reasons = format!("no member gave its history ({})", unanswered.join("; "));
     Err(match denial {
@@ -107,16 +126,38 @@ struct Member {
 }
 
 impl Member {
-    async fn ask(&self, query: &HistoryQuery) -> Result<HistoryPage, HistoryError> {
+    async fn ask(
+        &self,
+        tls: Option<&Tls>,
+        query: &HistoryQuery,
+        filter: &HistoryFilter,
+    ) -> Result<HistoryPage, HistoryError> {
         let address = &self.address;
         if self.ends.revision < TEAM_REVISION {
             return Err(HistoryError::Unsupported(format!("{address}: its version keeps no history")));
         }
-        match answer_of(address, self.service.history(context(), query.clone())).await {
+        let answer = if self.ends.revision >= CLOCK_REVISION && *filter != HistoryFilter::default() {
+            self.ask_added(tls, AddedCall::History(Box::new((query.clone(), filter.clone())))).await
+        } else if filter.below.is_none() {
+            answer_of(address, self.service.history(context(), query.clone())).await
+        } else {
+            return Err(HistoryError::Unsupported(format!("{address}: its version gives only the first page")));
+        };
+        match answer {
             Ok(Ok(page)) => Ok(page),
             Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
             Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),
             Err(error) => Err(HistoryError::Unavailable(error.to_string())),
+        }
+    }
+
+    async fn ask_added(&self, tls: Option<&Tls>, call: AddedCall) -> Result<Result<HistoryPage, Refusal>, QueryError> {
+        let silent = || QueryError::Refused(format!("{}: no answer", self.address));
+        let endpoint: Endpoint = self.address.parse().map_err(|_| silent())?;
+        match level::ask(&endpoint, tls, call).await {
+            Ok(AddedAnswer::History(page)) => Ok(Ok(page)),
+            Ok(_) | Err(Refusal::Unknown) => Err(silent()),
+            Err(refusal) => Ok(Err(refusal)),
         }
     }
 }

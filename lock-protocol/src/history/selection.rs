@@ -3,13 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::{Ended, HistoryQuery, Kind, Order, RECORDS_MAX, Record};
+use super::{Ended, HistoryFilter, HistoryQuery, Kind, Order, RECORDS_MAX, Record};
 use crate::{Resource, SessionId};
 
 /// The first records in the order of a query, each of them once.
 #[derive(Clone, Debug)]
 pub struct Selection {
     query: HistoryQuery,
+    filter: HistoryFilter,
+    /// Beginnings of the names that the client may list. `None` if it may list all names of the query.
+    listable: Option<Vec<String>>,
     records: Vec<Record>,
     /// Rank of the last record within the limit, once further records have matched.
     least: Option<u64>,
@@ -18,7 +21,19 @@ pub struct Selection {
 impl Selection {
     /// A selection without records.
     pub fn new(query: HistoryQuery) -> Self {
-        Selection { query, records: Vec::new(), least: None }
+        Selection::filtered(query, HistoryFilter::default(), None)
+    }
+
+    /// A selection that takes only the records that pass the filter and have one of the `listable` prefixes.
+    pub fn filtered(query: HistoryQuery, filter: HistoryFilter, listable: Option<Vec<String>>) -> Self {
+        Selection { query, filter, listable, records: Vec::new(), least: None }
+    }
+
+    /// Whether a record with this name and number can change the answer.
+    pub fn wants_named(&self, name: &str, number: u64) -> bool {
+        self.listable.as_ref().is_none_or(|listable| listable.iter().any(|prefix| name.starts_with(prefix)))
+            && self.filter.below.as_ref().is_none_or(|below| number <= below.number)
+            && self.least.is_none_or(|least| !self.filter.by_position || number >= least)
     }
 
     /// Whether a record with these facts can change the answer, if the query covers its name.
@@ -26,12 +41,18 @@ impl Selection {
         (self.query.order == Order::Latest || kind == Kind::Wait)
             && start_ms <= self.query.until_ms
             && end_ms >= self.query.since_ms
-            && self.least.is_none_or(|least| rank(self.query.order, start_ms, end_ms) >= least)
+            && self
+                .least
+                .is_none_or(|least| self.filter.by_position || rank(self.query.order, start_ms, end_ms) >= least)
     }
 
     /// Adds records that match the query. Between two calls, at most twice [`RECORDS_MAX`] are kept.
     pub fn add(&mut self, records: impl IntoIterator<Item = Record>) {
-        self.records.extend(records);
+        for record in records {
+            if self.wants_named(record.resource.name().as_str(), record.number) && self.filter.admits(&record) {
+                self.records.push(record);
+            }
+        }
         if self.records.len() > 2 * RECORDS_MAX {
             self.trim();
         }
@@ -55,9 +76,13 @@ impl Selection {
             }
             is_copy
         });
-        let order = self.query.order;
-        let rank_of = |record: &Record| rank(order, record.start_ms, record.end_ms);
-        self.records.sort_by_key(|record| Reverse((rank_of(record), record.number, record.kind)));
+        let (order, by_position) = (self.query.order, self.filter.by_position);
+        let rank_of =
+            |record: &Record| if by_position { record.number } else { rank(order, record.start_ms, record.end_ms) };
+        match by_position {
+            true => self.records.reverse(),
+            false => self.records.sort_by_key(|record| Reverse((rank_of(record), record.number, record.kind))),
+        }
         if order == Order::LongestWaits {
             let mut seen = BTreeSet::new();
             self.records.retain(|record| seen.insert(record.resource.clone()));
@@ -77,7 +102,7 @@ fn rank(order: Order, start_ms: u64, end_ms: u64) -> u64 {
     }
 }
 
-/// What all members' copies of a record have in common.
+/// What all members' copies of a record have in common, in the order of [`super::Position`].
 fn identity(record: &Record) -> (u64, SessionId, Kind, &Resource) {
     (record.number, record.session, record.kind, &record.resource)
 }

@@ -1,22 +1,24 @@
 //! Merges the pages of several members: all their records, and only the gaps that all of them have.
 
-use lock_protocol::history::{Gap, HistoryPage, HistoryQuery, Selection};
+use lock_protocol::history::{Gap, HistoryFilter, HistoryPage, HistoryQuery, Position, Selection};
 
 use super::History;
 
-pub(super) fn merge(query: &HistoryQuery, pages: Vec<HistoryPage>) -> History {
+pub(super) fn merge(query: &HistoryQuery, filter: &HistoryFilter, pages: Vec<HistoryPage>) -> History {
     let until_ms = pages.iter().map(|page| page.now_ms).max().unwrap_or(0).min(query.until_ms).max(query.since_ms);
     let threshold_ms = pages.iter().map(|page| page.threshold_ms).max().unwrap_or(0);
     let gaps = pages.iter().map(|page| page.gaps.clone()).reduce(|a, b| common(&a, &b)).unwrap_or_default();
     let has_more = pages.iter().any(|page| page.more);
-    let mut selection = Selection::new(query.clone());
+    let mut selection = Selection::filtered(query.clone(), filter.clone(), None);
     selection.add(pages.into_iter().flat_map(|page| page.records));
     let (records, more) = selection.finish();
+    let more = more || has_more;
     History {
         since_ms: query.since_ms,
         until_ms,
         threshold_ms,
-        more: more || has_more,
+        more,
+        next: records.last().filter(|_| more && filter.by_position).map(|last| Position::of(last).to_string()),
         records,
         gaps,
         unanswered: Vec::new(),
@@ -69,6 +71,30 @@ mod tests {
 
     fn page(records: Vec<Record>) -> HistoryPage {
         HistoryPage { records, ..HistoryPage::default() }
+    }
+
+    fn merge(query: &HistoryQuery, pages: Vec<HistoryPage>) -> History {
+        super::merge(query, &HistoryFilter::default(), pages)
+    }
+
+    #[test]
+    fn pages_have_each_record_once_despite_equal_starts_different_clocks_and_gaps() {
+        let record = |index: u64, clock_ms| wait(&format!("a.{}", index % 5), index / 5, clock_ms, 90);
+        let (query, mut filter, mut seen) = (query(Order::Latest, 3), HistoryFilter::default(), Vec::new());
+        filter.by_position = true;
+        for _ in 0..7 {
+            let pages = [(0, 10), (1, 50)].map(|(missed, clock_ms)| {
+                let mut selection = Selection::filtered(query.clone(), filter.clone(), None);
+                selection.add((0..20).filter(|index| index % 3 != missed).map(|index| record(index, clock_ms)));
+                let (records, more) = selection.finish();
+                HistoryPage { more, ..page(records) }
+            });
+            let history = super::merge(&query, &filter, pages.into());
+            seen.extend(history.records.iter().map(Position::of));
+            filter.below = history.next.map(|next| next.parse().expect("a position"));
+        }
+        assert_eq!(seen, (0..20).rev().map(|index| Position::of(&record(index, 0))).collect::<Vec<_>>());
+        assert_eq!(filter.below, None);
     }
 
     #[test]

@@ -13,12 +13,12 @@ type Request = Extended<LockServiceRequest, AddedCall>;
 type Response = Extended<LockServiceResponse, Result<AddedAnswer, Refusal>>;
 
 impl Operator {
-    /// Returns the features that one member's state has enabled. Needs a tokio runtime.
+    /// Returns the features that one member's state has enabled, and the files that it uses. Needs a tokio runtime.
     ///
     /// # Errors
     /// [`Refusal::Invalid`] if the member has an older version, and [`Refusal::Unknown`] if it did not answer.
     pub async fn level_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
-        ask(member, tls, AddedCall::Level).await
+        ask_level(member, tls, AddedCall::Level).await
     }
 
     /// Enables all features of the primary's version. Older versions cannot run the cluster afterwards.
@@ -27,11 +27,19 @@ impl Operator {
     /// # Errors
     /// As [`Operator::level_at`], or the primary's refusal.
     pub async fn upgrade_at(primary: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
-        ask(primary, tls, AddedCall::Upgrade).await
+        ask_level(primary, tls, AddedCall::Upgrade).await
     }
 }
 
-async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<Level, Refusal> {
+async fn ask_level(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<Level, Refusal> {
+    match ask(endpoint, tls, call).await? {
+        AddedAnswer::Level(level) => Ok(level),
+        _ => Err(Refusal::Unknown),
+    }
+}
+
+/// Makes one call on a connection of its own.
+pub(crate) async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<AddedAnswer, Refusal> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let dialled = wire::dial_with(tls.map(|tls| (tls, Expected::AnyMember)), endpoint, &hello, SLOW_DIAL_TIMEOUT).await;
     let (connection, _, member) = dialled.map_err(|_| Refusal::Unknown)?;
@@ -44,8 +52,7 @@ async fn ask(endpoint: &Endpoint, tls: Option<&Tls>, call: AddedCall) -> Result<
         _ = new.dispatch => return Err(Refusal::Unknown),
     };
     match answer {
-        Ok(Ok(Extended::Added(Ok(AddedAnswer::Level(level))))) => Ok(level),
-        Ok(Ok(Extended::Added(Err(refusal)))) => Err(refusal),
+        Ok(Ok(Extended::Added(answer))) => answer,
         _ => Err(Refusal::Unknown),
     }
 }

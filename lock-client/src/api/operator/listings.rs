@@ -72,7 +72,8 @@ impl Operator {
         .await
     }
 
-    /// Returns all sessions with their remaining leases, by id.
+    /// Returns all sessions with their remaining leases, by id. A client that may list only some prefixes
+    /// gets the sessions of its own identity.
     ///
     /// # Errors
     /// See [`QueryError`].
@@ -88,18 +89,31 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn wait_graph(&self, prefix: &str) -> Result<WaitGraph, QueryError> {
-        let (mut all, mut parties, mut after) = (Vec::new(), 0, None);
-        loop {
-            let listing = Listing::Waits { prefix: prefix.to_owned(), after: after.clone() };
-            let Listed::Waits { queues, next } = self.list(listing).await? else { return Err(another_answer()) };
-            parties += queues.iter().map(|queue| queue.holders.len() + queue.waiters.len()).sum::<usize>();
-            all.extend(queues);
-            if next.is_none() || next == after || parties >= LOCKS_MAX {
-                let nestings = if all.is_empty() { Vec::new() } else { self.nestings(prefix).await? };
-                return Ok(WaitGraph::nested(all, nestings));
+        self.wait_graph_among(&[prefix.to_owned()]).await
+    }
+
+    /// Like [`Operator::wait_graph`], for several prefixes together. No prefix may begin with another one.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn wait_graph_among(&self, prefixes: &[String]) -> Result<WaitGraph, QueryError> {
+        let (mut all, mut parties) = (Vec::new(), 0);
+        for prefix in prefixes {
+            let mut after = None;
+            while parties < LOCKS_MAX {
+                let listing = Listing::Waits { prefix: prefix.clone(), after: after.clone() };
+                let Listed::Waits { queues, next } = self.list(listing).await? else { return Err(another_answer()) };
+                parties += queues.iter().map(|queue| queue.holders.len() + queue.waiters.len()).sum::<usize>();
+                all.extend(queues);
+                if next.is_none() || next == after {
+                    break;
+                }
+                after = next;
             }
-            after = next;
         }
+        // The nestings are the same for each prefix.
+        let nestings = if all.is_empty() { Vec::new() } else { self.nestings(&prefixes[0]).await? };
+        Ok(WaitGraph::nested(all, nestings))
     }
 
     /// Servers of older versions have no nestings.
@@ -123,12 +137,20 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn deadlocks(&self, prefix: &str) -> Result<Vec<Deadlock>, QueryError> {
-        let earlier = self.wait_graph(prefix).await?;
+        self.deadlocks_among(&[prefix.to_owned()]).await
+    }
+
+    /// Like [`Operator::deadlocks`], for several prefixes together. No prefix may begin with another one.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub async fn deadlocks_among(&self, prefixes: &[String]) -> Result<Vec<Deadlock>, QueryError> {
+        let earlier = self.wait_graph_among(prefixes).await?;
         if earlier.deadlocks().is_empty() {
             return Ok(Vec::new());
         }
         self.pause(DEADLOCK_PAUSE).await?;
-        Ok(self.wait_graph(prefix).await?.unchanged_since(&earlier).deadlocks())
+        Ok(self.wait_graph_among(prefixes).await?.unchanged_since(&earlier).deadlocks())
     }
 
     /// Returns one page of a listing.

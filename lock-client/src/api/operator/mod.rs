@@ -1,6 +1,6 @@
 //! The functions for operators, with or without a session.
 
-mod level;
+pub(super) mod level;
 mod listings;
 mod locks;
 mod marks;
