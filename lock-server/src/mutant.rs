@@ -86,6 +86,8 @@ bug_switch::known_bugs! {
         ForcesPermitAtOnce = "forces-permit-at-once",
         /// L35: a mark keeps out only its own period, so a host with a slow clock replaces it.
         MarkGoesBack = "mark-goes-back",
+        /// L35: after a change of the schedule, a period runs although the last run began within it.
+        ChangeRepeatsRun = "change-repeats-run",
         /// L37: each session of an owner gets the whole quota of lock entries.
         QuotaPerSession = "quota-per-session",
         /// L37: a lock set counts as one lock for the quota.

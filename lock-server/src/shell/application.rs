@@ -95,9 +95,17 @@ impl LockApplication {
         let mut level = Level::default();
         level.oldest_version = features::first_version_with(self.machine.needed_revision()).into();
         level.has_clock_tokens = self.machine.has_clock_tokens();
-        level.can_upgrade = !level.has_clock_tokens && self.creation.wants_clock_tokens();
+        level.can_upgrade = self.upgrade_op(majority_time_us).is_some();
         level.warning = self.outlets.pulse.borrow().serving.and_then(|_| self.machine.clock_problem(majority_time_us));
         level
+    }
+
+    /// The op that enables all features that this member's settings allow. `None` if the state has them.
+    pub(crate) fn upgrade_op(&self, majority_time_us: u64) -> Option<AddedOp> {
+        match self.creation.wants_clock_tokens() && !self.machine.has_clock_tokens() {
+            true => Some(AddedOp::RaiseTokens { floor: majority_time_us }),
+            false => (self.machine.needed_revision() < CLOCK_REVISION).then_some(AddedOp::EnableLevel7),
+        }
     }
 
     /// See [`Watches::read`].
@@ -209,8 +217,10 @@ impl Application for LockApplication {
     fn first_command(&self, start: &ViewStart) -> Option<Vec<u8>> {
         self.machine.clock_problem(start.majority_time_us).inspect(|problem| tracing::warn!("{problem}"));
         let is_new = self.machine.applied() == 0 && start.founding_revision >= Some(CLOCK_REVISION);
-        (self.machine.has_clock_tokens() || (is_new && self.creation.wants_clock_tokens()))
-            .then(|| AddedOp::RaiseTokens { floor: start.majority_time_us }.encode())
+        match self.machine.has_clock_tokens() {
+            true => Some(AddedOp::RaiseTokens { floor: start.majority_time_us }.encode()),
+            false => self.upgrade_op(start.majority_time_us).filter(|_| is_new).map(|op| op.encode()),
+        }
     }
 
     fn may_bootstrap(&self) -> bool {

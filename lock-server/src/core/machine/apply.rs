@@ -6,6 +6,7 @@ use std::time::Duration;
 use lock_protocol::{LEASE_MAX, LockName, Open, Opened, RequestNumber, SessionId, SessionOptions};
 use rsm::{RunningHash, SnapshotPart, StateMachine};
 
+use super::JobFault;
 use super::effects::Effects;
 use super::limits::Limits;
 use super::marks::Marks;
@@ -54,6 +55,8 @@ pub struct Machine {
     pub(super) statistics: Statistics,
     /// Not part of the state.
     pub(super) permit_statistics: PermitStatistics,
+    /// Not part of the state.
+    pub(super) job_faults: Vec<(LockName, JobFault)>,
 }
 
 impl Machine {
@@ -171,13 +174,23 @@ impl Machine {
             Op::PublishWithin { publish, quota } => self.on_publish(publish, Some(quota)),
             Op::EnablePermits | Op::EnableTeams => Reply::Enabled,
             Op::ForcePermit(force) => self.on_force_permit(&force),
-            Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark.into(), "", None)),
-            Op::BeginRun { run, owner, quota } => Reply::Begun(Box::new(self.on_begin_run(run, &owner, quota))),
+            Op::SetMark(mark) => Reply::Marked(self.on_set_mark(mark.into(), "", None, None)),
+            Op::BeginRun { run, owner, quota } => self.on_begin_run(run, &owner, quota, None),
             Op::EndRun(end) => Reply::Recorded(self.on_end_run(&end)),
             Op::Evict { session, now } => self.on_evict(session, now),
             Op::SetParent(nesting) => Reply::Recorded(self.sessions.set_parent(self.applied, nesting)),
             Op::DeleteMarks { prefix, after } => Reply::DeletedMarks(self.on_delete_marks(&prefix, after.as_ref())),
             Op::DeleteMark { name, token } => Reply::DeletedMark(self.on_delete_mark(&name, token)),
+        }
+    }
+
+    fn dispatch_added(&mut self, op: AddedOp) -> Reply {
+        self.enable_teams();
+        self.sessions.has_level_7 = true;
+        match op {
+            AddedOp::RaiseTokens { floor } => self.on_raise_tokens(floor),
+            AddedOp::EnableLevel7 => Reply::Enabled,
+            AddedOp::BeginRunAt { run, owner, quota, time_ms } => self.on_begin_run(run, &owner, quota, Some(time_ms)),
         }
     }
 
@@ -259,10 +272,7 @@ impl StateMachine for Machine {
                 self.assign();
                 reply
             }
-            Err(_) => match AddedOp::decode(command) {
-                Ok(AddedOp::RaiseTokens { floor }) => self.on_raise_tokens(floor),
-                Err(_) => Reply::Malformed,
-            },
+            Err(_) => AddedOp::decode(command).map_or(Reply::Malformed, |op| self.dispatch_added(op)),
         };
         let reply = reply.encode();
         self.hash.absorb(op, command, &reply);

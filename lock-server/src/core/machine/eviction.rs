@@ -21,7 +21,7 @@ impl Sessions {
     /// Version 0.1.3 also chooses an evicted session, which delays the others until its lease ends. All
     /// members must choose alike, so this stays while the level of the cluster admits that version.
     pub(super) fn is_eligible(&self, session: SessionId) -> bool {
-        let skips_evicted = self.skips_evicted && !mutant::is(Mutant::ChoosesEvicted);
+        let skips_evicted = self.has_level_7 && !mutant::is(Mutant::ChoosesEvicted);
         self.live(session).is_some_and(|entry| !(entry.is_evicted && skips_evicted))
     }
 }

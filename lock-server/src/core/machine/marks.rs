@@ -1,8 +1,8 @@
 //! Marks: the latest period in which a job has run (L35).
 //!
-//! Why no period has two starts: a mark is replaced only by a period that begins at or after its
-//! end, so the marked periods of a name never overlap. Only a repetition of the same attempt
-//! succeeds twice.
+//! Why no period has two starts: a mark is replaced only by a period that begins later than the
+//! marked one. Only a repetition of the same attempt succeeds twice. The marked periods of a name
+//! overlap only after a change of the schedule; see `schedule_change.rs`.
 //!
 //! A sweep removes a mark after its length and [`MARK_GRACE`] of service time. Service time never
 //! runs faster than real time, so the period has ended by then on every clock that is roughly right.
@@ -14,17 +14,19 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use lock_protocol::{
-    BeginRun, Begun, ClientIdentity, DeletedMarks, FencingToken, LockName, Mark, Marked, PAGE_MAX_ENTRIES, SetMark,
+    BeginRun, Begun, ClientIdentity, DeletedMarks, FencingToken, LockName, Mark, Marked, PAGE_MAX_ENTRIES, Period,
+    SetMark,
 };
 use serde::{Deserialize, Serialize};
 
-use super::Machine;
 use super::limits::MARK_ENTRIES;
 use super::owners::quota_reached;
 use super::queries::first_name;
 use super::requests::no_entries_left;
 use super::runs::{DonePeriod, Run};
+use super::schedule_change::{has_other_timetable, may_replace};
 use super::versioned::Versioned;
+use super::{JobFault, Machine, Reply};
 use crate::mutant::{self, Mutant};
 
 /// Time for which a mark is stored beyond the length of its period.
@@ -108,23 +110,46 @@ impl Machine {
         if self.has_teams_enabled { 0 } else { MARK_ENTRIES }
     }
 
-    pub(super) fn on_begin_run(&mut self, run: BeginRun, owner: &str, quota: Option<u64>) -> Begun {
+    /// `time_ms` is the primary's time of day. An op without it never replaces a mark that ends after the start of
+    /// its period.
+    pub(super) fn on_begin_run(
+        &mut self,
+        run: BeginRun,
+        owner: &str,
+        quota: Option<u64>,
+        time_ms: Option<u64>,
+    ) -> Reply {
         let name = run.mark.name.clone();
-        let marked = self.on_set_mark(run, owner, quota);
-        Begun { latest: self.job(&name).filter(|_| marked != Marked::Yours), marked }
+        let marked = self.on_set_mark(run, owner, quota, time_ms);
+        Reply::Begun(Box::new(Begun { latest: self.job(&name).filter(|_| marked != Marked::Yours), marked }))
     }
 
-    pub(super) fn on_set_mark(&mut self, run: BeginRun, owner: &str, quota: Option<u64>) -> Marked {
+    pub(super) fn on_set_mark(
+        &mut self,
+        run: BeginRun,
+        owner: &str,
+        quota: Option<u64>,
+        time_ms: Option<u64>,
+    ) -> Marked {
         let SetMark { session, ref name, token, number, period, only_check, .. } = run.mark;
         if !self.holds_exclusively(session, name, token) {
             return Marked::NotHeld;
         }
         let stored = self.marks.by_name.get(name);
         let own_number = stored.filter(|stored| stored.mark.session == session).map(|stored| stored.number);
-        match stored.and_then(StoredMark::done) {
+        let done = stored.and_then(StoredMark::done);
+        let is_changed = stored.zip(done).is_some_and(|(stored, done)| has_other_timetable(&run, stored, done.period));
+        let replaces = is_changed && done.zip(time_ms).is_some_and(|(done, time_ms)| may_replace(&run, done, time_ms));
+        match done {
             _ if own_number == Some(number) => return Marked::Yours,
             Some(done) if mutant::is(Mutant::MarkGoesBack) && done.period != period => {}
-            Some(done) if period.from_ms() < done.period.until_ms() => return Marked::Taken(done.clone()),
+            Some(done) if period.from_ms() < done.period.until_ms() && !replaces => {
+                let taken = Marked::Taken(done.clone());
+                if is_changed {
+                    self.note_fault(name, JobFault::ScheduleChanged);
+                }
+                return taken;
+            }
             // A late copy of a failed attempt must not replace the attempt that followed it.
             _ if run.marks_on_success && own_number > Some(number) => return Marked::NotHeld,
             _ => {}
@@ -133,7 +158,16 @@ impl Machine {
             return Marked::LimitReached { limit };
         }
         if !only_check {
-            self.store_mark(run, owner);
+            let is_retry = stored.is_some_and(|stored| stored.mark.period == period);
+            // The new mark also stands for the periods before it, which can end later than its own.
+            let kept_until_us = stored.filter(|_| time_ms.is_some()).map_or(0, |stored| match stored.run.schedule {
+                Some(_) => self.expiry_us(stored.mark.period).max(done.map_or(0, |done| self.expiry_us(done.period))),
+                None => stored.expires_us,
+            });
+            if is_changed && !is_retry {
+                self.note_fault(name, JobFault::ScheduleChanged);
+            }
+            self.store_mark(run, owner, kept_until_us);
         }
         Marked::Yours
     }
@@ -151,7 +185,12 @@ impl Machine {
             .then(|| format!("marks of the whole cluster: at most {}", limits.marks()))
     }
 
-    fn store_mark(&mut self, run: BeginRun, owner: &str) {
+    /// Service time from which a period that is marked now needs no mark, µs.
+    fn expiry_us(&self, period: Period) -> u64 {
+        self.time.renewed_until(period.length() + MARK_GRACE)
+    }
+
+    fn store_mark(&mut self, run: BeginRun, owner: &str, kept_until_us: u64) {
         let BeginRun { mark, schedule, marks_on_success, reports_end } = run;
         let SetMark { session, name, token, number, period, started_ms, .. } = mark;
         let before = self.remove_mark(&name);
@@ -167,7 +206,7 @@ impl Machine {
         };
         let expires_us = match schedule {
             Some(_) => u64::MAX,
-            None => self.time.renewed_until(period.length() + MARK_GRACE),
+            None => self.expiry_us(period).max(kept_until_us),
         };
         self.sessions.entries.add(self.entries_of_a_mark());
         self.sessions.owners.change(&owner, |used| used.marks += 1);

@@ -18,15 +18,29 @@ const FORMAT: u8 = 1;
 /// The version byte before an [`AddedOp`].
 const ADDED_FORMAT: u8 = 2;
 
-/// A command in the replicated log that came after [`Op`]. Append-only.
+/// A command in the replicated log that came after [`Op`]. Append-only. Each of these ops needs
+/// [`lock_protocol::CLOCK_REVISION`] of all members, and records that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AddedOp {
-    /// Makes all later fencing tokens greater than `floor`, and enables [`lock_protocol::CLOCK_REVISION`].
-    /// Reply: `Enabled`.
+    /// Makes all later fencing tokens greater than `floor`. Reply: `Enabled`.
     RaiseTokens {
         /// A time of day in µs since 1970. A value of 2^52 or more raises nothing.
         floor: u64,
+    },
+    /// Only records the revision, so the tokens keep their numbering. Reply: `Enabled`.
+    EnableLevel7,
+    /// Like [`Op::BeginRun`], but after a change of the schedule, a period can run before the marked one has
+    /// ended. Reply: `Begun`.
+    BeginRunAt {
+        /// The run and its period.
+        run: BeginRun,
+        /// Identity of the client.
+        owner: String,
+        /// Most marks of the owner.
+        quota: Option<u64>,
+        /// The primary's time of day in ms since 1970.
+        time_ms: u64,
     },
 }
 

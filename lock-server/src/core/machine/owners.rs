@@ -62,7 +62,7 @@ impl Machine {
     /// The [`wire::REVISION`] that a member needs to execute the ops and read the snapshots (L36).
     pub fn needed_revision(&self) -> u32 {
         match () {
-            () if self.has_clock_tokens() => CLOCK_REVISION,
+            () if self.sessions.has_level_7 => CLOCK_REVISION,
             () if self.has_teams_enabled => TEAM_REVISION,
             () if self.has_permits_enabled => PERMIT_REVISION,
             () => u32::from(self.has_published),

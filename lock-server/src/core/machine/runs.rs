@@ -11,6 +11,20 @@ use super::marks::StoredMark;
 use super::owners::Owner;
 use crate::mutant::{self, Mutant};
 
+/// Most faults that wait for [`Machine::take_job_faults`]. Later ones are dropped.
+const FAULTS_MAX: usize = 1024;
+
+/// An event of a job that needs an operator's attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum JobFault {
+    /// A run failed or was lost. A loss without a report counts when the next run begins.
+    Failed,
+    /// A run followed at least one scheduled start without a run.
+    MissedStart,
+    /// A call met the mark of another schedule, and either replaced it or was skipped.
+    ScheduleChanged,
+}
+
 /// What a snapshot of format 9 stores with a mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Run {
@@ -58,9 +72,25 @@ impl Machine {
     /// A run in this period replaces the latest one. Counts the faults that the job does not show afterwards.
     pub(super) fn count_replaced(&mut self, latest: &StoredMark, period: Period) {
         let Run { schedule, reports_end, end, .. } = &latest.run;
-        let has_missed = schedule.as_ref().is_some_and(|schedule| schedule.next_start_ms < period.from_ms());
-        self.permit_statistics.missed_starts += u64::from(has_missed);
-        self.permit_statistics.failed_runs += u64::from(*reports_end && end.is_none());
+        if schedule.as_ref().is_some_and(|schedule| schedule.next_start_ms < period.from_ms()) {
+            self.note_fault(&latest.mark.name, JobFault::MissedStart);
+        }
+        if *reports_end && end.is_none() {
+            self.note_fault(&latest.mark.name, JobFault::Failed);
+        }
+    }
+
+    pub(super) fn note_fault(&mut self, name: &LockName, fault: JobFault) {
+        self.permit_statistics.failed_runs += u64::from(fault == JobFault::Failed);
+        self.permit_statistics.missed_starts += u64::from(fault == JobFault::MissedStart);
+        if self.job_faults.len() < FAULTS_MAX {
+            self.job_faults.push((name.clone(), fault));
+        }
+    }
+
+    /// The faults in the ops since the last call, including ops that a restart has replayed.
+    pub(crate) fn take_job_faults(&mut self) -> Vec<(LockName, JobFault)> {
+        std::mem::take(&mut self.job_faults)
     }
 
     /// Whether the session may still use this exclusive grant.
@@ -89,8 +119,9 @@ impl Machine {
             stored.run.done = DonePeriod::OfThisRun;
             self.permit_statistics.marked += 1;
         }
-        self.permit_statistics.failed_runs +=
-            u64::from(matches!(outcome, RunOutcome::Failed { .. } | RunOutcome::Lost));
+        if matches!(outcome, RunOutcome::Failed { .. } | RunOutcome::Lost) {
+            self.note_fault(name, JobFault::Failed);
+        }
         true
     }
 }

@@ -81,8 +81,8 @@ pub(super) struct Sessions {
     pub(super) blocked: BlockedLocks,
     pub(super) entries: EntryCount,
     pub(super) owners: Owners,
-    /// See [`Sessions::is_eligible`]. It follows from the level of the cluster.
-    pub(super) skips_evicted: bool,
+    /// Whether the log has had an [`super::AddedOp`]. [`Sessions::is_eligible`] depends on it.
+    pub(super) has_level_7: bool,
 }
 
 /// How a session ends.

@@ -74,7 +74,7 @@ pub(super) enum Format {
     V8,
     /// Can also express the owners of sessions and marks, and the outcomes of runs.
     V9,
-    /// Can also express the offset of the tokens, which follows the numbers of permits and marks.
+    /// Marks level 7. The optional offset of the tokens follows the numbers of permits and marks.
     V10,
 }
 
@@ -147,7 +147,7 @@ impl Machine {
 
     /// The oldest format that can express the state.
     fn snapshot_format(&self) -> Format {
-        if self.has_clock_tokens() {
+        if self.sessions.has_level_7 {
             return Format::V10;
         }
         if self.has_teams_enabled {
@@ -182,7 +182,7 @@ impl Machine {
             put(&mut bytes, &CountsRecord { permits, marks });
         }
         if format >= Format::V10 {
-            put(&mut bytes, &self.token_offset());
+            put(&mut bytes, &self.token_offset);
         }
         bytes
     }
@@ -236,13 +236,13 @@ impl Machine {
         let format = Format::of(*magic)?;
         let header: HeaderRecord = take(&mut rest)?;
         let counts: CountsRecord = if format >= Format::V8 { take(&mut rest)? } else { CountsRecord::default() };
-        let token_offset: Option<u64> = (format >= Format::V10).then(|| take(&mut rest)).transpose()?;
+        let token_offset: Option<u64> = if format >= Format::V10 { take(&mut rest)? } else { None };
         check(token_offset < Some(header.applied.min(FLOOR_END)), "the offset of its tokens is too large")?;
         check(header.applied < 1 << 53, "its op number is too large")?;
         let time = ServiceTime(header.time_us);
         check(may_wait(opens_from_us, time, header.sessions), "it waits after a restore, and has sessions")?;
         let mut sessions = Sessions::default();
-        sessions.skips_evicted = token_offset.is_some();
+        sessions.has_level_7 = format >= Format::V10;
         let mut forced = Vec::new();
         let mut last = None;
         for _ in 0..header.sessions {
@@ -317,6 +317,7 @@ impl Machine {
             has_teams_enabled: format >= Format::V9,
             has_published: format >= Format::V7,
             permit_statistics: std::mem::take(&mut self.permit_statistics),
+            job_faults: std::mem::take(&mut self.job_faults),
             effects,
             walk: None,
             statistics: Statistics { waiters, ..std::mem::take(&mut self.statistics) },

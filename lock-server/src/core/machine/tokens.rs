@@ -34,8 +34,6 @@ impl Machine {
     }
 
     pub(super) fn on_raise_tokens(&mut self, floor: u64) -> Reply {
-        self.enable_teams();
-        self.sessions.skips_evicted = true;
         if mutant::is(Mutant::RaiseLowers) {
             self.applied -= self.token_offset.take().unwrap_or(0);
         }

@@ -31,7 +31,11 @@ pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
 /// # Errors
 /// It is too large.
 pub fn command(op: &Op) -> Result<Vec<u8>, Refusal> {
-    let command = op.encode();
+    within_limit(op.encode())
+}
+
+/// Refuses an encoded op that is too large.
+pub(crate) fn within_limit(command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
     match command.len() <= COMMAND_MAX_BYTES {
         true => Ok(command),
         false => Err(Refusal::Invalid(format!("a request has at most {COMMAND_MAX_BYTES} bytes"))),

@@ -60,6 +60,7 @@ fn scenario(mutant: Mutant) -> Option<Scenario> {
         | Mutant::WithdrawalHidesGrant
         | Mutant::EndsLostRun
         | Mutant::FailureMarks
+        | Mutant::ChangeRepeatsRun
         | Mutant::RaiseLowers
         | Mutant::RaiseUnbounded => return None,
     };

@@ -39,7 +39,7 @@ pub(crate) async fn enable_in_new_cluster(handle: Handle, mut pulse: watch::Rece
 
 /// See [`rsm::Application::revision_of_command`].
 pub(crate) fn revision_of_command(machine: &Machine, command: &[u8]) -> u32 {
-    if let Ok(AddedOp::RaiseTokens { .. }) = AddedOp::decode(command) {
+    if AddedOp::decode(command).is_ok() {
         return CLOCK_REVISION;
     }
     if machine.needed_revision() >= TEAM_REVISION {
@@ -104,14 +104,13 @@ impl Service {
     async fn upgrade(&self) -> Result<Level, Refusal> {
         self.caller.may(Action::Members, "")?;
         self.check_revision(CLOCK_REVISION, "the new features").await?;
-        match self.level().await? {
-            level if level.has_clock_tokens => return Ok(level),
-            level if level.can_upgrade => {}
-            _ => return Err(Refusal::Invalid("the primary has the setting tokens = counter; remove it first".into())),
+        self.confirm_primary().await?;
+        let time_us = self.edge.handle.majority_time_us();
+        let op = self.edge.handle.visit(move |application: &mut LockApplication| application.upgrade_op(time_us)).await;
+        if let Some(op) = op.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))? {
+            self.edge.handle.submit(op.encode(), false).await.map_err(answers::refusal_of)?;
+            tracing::warn!(?op, client = %self.caller, "an operator has upgraded this cluster: older versions refuse it");
         }
-        let raise = AddedOp::RaiseTokens { floor: self.edge.handle.majority_time_us() };
-        self.edge.handle.submit(raise.encode(), false).await.map_err(answers::refusal_of)?;
-        tracing::warn!(client = %self.caller, "an operator has enabled clock tokens: older versions refuse this cluster");
         self.level().await
     }
 

@@ -3,13 +3,15 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_protocol::{
-    BeginRun, Begun, DeletedMarks, EndRun, FencingToken, LockName, Mark, Marked, Nesting, PERIOD_LEAD_MAX, Period,
-    Refusal, SCHEDULE_MAX_BYTES, Schedule, SessionId, SetMark, TEAM_REVISION, TIME_ZONE_MAX_BYTES,
+    BeginRun, Begun, CLOCK_REVISION, DeletedMarks, EndRun, FencingToken, LockName, Mark, Marked, Nesting,
+    PERIOD_LEAD_MAX, Period, Refusal, SCHEDULE_MAX_BYTES, Schedule, SessionId, SetMark, TEAM_REVISION,
+    TIME_ZONE_MAX_BYTES,
 };
 
 use super::access::Action;
+use super::limits::shares::Lane;
 use super::service::Service;
-use crate::core::machine::Op;
+use crate::core::machine::{AddedOp, Op};
 use crate::core::primary::answers;
 
 impl Service {
@@ -77,8 +79,14 @@ impl Service {
     }
 
     async fn begin(&self, run: BeginRun) -> Result<Begun, Refusal> {
-        let op = Op::BeginRun { run, owner: self.caller.identity(), quota: self.caller.quota().marks };
-        Ok(self.visible(answers::begun(&self.submit_one(op).await?)?))
+        let (owner, quota) = (self.caller.identity(), self.caller.quota().marks);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let command = match self.edge.uses_revision(CLOCK_REVISION) {
+            true => AddedOp::BeginRunAt { run, owner, quota, time_ms }.encode(),
+            false => Op::BeginRun { run, owner, quota }.encode(),
+        };
+        Ok(self.visible(answers::begun(&self.submit_encoded(Lane::Acquire, command).await?)?))
     }
 
     async fn record(&self, session: SessionId, op: Op) -> Result<bool, Refusal> {

@@ -85,9 +85,13 @@ impl Service {
     }
 
     pub(super) async fn submit_one(&self, op: Op) -> Result<Vec<u8>, Refusal> {
+        self.submit_encoded(lane_of(&op), op.encode()).await
+    }
+
+    pub(super) async fn submit_encoded(&self, lane: Lane, command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
-        let (lane, commands) = (lane_of(&op), vec![commands::command(&op)?]);
+        let commands = vec![commands::within_limit(command)?];
         let submit = |handle: &Handle, mut commands: Vec<Vec<u8>>| handle.submit(commands.remove(0), false);
         self.with_room(lane, commands, lane == Lane::Release, submit).await?.map_err(answers::refusal_of)
     }

@@ -47,7 +47,7 @@ use lock_protocol::{BackupHeader, Listed, Listing, LockEntry, LockName, Mark, PA
 use rsm::{Kind, StateMachine};
 use rsm_service::{ServeFlags, make_new_files_private, path};
 
-use crate::core::machine::{AddedOp, Machine, Op};
+use crate::core::machine::{AddedOp, Machine};
 use crate::shell::backup::now_us;
 use crate::shell::options::creation::Creation;
 use crate::shell::options::settings;
@@ -145,7 +145,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let has_clock_tokens = admission.creation.wants_clock_tokens();
     machine.apply(
         op,
-        &if has_clock_tokens { AddedOp::RaiseTokens { floor: 0 }.encode() } else { Op::EnableTeams.encode() },
+        &if has_clock_tokens { AddedOp::RaiseTokens { floor: 0 }.encode() } else { AddedOp::EnableLevel7.encode() },
     );
     let node = &settings.node;
     let cluster = rsm::make_restored_store(node, op, &machine.snapshot()).map_err(|error| error.to_string())?;

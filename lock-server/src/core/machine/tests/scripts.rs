@@ -9,6 +9,7 @@ mod queries;
 mod requests;
 mod restored;
 mod runs;
+mod schedule_change;
 mod sessions;
 mod sets;
 mod statistics;

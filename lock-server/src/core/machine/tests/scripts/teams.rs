@@ -9,11 +9,11 @@ use crate::core::machine::{AddedOp, SWEEP_MAX_STEPS};
 
 impl Script {
     /// Without clock tokens, the machine has to choose sessions as version 0.1.3 does.
-    fn with_clock_tokens(has_them: bool) -> Script {
+    fn with_level_7(has_it: bool) -> Script {
         let mut script = Script::new();
-        if has_them {
+        if has_it {
             script.op += 1;
-            script.machine.apply(script.op, &AddedOp::RaiseTokens { floor: 0 }.encode());
+            script.machine.apply(script.op, &AddedOp::EnableLevel7.encode());
         }
         script
     }
@@ -121,7 +121,7 @@ fn l38_an_evicted_session_leaves_its_queues_and_keeps_its_lock_until_its_lease_e
 #[test]
 fn l38_a_session_gets_nothing_between_the_ops_of_its_eviction() {
     for is_upgraded in [false, true] {
-        let mut script = Script::with_clock_tokens(is_upgraded);
+        let mut script = Script::with_level_7(is_upgraded);
         let [holder, session, next] = ["a", "b", "c"].map(|owner| script.open_as(owner, 10_000));
         script.acquire(session, "x", X);
         let set = Command::AcquireAll { set: LockSet::new([(name("z"), X)]).expect("a set") };
@@ -145,7 +145,7 @@ fn l38_a_session_gets_nothing_between_the_ops_of_its_eviction() {
 #[test]
 fn l38_a_recovery_is_not_assigned_to_an_evicted_session() {
     for is_upgraded in [false, true] {
-        let mut script = Script::with_clock_tokens(is_upgraded);
+        let mut script = Script::with_level_7(is_upgraded);
         let [dead, evicted, next] = [1, 2, 3].map(|nonce| {
             let open = Open { nonce, lease_ms: 10_000, identity: ClientIdentity::default() };
             let recovery = Some(RecoveryGroup { name: GroupName::new("v").expect("a name"), required: true });

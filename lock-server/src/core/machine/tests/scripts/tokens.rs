@@ -47,7 +47,10 @@ fn the_bytes_of_a_raise_and_of_its_snapshot_never_change() {
     let mut script = Script::new();
     script.raise(300);
     let snapshot = script.machine.snapshot();
-    assert!(snapshot.starts_with(b"PLUMLK\x00\x0a") && snapshot.ends_with(&[0, 0, 0, 0, 0, 0xab, 2]), "{snapshot:?}");
+    assert!(
+        snapshot.starts_with(b"PLUMLK\x00\x0a") && snapshot.ends_with(&[0, 0, 0, 0, 0, 1, 0xab, 2]),
+        "{snapshot:?}"
+    );
 }
 
 #[test]
@@ -57,4 +60,15 @@ fn a_time_that_cannot_raise_the_tokens_is_a_problem() {
     script.raise(NOW_US);
     let problems = [0, NOW_US - 1000, NOW_US + 5_000_000, 1 << 52].map(|time_us| script.machine.clock_problem(time_us));
     assert_eq!(problems.map(|problem| problem.is_some()), [true, false, false, true]);
+}
+
+#[test]
+fn level_7_alone_keeps_the_numbering() {
+    let mut script = Script::new();
+    assert_eq!(AddedOp::EnableLevel7.encode(), [2, 1]);
+    script.op += 1;
+    script.machine.apply(script.op, &AddedOp::EnableLevel7.encode());
+    script.restart_from_snapshot();
+    assert_eq!((script.machine.needed_revision(), script.machine.has_clock_tokens()), (7, false));
+    assert_eq!(script.open(1, 60_000), SessionId(2));
 }
