@@ -29,7 +29,11 @@ pub(crate) enum Skip {
     /// A run without such a mark holds the lock.
     Active { run: Mark, holder: Option<Holder> },
     /// The holder of the lock has begun no run that the cluster knows.
-    Held(Option<Holder>),
+    Held {
+        holder: Option<Holder>,
+        /// Whether the period has no run, and the cluster will not report that as a missed start.
+        is_unreported: bool,
+    },
     /// A run around this call holds the lock, as this text says.
     Nested(String),
 }
@@ -39,25 +43,43 @@ impl Skip {
     pub(crate) fn has_run_of(&self, period: Period) -> bool {
         matches!(self, Skip::Done { mark: run, .. } | Skip::Active { run, .. } if run.period == period)
     }
+
+    /// The exit status. It is 0 only if another run explains the skip, or the cluster reports the missed start.
+    pub(crate) fn exit(&self, period: Period) -> u8 {
+        match self {
+            Skip::Done { mark, .. } if has_other_schedule(mark, period) => exit::OTHER_SCHEDULE,
+            Skip::Held { is_unreported: true, .. } => exit::NOT_HAD,
+            _ => exit::OK,
+        }
+    }
 }
 
-/// Acquires the lock of the job and the period, or says why the run is skipped.
+/// Two periods of one schedule are equal or do not overlap.
+fn has_other_schedule(run: &Mark, period: Period) -> bool {
+    run.period != period && period.from_ms() < run.period.until_ms() && run.period.from_ms() < period.until_ms()
+}
+
+/// Acquires the lock of the job and the period, or says why the run is skipped. The locks come with the
+/// previous run, if that had another schedule.
 pub(crate) async fn begin(
     once: &RunRequest,
     request: &LockRequest<'_>,
     common: &Common,
     interrupted: impl AsyncFnMut() -> Failure,
-) -> Result<Result<HeldLocks, Skip>, Failure> {
+) -> Result<Result<(HeldLocks, Option<Mark>), Skip>, Failure> {
     let attempt =
         async |client: &LockClient, waiting: &mut Waiting<'_>| match nesting::enter(client, request, common).await {
             Ok(()) => begin_in(client, once, *request, waiting).await,
             Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
-            // Scripts rely on the status 0 of `--once-per` for a lock in use.
-            Err(reason) => Ok(Err(Skip::Nested(reason))),
+            // A job's command can call its own line again, which is a normal skip.
+            Err(reason) => match why_in_use(client, &request.names[0], once.period).await? {
+                skip if skip.exit(once.period) == exit::OK => Ok(Err(Skip::Nested(reason))),
+                _ => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
+            },
         };
     match in_session(request, common, interrupted, attempt).await? {
-        (client, Ok(run), waited) => {
-            Ok(Ok(HeldLocks { client, guards: Vec::new(), permit: None, run: Some(run), waited }))
+        (client, Ok((run, previous)), waited) => {
+            Ok(Ok((HeldLocks { client, guards: Vec::new(), permit: None, run: Some(run), waited }, previous)))
         }
         (client, Err(skip), _) => {
             close(&client).await;
@@ -72,14 +94,21 @@ async fn begin_in(
     once: &RunRequest,
     mut request: LockRequest<'_>,
     waiting: &mut Waiting<'_>,
-) -> Result<Result<Run, Skip>, NotAcquired> {
+) -> Result<Result<(Run, Option<Mark>), Skip>, NotAcquired> {
     let mut first_look = None;
     let guard = loop {
         let skip = match acquire_locks(client, &request, waiting).await {
-            Err(NotAcquired::InUse(_)) => why_in_use(client, &request.names[0], once.period).await,
+            Err(NotAcquired::InUse(_)) => why_in_use(client, &request.names[0], once.period).await?,
             guards => break guards?.remove(0),
         };
-        let Skip::Held(holder) = &skip else { return Ok(Err(skip)) };
+        let holder = match &skip {
+            Skip::Held { holder, .. } => holder,
+            // Without `--retry-failed`, only `record_failure` begins a run that leaves the period unmarked.
+            Skip::Active { run, .. } if run.period == once.period && once.retry == Retry::Never => &None,
+            // The holder can be a faster host that is about to replace this mark.
+            Skip::Done { mark, is_active: false } if has_other_schedule(mark, once.period) => &None,
+            _ => return Ok(Err(skip)),
+        };
         let held_for = Duration::from_millis(holder.as_ref().map_or(0, |holder| holder.since_ms));
         if held_for.max(first_look.get_or_insert_with(Instant::now).elapsed()) >= BEGIN_MAX {
             return Ok(Err(skip));
@@ -88,28 +117,32 @@ async fn begin_in(
         tokio::time::sleep(BEGIN_POLL).await;
         request.limit = WaitLimit::Try;
     };
+    // It only serves a warning, so the run goes on without it.
+    let previous = client.latest_run(guard.name().as_str()).await.ok().flatten();
+    let previous = previous.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
     let begun = guard.begin_run(once).await.map_err(|error| NotAcquired::Failed(not_begun(once, error)))?;
-    Ok(begun.map_err(|mark| Skip::Done { mark, is_active: false }))
+    Ok(begun.map(|run| (run, previous)).map_err(|mark| Skip::Done { mark, is_active: false }))
 }
 
-/// If a question fails, the result is [`Skip::Held`], which is never quiet.
-async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Skip {
+async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Result<Skip, NotAcquired> {
     let (lock, latest) = tokio::join!(client.inspect(name.as_str()), client.latest_run(name.as_str()));
     let mut holders = lock.map(|lock| lock.holders).unwrap_or_default().into_iter();
     let holder = holders.find(|holder| holder.session != client.session());
+    let is_unreported = latest.as_ref().is_ok_and(|job| job.as_ref().is_none_or(|job| job.schedule.is_none()));
     let latest = match latest {
         Ok(job) => job.map(|job| (job.is_marked, job.outcome == RunOutcome::Running, job.run)),
-        // Members of earlier versions know only marks.
+        Err(error) if !error.is_unsupported() => return Err(NotAcquired::Failed(error.into())),
+        // Members of earlier versions know only marks, so a holder without one can be a run with retries.
         Err(_) => {
             let mark = listings::mark(client, name).await.ok().flatten();
             mark.map(|mark| (true, holder.as_ref().is_some_and(|holder| holder.token == mark.token), mark))
         }
     };
-    match latest {
+    Ok(match latest {
         Some((true, is_active, mark)) if period.from_ms() < mark.period.until_ms() => Skip::Done { mark, is_active },
         Some((_, true, run)) => Skip::Active { run, holder },
-        _ => Skip::Held(holder),
-    }
+        _ => Skip::Held { holder, is_unreported },
+    })
 }
 
 fn not_begun(once: &RunRequest, error: OnceError) -> Failure {
@@ -130,5 +163,28 @@ pub(crate) async fn end(once: &RunRequest, held: &HeldLocks, outcome: RunOutcome
         return Err(Failure::new(exit, line));
     }
     say(&format!("the outcome may not be recorded, so 'lockctl marks' can show this run as lost: {line}"));
+    Ok(())
+}
+
+/// Records a failed run for a command that this host cannot start. The period stays open for other hosts.
+pub(crate) async fn record_failure(
+    once: &RunRequest,
+    request: &LockRequest<'_>,
+    status: u8,
+    common: &Common,
+    mut interrupted: impl AsyncFnMut() -> Failure,
+) -> Result<(), Failure> {
+    // Hosts that have the command go first, because some clients skip their run if the lock is in use.
+    tokio::select! {
+        () = tokio::time::sleep(BEGIN_MAX) => {}
+        failure = interrupted() => return Err(failure),
+    }
+    let mut once = once.clone();
+    once.retry = Retry::AfterFailure;
+    let request = LockRequest { limit: WaitLimit::Try, value: None, ..*request };
+    if let Ok((held, _)) = begin(&once, &request, common, interrupted).await? {
+        end(&once, &held, RunOutcome::Failed { status: Some(status.into()) }).await?;
+        held.release().await;
+    }
     Ok(())
 }

@@ -53,6 +53,13 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     if options.now && !report.ended.is_empty() {
         say("an old holder may still use its locks until its lease ends: only fencing tokens protect the data");
     }
+    if !report.ended.is_empty() {
+        let identity = options.identity.as_deref().map_or_else(|| "their identity".to_owned(), quoted);
+        say(&format!(
+            "clients that still run open new sessions, and wait again: stop their processes, or set \
+             'quota = {{ sessions = 0 }}' in the access rule of {identity} on all members, and then end the sessions again"
+        ));
+    }
     done?;
     let missing = match (&options.identity, &report.not_found[..]) {
         (Some(identity), []) if report.ended.is_empty() => {

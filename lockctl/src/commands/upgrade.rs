@@ -9,15 +9,16 @@ use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::{layout, print, print_json};
 
-/// `lockctl upgrade`.
+/// Asks the primary to enable the features of its version, and prints the new level.
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
     if !is_confirmed {
         return Err(Failure::usage(
-            "an upgrade cannot be undone: older versions refuse the cluster, and fencing tokens get 16 digits; \
-             confirm it with --yes",
+            "an upgrade cannot be undone: older versions refuse the cluster, and fencing tokens get 16 digits \
+             unless the primary has the setting tokens = counter; confirm it with --yes",
         ));
     }
-    // This waits for a primary, and explains why there is none.
+    // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
+    // error message if the cluster has no primary.
     operator(common).await?;
     let answer = match gather(common).await.primary().and_then(|primary| primary.parse().ok()) {
         Some(primary) => Operator::upgrade_at(&primary, common.tls.as_ref()).await,

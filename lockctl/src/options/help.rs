@@ -19,7 +19,7 @@ Exit status:
   1   the lock is not held as the command line says, or there is no such mark
       or session
   2   error in the command line, a variable or a configuration file
-  69  the cluster or its majority does not answer
+  69  the cluster or its majority does not answer, or a quota or limit is full
   71  an operation of this host failed
   77  the access rules of the cluster do not allow it
 'lockctl run --help', 'acquire --help' and 'release --help' list further ones.";
@@ -47,7 +47,7 @@ Exit status:
   0   the lock is held
   2   error in the command line, the lock is already acquired, or no process
       stays that could hold it
-  69  the cluster or its majority does not answer
+  69  the cluster or its majority does not answer, or a quota or limit is full
   75  the lock was in use for too long
   77  the access rules of the cluster do not allow it
 

@@ -86,7 +86,9 @@ permits. Other clients can get them when the session's lease has ended. With
 Then only fencing tokens protect your data. A lock delay and a recovery group
 apply in both cases.
 
-The client can open a new session. Stop its process, or give it a quota.
+A client that still runs opens a new session, and waits again. So first stop its
+process, or set 'quota = { sessions = 0 }' in its access rule on all members.
+
 The access rules must allow force-release for all names.
 
 Exit status: 1 if one of the sessions is not live, or the identity has none.
@@ -98,8 +100,11 @@ Examples:
       xargs lockctl end-session";
 
 pub(crate) const UPGRADE: &str = "\
-Run this command when all members have the new version and are connected. It
-enables clock tokens: fencing tokens jump to the time of day in microseconds,
+Run this command when all members have the new version and are connected.
+Afterwards, a job whose schedule changes runs at its next start.
+
+The command also enables clock tokens, unless the primary has the setting
+tokens = counter. Fencing tokens then jump to the time of day in microseconds,
 and keep rising even after a loss of data. Check first that your programs store
 tokens in 64 bits, such as a BIGINT column. Held locks keep their tokens.
 

@@ -26,8 +26,8 @@ would do damage, send LOCK_TOKEN with each read and write, and let the storage
 refuse a token that is smaller than an earlier one.
 
 Name all locks that the command needs. A run inside a run exits with 75 at once
-if the runs around it hold what it needs. A scheduled job reports a skip then.
-Other nested runs can block each other, which 'lockctl deadlocks' shows.
+if the runs around it hold what it needs. Other nested runs can block each
+other, which 'lockctl deadlocks' shows.
 
 With --value, others see the text while the lock is held, for example the
 address of a leader.
@@ -37,9 +37,10 @@ name. Clients get their permits in the order in which they asked. If their
 limits differ, each waits until it fits under its own.
 
 With --schedule or --once-per, the first call of each period starts the command.
-The others say who ran it, and exit with 0. So does a call that finds the lock
-in use, after --wait if that is given. If a new holder has begun no run, the
-call first waits up to 5 s for that. A failed run counts, unless you pass
+The others say who ran it, and exit with 0. So does a call that finds a run
+still active, after --wait if that is given. If the holder of the lock has begun
+no run after 5 s, the status is 75, or 0 if the cluster knows the schedule and
+so reports the missed start. A failed run counts, unless you pass
 --retry-failed. 'lockctl marks' lists the latest runs and their outcomes.
 
 --schedule does not wait for a start: cron or another scheduler calls lockctl.
@@ -65,12 +66,13 @@ A lock name that starts with '-' needs a '--' before it:
 
 Exit status: that of the command, 128 + N if signal N ended it, or
   2    error in the command line, a variable or a configuration file
-  69   the cluster or its majority does not answer
+  69   the cluster or its majority does not answer, or a quota or limit is full
   71   an operation of this host failed
   75   the lock was in use for too long, or a run around this one holds it
   76   the command was ended: its lock was lost or about to be lost, or it ran
        longer than --max-hold
   77   the access rules of the cluster do not allow it
+  78   the job was skipped because of a run with another schedule
   126  the command is not executable
   127  the command does not exist
 

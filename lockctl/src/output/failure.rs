@@ -17,16 +17,18 @@ pub mod exit {
     pub const NOT_HELD: u8 = 1;
     /// Error in the command line, a variable or a configuration file.
     pub const USAGE: u8 = 2;
-    /// The cluster does not answer or does not serve (EX_UNAVAILABLE of sysexits).
+    /// The cluster does not answer or does not serve, or a limit or quota is reached (EX_UNAVAILABLE of sysexits).
     pub const UNAVAILABLE: u8 = 69;
     /// An operation of this host failed (EX_OSERR).
     pub const SYSTEM: u8 = 71;
-    /// The lock was in use for too long (EX_TEMPFAIL).
+    /// Another client had the lock for too long (EX_TEMPFAIL).
     pub const NOT_HAD: u8 = 75;
     /// The lock was lost while it was held.
     pub const LOST: u8 = 76;
     /// The access rules of the cluster do not allow it (EX_NOPERM).
     pub const DENIED: u8 = 77;
+    /// A job was not started because of a run with another schedule (EX_CONFIG).
+    pub const OTHER_SCHEDULE: u8 = 78;
     /// The command exists but cannot be executed, as in shells.
     pub const NOT_EXECUTABLE: u8 = 126;
     /// The command does not exist, as in shells.
@@ -102,9 +104,11 @@ impl From<AcquireError> for Failure {
         match error {
             AcquireError::Name(error) => Failure::usage(error),
             AcquireError::Set(error) => Failure::usage(error),
-            AcquireError::Timeout { .. } | AcquireError::Limit(_) => Failure::new(exit::NOT_HAD, error),
+            AcquireError::Timeout { .. } => Failure::new(exit::NOT_HAD, error),
             AcquireError::Denied(_) => Failure::new(exit::DENIED, error),
-            AcquireError::SessionLost | AcquireError::Closed => Failure::new(exit::UNAVAILABLE, error),
+            AcquireError::Limit(_) | AcquireError::SessionLost | AcquireError::Closed => {
+                Failure::new(exit::UNAVAILABLE, error)
+            }
         }
     }
 }
@@ -114,7 +118,6 @@ impl From<PublishError> for Failure {
         match error {
             PublishError::Value(error) => Failure::usage(error),
             PublishError::NotHeld => Failure::new(exit::LOST, error),
-            PublishError::Limit(_) => Failure::new(exit::NOT_HAD, error),
             PublishError::Query(error) => error.into(),
             _ => Failure::new(exit::UNAVAILABLE, error),
         }
@@ -136,7 +139,6 @@ impl From<OnceError> for Failure {
         match error {
             OnceError::Acquire(error) => error.into(),
             OnceError::NotHeld => Failure::new(exit::LOST, error),
-            OnceError::Limit(_) => Failure::new(exit::NOT_HAD, error),
             // The reason is a clock or a release, which `lockctl status` does not show.
             OnceError::Query(QueryError::Refused(reason)) => Failure::new(exit::UNAVAILABLE, reason),
             OnceError::Query(error) => error.into(),
@@ -164,7 +166,7 @@ mod tests {
     fn each_error_has_the_exit_status_that_the_help_promises() {
         let timeout = AcquireError::Timeout { waited: Duration::from_secs(1), reason: "others hold it" };
         assert_eq!(Failure::from(timeout).exit, 75);
-        assert_eq!(Failure::from(AcquireError::Limit("full".into())).exit, 75);
+        assert_eq!(Failure::from(AcquireError::Limit("full".into())).exit, 69);
         assert_eq!(Failure::from(AcquireError::Denied("client a may not".into())).exit, 77);
         assert_eq!(Failure::from(QueryError::Denied("client a may not".into())).exit, 77);
         assert_eq!(Failure::from(AcquireError::SessionLost).exit, 69);

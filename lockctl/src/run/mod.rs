@@ -53,10 +53,26 @@ pub(crate) fn run(options: &Run, common: &Common) -> Result<u8, Failure> {
     }
     request.is_quiet = options.once.quiet;
     let [program, ..] = options.command.as_slice() else { return Err(Failure::usage("no command was given")) };
-    program::check(program)?;
+    if let Err(failure) = program::check(program) {
+        let Some(once) = once else { return Err(failure) };
+        say(&failure.line);
+        let record = async {
+            let mut signals = listen()?;
+            let interrupted = async || signals.interruption().await;
+            period_request::record_failure(&once, &request, failure.exit, common, interrupted).await.map(|()| exit::OK)
+        };
+        if let Err(unrecorded) = descriptors::check().and_then(|()| on_main_thread(record)) {
+            say(&format!("the cluster may have no record of this failure: {}", unrecorded.line));
+        }
+        return Ok(failure.exit);
+    }
     descriptors::check()?;
     platform::check_visible()?;
     on_main_thread(run_locked(options, &request, once.as_ref(), common))
+}
+
+fn listen() -> Result<Signals, Failure> {
+    Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))
 }
 
 async fn run_locked(
@@ -65,13 +81,18 @@ async fn run_locked(
     once: Option<&RunRequest>,
     common: &Common,
 ) -> Result<u8, Failure> {
-    let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
+    let mut signals = listen()?;
     let (asked, period) = (Instant::now(), once.map(|once| once.period));
     let interrupted = async || signals.interruption().await;
     let held = match once {
         None => acquire(request, common, interrupted).await?,
         Some(once) => match period_request::begin(once, request, common, interrupted).await? {
-            Ok(held) => held,
+            Ok((held, previous)) => {
+                if let Some(previous) = previous {
+                    say(&once::schedule_changed(&previous, once.period));
+                }
+                held
+            }
             Err(skip) => return Ok(report_skip(options, once.period, &skip, asked.elapsed(), common)),
         },
     };
@@ -110,7 +131,7 @@ fn outcome(ended: &Result<(u8, bool), Failure>, is_held_too_long: bool) -> Optio
 
 /// Reports that the command is not started. Returns the exit status.
 fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
-    let (names, exit) = (&options.names, exit::OK);
+    let (names, exit) = (&options.names, skip.exit(period));
     if common.json {
         let (waited_ms, once) = (ms(waited), Some(OnceReport::new(period, Some(skip))));
         report(&Report { names, tokens: Vec::new(), exit, lost: false, waited_ms, held_ms: 0, slot: None, once });
@@ -175,7 +196,7 @@ impl<'a> OnceReport<'a> {
             None => (None, None, None),
             Some(Skip::Done { mark, .. }) => (Some("done"), Some(mark.into()), None),
             Some(Skip::Nested(_)) => (Some("active"), None, None),
-            Some(Skip::Active { holder, .. } | Skip::Held(holder)) => (Some("active"), None, holder.as_ref()),
+            Some(Skip::Active { holder, .. } | Skip::Held { holder, .. }) => (Some("active"), None, holder.as_ref()),
         };
         let period_has_run = skip.is_none_or(|skip| skip.has_run_of(period));
         OnceReport { from_ms: period.from_ms(), until_ms: period.until_ms(), skipped, period_has_run, mark, holder }

@@ -6,9 +6,11 @@ use lock_client::{Holder, LockName, Mark, Period, PeriodError, Retry, RunRequest
 
 use crate::cluster::period_request::Skip;
 use crate::options::locking::Run;
-use crate::output::failure::Failure;
+use crate::output::failure::{Failure, exit};
 use crate::output::text::{age, lock_name, process, shell_argument, utc};
 use crate::run::calendar::Calendar;
+
+const ONE_SCHEDULE: &str = "give each job its own name, and the same schedule on all hosts";
 
 /// The run that a call at the time `now` asks for, or `None` if it is no scheduled job.
 pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunRequest>, Failure> {
@@ -41,12 +43,19 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
         Skip::Done { mark, is_active: false } => started(mark),
         Skip::Active { holder: Some(holder), .. } => format!("a run is still active: {}", holds(holder)),
         Skip::Active { run, holder: None } => format!("a run is still active: {}", started(run)),
-        Skip::Held(Some(holder)) => holds(holder),
-        Skip::Held(None) => "another client holds its lock".to_owned(),
+        Skip::Held { holder: Some(holder), .. } => holds(holder),
+        Skip::Held { holder: None, .. } => "another client holds its lock".to_owned(),
         Skip::Nested(reason) => reason.clone(),
     };
     let consequence = match skip {
         _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
+        Skip::Done { mark, .. } if skip.exit(period) == exit::OTHER_SCHEDULE => format!(
+            "; that run is for {}, not for this period, {}; {ONE_SCHEDULE}; after a change of the schedule, use: \
+             lockctl delete-mark {}",
+            span(mark.period),
+            span(period),
+            shell_argument(name.as_str())
+        ),
         Skip::Done { mark, .. } => format!(
             "; its mark is for {}, not for this period, {}; compare the clocks and options of the hosts, or use: \
              lockctl delete-mark {}",
@@ -54,10 +63,21 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
             span(period),
             shell_argument(name.as_str())
         ),
-        Skip::Active { .. } | Skip::Held(_) => format!("; no run is known for this period, {}", span(period)),
+        Skip::Active { .. } | Skip::Held { .. } => format!("; no run is known for this period, {}", span(period)),
         Skip::Nested(_) => String::new(),
     };
     format!("skipped {}: {reason}{consequence}", lock_name(name.as_str()))
+}
+
+/// The warning of a run whose period overlaps that of the previous run.
+pub(super) fn schedule_changed(previous: &Mark, period: Period) -> String {
+    format!(
+        "the schedule of {} has changed: {} for {}, and this run is for {}; if this repeats, {ONE_SCHEDULE}",
+        lock_name(previous.name.as_str()),
+        started(previous),
+        span(previous.period),
+        span(period)
+    )
 }
 
 fn started(run: &Mark) -> String {

@@ -10,6 +10,7 @@ mod http;
 mod job;
 mod member;
 mod nesting;
+mod not_run;
 mod once;
 mod operating;
 mod program;

@@ -168,7 +168,7 @@ fn a_killed_run_counts_only_without_retries() {
 }
 
 /// The latest run of a job, as the cluster has it.
-fn latest(server: &Server, name: &str) -> lock_client::Job {
+pub(crate) fn latest(server: &Server, name: &str) -> lock_client::Job {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let client = runtime.block_on(lock_client::LockClient::builder([&server.endpoint]).connect()).expect("a session");
     runtime.block_on(client.latest_run(name)).expect("an answer").expect("a run")
@@ -230,13 +230,15 @@ fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_noth
 }
 
 #[test]
-fn a_quiet_call_reports_a_holder_without_a_run_and_a_mark_of_another_length() {
+fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_length() {
     let ((server, client), today) = (Server::serving(), Today::new());
     let _foreign = client.acquire("held", Mode::Exclusive).expect("it is free");
     assert_eq!(output(&server.endpoint, &["run", "--once-per", "7d", "weekly", "--", "true"]).0, 0);
-    for (name, expected) in [("held", "no run is known for this period"), ("weekly", "lockctl delete-mark weekly")] {
+    for (name, status, expected) in
+        [("held", 75, "no run is known for this period"), ("weekly", 78, "lockctl delete-mark weekly")]
+    {
         let (exit, stdout, stderr) = today.run(&server, &format!("--quiet {name}"), "echo ran");
-        assert!(exit == 0 && stdout.is_empty() && stderr.contains(expected), "{stderr}");
+        assert!(exit == status && stdout.is_empty() && stderr.contains(expected), "{stderr}");
     }
     assert!(today.run(&server, "--json weekly", "true").2.contains(r#""period_has_run":false"#));
 }

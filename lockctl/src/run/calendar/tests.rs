@@ -194,3 +194,29 @@ fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
         assert!(Calendar::new("@daily", Some(zone)).expect_err(zone).contains("unknown time zone"));
     }
 }
+
+/// The calls are those of systemd 252, and of the library robfig/cron 3.0.1 in Kubernetes. Times are in UTC.
+#[test]
+fn systemd_and_kubernetes_can_miss_a_start_at_a_change_of_the_clocks_but_run_none_twice() {
+    use std::cmp::Ordering::{Equal, Greater, Less};
+    let (is_skipped, runs, follows_a_missed_start) = (Less, Equal, Greater);
+    for (scheduler, expression, calls, second_call) in [
+        ("both", "30 2 * * *", ["03-28T01:30", "03-30T00:30"], follows_a_missed_start),
+        ("systemd", "30 2 * * *", ["10-25T00:30", "10-26T01:30"], runs),
+        ("systemd", "30 * * * *", ["10-25T00:30", "10-25T02:30"], follows_a_missed_start),
+        ("Kubernetes", "30 2 * * *", ["10-25T00:30", "10-25T01:30"], is_skipped),
+        ("Kubernetes", "30 * * * *", ["10-25T00:30", "10-25T01:30"], runs),
+    ] {
+        let calendar = Calendar::new(expression, Some("Europe/Berlin")).expect("a schedule");
+        let time_s = |call| format!("2026-{call}Z").parse::<Timestamp>().expect("a time").as_second();
+        let [[_, first_until], [second_from, _]] = calls.map(|call| period_s(&calendar, time_s(call)));
+        assert_eq!(second_from.cmp(&first_until), second_call, "{scheduler}: {expression}");
+    }
+}
+
+#[test]
+fn the_weekly_timer_of_systemd_is_a_day_late_for_the_weekly_of_cron() {
+    for (expression, start) in [("@weekly", "2026-05-31"), ("0 0 * * mon", "2026-06-01")] {
+        assert!(starts(expression, "2026-06-01T00:00:00Z").expect("a period").starts_with(start), "{expression}");
+    }
+}
