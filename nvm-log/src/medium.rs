@@ -42,12 +42,16 @@ pub trait Medium {
     fn flush(&mut self) -> io::Result<()>;
     /// Whether a write is expensive, so that the log gathers frames into one write.
     fn gathers(&self) -> bool;
+    /// Size of the unit that can be damaged or unreadable as a whole, in bytes: a multiple of 4096.
+    fn page_bytes(&self) -> u64 {
+        PAGE
+    }
     /// What a flush guarantees.
     fn guarantee(&self) -> Guarantee;
     /// Id of the machine's current boot, or all zero if unknown. Volatile contents of an earlier
     /// boot are not used.
     fn boot_id(&self) -> [u8; 16] {
-        crate::shell::host::boot_id()
+        crate::shell::platform::boot_id()
     }
     /// Monotonic time in ns, for statistics.
     fn clock_ns(&self) -> u64 {
@@ -101,8 +105,8 @@ pub(crate) fn write_over(medium: &mut impl Medium, offset: u64, bytes: &[u8]) ->
 #[cold]
 fn write_pages(medium: &mut impl Medium, offset: u64, bytes: &[u8]) -> io::Result<()> {
     tracing::warn!(offset, "replacing an unreadable page");
-    let start = offset - offset % PAGE;
-    let end = (offset + bytes.len() as u64).next_multiple_of(PAGE);
+    let start = offset - offset % medium.page_bytes();
+    let end = (offset + bytes.len() as u64).next_multiple_of(medium.page_bytes());
     if medium.size() < end {
         medium.resize(end)?;
     }

@@ -104,7 +104,7 @@ fn a_store_of_another_format_version_is_refused() {
     let mut bytes = fs::read(&path).expect("it is there");
     (bytes[8], bytes[0x1008]) = (9, 9);
     fs::write(&path, bytes).expect("it can be written");
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::Version { found: 9, known: 2 })));
+    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::Version { found: 9, known: 3 })));
 }
 
 #[test]

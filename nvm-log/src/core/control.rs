@@ -9,7 +9,7 @@
 //! durable record. If only an older record is left, the store is damaged.
 
 use crate::core::layout::{
-    CONTROL_BYTES, CONTROLS, COUNT_END, checksum, id_at, is_possible_position, put, u32_at, u64_at,
+    CONTROL_BYTES, COUNT_END, Layout, checksum, id_at, is_possible_position, put, u32_at, u64_at,
 };
 use crate::core::snapshot::Stored;
 use crate::medium::{Medium, write_over};
@@ -187,19 +187,25 @@ impl Record {
     }
 
     /// Writes both copies of the record to its slot. It counts after the next flush.
-    pub(crate) fn write(&self, medium: &mut impl Medium, salt: u64, buffer: &mut Vec<u8>) -> Result<(), Error> {
+    pub(crate) fn write(
+        &self,
+        medium: &mut impl Medium,
+        layout: &Layout,
+        salt: u64,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), Error> {
         self.encode(salt, buffer);
         let slot = if mutant::is(Mutant::SingleControlSlot) { 0 } else { (self.sequence & 1) as usize };
-        for at in CONTROLS[slot] {
+        for at in layout.controls[slot] {
             write_over(medium, at, buffer).map_err(Error::io("writing the control record"))?;
         }
         Ok(())
     }
 
     /// Reads the newest whole record.
-    pub(crate) fn read(medium: &impl Medium, salt: u64) -> Result<Record, Error> {
+    pub(crate) fn read(medium: &impl Medium, layout: &Layout, salt: u64) -> Result<Record, Error> {
         let mut newest: Option<Record> = None;
-        for slot in CONTROLS {
+        for slot in layout.controls {
             let copies = slot.map(|at| Record::read_copy(medium, salt, at));
             let is_unknown = copies.iter().all(Result::is_err);
             for copy in copies {
@@ -216,8 +222,8 @@ impl Record {
     }
 
     /// Whether both copies of the record with this sequence number are whole.
-    pub(crate) fn is_whole(medium: &impl Medium, salt: u64, sequence: u64) -> Result<bool, Error> {
-        for at in CONTROLS[(sequence & 1) as usize] {
+    pub(crate) fn is_whole(medium: &impl Medium, layout: &Layout, salt: u64, sequence: u64) -> Result<bool, Error> {
+        for at in layout.controls[(sequence & 1) as usize] {
             match Record::read_copy(medium, salt, at) {
                 Ok(Some(copy)) if copy.sequence == sequence => {}
                 Err(error) if !error.is_unreadable() => return Err(error),

@@ -7,7 +7,7 @@
 //! different pages. At most one of them is not durable, so the other one is whole.
 
 use crate::Error;
-use crate::core::layout::{FLUSH_MARKS, checksum, is_possible_position, put, u32_at, u64_at};
+use crate::core::layout::{Layout, checksum, is_possible_position, put, u32_at, u64_at};
 use crate::medium::{Medium, read_whole, write_over};
 use crate::mutant::{self, Mutant};
 
@@ -36,9 +36,9 @@ pub(crate) struct FlushMarks {
 
 impl FlushMarks {
     /// Reads both marks.
-    pub(crate) fn read(medium: &impl Medium, salt: u64) -> Result<FlushMarks, Error> {
+    pub(crate) fn read(medium: &impl Medium, layout: &Layout, salt: u64) -> Result<FlushMarks, Error> {
         let mut found = [None; 2];
-        for (mark, at) in found.iter_mut().zip(FLUSH_MARKS) {
+        for (mark, at) in found.iter_mut().zip(layout.flush_marks) {
             let mut bytes = [0; BYTES];
             let is_read = read_whole(medium, at, &mut bytes).map_err(Error::io("reading the flush mark"))?;
             let is_line = is_read && u32_at(&bytes, 0) == checksum(salt, &bytes[4..]) && &bytes[48..56] == MARK;
@@ -84,7 +84,7 @@ impl FlushMark {
     }
 
     /// Writes the mark over the older one.
-    pub(crate) fn write(&self, medium: &mut impl Medium, salt: u64) -> Result<(), Error> {
+    pub(crate) fn write(&self, medium: &mut impl Medium, layout: &Layout, salt: u64) -> Result<(), Error> {
         let mut bytes = [0; BYTES];
         put(&mut bytes, 4, &self.opening.to_le_bytes());
         put(&mut bytes, 8, &self.sequence.to_le_bytes());
@@ -95,7 +95,7 @@ impl FlushMark {
         put(&mut bytes, 48, MARK);
         let sum = checksum(salt, &bytes[4..]);
         put(&mut bytes, 0, &sum.to_le_bytes());
-        let at = FLUSH_MARKS[(self.sequence & 1) as usize];
+        let at = layout.flush_marks[(self.sequence & 1) as usize];
         write_over(medium, at, &bytes).map_err(Error::io("writing the flush mark"))
     }
 }

@@ -6,21 +6,40 @@
 
 use crate::{Error, Options};
 
-/// Version of the format, in the superblock. Increase it if you change an offset in this file.
-pub(crate) const VERSION: u32 = 2;
-/// Size of a page in bytes. Each part outside the log buffer begins at a page.
+/// Offsets of the parts before the log buffer. No page holds two of the superblocks and flush marks, or both copies of a
+/// control record.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// Version of the format, in the superblock. Other offsets need another version.
+    pub(crate) version: u32,
+    pub(crate) superblocks: [u64; 2],
+    pub(crate) flush_marks: [u64; 2],
+    /// Offsets of the control records: `controls[slot][copy]`.
+    pub(crate) controls: [[u64; 2]; 2],
+    /// First byte after these parts.
+    pub(crate) end: u64,
+}
+
+/// The layout for pages of 4 KiB.
+pub(crate) const NARROW: &Layout = &Layout {
+    version: 2,
+    superblocks: [0x0000, 0x1000],
+    flush_marks: [0x2000, 0x3000],
+    controls: [[0x4000, 0xe000], [0x9000, 0x1_3000]],
+    end: 0x1_8000,
+};
+/// The layout for pages of up to 64 KiB.
+pub(crate) const WIDE: &Layout = &Layout {
+    version: 3,
+    superblocks: [0x0_0000, 0x1_0000],
+    flush_marks: [0x2_0000, 0x3_0000],
+    controls: [[0x4_0000, 0x6_0000], [0x5_0000, 0x7_0000]],
+    end: 0x8_0000,
+};
+/// Size of the smallest page in bytes. Each part outside the log buffer begins at such a page.
 pub(crate) const PAGE: u64 = 4096;
-/// Offsets of the two copies of the superblock, in different pages.
-pub(crate) const SUPERBLOCKS: [u64; 2] = [0x0000, 0x1000];
-/// Offsets of the two flush marks, in different pages.
-pub(crate) const FLUSH_MARKS: [u64; 2] = [0x2000, 0x3000];
-/// Offsets of the control records: `CONTROLS[slot][copy]`. The copies of a slot are not adjacent,
-/// so one bad page damages only one copy.
-pub(crate) const CONTROLS: [[u64; 2]; 2] = [[0x4000, 0xe000], [0x9000, 0x1_3000]];
 /// Size of one copy of a control record in bytes.
 pub(crate) const CONTROL_BYTES: u64 = 0x5000;
-/// First byte after the fixed parts.
-pub(crate) const FIXED_END: u64 = 0x1_8000;
 /// Size of a huge page in bytes. A log buffer of at least this size begins at this offset, so that
 /// huge pages can map it.
 pub(crate) const HUGE_PAGE: u64 = 2 << 20;
@@ -36,15 +55,28 @@ pub(crate) const FRAME_MAX: u64 = 64 << 20;
 /// Upper limit of every counter and position. Sums of smaller numbers cannot overflow.
 pub(crate) const COUNT_END: u64 = 1 << 62;
 
-const _: () = assert!(CONTROLS[1][1] + CONTROL_BYTES <= FIXED_END);
-const _: () = assert!(CONTROLS[0][0] + CONTROL_BYTES <= CONTROLS[1][0]);
-const _: () = assert!(CONTROLS[1][0] + CONTROL_BYTES <= CONTROLS[0][1]);
-const _: () = assert!(CONTROLS[0][1] + CONTROL_BYTES <= CONTROLS[1][1]);
+const _: () = assert!(NARROW.has_room_for_controls() && WIDE.has_room_for_controls());
 const _: () = assert!(LOG_MAX_BYTES / LINE <= u32::MAX as u64);
 
-/// Offset and size of the log buffer.
+impl Layout {
+    /// The layout of a new store. Earlier programs read only the narrow one, so a store gets it wherever it is enough.
+    pub(crate) fn for_pages(page_bytes: u64) -> &'static Layout {
+        if page_bytes > PAGE { WIDE } else { NARROW }
+    }
+
+    const fn has_room_for_controls(&self) -> bool {
+        let [[first, third], [second, fourth]] = self.controls;
+        first + CONTROL_BYTES <= second
+            && second + CONTROL_BYTES <= third
+            && third + CONTROL_BYTES <= fourth
+            && fourth + CONTROL_BYTES <= self.end
+    }
+}
+
+/// Offsets of all parts, and the size of the log buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Geometry {
+    pub(crate) layout: &'static Layout,
     /// Offset of the log buffer on the medium.
     pub(crate) log_offset: u64,
     /// Size of the log buffer in bytes.
@@ -53,15 +85,16 @@ pub(crate) struct Geometry {
 
 impl Geometry {
     /// Offset and size of the log buffer that the options describe.
-    pub(crate) fn of_options(options: &Options) -> Result<Geometry, Error> {
-        Geometry::for_log(options.ring_bytes).ok_or(Error::RingSize { bytes: options.ring_bytes })
+    pub(crate) fn of_options(options: &Options, page_bytes: u64) -> Result<Geometry, Error> {
+        Geometry::for_log(Layout::for_pages(page_bytes), options.ring_bytes)
+            .ok_or(Error::RingSize { bytes: options.ring_bytes })
     }
 
     /// Offset and size of a log buffer of this size, or `None` if the size is not allowed.
-    pub(crate) fn for_log(log_bytes: u64) -> Option<Geometry> {
-        let log_offset = if log_bytes >= HUGE_PAGE { HUGE_PAGE } else { FIXED_END };
+    pub(crate) fn for_log(layout: &'static Layout, log_bytes: u64) -> Option<Geometry> {
+        let log_offset = if log_bytes >= HUGE_PAGE { HUGE_PAGE } else { layout.end };
         let possible = (LOG_MIN_BYTES..=LOG_MAX_BYTES).contains(&log_bytes) && log_bytes.is_multiple_of(PAGE);
-        possible.then_some(Geometry { log_offset, log_bytes })
+        possible.then_some(Geometry { layout, log_offset, log_bytes })
     }
 
     /// Offset of a position on the medium. A position counts the bytes of the log since the store

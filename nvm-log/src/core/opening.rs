@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::core::control::{Head, Record};
 use crate::core::flush_mark::FlushMarks;
+use crate::core::layout::Layout;
 use crate::core::log_buffer::LogBuffer;
 use crate::core::log_reader::{self, Ending, Outcome, Scan, SnapshotMeta, StoreContents};
 use crate::core::repair::Damage;
@@ -30,8 +31,15 @@ impl<M: Medium> Store<M> {
         let superblock = Superblock::read(&mut media.store)?;
         let (geometry, salt) = (superblock.geometry, superblock.salt);
         superblock.check_boot(media.store.boot_id())?;
-        let mut record = Record::read(&media.store, salt)?;
-        let marks = FlushMarks::read(&media.store, salt)?;
+        let page_bytes = media.store.page_bytes();
+        if geometry.layout.end < Layout::for_pages(page_bytes).end {
+            tracing::warn!(
+                page_bytes,
+                "the store was made for pages of 4 KiB, so one damaged page can hit both copies of a record; a new store avoids this"
+            );
+        }
+        let mut record = Record::read(&media.store, geometry.layout, salt)?;
+        let marks = FlushMarks::read(&media.store, geometry.layout, salt)?;
         let mark = marks.newest().unwrap_or_default();
         if mark.control_sequence > record.sequence {
             return Err(Error::Damaged { part: Part::Control, detail: "the newest record is gone" });
@@ -39,7 +47,7 @@ impl<M: Medium> Store<M> {
         // The record may not be durable. It must be, before the next record overwrites the other
         // slot. Writing it again also covers an earlier flush that failed (see `write_again`).
         if !mutant::is(Mutant::BelieveUnflushed) {
-            record.write(&mut media.store, salt, &mut Vec::new())?;
+            record.write(&mut media.store, geometry.layout, salt, &mut Vec::new())?;
         }
         let snapshot = read_snapshot(&media, salt, &mut record)?;
         let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } =

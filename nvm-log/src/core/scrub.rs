@@ -166,9 +166,11 @@ impl<M: Medium> Store<M> {
         // The previous record is verified too. If its slot became unreadable as a whole, the next
         // opening would fail.
         let (salt, newest) = (self.superblock.salt, self.record.sequence);
-        let is_whole = |sequence| Record::is_whole(&self.media.store, salt, sequence);
+        let is_whole = |sequence| Record::is_whole(&self.media.store, self.superblock.geometry.layout, salt, sequence);
         // Without a mark, damage to the last frames would look like an incomplete tail.
-        let mark = FlushMarks::read(&self.media.store, salt)?.newest().map(|mark| mark.sequence);
+        let mark = FlushMarks::read(&self.media.store, self.superblock.geometry.layout, salt)?
+            .newest()
+            .map(|mark| mark.sequence);
         let has_mark = mark.unwrap_or_default() == self.mark.sequence;
         if !has_mark || !is_whole(newest)? || !is_whole(newest.saturating_sub(1))? {
             scrubbed.findings.push(Finding::Control);

@@ -58,7 +58,7 @@ impl<M: Medium> Store<M> {
     /// # Errors
     /// The size of the log buffer is not allowed, or the medium failed.
     pub fn format_on(mut media: Media<M>, options: &Options, identity: Identity, salt: u64) -> Result<Store<M>, Error> {
-        let geometry = Geometry::of_options(options)?;
+        let geometry = Geometry::of_options(options, media.store.page_bytes())?;
         if media.store.size() != geometry.medium_bytes() {
             media.store.resize(geometry.medium_bytes()).map_err(Error::io("preparing the log"))?;
         }
@@ -70,7 +70,7 @@ impl<M: Medium> Store<M> {
         let mut buffer = Vec::new();
         for sequence in 0..2 {
             record.sequence = sequence;
-            record.write(&mut media.store, salt, &mut buffer)?;
+            record.write(&mut media.store, geometry.layout, salt, &mut buffer)?;
         }
         media.store.flush().map_err(Error::io("flushing the log"))?;
         let mut log = LogBuffer::new(geometry, salt, record.head);
@@ -250,7 +250,12 @@ impl<M: Medium> Store<M> {
         self.record.head = self.log.head();
         self.record.durable_position = if silent { 0 } else { self.log.durable() };
         self.record.durable_op = self.durable_op();
-        self.record.write(&mut self.media.store, self.superblock.salt, &mut self.buffer)
+        self.record.write(
+            &mut self.media.store,
+            self.superblock.geometry.layout,
+            self.superblock.salt,
+            &mut self.buffer,
+        )
     }
 
     /// Last op of the log, including damaged ops.
@@ -270,7 +275,7 @@ impl<M: Medium> Store<M> {
             control_sequence: self.record.sequence,
             reach: position + (self.log_bytes() / REACH_PART).min(REACH_MAX_BYTES),
         };
-        self.mark.write(&mut self.media.store, self.superblock.salt)?;
+        self.mark.write(&mut self.media.store, self.superblock.geometry.layout, self.superblock.salt)?;
         if self.record.flushes_marks {
             self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
             self.reach = self.mark.reach;

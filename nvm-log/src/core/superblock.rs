@@ -2,7 +2,7 @@
 //! copies in different pages, and never changes. Data that changes later, such as the cluster's id,
 //! is in the control record.
 
-use crate::core::layout::{self, Geometry, PAGE, SUPERBLOCKS, VERSION, checksum, id_at, put, u32_at, u64_at};
+use crate::core::layout::{Geometry, Layout, NARROW, PAGE, WIDE, checksum, id_at, put, u32_at, u64_at};
 use crate::medium::{Medium, read_whole, write_over};
 use crate::{Backend, Error, Part};
 
@@ -35,7 +35,7 @@ impl Superblock {
     fn encode(&self) -> [u8; BYTES] {
         let mut page = [0; BYTES];
         put(&mut page, 0, MAGIC);
-        put(&mut page, 8, &VERSION.to_le_bytes());
+        put(&mut page, 8, &self.geometry.layout.version.to_le_bytes());
         put(&mut page, 16, &self.salt.to_le_bytes());
         put(&mut page, 24, &self.identity.cluster);
         put(&mut page, 40, &self.identity.member.to_le_bytes());
@@ -49,12 +49,13 @@ impl Superblock {
         page
     }
 
-    fn decode(page: &[u8; BYTES]) -> Option<Superblock> {
+    fn decode(layout: &'static Layout, page: &[u8; BYTES]) -> Option<Superblock> {
         let salt = u64_at(page, 16);
         let mut summed = *page;
         put(&mut summed, 12, &[0; 4]);
-        let whole = &page[..8] == MAGIC && u32_at(page, 8) == VERSION && u32_at(page, 12) == checksum(salt, &summed);
-        let geometry = Geometry::for_log(u64_at(page, 72))?;
+        let whole =
+            &page[..8] == MAGIC && u32_at(page, 8) == layout.version && u32_at(page, 12) == checksum(salt, &summed);
+        let geometry = Geometry::for_log(layout, u64_at(page, 72))?;
         if !whole || geometry.log_offset != u64_at(page, 64) {
             return None;
         }
@@ -65,7 +66,7 @@ impl Superblock {
 
     /// Writes both copies.
     pub(crate) fn write(&self, medium: &mut impl Medium) -> Result<(), Error> {
-        SUPERBLOCKS.into_iter().try_for_each(|at| self.write_copy(medium, at))
+        self.geometry.layout.superblocks.into_iter().try_for_each(|at| self.write_copy(medium, at))
     }
 
     fn write_copy(&self, medium: &mut impl Medium, at: u64) -> Result<(), Error> {
@@ -75,32 +76,35 @@ impl Superblock {
     /// Reads the first whole copy, and repairs a damaged copy from the other.
     pub(crate) fn read(medium: &mut impl Medium) -> Result<Superblock, Error> {
         let damaged = |detail| Error::Damaged { part: Part::Superblock, detail };
-        if medium.size() < layout::FIXED_END {
+        if medium.size() < NARROW.end {
             return Err(damaged("the file is too short"));
         }
-        let mut pages = [[0; BYTES]; 2];
-        let mut unreadable = None;
-        for (page, at) in pages.iter_mut().zip(SUPERBLOCKS) {
-            match medium.read(at, page).map_err(Error::io("reading the superblock")) {
-                Err(error) if error.is_unreadable() => unreadable = Some(error),
-                read => read?,
+        let (mut unreadable, mut version) = (None, None);
+        for layout in [NARROW, WIDE] {
+            let mut pages = [[0; BYTES]; 2];
+            for (page, at) in pages.iter_mut().zip(layout.superblocks) {
+                match medium.read(at, page).map_err(Error::io("reading the superblock")) {
+                    Err(error) if error.is_unreadable() => unreadable = Some(error),
+                    read => read?,
+                }
+                let found = u32_at(page, 8);
+                if &page[..8] == MAGIC && ![NARROW.version, WIDE.version].contains(&found) {
+                    version = Some(Error::Version { found, known: WIDE.version });
+                }
             }
-        }
-        let copies = pages.each_ref().map(Superblock::decode);
-        let Some(found) = copies[0].or(copies[1]) else {
-            let other = pages.iter().find(|page| &page[..8] == MAGIC && u32_at(&page[..], 8) != VERSION);
-            let version = other.map(|page| Error::Version { found: u32_at(page, 8), known: VERSION });
-            return Err(version.or(unreadable).unwrap_or(damaged("no copy is whole")));
-        };
-        if medium.size() < found.geometry.medium_bytes() {
-            return Err(damaged("the file is shorter than its superblock says"));
-        }
-        for (copy, at) in copies.iter().zip(SUPERBLOCKS) {
-            if copy.is_none() {
-                found.write_copy(medium, at)?;
+            let copies = pages.each_ref().map(|page| Superblock::decode(layout, page));
+            let Some(found) = copies[0].or(copies[1]) else { continue };
+            if medium.size() < found.geometry.medium_bytes() {
+                return Err(damaged("the file is shorter than its superblock says"));
             }
+            for (copy, at) in copies.iter().zip(layout.superblocks) {
+                if copy.is_none() {
+                    found.write_copy(medium, at)?;
+                }
+            }
+            return Ok(found);
         }
-        Ok(found)
+        Err(version.or(unreadable).unwrap_or(damaged("no copy is whole")))
     }
 
     /// Refuses a volatile store from an earlier boot, because it may be incomplete.
@@ -113,7 +117,7 @@ impl Superblock {
     /// Overwrites each copy that differs from this superblock. Returns whether there was one.
     pub(crate) fn restore(&self, medium: &mut impl Medium) -> Result<bool, Error> {
         let mut is_changed = false;
-        for at in SUPERBLOCKS {
+        for at in self.geometry.layout.superblocks {
             let mut page = [0; BYTES];
             let is_read = read_whole(medium, at, &mut page).map_err(Error::io("reading the superblock"))?;
             if !is_read || page != self.encode() {

@@ -6,13 +6,13 @@
 //! processor's caches back, and not even that if the caches survive a loss of power. The kernel
 //! reports that for each region of persistent memory.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 
 use crate::medium::Guarantee;
 use crate::shell::mapped::MappedMedium;
 use crate::shell::mapping::{Mapping, WriteBack};
+use crate::shell::platform::keeps_caches;
 
 /// Persistent memory.
 #[derive(Debug)]
@@ -42,15 +42,4 @@ impl DaxMedium {
 fn refuses_sync(error: &io::Error) -> bool {
     let refusals = [rustix::io::Errno::OPNOTSUPP, rustix::io::Errno::INVAL];
     refusals.iter().any(|refusal| error.raw_os_error() == Some(refusal.raw_os_error()))
-}
-
-/// Whether the processor's caches survive a loss of power, as the kernel reports for this memory.
-fn keeps_caches(file: &File) -> bool {
-    let domain = || {
-        let device = file.metadata().ok()?.dev();
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-        let device = fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-        device.ancestors().find_map(|dir| fs::read_to_string(dir.join("persistence_domain")).ok())
-    };
-    domain().is_some_and(|domain| domain.trim() == "cpu_cache")
 }

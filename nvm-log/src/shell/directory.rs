@@ -18,9 +18,11 @@ use crate::core::layout::{Geometry, PAGE};
 use crate::core::superblock::Superblock;
 use crate::medium::Media;
 use crate::shell::dax::DaxMedium;
-use crate::shell::file::{FileMedium, is_in_memory};
+use crate::shell::file::FileMedium;
 use crate::shell::host;
+use crate::shell::mapping::page_bytes;
 use crate::shell::native::Native;
+use crate::shell::platform::{is_in_memory, lock_holder};
 use crate::shell::shm::ShmMedium;
 use crate::{Backend, Error, Identity, Options, Store, StoreContents};
 
@@ -35,7 +37,7 @@ impl Store<Native> {
     /// The directory contains a store or parts of one ([`Error::Exists`]), or the files cannot be
     /// written.
     pub fn format(dir: &Path, options: &Options, identity: Identity) -> Result<Store, Error> {
-        let geometry = Geometry::of_options(options)?;
+        let geometry = Geometry::of_options(options, page_bytes())?;
         let media = create(dir, options, geometry.medium_bytes())?;
         let store = Store::format_on(media, options, identity, host::random_salt())?;
         publish(dir)?;
@@ -241,16 +243,6 @@ fn lock(dir: &Path, file: &File) -> Result<(), Error> {
         Err(TryLockError::WouldBlock) => Err(Error::Locked { dir: dir.to_owned(), pid: lock_holder(file) }),
         Err(TryLockError::Error(source)) => Err(Error::Io { doing: "locking the store", source }),
     }
-}
-
-/// The process that holds the lock, from the kernel's list of locks.
-fn lock_holder(file: &File) -> Option<u32> {
-    let found = file.metadata().ok()?;
-    let (major, minor) = (rustix::fs::major(found.dev()), rustix::fs::minor(found.dev()));
-    let id = format!("{major:02x}:{minor:02x}:{}", found.ino());
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    let line = locks.lines().find(|line| line.contains("FLOCK") && line.split_whitespace().any(|word| word == id))?;
-    line.split_whitespace().nth(4)?.parse().ok()
 }
 
 #[cfg(test)]

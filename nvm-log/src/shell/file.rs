@@ -6,15 +6,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use crate::medium::{Guarantee, Medium};
-
-/// Magic number of tmpfs, from `statfs(2)`.
-const TMPFS: u64 = 0x0102_1994;
-/// Magic number of ramfs, from `statfs(2)`.
-const RAMFS: u64 = 0x8584_58f6;
+use crate::shell::mapping::page_bytes;
+use crate::shell::platform::{allocate, is_in_memory};
 
 /// An ordinary file.
 #[derive(Debug)]
@@ -33,12 +29,6 @@ impl FileMedium {
     }
 }
 
-/// Whether the file's contents are lost when the machine restarts.
-pub(crate) fn is_in_memory(file: &File) -> io::Result<bool> {
-    let kind = rustix::fs::fstatfs(file)?.f_type as u64;
-    Ok(kind == TMPFS || kind == RAMFS)
-}
-
 impl Medium for FileMedium {
     fn size(&self) -> u64 {
         self.size
@@ -47,7 +37,7 @@ impl Medium for FileMedium {
     /// Allocates the blocks of a larger file at once, if the file system supports that.
     fn resize(&mut self, size: u64) -> io::Result<()> {
         if size > self.size {
-            match fallocate(&self.file, FallocateFlags::empty(), self.size, size - self.size) {
+            match allocate(&self.file, self.size, size - self.size) {
                 Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
                 Err(error) => {
                     self.file.set_len(self.size)?; // frees the blocks that were allocated
@@ -74,6 +64,10 @@ impl Medium for FileMedium {
 
     fn gathers(&self) -> bool {
         true
+    }
+
+    fn page_bytes(&self) -> u64 {
+        page_bytes()
     }
 
     fn guarantee(&self) -> Guarantee {

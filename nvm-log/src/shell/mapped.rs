@@ -5,7 +5,7 @@ use std::io;
 use std::marker::PhantomData;
 
 use crate::medium::{Guarantee, Medium};
-use crate::shell::mapping::Mapping;
+use crate::shell::mapping::{Mapping, page_bytes};
 
 /// A mapped file. `Memory` is the kind of memory behind it.
 #[derive(Debug)]
@@ -48,6 +48,10 @@ impl<Memory> Medium for MappedMedium<Memory> {
 
     fn gathers(&self) -> bool {
         false
+    }
+
+    fn page_bytes(&self) -> u64 {
+        page_bytes()
     }
 
     fn guarantee(&self) -> Guarantee {

@@ -23,11 +23,20 @@ use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
+use crate::core::layout::PAGE;
+use crate::shell::platform::MAP_SYNC;
+
 /// Exit code after the loss of a mapped store: `EX_IOERR` of `sysexits.h`.
 const EXIT_CODE: i32 = 74;
 /// Number of mappings whose loss prints a message. The loss of any other ends the process without
 /// one.
 const LOSS_MESSAGES_MAX: usize = 64;
+
+/// Size of this host's memory pages in bytes. The kernel reads and writes files in such pages.
+pub(crate) fn page_bytes() -> u64 {
+    // SAFETY: `sysconf` takes no pointer and changes nothing.
+    u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(PAGE)
+}
 
 /// How stored bytes leave the processor's caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +49,7 @@ pub(crate) enum WriteBack {
 
 /// The instruction that writes back a cache line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only x86-64 has a choice"))]
 pub(crate) enum FlushInstruction {
     /// `clwb`: the line may stay in the cache.
     Clwb,
@@ -71,12 +81,9 @@ struct SynchronousMap {
 }
 
 impl SynchronousMap {
-    const FLAGS: MapFlags = MapFlags::SHARED_VALIDATE.union(MapFlags::SYNC);
-
-    /// Maps the whole file. `flags` are [`Self::FLAGS`], except in tests on ordinary files.
+    /// Maps the whole file. `flags` are [`MAP_SYNC`], except in tests on ordinary files.
     fn new(file: &File, flags: MapFlags) -> io::Result<SynchronousMap> {
         let len = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
-        let flags = flags | MapFlags::POPULATE;
         // SAFETY: the kernel chooses the address, so the call replaces no existing mapping.
         let start = unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ | ProtFlags::WRITE, flags, file, 0)? };
         let start = NonNull::new(start.cast()).ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -122,7 +129,8 @@ impl Mapping {
     /// Maps the whole file so that written-back bytes are durable without a system call. Fails if
     /// the file is not on directly mapped persistent memory.
     pub(crate) fn of_medium(file: File, write_back: WriteBack) -> io::Result<Mapping> {
-        let region = Region::Synchronous(SynchronousMap::new(&file, SynchronousMap::FLAGS)?);
+        let flags = MAP_SYNC.ok_or(rustix::io::Errno::OPNOTSUPP)?;
+        let region = Region::Synchronous(SynchronousMap::new(&file, flags)?);
         Mapping::new(file, region, write_back)
     }
 

@@ -7,4 +7,5 @@ pub(crate) mod host;
 pub(crate) mod mapped;
 pub(crate) mod mapping;
 pub(crate) mod native;
+pub(crate) mod platform;
 pub(crate) mod shm;

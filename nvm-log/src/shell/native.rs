@@ -57,6 +57,10 @@ impl Medium for Native {
         on_any!(self, medium => medium.gathers())
     }
 
+    fn page_bytes(&self) -> u64 {
+        on_any!(self, medium => medium.page_bytes())
+    }
+
     fn guarantee(&self) -> Guarantee {
         on_any!(self, medium => medium.guarantee())
     }

@@ -7,24 +7,30 @@ use std::ops::Range;
 
 use crate::core::layout::PAGE;
 
-const PAGE_BYTES: usize = PAGE as usize;
-
-/// The pages, by medium and page number.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BadPages(BTreeSet<(usize, usize)>);
+#[derive(Clone, Debug)]
+pub(crate) struct BadPages {
+    pub(crate) page_bytes: usize,
+    /// The unreadable pages, by medium and page number.
+    bad: BTreeSet<(usize, usize)>,
+}
 
 impl BadPages {
+    /// No page is unreadable. A page has `unit_bytes`, rounded up to a multiple of 4 KiB.
+    pub(crate) fn new(unit_bytes: usize) -> BadPages {
+        BadPages { page_bytes: unit_bytes.max(1).next_multiple_of(PAGE as usize), bad: BTreeSet::new() }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.bad.is_empty()
     }
 
     /// Makes every page in the range unreadable.
     pub(crate) fn add(&mut self, which: usize, range: &Range<usize>) {
-        self.0.extend(pages(range).map(|page| (which, page)));
+        self.bad.extend(self.pages(range).map(|page| (which, page)));
     }
 
     pub(crate) fn check_read(&self, which: usize, range: &Range<usize>) -> io::Result<()> {
-        let is_bad = !self.is_empty() && pages(range).any(|page| self.0.contains(&(which, page)));
+        let is_bad = !self.is_empty() && self.pages(range).any(|page| self.bad.contains(&(which, page)));
         if is_bad { Err(unreadable()) } else { Ok(()) }
     }
 
@@ -33,24 +39,25 @@ impl BadPages {
         if self.is_empty() {
             return Ok(());
         }
-        let is_whole = |page: &usize| range.start <= page * PAGE_BYTES && (page + 1) * PAGE_BYTES <= range.end;
-        if pages(range).any(|page| !is_whole(&page) && self.0.contains(&(which, page))) {
+        let is_whole =
+            |page: &usize| range.start <= page * self.page_bytes && (page + 1) * self.page_bytes <= range.end;
+        if self.pages(range).any(|page| !is_whole(&page) && self.bad.contains(&(which, page))) {
             return Err(unreadable());
         }
-        self.0.retain(|(medium, page)| *medium != which || !is_whole(page));
+        self.bad.retain(|(medium, page)| *medium != which || !is_whole(page));
         Ok(())
     }
-}
 
-/// The range, extended to whole pages within the medium.
-pub(crate) fn widened(range: &Range<usize>, size: usize) -> Range<usize> {
-    let pages = pages(range);
-    (pages.start * PAGE_BYTES).min(size)..(pages.end * PAGE_BYTES).min(size)
-}
+    /// The range, extended to whole pages within the medium.
+    pub(crate) fn widened(&self, range: &Range<usize>, size: usize) -> Range<usize> {
+        let pages = self.pages(range);
+        (pages.start * self.page_bytes).min(size)..(pages.end * self.page_bytes).min(size)
+    }
 
-fn pages(range: &Range<usize>) -> Range<usize> {
-    let end = if range.is_empty() { 0 } else { range.end.div_ceil(PAGE_BYTES) };
-    (range.start / PAGE_BYTES).min(end)..end
+    fn pages(&self, range: &Range<usize>) -> Range<usize> {
+        let end = if range.is_empty() { 0 } else { range.end.div_ceil(self.page_bytes) };
+        (range.start / self.page_bytes).min(end)..end
+    }
 }
 
 fn unreadable() -> io::Error {

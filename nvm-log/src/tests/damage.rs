@@ -4,7 +4,7 @@
 use super::options;
 use super::oracle::{Oracle, Verdict, Verdicts};
 use super::run::{Run, Step, Tearing, text};
-use crate::core::layout::{CONTROLS, FLUSH_MARKS, LINE, SUPERBLOCKS, u64_at};
+use crate::core::layout::{LINE, NARROW, u64_at};
 use crate::sim::{Event, SimDisk};
 use crate::{Error, Outcome, Store};
 
@@ -110,12 +110,17 @@ fn a_store_opens_with_one_readable_copy_of_each_control_slot_but_not_without() {
         Store::open_on(disk.media(), &options()).map(|(_, found)| found.control)
     };
     let promised = opened(&[]).expect("it is whole");
-    for [first, second] in CONTROLS {
+    for [first, second] in NARROW.controls {
         assert!(matches!(opened(&[first, second]), Err(Error::Io { .. })));
     }
-    assert!(matches!(opened(&SUPERBLOCKS), Err(Error::Io { .. })));
+    assert!(matches!(opened(&NARROW.superblocks), Err(Error::Io { .. })));
     for copy in 0..2 {
-        let unreadable = [CONTROLS[0][copy], CONTROLS[1][1 - copy], SUPERBLOCKS[copy], FLUSH_MARKS[copy]];
+        let unreadable = [
+            NARROW.controls[0][copy],
+            NARROW.controls[1][1 - copy],
+            NARROW.superblocks[copy],
+            NARROW.flush_marks[copy],
+        ];
         assert_eq!(opened(&unreadable).expect("one copy of each is enough"), promised);
     }
 }

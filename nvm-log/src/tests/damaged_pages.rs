@@ -1,17 +1,14 @@
 //! Damage of whole pages, as on disks and in memory: pages that are lost, unreadable, swapped or
 //! outdated, and writes that were reported as done but never happened.
 
-use super::oracle::{Oracle, Verdicts};
+use super::oracle::{Oracle, Verdict, Verdicts};
 use super::run::Step::{self, *};
 use super::run::Tearing;
 use super::undo_media::UndoMedia;
 use super::{LOG_BYTES, options};
 use crate::Options;
-use crate::core::layout::PAGE;
 use crate::mutant::{self, Mutant};
 use crate::sim::{Event, Images};
-
-const PAGE_BYTES: usize = PAGE as usize;
 
 /// A medium and the number of a page there.
 type Place = (usize, usize);
@@ -33,28 +30,29 @@ fn oracle(tearing: Tearing) -> Result<Oracle, String> {
     Oracle::of(tearing, &Options { ring_bytes: 4 * LOG_BYTES, ..options() }, &workload())
 }
 
-fn page(images: &Images, (which, page): Place) -> &[u8] {
+fn page(images: &Images, page_bytes: usize, (which, page): Place) -> &[u8] {
     let image = &images[which];
-    &image[page * PAGE_BYTES..image.len().min((page + 1) * PAGE_BYTES)]
+    &image[page * page_bytes..image.len().min((page + 1) * page_bytes)]
 }
 
-fn places(images: &Images) -> Vec<Place> {
-    (0..3).flat_map(|which| (0..images[which].len().div_ceil(PAGE_BYTES)).map(move |page| (which, page))).collect()
+fn places(images: &Images, page_bytes: usize) -> Vec<Place> {
+    (0..3).flat_map(|which| (0..images[which].len().div_ceil(page_bytes)).map(move |page| (which, page))).collect()
 }
 
 /// Writes the bytes to a page, up to its size.
 fn put(media: &UndoMedia, (which, page): Place, bytes: &[u8], size: usize) {
     let bytes = bytes[..size.min(bytes.len())].to_vec();
-    media.apply(&Event::Store { which, offset: page * PAGE_BYTES, bytes });
+    media.apply(&Event::Store { which, offset: page * media.page_bytes(), bytes });
 }
 
 /// Overwrites each page in turn, in three ways.
 fn every_page_lost(oracle: &Oracle) -> Result<Verdicts, String> {
+    let page_bytes = oracle.media.page_bytes();
     let (images, mut verdicts) = (oracle.media.images(), Verdicts::default());
-    let noise: Vec<u8> = (0..PAGE_BYTES).map(|at| (at * at / 7 + 13) as u8).collect();
-    for place in places(&images) {
-        for bytes in [&[0; PAGE_BYTES][..], &[0xff; PAGE_BYTES], &noise] {
-            let judged = oracle.judge(|media| put(media, place, bytes, page(&images, place).len()));
+    let noise: Vec<u8> = (0..page_bytes).map(|at| (at * at / 7 + 13) as u8).collect();
+    for place in places(&images, page_bytes) {
+        for bytes in [&vec![0; page_bytes], &vec![0xff; page_bytes], &noise] {
+            let judged = oracle.judge(|media| put(media, place, bytes, page(&images, page_bytes, place).len()));
             verdicts.count(judged.map_err(|why| format!("page {place:?} of {:#04x}: {why}", bytes[0]))?);
         }
     }
@@ -63,9 +61,10 @@ fn every_page_lost(oracle: &Oracle) -> Result<Verdicts, String> {
 
 /// Makes each page in turn unreadable.
 fn every_unreadable_page(oracle: &Oracle) -> Result<Verdicts, String> {
+    let page_bytes = oracle.media.page_bytes();
     let mut verdicts = Verdicts::default();
-    for (which, page) in places(&oracle.media.images()) {
-        let range = page * PAGE_BYTES..(page + 1) * PAGE_BYTES;
+    for (which, page) in places(&oracle.media.images(), page_bytes) {
+        let range = page * page_bytes..(page + 1) * page_bytes;
         let judged = oracle.judge(|media| media.make_unreadable(which, range));
         verdicts.count(judged.map_err(|why| format!("page {page} of medium {which}: {why}"))?);
     }
@@ -74,14 +73,17 @@ fn every_unreadable_page(oracle: &Oracle) -> Result<Verdicts, String> {
 
 /// Swaps any two pages.
 fn every_two_pages_swapped(oracle: &Oracle) -> Result<Verdicts, String> {
+    let page_bytes = oracle.media.page_bytes();
     let (images, mut verdicts) = (oracle.media.images(), Verdicts::default());
-    let places = places(&images);
+    let places = places(&images, page_bytes);
     let pairs =
         places.iter().enumerate().flat_map(|(index, one)| places[..index].iter().map(move |other| (*one, *other)));
-    for (one, other) in pairs.filter(|(one, other)| page(&images, *one) != page(&images, *other)) {
+    for (one, other) in
+        pairs.filter(|(one, other)| page(&images, page_bytes, *one) != page(&images, page_bytes, *other))
+    {
         let judged = oracle.judge(|media| {
-            put(media, one, page(&images, other), page(&images, one).len());
-            put(media, other, page(&images, one), page(&images, other).len());
+            put(media, one, page(&images, page_bytes, other), page(&images, page_bytes, one).len());
+            put(media, other, page(&images, page_bytes, one), page(&images, page_bytes, other).len());
         });
         verdicts.count(judged.map_err(|why| format!("pages {one:?} and {other:?}: {why}"))?);
     }
@@ -90,6 +92,7 @@ fn every_two_pages_swapped(oracle: &Oracle) -> Result<Verdicts, String> {
 
 /// Replaces each page in turn by each of its earlier versions.
 fn every_older_page(oracle: &Oracle) -> Result<Verdicts, String> {
+    let page_bytes = oracle.media.page_bytes();
     let (images, mut verdicts) = (oracle.media.images(), Verdicts::default());
     let (base, events) = &oracle.history;
     let past = UndoMedia::new(base.clone());
@@ -101,16 +104,16 @@ fn every_older_page(oracle: &Oracle) -> Result<Verdicts, String> {
         };
         let before = past.images();
         past.apply(event);
-        for number in offset / PAGE_BYTES..(offset + bytes.len()).div_ceil(PAGE_BYTES) {
+        for number in offset / page_bytes..(offset + bytes.len()).div_ceil(page_bytes) {
             let place = (*which, number);
-            if number * PAGE_BYTES >= before[*which].len() {
+            if number * page_bytes >= before[*which].len() {
                 continue;
             }
-            let older = (place, page(&before, place).to_vec());
-            if older.1 == page(&images, place) || seen.contains(&older) {
+            let older = (place, page(&before, page_bytes, place).to_vec());
+            if older.1 == page(&images, page_bytes, place) || seen.contains(&older) {
                 continue;
             }
-            let judged = oracle.judge(|media| put(media, place, &older.1, page(&images, place).len()));
+            let judged = oracle.judge(|media| put(media, place, &older.1, page(&images, page_bytes, place).len()));
             verdicts.count(judged.map_err(|why| format!("page {place:?} as before event {at}: {why}"))?);
             seen.push(older);
         }
@@ -159,7 +162,33 @@ fn a_damaged_page_or_lost_write_loses_no_op_without_a_report() {
     }
 }
 
-/// These bugs ignore checksums, positions or the durable end. The previous test must catch them.
+#[test]
+fn a_store_from_a_host_with_large_pages_survives_a_damaged_page_on_any_host() {
+    let oracle = oracle(Tearing::Sectors(16 << 10)).expect("sound media");
+    for (kib, damages) in [(4, &ALL[1..2]), (16, &ALL[..4]), (64, &ALL[..4])] {
+        oracle.media.set_page_bytes(kib << 10);
+        for (name, damage) in damages {
+            let verdicts = damage(&oracle).unwrap_or_else(|why| panic!("{kib} KiB, {name}: {why}"));
+            assert!(
+                verdicts.exact > 0 && verdicts.repaired > 0 && verdicts.refused == 0,
+                "{kib} KiB, {name}: {verdicts:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_store_for_small_pages_opens_with_large_ones_and_is_refused_without_its_first_page() {
+    let oracle = oracle(Tearing::Sectors(4096)).expect("sound media");
+    for kib in [16, 64] {
+        oracle.media.set_page_bytes(kib << 10);
+        assert_eq!(oracle.judge(|_| {}), Ok(Verdict::Exact));
+        assert_eq!(every_unreadable_page(&oracle).expect("no silent loss").refused, 1);
+        assert_eq!(every_page_lost(&oracle).expect("no silent loss").refused, 3);
+    }
+}
+
+/// These bugs ignore checksums, positions or the durable end. The previous tests must catch them.
 #[test]
 fn known_bugs_are_caught_with_damaged_pages() {
     for bug in [Mutant::NoBodyChecksum, Mutant::NoLap, Mutant::NoFlushMark] {

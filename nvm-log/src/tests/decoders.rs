@@ -12,13 +12,13 @@ use crate::SnapshotMeta;
 use crate::core::control::Record;
 use crate::core::flush_mark::FlushMarks;
 use crate::core::frame::{Class, Header};
-use crate::core::layout::{CONTROLS, FLUSH_MARKS, Geometry, LINE, PAGE, SUPERBLOCKS, VERSION, put};
+use crate::core::layout::{Geometry, LINE, NARROW, PAGE, put};
 use crate::core::snapshot::{self, Stored};
 use crate::core::superblock::Superblock;
 use crate::sim::Images;
 
 fn geometry() -> Geometry {
-    Geometry::for_log(options().ring_bytes).expect("the size is allowed")
+    Geometry::for_log(NARROW, options().ring_bytes).expect("the size is allowed")
 }
 
 /// An empty store with these bytes.
@@ -39,7 +39,7 @@ fn sparse(len: usize, random: &mut Random) -> Vec<u8> {
 fn superblock(random: &mut Random) -> bool {
     let mut bytes = sparse(256, random);
     put(&mut bytes, 0, b"NVM-LOG\n");
-    put(&mut bytes, 8, &VERSION.to_le_bytes());
+    put(&mut bytes, 8, &NARROW.version.to_le_bytes());
     let place = geometry();
     if random.one_in(2) {
         put(&mut bytes, 64, &place.log_offset.to_le_bytes());
@@ -47,7 +47,7 @@ fn superblock(random: &mut Random) -> bool {
         bytes[80] = 1 + random.below(2) as u8;
     }
     Part::Superblock.sum(SALT, &mut bytes);
-    let mut medium = store_with(SUPERBLOCKS[random.below(2)], &bytes).media().store;
+    let mut medium = store_with(NARROW.superblocks[random.below(2)], &bytes).media().store;
     let Ok(found) = Superblock::read(&mut medium) else { return false };
     found.write(&mut medium).expect("the medium is sound");
     assert_eq!(Superblock::read(&mut medium).expect("it was just written"), found);
@@ -64,10 +64,10 @@ fn control(random: &mut Random) -> bool {
         (bytes[at], bytes[at + 7]) = (bytes[at] & 0xc0, 0);
     }
     Part::Control.sum(SALT, &mut bytes);
-    let mut medium = store_with(CONTROLS.concat()[random.below(4)], &bytes).media().store;
-    let Ok(found) = Record::read(&medium, SALT) else { return false };
-    found.write(&mut medium, SALT, &mut Vec::new()).expect("the medium is sound");
-    assert_eq!(Record::read(&medium, SALT).expect("it was just written"), found);
+    let mut medium = store_with(NARROW.controls.concat()[random.below(4)], &bytes).media().store;
+    let Ok(found) = Record::read(&medium, NARROW, SALT) else { return false };
+    found.write(&mut medium, NARROW, SALT, &mut Vec::new()).expect("the medium is sound");
+    assert_eq!(Record::read(&medium, NARROW, SALT).expect("it was just written"), found);
     true
 }
 
@@ -77,12 +77,12 @@ fn flush_mark(random: &mut Random) -> bool {
     let is_spoilt = random.one_in(10);
     Part::FlushMark.sum(SALT, &mut bytes);
     bytes[5] ^= u8::from(is_spoilt);
-    let mut medium = store_with(FLUSH_MARKS[random.below(2)], &bytes).media().store;
-    let lines = FlushMarks::read(&medium, SALT).expect("the medium is sound");
+    let mut medium = store_with(NARROW.flush_marks[random.below(2)], &bytes).media().store;
+    let lines = FlushMarks::read(&medium, NARROW, SALT).expect("the medium is sound");
     let Some(found) = lines.newest() else { return false };
     assert!(!is_spoilt && lines.reach() == u64::MAX, "one line alone tells nothing of the reach: {found:?}");
-    found.write(&mut medium, SALT).expect("the medium is sound");
-    assert_eq!(FlushMarks::read(&medium, SALT).expect("the medium is sound").newest(), Some(found));
+    found.write(&mut medium, NARROW, SALT).expect("the medium is sound");
+    assert_eq!(FlushMarks::read(&medium, NARROW, SALT).expect("the medium is sound").newest(), Some(found));
     true
 }
 

@@ -2,9 +2,7 @@
 //! checksums.
 
 use crate::core::frame::{HEADER, Header};
-use crate::core::layout::{
-    CONTROLS, FIXED_END, FLUSH_MARKS, Geometry, LINE, SUPERBLOCKS, checksum, put, u32_at, u64_at,
-};
+use crate::core::layout::{Geometry, LINE, NARROW, checksum, put, u32_at, u64_at};
 use crate::sim::Images;
 
 /// Random numbers that depend only on a seed.
@@ -91,11 +89,11 @@ impl Part {
     /// Offsets of these parts in the store.
     fn places(self, store: &[u8], salt: u64, geometry: Geometry) -> Vec<usize> {
         let is_header = |at: &usize| Header::decode(salt, geometry, &store[*at..at + HEADER]).is_some();
-        let lines = (FIXED_END as usize..store.len()).step_by(LINE as usize);
+        let lines = (NARROW.end as usize..store.len()).step_by(LINE as usize);
         match self {
-            Part::Superblock => SUPERBLOCKS.map(|at| at as usize).to_vec(),
-            Part::Control => CONTROLS.concat().into_iter().map(|at| at as usize).collect(),
-            Part::FlushMark => FLUSH_MARKS.map(|at| at as usize).to_vec(),
+            Part::Superblock => NARROW.superblocks.map(|at| at as usize).to_vec(),
+            Part::Control => NARROW.controls.concat().into_iter().map(|at| at as usize).collect(),
+            Part::FlushMark => NARROW.flush_marks.map(|at| at as usize).to_vec(),
             Part::Frame => lines.filter(is_header).collect(),
         }
     }

@@ -16,7 +16,7 @@ use super::oracle::{Oracle, Verdicts};
 use super::run::Step::{self, *};
 use super::run::{SALT, Tearing};
 use super::undo_media::UndoMedia;
-use crate::core::layout::{Geometry, PAGE};
+use crate::core::layout::{Geometry, NARROW, PAGE};
 use crate::sim::{Event, Images};
 use crate::{FlushMarkMode, Frame, Options, SnapshotMeta, Store};
 
@@ -112,7 +112,7 @@ fn forged_bytes_never_cause_a_panic() {
             let len = images[0].len();
             images[0][PAGE as usize..].copy_from_slice(&random.bytes(len - PAGE as usize));
         }
-        let geometry = Geometry::for_log(options().ring_bytes).ok_or("the size is allowed")?;
+        let geometry = Geometry::for_log(NARROW, options().ring_bytes).ok_or("the size is allowed")?;
         for _ in 0..1 + random.below(4) {
             Part::ALL[random.below(4)].forge(&mut images[0], SALT, geometry, random);
         }
@@ -140,7 +140,7 @@ fn forged_bytes_never_cause_a_panic() {
 #[test]
 fn forged_counters_and_positions_beyond_their_limit_are_refused() {
     let images = oracles().map(|oracle| oracle.media.images());
-    let geometry = Geometry::for_log(options().ring_bytes).expect("the size is allowed");
+    let geometry = Geometry::for_log(NARROW, options().ring_bytes).expect("the size is allowed");
     let forgeries = [
         ("the record's sequence number", Part::Control, 8, u64::MAX),
         ("a snapshot's generation", Part::Control, 136, u64::MAX),

@@ -94,7 +94,14 @@ fn every_crash_leaves_a_valid_store() {
         .ok()
         .and_then(|number| number.parse().ok())
         .unwrap_or(short_or_long(1, IMAGES));
-    let media = [Tearing::Words, Tearing::Lines, Tearing::Sectors(512), Tearing::Sectors(4096)];
+    let media = [
+        Tearing::Words,
+        Tearing::Lines,
+        Tearing::Sectors(512),
+        Tearing::Sectors(4096),
+        Tearing::Sectors(16 << 10),
+        Tearing::Sectors(64 << 10),
+    ];
     let workloads: [(Vec<Step>, bool); 9] = [
         (workloads::everything_together(), true),
         (workloads::batches_and_control(), true),

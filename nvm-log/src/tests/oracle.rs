@@ -99,6 +99,7 @@ impl Oracle {
         let opened = Store::open_on(self.media.media(), &Options { skip_covered, ..options() });
         let (store, found) = match opened {
             Err(Error::Damaged { .. } | Error::Version { .. }) => return Ok(Verdict::Refused),
+            Err(error) if error.is_unreadable() => return Ok(Verdict::Refused),
             opened => opened.map_err(text)?,
         };
         self.check_promises(&found)?;

@@ -4,7 +4,7 @@
 use super::options;
 use super::run::{Run, Step, Tearing};
 use super::undo_media::UndoMedia;
-use crate::core::layout::{FLUSH_MARKS, SUPERBLOCKS};
+use crate::core::layout::NARROW;
 use crate::sim::{Sim, SimDisk};
 use crate::{Finding, Frame, Outcome, Store};
 
@@ -104,7 +104,7 @@ fn a_scrub_replaces_damaged_flush_marks() {
     use Step::{Append, Flush};
     let mut run = Run::format(Tearing::Sectors(512), &options());
     run.steps(&[Append(1, 30), Flush, Append(1, 30), Flush]).expect("sound media");
-    for at in FLUSH_MARKS {
+    for at in NARROW.flush_marks {
         run.disk.damage(0, at as usize..at as usize + 64, |bytes| bytes.fill(0x55));
     }
     assert_eq!(whole_round(&mut run.store), [Finding::Control]);
@@ -122,7 +122,7 @@ fn an_open_store_continues_with_unreadable_pages_and_overwrites_them() {
     let mut run = Run::format(Tearing::Sectors(512), &options());
     run.steps(&[Append(1, 1800), Append(1, 1800), Append(1, 1800), Append(1, 1800), Flush]).expect("sound media");
     let frames = frames(&run);
-    for at in [LOG_OFFSET + 4096, 0x4000].into_iter().chain(SUPERBLOCKS.map(|at| at as usize)) {
+    for at in [LOG_OFFSET + 4096, 0x4000].into_iter().chain(NARROW.superblocks.map(|at| at as usize)) {
         run.disk.make_unreadable(0, at..at + 1);
     }
     let log = [Finding::Log { ops: 3..=4 }, Finding::Log { ops: 4..=4 }];

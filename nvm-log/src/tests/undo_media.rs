@@ -6,8 +6,9 @@ use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 
+use crate::core::layout::PAGE;
 use crate::medium::{Guarantee, Media, Medium};
-use crate::sim::bad_pages::{BadPages, widened};
+use crate::sim::bad_pages::BadPages;
 use crate::sim::{Event, Images};
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub(super) struct Mark(usize);
 
 impl UndoMedia {
     pub(super) fn new(images: Images) -> UndoMedia {
-        let (bad_pages, bad_before) = (BadPages::default(), Vec::new());
+        let (bad_pages, bad_before) = (BadPages::new(PAGE as usize), Vec::new());
         let state = State { images, undo: Vec::new(), old: Vec::new(), bad_pages, bad_before, journal: None };
         UndoMedia { state: Rc::new(RefCell::new(state)) }
     }
@@ -49,6 +50,15 @@ impl UndoMedia {
     pub(super) fn media(&self) -> Media<UndoMedium> {
         let medium = |which| UndoMedium { state: Rc::clone(&self.state), which };
         Media { store: medium(0), areas: [medium(1), medium(2)] }
+    }
+
+    /// Moves the media to a host with pages of this size.
+    pub(super) fn set_page_bytes(&self, bytes: usize) {
+        self.state.borrow_mut().bad_pages = BadPages::new(bytes);
+    }
+
+    pub(super) fn page_bytes(&self) -> usize {
+        self.state.borrow().bad_pages.page_bytes
     }
 
     pub(super) fn images(&self) -> Images {
@@ -78,7 +88,7 @@ impl UndoMedia {
     /// Makes the pages of these bytes unreadable until they are overwritten.
     pub(super) fn make_unreadable(&self, which: usize, range: Range<usize>) {
         let state = &mut *self.state.borrow_mut();
-        let range = widened(&range, state.images[which].len());
+        let range = state.bad_pages.widened(&range, state.images[which].len());
         state.bad_before.push((state.undo.len(), state.bad_pages.clone()));
         state.store(which, range.start, &vec![0xee; range.len()]);
         state.bad_pages.add(which, &range);
@@ -175,6 +185,10 @@ impl Medium for UndoMedium {
 
     fn gathers(&self) -> bool {
         false
+    }
+
+    fn page_bytes(&self) -> u64 {
+        self.state.borrow().bad_pages.page_bytes as u64
     }
 
     fn guarantee(&self) -> Guarantee {
