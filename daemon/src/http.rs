@@ -144,8 +144,11 @@ pub fn connections_for(reserved: u64, wanted: usize) -> usize {
 
 /// Raises the limit on open files as far as the system allows, and returns the limit.
 pub fn raise_file_limit() -> u64 {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+    /// `OPEN_MAX` of macOS, which has no hard limit, but can refuse a higher soft limit.
+    const OPEN_MAX: u64 = 10_240;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let current = maximum.or(current.map(|current| current.max(OPEN_MAX)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
         tracing::debug!(%error, "the limit on open files cannot be raised");
     }
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
@@ -167,20 +170,8 @@ impl Caller {
     /// Returns whether the caller has closed its side of the connection. On systems other than
     /// Linux, this is known only after the server has read all that the caller sent.
     pub fn has_closed(&self) -> bool {
-        self.connection.upgrade().is_none_or(|connection| has_closed(&connection.lock()))
+        self.connection.upgrade().is_none_or(|connection| crate::platform::has_closed(&*connection.lock()))
     }
-}
-
-#[cfg(target_os = "linux")]
-fn has_closed(connection: &Connection) -> bool {
-    use rustix::event::{PollFd, PollFlags, Timespec, poll};
-    poll(&mut [PollFd::new(connection, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn has_closed(connection: &Connection) -> bool {
-    let peeked = rustix::net::recv(connection, &mut [0_u8; 1], rustix::net::RecvFlags::PEEK);
-    matches!(peeked, Ok((0, _)) | Err(rustix::io::Errno::CONNRESET))
 }
 
 /// A connection that hyper reads and writes, and that a [`Caller`] can inspect.

@@ -10,3 +10,5 @@
 pub mod files;
 pub mod http;
 pub mod output;
+#[doc(hidden)]
+pub mod platform;

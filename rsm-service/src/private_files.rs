@@ -8,8 +8,9 @@ use rustix::fs::Mode;
 
 /// Makes all files that this process creates from now on private to its user, whatever the umask
 /// was. Returns the old umask.
+#[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
 pub fn make_new_files_private() -> u32 {
-    rustix::process::umask(Mode::RWXG | Mode::RWXO).as_raw_mode()
+    rustix::process::umask(Mode::RWXG | Mode::RWXO).as_raw_mode().into()
 }
 
 /// Warns about an existing data directory that all users may read. Its permissions stay as they

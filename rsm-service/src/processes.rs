@@ -249,7 +249,7 @@ impl Program {
     pub fn stay_with_parent(&self) -> bool {
         let parent = std::env::var(self.variable(PARENT)).ok().and_then(|parent| parent.parse::<i32>().ok());
         let Some(parent) = parent else { return true };
-        if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::TERM)) {
+        if let Err(error) = daemon::platform::signal_at_end_of_parent(Signal::TERM) {
             self.warn(&format!("this process may outlive its parent: {error}"));
         }
         rustix::process::getppid().map(Pid::as_raw_nonzero).is_some_and(|now| now.get() == parent)

@@ -34,6 +34,9 @@
 //! - A listener waits [`HELLO_TIMEOUT`] for the TLS handshake, so round trips must be shorter.
 #![forbid(unsafe_code)]
 
+#[cfg(not(unix))]
+compile_error!("Plumeria needs Linux or macOS. On Windows, use WSL, the Go or Java library, or the HTTP API.");
+
 mod codec;
 mod compat;
 mod connection;

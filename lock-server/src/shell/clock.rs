@@ -1,16 +1,29 @@
-//! The clock that measures service time.
+//! The clock that measures service time. It is the server's only code that depends on the operating system.
 //!
-//! Time daemons do not adjust CLOCK_MONOTONIC_RAW, so service time never runs faster than the
-//! hardware's clock.
+//! Time daemons do not adjust this clock, so service time never runs faster than the hardware's clock. It stands still
+//! while the machine sleeps. That only delays the end of a lease, because the clocks of the clients count sleep.
 
-use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
 
 use crate::core::primary::RawTime;
 
 impl RawTime {
     pub(crate) fn now() -> Self {
-        let time = clock_gettime(ClockId::MonotonicRaw);
-        let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-        RawTime::from_ns(seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0)))
+        RawTime::from_ns(u64::try_from(raw_time().as_nanos()).unwrap_or(u64::MAX))
     }
+}
+
+#[cfg(all(target_os = "linux", not(plumeria_portable)))]
+fn raw_time() -> Duration {
+    use rustix::time::{ClockId, clock_gettime};
+    clock_gettime(ClockId::MonotonicRaw).try_into().unwrap_or_default()
+}
+
+/// On macOS, the standard library reads CLOCK_UPTIME_RAW.
+#[cfg(any(plumeria_portable, not(target_os = "linux")))]
+fn raw_time() -> Duration {
+    use std::sync::LazyLock;
+    use std::time::Instant;
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
 }

@@ -19,6 +19,7 @@ mod linux;
 mod portable;
 pub(crate) mod processes;
 
+pub(crate) use daemon::platform::signal_at_end_of_parent;
 #[cfg(all(target_os = "linux", not(plumeria_portable)))]
 pub(crate) use linux::*;
 #[cfg(any(plumeria_portable, not(target_os = "linux")))]

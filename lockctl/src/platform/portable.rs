@@ -30,12 +30,6 @@ pub(crate) fn this_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "lockctl".into())
 }
 
-/// Does nothing, because the system has no such signal. The watchdog ends a command whose `lockctl`
-/// was killed.
-pub(crate) fn signal_at_end_of_parent(_: Signal) -> io::Result<()> {
-    Ok(())
-}
-
 /// Fails unless `ps` shows the running processes.
 pub(crate) fn check_visible() -> Result<(), Failure> {
     group_runs(getpgrp()).map(drop).map_err(|error| Failure::system(format!("{PS}: {error}")))
@@ -105,9 +99,10 @@ pub(crate) fn caller() -> Option<Pid> {
     None
 }
 
-/// Always `None`. Servers run only on Linux, so no process here is one.
-pub(crate) fn program_name(_: Pid) -> Option<String> {
-    None
+/// The file name of a process's program. `ps` prints a path on macOS.
+pub(crate) fn program_name(pid: Pid) -> Option<String> {
+    let output = Command::new(PS).args(["-o", "comm=", "-p", &pid.to_string()]).output().ok()?;
+    Some(Path::new(str::from_utf8(&output.stdout).ok()?.trim()).file_name()?.to_str()?.to_owned())
 }
 
 /// Processes of which nothing is known.

@@ -10,8 +10,6 @@ use crate::{MemberSettings, Program, ServeFlags};
 
 /// Linux hosts have a tmpfs here.
 const SHARED_MEMORY: &str = "/dev/shm";
-/// Types of file systems that lose their data in a power failure: tmpfs and ramfs.
-const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 impl ServeFlags {
     /// Returns the settings of the member and the program's own ones, or one line that says what is
@@ -108,8 +106,7 @@ fn default_memory_dir(name: &str, id: u64, data_dir: &Path) -> PathBuf {
 /// Returns whether the directory is on a file system in memory, or would be if it were created.
 pub fn is_in_memory(dir: &Path) -> bool {
     let existing = dir.ancestors().find(|dir| dir.exists()).filter(|dir| !dir.as_os_str().is_empty());
-    rustix::fs::statfs(existing.unwrap_or(Path::new(".")))
-        .is_ok_and(|system| MEMORY_FILE_SYSTEMS.contains(&(system.f_type as u64)))
+    daemon::platform::is_in_memory(existing.unwrap_or(Path::new(".")))
 }
 
 #[cfg(test)]

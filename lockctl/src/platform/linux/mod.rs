@@ -5,10 +5,7 @@ mod command_processes;
 mod signals;
 mod sockets;
 
-use std::io;
 use std::path::PathBuf;
-
-use rustix::process::{Signal, set_parent_process_death_signal};
 
 pub(crate) use self::callers::{RunningProcesses, WatchedProcess, caller, program_name};
 pub(crate) use self::command_processes::{check_visible, is_running, reap_orphans, signal_others};
@@ -21,9 +18,4 @@ pub(crate) const OPEN_FILES: &str = "/proc/self/fd";
 /// This program, even if its file was replaced.
 pub(crate) fn this_program() -> PathBuf {
     "/proc/self/exe".into()
-}
-
-/// Makes the kernel send a signal to this process when the thread that started it ends.
-pub(crate) fn signal_at_end_of_parent(signal: Signal) -> io::Result<()> {
-    Ok(set_parent_process_death_signal(Some(signal))?)
 }
