@@ -62,7 +62,8 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct DevFlags {
-    /// Number of members.
+    /// Number of members. With --insecure-listen-anywhere, the default is 1.
+    #[arg(default_value_if("insecure_listen_anywhere", "true", "1"))]
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) replicas: u16,
     /// Port of the first member. The others use the following ports. 0 selects any free ports.
@@ -83,6 +84,13 @@ pub(crate) struct DevFlags {
     /// has seen earlier tokens refuses them [default: clock].
     #[arg(long, value_name = "clock|counter")]
     pub(crate) tokens: Option<Tokens>,
+    /// For containers: accept connections from other hosts, without encryption and without
+    /// authentication. The cluster then has one port, --base-port, which leads to the primary.
+    #[arg(long)]
+    pub(crate) insecure_listen_anywhere: bool,
+    /// Access token of the web page and the HTTP API, at least 16 characters [default: a random one].
+    #[arg(long, env = "LOCK_SERVER_WEB_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    pub(crate) web_token: Option<String>,
     /// Restart a member when it dies.
     #[arg(long)]
     pub(crate) restart: bool,

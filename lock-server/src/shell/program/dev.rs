@@ -1,11 +1,17 @@
 //! `lock-server dev`: a cluster of real processes on this host.
 //!
 //! The members are the same program as in production, each with its own process and directory.
+//!
+//! Members report their addresses to clients, and no such address may lead a client to another cluster. Outside a
+//! container, a TCP address of the container could do that, because ports can be mapped to other numbers. So with
+//! `--insecure-listen-anywhere`, the members have Unix sockets, and this process forwards one port to the primary.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use lock_protocol::{LockServiceClient, MemberStatus};
 use rsm_service::{DataDir, Processes, StopSignals, endpoints, free_ports, is_in_memory, own_folder, shell};
 use tokio::sync::mpsc;
@@ -14,6 +20,7 @@ use wire::{Endpoint, Hello, Role};
 
 use crate::shell::options::flags::DevFlags;
 use crate::shell::program::PROGRAM;
+use crate::shell::program::open_port::OpenPort;
 use crate::shell::program::web_page::WebPage;
 
 /// Longest wait until a member serves.
@@ -25,7 +32,10 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Cluster {
     dir: PathBuf,
+    /// Addresses of the members.
     endpoints: Vec<Endpoint>,
+    /// Number of the port that other hosts can reach.
+    open_port: Option<u16>,
     /// Addresses for metrics and health. Empty if there are none.
     metrics: Vec<Endpoint>,
     processes: Processes,
@@ -49,27 +59,41 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
         );
     }
     // The listeners exist until all ports are found, so that all ports differ.
-    let ports = free_ports("--base-port", flags.base_port, flags.replicas)?;
+    let (open_port, ports) = if flags.insecure_listen_anywhere {
+        let problem = |error| format!("port {}: {error}; choose another --base-port", flags.base_port);
+        (Some(OpenPort::bind(flags.base_port).await.map_err(problem)?), Vec::new())
+    } else {
+        (None, free_ports("--base-port", flags.base_port, flags.replicas)?)
+    };
     let metrics = flags.metrics_base_port.map(|first| free_ports("--metrics-base-port", first, flags.replicas));
     let metrics = metrics.transpose()?.unwrap_or_default();
     let addresses = (endpoints(&ports)?, endpoints(&metrics)?);
     drop((ports, metrics));
-    let (endpoints, metrics) = addresses;
+    let (mut endpoints, metrics) = addresses;
     let dir = DataDir::new(&PROGRAM, "--data-dir", flags.data_dir.as_deref())?;
+    if open_port.is_some() {
+        endpoints.extend((1..=flags.replicas).map(|id| Endpoint::Unix(dir.path().join(format!("{id}.sock")))));
+    }
     let mut cluster = Cluster {
         dir: dir.path().to_owned(),
         endpoints,
+        open_port: open_port.as_ref().map(|port| port.number),
         metrics,
         processes: Processes::new(&dir)?,
         volatile: is_in_memory(dir.path()),
     };
-    let result = cluster.run(flags, &mut signals).await;
+    let result = cluster.run(flags, open_port, &mut signals).await;
     cluster.processes.stop().await;
     result
 }
 
 impl Cluster {
-    async fn run(&mut self, flags: &DevFlags, signals: &mut StopSignals) -> Result<ExitCode, String> {
+    async fn run(
+        &mut self,
+        flags: &DevFlags,
+        open_port: Option<OpenPort>,
+        signals: &mut StopSignals,
+    ) -> Result<ExitCode, String> {
         for id in 1..=self.endpoints.len() {
             let mut arguments = self.arguments(id);
             arguments.extend(flags.tokens.map(|tokens| format!("--tokens={tokens}")));
@@ -79,6 +103,10 @@ impl Cluster {
             statuses = self.wait_until_all_serve() => statuses?,
             status = signals.next() => return Ok(status),
         };
+        if let Some(open_port) = open_port {
+            let members = self.endpoints.clone();
+            open_port.forward(move || socket_of_primary(members.clone()));
+        }
         if flags.control {
             return tokio::select! {
                 ended = self.obey(flags.restart) => ended.map(|()| ExitCode::SUCCESS),
@@ -92,7 +120,7 @@ impl Cluster {
         });
         let mut page = None;
         if exec.is_none() {
-            let started = WebPage::start(&self.lock_endpoints(), &self.dir, flags.base_port == 0).await;
+            let started = WebPage::start(&self.lock_endpoints(), &self.dir, flags).await;
             PROGRAM.print(&self.instructions(&statuses, started.as_ref()));
             page = started.ok();
         }
@@ -150,7 +178,9 @@ impl Cluster {
         if self.volatile {
             arguments.push("--allow-volatile".into());
         }
-        arguments.extend(self.metrics.get(id - 1).map(|at| format!("--metrics-listen={at}")));
+        let host = if self.open_port.is_some() { "0.0.0.0" } else { "127.0.0.1" };
+        arguments
+            .extend(self.metrics.get(id - 1).map(|at| format!("--metrics-listen={at}").replace("127.0.0.1", host)));
         arguments
     }
 
@@ -179,6 +209,9 @@ impl Cluster {
     }
 
     fn lock_endpoints(&self) -> String {
+        if let Some(port) = self.open_port {
+            return format!("127.0.0.1:{port}");
+        }
         self.endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
     }
 
@@ -187,6 +220,9 @@ impl Cluster {
     fn instructions(&self, statuses: &[MemberStatus], page: Result<&WebPage, &String>) -> String {
         let count = statuses.len();
         let mut text = format!("# {count} members serve; data and logs are in {}\n", self.dir.display());
+        if let Some(port) = self.open_port {
+            text += &format!("# other hosts can connect to port {port}, without encryption and authentication\n");
+        }
         if let Some(folder) = own_folder() {
             if !folder.join("lockctl").exists() {
                 text += "# build lockctl first: cargo build --release --bin lockctl\n";
@@ -207,11 +243,26 @@ impl Cluster {
             text += &format!("# metrics of member {id}: http://{at}/metrics\n");
         }
         text += &match page {
-            Ok(page) => format!("# web page and HTTP API: {}\n# its token: {}\n", page.url, page.token.display()),
+            Ok(page) => format!("# web page and HTTP API: {}\n# its token: {}\n", page.url, page.token),
             Err(problem) => format!("# no web page: {problem}\n"),
         };
         text + "# Ctrl-C stops them all\n"
     }
+}
+
+/// Without a primary, returns the socket of any member that answers, so that the client learns the reason.
+async fn socket_of_primary(members: Vec<Endpoint>) -> Option<PathBuf> {
+    let ask = |member| async move { (status_of(&member).await, member) };
+    let mut answers: FuturesUnordered<_> = members.into_iter().map(ask).collect();
+    let mut chosen = None;
+    while let Some(answer) = answers.next().await {
+        let (Some(status), Endpoint::Unix(socket)) = answer else { continue };
+        chosen = Some(socket);
+        if status.serving && status.role == lock_protocol::Role::Primary {
+            break;
+        }
+    }
+    chosen
 }
 
 async fn status_of(endpoint: &Endpoint) -> Option<MemberStatus> {

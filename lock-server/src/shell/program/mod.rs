@@ -3,6 +3,7 @@
 pub(crate) mod command_line;
 pub(crate) mod dev;
 pub(crate) mod help_files;
+pub(crate) mod open_port;
 pub(crate) mod restore;
 pub(crate) mod web_page;
 
