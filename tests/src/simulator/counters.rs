@@ -56,6 +56,7 @@ const MUST_BE_REACHED: &[&str] = &[
     "healed runs",
     "incarnations lost",
     "jobs skipped",
+    "jobs started after a change of the schedule",
     "jobs started once",
     "joins",
     "learners promoted",

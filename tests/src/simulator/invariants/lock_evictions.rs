@@ -1,5 +1,7 @@
-//! An evicted session keeps what it has until its lease ends, and gets nothing new. A withdrawal ends a
-//! wait, but never a grant.
+//! Checks the sessions that an operator has ended, and the acquires that the access rules have withdrawn:
+//!
+//! - An evicted session keeps its locks, permits and recoveries until its lease ends, and gets no new ones.
+//! - A withdrawal removes an acquire from its queues. If the acquire was granted before, the grant stays.
 
 use lock_protocol::{Evicted, Outcome, Published, Request, SessionId};
 use lock_server::machine::{Op, Reply};
@@ -10,7 +12,8 @@ use super::{Check, Invariants, Violation, ensure};
 const KEEPS: &str = "an evicted session keeps what it has until its lease ends";
 
 impl Invariants {
-    /// No simulated session has so many waits that its eviction needs a second op.
+    /// Checks the answer to an `Evict`. One op ends a limited number of waits. Simulated sessions stay below
+    /// that limit, so this check expects all their waits to end.
     pub(super) fn evicted(&mut self, seen: &Seen<'_>, session: SessionId, now: bool, answer: Evicted) -> Check {
         let truth = &mut self.locks;
         let detail = || format!("op {}: session {session}, now {now}: {answer:?}", seen.op);
@@ -29,7 +32,8 @@ impl Invariants {
                 let holds = truth.held_grants.held.values().any(|holders| holders.contains_key(&session));
                 let mut turns =
                     truth.retained.dead.values().filter(|dead| !dead.locks.is_empty()).filter_map(|dead| dead.turn);
-                // An evicted session can lose its turn without a successor, which no effect reports.
+                // A session that was evicted earlier may have lost its recovery. No effect reports that until
+                // another session gets the recovery, so `turns` can be outdated for it.
                 let recovers = turns.any(|(to, _)| to == session) && !truth.evicted.contains(&session);
                 ensure(!(holds || recovers || truth.permits.has_holder(session)), KEEPS, detail)?;
             }
@@ -43,7 +47,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// The service tells the client of an evicted session that it is gone, and ignores its close.
+    /// Checks that requests and renewals of an evicted session fail, and that only a tick or an operator ends it.
     pub(super) fn evicted_are_not_served(&self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
         let (evicted, detail) = (&self.locks.evicted, || format!("op {}: {op:?} is answered {reply:?}", seen.op));
         let is_served = match (op, reply) {
@@ -61,7 +65,7 @@ impl Invariants {
         ensure(may_end || evicted.iter().all(|session| seen.machine.lives(*session)), KEEPS, detail)
     }
 
-    /// The service has chosen this session for a lock, a permit or a recovery.
+    /// Checks that the session that gets a lock, a permit or a recovery is not evicted.
     pub(super) fn chosen_is_not_evicted(&self, session: SessionId, what: &str) -> Check {
         let detail = || format!("session {session} gets {what}");
         ensure(!self.locks.evicted.contains(&session), "an evicted session is never chosen", detail)

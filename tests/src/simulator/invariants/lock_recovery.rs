@@ -28,8 +28,8 @@ impl Invariants {
         announced: &DeadSession,
     ) -> Check {
         let DeadSession { session, token, group, .. } = announced;
-        // A cluster without clock tokens chooses as version 0.1.3 does.
-        if self.locks.token_offset.is_some() {
+        // A cluster below level 7 chooses as version 0.1.3 does.
+        if self.locks.has_level_7 {
             self.chosen_is_not_evicted(to, "a recovery")?;
         }
         let options = self.locks.retained.options.get(&to);

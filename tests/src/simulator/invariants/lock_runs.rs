@@ -1,7 +1,9 @@
-//! A period that is done has no further start, unless an operator deletes its mark. A run goes on while its
-//! grant does, and can report one outcome in that time.
+//! Checks the marks and outcomes of jobs:
 //!
-//! No simulation lasts so long that a mark expires.
+//! - A job starts at most once in a marked period, unless an operator deletes the mark or the schedule changes.
+//! - A run counts as running while its session holds the job's lock. It can report one outcome in that time.
+//!
+//! A simulation lasts only seconds, so these checks leave out expired marks and periods that ended long ago.
 
 use lock_protocol::{BeginRun, EndRun, FencingToken, LockName, Marked, Mode, RunOutcome, SetMark};
 
@@ -18,6 +20,19 @@ pub(super) struct LatestRun {
     reported: Option<RunOutcome>,
     /// The latest attempt whose period counts as done.
     done: Option<SetMark>,
+}
+
+impl LatestRun {
+    /// Whether `run` has another timetable, and its period begins after the marked run and its period did.
+    fn yields_to(&self, run: &BeginRun, done: &SetMark) -> bool {
+        let is_regular = |run: &BeginRun| {
+            let period = run.mark.period;
+            run.schedule.is_some() || u128::from(period.from_ms()).is_multiple_of(period.length().as_millis())
+        };
+        let ends_first = run.mark.period.until_ms() < done.period.until_ms();
+        run.mark.period.from_ms() > done.started_ms.max(done.period.from_ms())
+            && (run.schedule.is_some() || (is_regular(run) && is_regular(&self.begun) && ends_first))
+    }
 }
 
 impl LockTruth {
@@ -38,7 +53,8 @@ impl LockTruth {
 }
 
 impl Invariants {
-    pub(super) fn run_begun(&mut self, run: &BeginRun, owner: &str, marked: &Marked) -> Check {
+    /// Checks the answer to an attempt. `is_timed` is true for `BeginRunAt`, which allows a change of the schedule.
+    pub(super) fn run_begun(&mut self, run: &BeginRun, owner: &str, is_timed: bool, marked: &Marked) -> Check {
         let (attempt, latest) = (&run.mark, self.locks.runs.get(&run.mark.name));
         let detail = || format!("{run:?} is answered {marked:?}, after {latest:?}");
         let own = latest.map(|latest| &latest.begun.mark).filter(|mark| mark.session == attempt.session);
@@ -48,7 +64,9 @@ impl Invariants {
         let is_right = if *marked == Marked::NotHeld { !has_lock || is_overtaken } else { has_lock };
         ensure(is_right, "exactly the exclusive holder can set a mark", detail)?;
         let done = latest.and_then(|latest| latest.done.clone());
-        let is_done = done.as_ref().is_some_and(|done| attempt.period.from_ms() < done.period.until_ms());
+        let overlaps = done.as_ref().is_some_and(|done| attempt.period.from_ms() < done.period.until_ms());
+        let yields = is_timed && latest.zip(done.as_ref()).is_some_and(|(latest, done)| latest.yields_to(run, done));
+        let is_done = overlaps && !yields;
         if let Marked::Taken(_) = marked {
             return ensure(is_done && !is_repeated, "only a period that is done is skipped", detail);
         }
@@ -63,6 +81,7 @@ impl Invariants {
                 LatestRun { owner: first.unwrap_or(owner).to_owned(), begun: run.clone(), reported: None, done };
             self.locks.runs.insert(attempt.name.clone(), latest);
             self.counters.hit("jobs started once");
+            self.counters.add("jobs started after a change of the schedule", u64::from(overlaps));
         }
         Ok(())
     }
@@ -98,7 +117,8 @@ impl Invariants {
         ensure(meant == count, DELETES, || format!("'{prefix}' after {after:?}: {count} instead of {meant}"))
     }
 
-    /// Call this after all changes of an op are noted.
+    /// Compares each job of the machine with the expected one. An outcome depends on the job's lock, so call
+    /// this after the op's grants and releases are recorded.
     pub(super) fn jobs_show_their_runs(&self, seen: &Seen<'_>) -> Check {
         self.locks.runs.iter().try_for_each(|(name, run)| {
             let (job, attempt) = (seen.machine.job(name), &run.begun.mark);

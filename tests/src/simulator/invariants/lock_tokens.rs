@@ -14,7 +14,7 @@ const FLOOR_END: u64 = 1 << 52;
 impl Invariants {
     /// Checks and returns the number that the machine has given to the op at this position of the log.
     pub(super) fn number_of(&mut self, position: u64, command: &[u8], machine: &Machine) -> Result<u64, Violation> {
-        let mut number = position + self.locks.token_offset.unwrap_or(0);
+        let mut number = position + self.locks.token_offset;
         let added = AddedOp::decode(command).ok();
         if let Some(AddedOp::RaiseTokens { floor }) = added {
             self.counters.hit(match floor {
@@ -25,7 +25,7 @@ impl Invariants {
                     "raises of the tokens"
                 }
             });
-            self.locks.token_offset = Some(number - position);
+            self.locks.token_offset = number - position;
         }
         let detail = || format!("op {position} ({added:?}) has the number {}, not {number}", machine.applied());
         ensure(machine.applied() == number, "tokens rise to each floor below 2^52, and never fall", detail)?;

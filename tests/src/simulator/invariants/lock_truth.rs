@@ -80,8 +80,10 @@ pub(crate) struct LockTruth {
     /// Waiting lock sets.
     pub(super) sets: BTreeMap<(SessionId, RequestNumber), LockSet>,
     pub(super) last_token: BTreeMap<LockName, FencingToken>,
-    /// Sum of all raises. `None` before the first one.
-    pub(super) token_offset: Option<u64>,
+    /// Sum of all raises.
+    pub(super) token_offset: u64,
+    /// Whether the log has had an [`AddedOp`].
+    pub(crate) has_level_7: bool,
     /// Token granted for each request.
     pub(super) granted: BTreeMap<(SessionId, RequestNumber), FencingToken>,
     pub(super) cancelled: BTreeSet<(SessionId, RequestNumber)>,
@@ -126,15 +128,22 @@ impl LockTruth {
 impl Invariants {
     /// An op was committed.
     pub(crate) fn seen(&mut self, seen: &Seen<'_>) -> Check {
-        if let Ok(op) = AddedOp::decode(seen.command) {
-            self.counters.hit(name_of(&op));
-            let detail = || format!("{op:?}: {:?}", seen.effects);
-            return ensure(seen.effects.is_empty(), "a raise changes no lock", detail);
+        let (mut op, mut is_timed) = (Op::decode(seen.command), false);
+        if let Ok(added) = AddedOp::decode(seen.command) {
+            self.counters.hit(name_of(&added));
+            self.locks.has_level_7 = true;
+            let AddedOp::BeginRunAt { run, owner, quota, .. } = added else {
+                let detail = || format!("{added:?}: {:?}", seen.effects);
+                return ensure(seen.effects.is_empty(), "a raise or a new level changes no lock", detail);
+            };
+            (op, is_timed) = (Ok(Op::BeginRun { run, owner, quota }), true);
         }
-        let (Ok(op), Ok(reply)) = (Op::decode(seen.command), Reply::decode(seen.reply)) else {
+        let (Ok(op), Ok(reply)) = (op, Reply::decode(seen.reply)) else {
             return Err(Violation::new("ops and replies decode", format!("op {}: {:?}", seen.op, seen.command)));
         };
-        self.counters.executed(&op);
+        if !is_timed {
+            self.counters.executed(&op);
+        }
         self.quotas_hold(seen, &op, &reply)?;
         let op = without_quota(op);
         self.evicted_are_not_served(seen, &op, &reply)?;
@@ -156,8 +165,10 @@ impl Invariants {
                 self.permit_requested(seen, *session, request, outcome)?;
             }
             (Op::ForcePermit(force), Reply::Forced(ended)) => self.permit_forced(seen, force, ended)?,
-            (Op::SetMark(set), Reply::Marked(marked)) => self.run_begun(&set.clone().into(), "", marked)?,
-            (Op::BeginRun { run, owner, .. }, Reply::Begun(begun)) => self.run_begun(run, owner, &begun.marked)?,
+            (Op::SetMark(set), Reply::Marked(marked)) => self.run_begun(&set.clone().into(), "", false, marked)?,
+            (Op::BeginRun { run, owner, .. }, Reply::Begun(begun)) => {
+                self.run_begun(run, owner, is_timed, &begun.marked)?
+            }
             (Op::EndRun(end), Reply::Recorded(is_recorded)) => self.run_ended(end, *is_recorded)?,
             (Op::DeleteMark { name, token }, Reply::DeletedMark(mark)) => {
                 self.mark_deleted(name, *token, mark.is_some())?

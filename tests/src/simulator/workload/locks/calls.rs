@@ -163,6 +163,10 @@ impl World {
             Asking::Submission(submission) => self.on_submission(Submitter::Call(call), member, submission),
             Asking::Watch(question) => self.on_watch_question(member, call, question),
             Asking::Added(op) => self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other)),
+            Asking::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {
+                let op = AddedOp::BeginRunAt { run, owner, quota, time_ms: self.now / 1_000 };
+                self.submit_command(member, op.encode(), false, Asked::Call(call, Kind::Run));
+            }
             Asking::Op(op) => match answers::command(&self.under_rules(op.clone())) {
                 Ok(command) => self.submit_command(member, command, false, Asked::Call(call, Kind::of(&op))),
                 Err(refusal) => self.answer_call(call, Err(refusal)),

@@ -194,9 +194,14 @@ impl World {
         let is_wanted = marks > 0 && self.unsafe_now && self.feature_dice.chance(marks);
         let Some(session) = self.locks.clients[client].session().filter(|_| is_wanted) else { return };
         let started_ms = self.now / 1_000 + self.feature_dice.below(2 * PERIOD_MS);
-        let from_ms = started_ms - started_ms % PERIOD_MS;
-        let period = Period::new(from_ms, from_ms + PERIOD_MS).expect("a short period");
         let (name, number) = (name.clone(), self.feature_dice.number());
+        // Some hosts have a longer period, with or without an offset.
+        let (length_ms, offset_ms) = match number % 8 {
+            0 | 1 if self.plan.locks.teams.is_some() => (4 * PERIOD_MS, number % 2 * PERIOD_MS),
+            _ => (PERIOD_MS, 0),
+        };
+        let from_ms = started_ms - started_ms % length_ms + offset_ms;
+        let period = Period::new(from_ms, from_ms + length_ms).expect("a short period");
         let mark = SetMark { session, name, token, number, period, started_ms, only_check: false };
         let op = match self.plan.locks.teams {
             Some(_) => Op::BeginRun {

@@ -120,6 +120,9 @@ impl World {
         let dice = &mut self.feature_dice;
         let name = dice.pick(&self.locks.names).clone();
         let op = match dice.below(8) {
+            0..3 if !self.invariants.locks.has_level_7 && dice.chance(plan.raises) => {
+                return self.call(Caller::Operator, Asking::Added(AddedOp::EnableLevel7));
+            }
             _ if dice.chance(plan.raises) => return self.raise_tokens(),
             _ if dice.chance(plan.evicts) => Op::Evict { session, now: dice.chance(plan.evicts_now) },
             0..4 if self.locks.rules.version == 0 => Op::EnablePermits,
