@@ -257,7 +257,7 @@ func within(t testing.TB, timeout time.Duration) context.Context {
 
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for began := time.Now(); !holds(); time.Sleep(2 * time.Millisecond) {
+	for began := time.Now(); !holds(); time.Sleep(shorter(2*time.Millisecond+time.Since(began)/4, 50*time.Millisecond)) {
 		if time.Since(began) > deadline {
 			t.Fatal("timeout while waiting for ", what)
 		}

@@ -111,7 +111,8 @@ func (l *lock) isUnderLostBlock() bool {
 func (l *lock) warnIfUnderLostBlock() {
 	if !l.grant.hasWarned && l.isUnderLostBlock() {
 		l.grant.hasWarned = true
-		l.session.client.warn("plumeria: %q goes back under a lost block, because this client acquires it again", l.name)
+		l.session.client.warn("plumeria: %q: a new acquire makes the lock go back, although a block that has lost it still runs",
+			l.name)
 	}
 }
 

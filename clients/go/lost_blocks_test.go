@@ -97,9 +97,9 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 	}), ErrLost, "")
 	use(t, other, name+"/kept")
 	for _, passed := range []string{"/bare", "/nested"} {
-		one.lines.await(t, passed+`" goes back under a lost block`)
+		one.lines.await(t, passed+`": a new acquire`)
 	}
-	equal(t, one.lines.count("goes back"), 2)
+	equal(t, one.lines.count("makes the lock go back"), 2)
 }
 
 func TestC11OnlyABlockThatBeganAfterTheLossPassesAfterALease(t *testing.T) {

@@ -77,11 +77,14 @@ public sealed class Hold permits Guard, Permit {
     }
 
     void releaseOrThrow() {
-        Loss before = state.release(true);
-        // Otherwise a guard in a try statement could count as dropped.
-        Reference.reachabilityFence(this);
-        if (before != null) {
-            throw new LockLostException(name(), before, "");
+        try {
+            Loss before = state.release(true);
+            if (before != null) {
+                throw new LockLostException(name(), before, "");
+            }
+        } finally {
+            // Otherwise a guard in a try statement could count as dropped.
+            Reference.reachabilityFence(this);
         }
     }
 }

@@ -325,7 +325,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (isUnderLostBlock() && held.failures == 0) {
             clerk.log(
                     Level.WARNING,
-                    "'" + name + "' goes back under a lost block, because this client acquires it again",
+                    "'" + name
+                            + "': a new acquire makes the lock go back, although a block that has lost it still runs",
                     null);
         }
         held.isSpent = true;

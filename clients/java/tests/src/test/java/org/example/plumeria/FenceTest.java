@@ -100,7 +100,8 @@ class FenceTest {
             execute(db, "CREATE TABLE counter AS SELECT 0 AS n");
             assertThrows(
                     FenceException.class, () -> Fence.run(pool, guard, tx -> Fence.run(pool, guard, FenceTest::read)));
-            Hold zero = new Hold(new HoldState(guard.state.clerk, guard.name(), 0, guard.state.locks, guard.state.grants, null));
+            Hold zero = new Hold(
+                    new HoldState(guard.state.clerk, guard.name(), 0, guard.state.locks, guard.state.grants, null));
             assertThrows(LockLostException.class, () -> Fence.run(db, zero, FenceTest::read));
             assertThrows(
                     StackOverflowError.class,

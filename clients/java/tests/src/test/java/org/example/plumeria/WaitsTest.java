@@ -1,11 +1,11 @@
 package org.example.plumeria;
 
-import static org.example.plumeria.Support.inThread;
 import static java.util.concurrent.CompletableFuture.completedFuture;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
 import static org.example.plumeria.Support.lockctl;
 import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
@@ -31,6 +31,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.example.plumeria.junit.PlumeriaCluster;
+import org.example.plumeria.wire.Call;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
@@ -115,6 +116,22 @@ class WaitsTest {
                 run("sh", "-c", "kill -CONT " + pid);
                 waiter.cancel(false);
             }
+        }
+    }
+
+    @Test
+    void aFullSocketDoesNotBlockTheTimer() throws Exception {
+        Plumeria client = cluster.builder().lease(Duration.ofSeconds(5)).connect();
+        Clerk clerk = client.clerk;
+        Call<?> huge = Call.readLocks("x".repeat(16 << 20), null, 1, false);
+        run("sh", "-c", "kill -STOP " + primaryPid());
+        try {
+            clerk.step(() -> clerk.queries.start("", huge, false));
+            waitUntil(() -> clerk.link == null);
+        } finally {
+            cluster.stopMember(1);
+            clerk.step(clerk::stop);
+            cluster.startMember(1);
         }
     }
 

@@ -88,7 +88,7 @@ class WarningsTest {
                     blocks.add(block.apply(Mode.EXCLUSIVE));
                     blocks.add(block.apply(Mode.SHARED));
                     client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
-                    blocks.add(get(inThread(() -> block.apply(Mode.SHARED))));
+                    get(inThread(() -> blocks.add(block.apply(Mode.SHARED))));
                     waitUntil(() -> count("behind", "still runs") == blocks.size());
                 }));
         for (Future<Integer> waiting : blocks) {
@@ -118,7 +118,7 @@ class WarningsTest {
                     client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
                     get(inThread(() -> client.acquire("passed", DEADLINE))).close();
                 }));
-        awaitLine("passed", "goes back under a lost block");
+        awaitLine("passed", "makes the lock go back");
     }
 
     @Test

@@ -39,6 +39,8 @@ import org.junit.jupiter.api.Test;
 
 /** The frames that the Rust code has written. */
 class VectorsTest {
+    private static final int ROUNDS = "1".equals(System.getenv("PLUMERIA_LONG_TESTS")) ? 100_000 : 10_000;
+
     private static final long TOKEN = (1L << 53) - 1;
     private static final BigInteger NONCE = new BigInteger("338770000845734292516042252062085074415");
     private static final Call.Write WRITE = new Call.Write(7, "a", TOKEN, 3);
@@ -209,7 +211,7 @@ class VectorsTest {
                 .filter(name -> !name.startsWith("call/"))
                 .toList();
         int refused = 0;
-        for (int round = 0; round < 100_000; round++) {
+        for (int round = 0; round < ROUNDS; round++) {
             String name = names.get(random.nextInt(names.size()));
             byte[] body = body(vectors.get(name));
             for (int changes = 1 + random.nextInt(4); changes > 0; changes--) {
@@ -223,7 +225,7 @@ class VectorsTest {
                 refused++;
             }
         }
-        assertTrue(refused > 10_000 && refused < 100_000, refused + " frames were refused");
+        assertTrue(refused > ROUNDS / 10 && refused < ROUNDS, refused + " frames were refused");
     }
 
     @Test
@@ -274,7 +276,7 @@ class VectorsTest {
         Random random = new Random(1);
         List<String> parts = List.of("a", "1", "7101", "99999", ":", "::1", "[", "]", "unix:", "/", " ", ".", "é");
         int accepted = 0;
-        for (int round = 0; round < 50_000; round++) {
+        for (int round = 0; round < ROUNDS / 2; round++) {
             StringBuilder text = new StringBuilder();
             random.ints(random.nextInt(6), 0, parts.size()).forEach(part -> text.append(parts.get(part)));
             Endpoint endpoint;
