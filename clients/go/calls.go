@@ -64,6 +64,9 @@ func callWith[T any](ctx context.Context, s *session, isFetch bool, build func(i
 			return answer, nil
 		} else if errors.As(err, &refusal) && finalError(refusal) != nil {
 			return nothing, finalError(refusal)
+		} else if refusal != nil && refusal.IsLimit() && !isFetch {
+			// A fetch is repeated, because an earlier connection of its watch may still have the place.
+			return nothing, &Error{Kind: ErrLimit, Reason: refusal.Text}
 		}
 		sleep(ctx, callPause)
 	}

@@ -22,7 +22,7 @@ var (
 	// ErrDenied means that a certificate was refused, or that the access rules forbid the call.
 	ErrDenied = errors.New("denied")
 	// ErrLimit means that a quota or a limit of the cluster is reached. For a session or a watch, the error
-	// also matches ErrDenied, ErrInvalid or ErrUnavailable, so test for ErrLimit first.
+	// can also match ErrDenied, ErrInvalid or ErrUnavailable, so test for ErrLimit first.
 	ErrLimit = errors.New("limit reached")
 	// ErrInvalid means that an argument, a variable or a TLS file is wrong, or that the cluster
 	// refused a request as invalid.

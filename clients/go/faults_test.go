@@ -291,6 +291,19 @@ func TestAFullClusterRefusesASessionWithALimit(t *testing.T) {
 	}
 }
 
+func TestAWatchThatFindsNoRoomReportsTheLimit(t *testing.T) {
+	const readLocksCall, limit = 15, "the primary is limited to 9 watches of 3 prefixes"
+	n := network{filter: func(method byte, answer []byte) []byte {
+		if method == readLocksCall {
+			// Err(Busy(limit))
+			return append([]byte{1, 2, byte(len(limit))}, limit...)
+		}
+		return answer
+	}}
+	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	expect(t, errorOf(client.Watch(t.Name()).Next(limited(t))), ErrLimit, limit)
+}
+
 // resettingSocket ends the connection in place of the next write, if resets is set.
 type resettingSocket struct {
 	net.Conn

@@ -56,11 +56,11 @@ type Refusal struct {
 	Text string
 }
 
-// IsLimit reports whether a quota, the limit on connections or the limit on sessions is the cause.
+// IsLimit reports whether a quota or a limit on connections, sessions or watches is the cause.
 func (r *Refusal) IsLimit() bool {
 	begins := func(text string) bool { return strings.HasPrefix(r.Text, text) }
 	return r.Kind == RefusedInvalid && (begins("the quota ") || begins("the primary has reached its limit ")) ||
-		r.Kind == RefusedBusy && begins("at most ")
+		r.Kind == RefusedBusy && (begins("at most ") || begins("the primary is limited to ") || begins("clients watch "))
 }
 
 func (r *Refusal) Error() string {

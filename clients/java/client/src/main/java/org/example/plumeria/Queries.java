@@ -88,7 +88,8 @@ final class Queries {
         }
 
         private void onRefusal(Link link, Refusal refusal) {
-            if (refusal.isFinal()) {
+            // A fetch is repeated at a limit, because an earlier connection of its watch may still have the place.
+            if (refusal.isFinal() || (refusal.isLimit() && !isFetch)) {
                 answer.fail(RefusedException.of(name, refusal));
             } else {
                 end();

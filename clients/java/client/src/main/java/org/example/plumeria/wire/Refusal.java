@@ -43,11 +43,14 @@ public final class Refusal extends IOException {
         return kind == Kind.INVALID || kind == Kind.DENIED;
     }
 
-    /** Whether a quota, the limit on connections or the limit on sessions is the cause. */
+    /** Whether a quota or a limit on connections, sessions or watches is the cause. */
     public boolean isLimit() {
         return kind == Kind.INVALID
                 ? text.startsWith("the quota ") || text.startsWith("the primary has reached its limit ")
-                : kind == Kind.BUSY && text.startsWith("at most ");
+                : kind == Kind.BUSY
+                        && (text.startsWith("at most ")
+                                || text.startsWith("the primary is limited to ")
+                                || text.startsWith("clients watch "));
     }
 
     static Refusal read(Decoder in) throws ProtocolException {
