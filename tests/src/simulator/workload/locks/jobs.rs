@@ -195,9 +195,11 @@ impl World {
         let Some(session) = self.locks.clients[client].session().filter(|_| is_wanted) else { return };
         let started_ms = self.now / 1_000 + self.feature_dice.below(2 * PERIOD_MS);
         let (name, number) = (name.clone(), self.feature_dice.number());
-        // Some hosts have a longer period, with or without an offset.
-        let (length_ms, offset_ms) = match number % 8 {
-            0 | 1 if self.plan.locks.teams.is_some() => (4 * PERIOD_MS, number % 2 * PERIOD_MS),
+        // Some hosts have other schedules.
+        let (length_ms, offset_ms) = match self.plan.locks.teams.as_ref().map(|_| number % 8) {
+            Some(0..3) => (PERIOD_MS / 10, 0),
+            Some(3) => (PERIOD_MS, PERIOD_MS / 4),
+            Some(4) => (4 * PERIOD_MS, 0),
             _ => (PERIOD_MS, 0),
         };
         let from_ms = started_ms - started_ms % length_ms + offset_ms;
