@@ -61,11 +61,11 @@ class Cluster:
         """The output of the member since its last start."""
         return self.folder / f"member-{member}.log"
 
-    def start(self, members: Iterable[int], version: Version) -> None:
+    def start(self, members: Iterable[int], version: Version, *flags: str) -> None:
         listed = ",".join(f"{n}={it}{'/witness' if n == self.witness else ''}" for n, it in self.addresses.items())
         for member in members:
             command = [version.server, f"--id={member}", f"--cluster={listed}", f"--data-dir={self.data(member)}"]
-            command += ["--allow-volatile", "--log-mib=4", f"--metrics-listen={self.metrics[member]}"]
+            command += ["--allow-volatile", "--log-mib=4", f"--metrics-listen={self.metrics[member]}", *flags]
             with self.log(member).open("wb") as log:
                 self.processes[member] = subprocess.Popen(command, env={"RUST_LOG": "info"}, stdout=log, stderr=log)
 

@@ -159,8 +159,25 @@ def snapshots(old: Version, new: Version) -> None:
         upgrade.restart(2, old)
 
 
+def counter_tokens(old: Version, new: Version) -> None:
+    """A changed schedule fails until the operator upgrades the cluster, which keeps its small tokens."""
+    with under_load(old, new, old, witness=None) as upgrade:
+        cluster = upgrade.cluster
+        cluster.stop(ALL)
+        cluster.start(ALL, new, "--tokens=counter")
+        upgrade.check()
+        cluster.ask("run", "--once-per=366d", "changed", "--", "true")
+        # The next period has to begin after that run.
+        time.sleep(1)
+        changed = ("run", "--once-per=1s", "changed", "--", "printenv", "LOCK_TOKEN")
+        assert cluster.lockctl(*changed).returncode == 78
+        cluster.ask("upgrade", "--yes")
+        assert int(cluster.ask(*changed, version=old if old.has("--once-per") else new)) < 2**31
+        upgrade.roll_back("the operator has enabled all features but clock tokens", is_possible=False)
+
+
 def main() -> None:
-    scenarios = {it.__name__: it for it in (rollbacks, rollbacks_with_witness, new_cluster, snapshots)}
+    scenarios = {it.__name__: it for it in (rollbacks, rollbacks_with_witness, new_cluster, snapshots, counter_tokens)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", help="folder with the earlier lock-server and lockctl")
     parser.add_argument("new", help="folder with the new ones")
