@@ -18,6 +18,8 @@ use crate::{Program, path};
 
 /// Name of the CA's files, without their extensions.
 const AUTHORITY_STEM: &str = "ca";
+/// Longest name of a client. It must fit into the name of a file.
+const NAME_MAX_BYTES: usize = 200;
 
 /// Flags of the command that creates certificates.
 #[derive(Debug, Args)]
@@ -28,7 +30,7 @@ pub struct CertsFlags {
     /// Number of a member. Repeat this flag for each member.
     #[arg(long = "member", value_name = "ID")]
     pub members: Vec<u64>,
-    /// Name of a client, which access rules refer to. Repeat this flag for each client.
+    /// DNS name or URI of a client, which access rules refer to. Repeat this flag for each client.
     #[arg(long = "client", value_name = "NAME", value_parser = client_name)]
     pub clients: Vec<String>,
     /// Name of the cluster, as in the members' configuration.
@@ -51,19 +53,37 @@ impl Program {
 
 /// Checks the name of a client. A client must not be named like a member.
 fn client_name(text: &str) -> Result<String, String> {
+    if let Some((scheme, rest)) = text.split_once(':') {
+        let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+            && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
+        // HOST:PORT has the form of a URI, but is a mistake.
+        let is_rest = rest.bytes().all(|byte| byte.is_ascii_graphic())
+            && rest.contains(|c: char| c != '/' && !c.is_ascii_digit());
+        return match is_scheme && is_rest && text.len() <= NAME_MAX_BYTES {
+            true => Ok(text.to_owned()),
+            false => Err(format!(
+                "write a URI of at most {NAME_MAX_BYTES} ASCII characters, such as spiffe://example.org/shop"
+            )),
+        };
+    }
     let label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    if text.len() > 200 || !text.split('.').all(label) {
-        return Err("write lower-case letters, digits, '-' and '.', as in a host's name".into());
+    if text.len() > NAME_MAX_BYTES || !text.split('.').all(label) {
+        return Err("write lower-case letters, digits, '-' and '.', as in a host's name, or a URI".into());
     }
     if text == AUTHORITY_STEM || text.starts_with("member") {
         return Err("'ca' and names that begin with 'member' are reserved".into());
     }
     Ok(text.to_owned())
+}
+
+/// Name of a holder's files, without their extensions. Only that of a URI contains '_'.
+fn file_stem(holder: &Holder) -> String {
+    holder.stem().replace("://", "_").replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_")
 }
 
 fn write_all(flags: &CertsFlags) -> Result<String, String> {
@@ -73,7 +93,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
     daemon::files::create_dir(dir, 0o700).map_err(impossible(dir))?;
     let files = |stem: &str| (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
     for holder in &holders {
-        let (certificate, key) = files(&holder.stem());
+        let (certificate, key) = files(&file_stem(holder));
         if let Some(found) = [certificate, key].iter().find(|path| path.exists()) {
             return Err(format!("{} exists already and is not overwritten", found.display()));
         }
@@ -116,7 +136,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
             Holder::Member(..) => "for a member, together with the .key file",
             Holder::Client(_) => "for a client, together with the .key file",
         };
-        write_pair(&holder.stem(), &issued, what)?;
+        write_pair(&file_stem(holder), &issued, what)?;
     }
     create_all(written).map(|()| made)
 }
@@ -204,6 +224,20 @@ mod tests {
             fs::rename(&elsewhere, dir.path().join(missing)).expect("put back");
             write_all(&flags(dir.path(), &[2], &["nightly"])).expect("made");
             Tls::member(files(dir.path(), "member-2"), 2).expect("of the CA in ca.crt");
+        }
+    }
+
+    #[test]
+    fn the_files_of_a_uri_stay_in_the_directory_and_replace_no_others() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write_all(&flags(dir.path(), &[], &["spiffe://example.org/../Shop", "urn:team:a"])).expect("made");
+        for stem in ["spiffe_example.org_.._Shop", "urn_team_a"] {
+            Tls::client(files(dir.path(), stem)).expect("valid");
+        }
+        write_all(&flags(dir.path(), &[], &["a://b/c", "a://b_c"])).expect_err("equal names of files");
+        assert!(!dir.path().join("a_b_c.key").exists());
+        for name in ["host:7101", "://a", "a://", "a://b c", "a://é", "../a:b"] {
+            client_name(name).expect_err(name);
         }
     }
 

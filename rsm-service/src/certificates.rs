@@ -73,7 +73,7 @@ impl Authority {
     pub fn issue(&self, holder: &Holder, until: SystemTime) -> Result<Issued, rcgen::Error> {
         let mut params = CertificateParams::new(holder.names())?;
         if let Holder::Client(uri) = holder
-            && uri.contains("://")
+            && uri.contains(':')
         {
             params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into()?)];
         }
