@@ -23,6 +23,9 @@ public class Backup {
     // The service runs on this host, so requests must not go to a proxy.
     static final HttpClient CLIENT =
             HttpClient.newBuilder().proxy(HttpClient.Builder.NO_PROXY).version(HttpClient.Version.HTTP_1_1).build();
+    // A busy host can pause a JVM for seconds. The lease leaves time to repeat a renewal that has timed out.
+    static final Duration TIMEOUT = Duration.ofSeconds(12);
+    static final String SESSION = "{\"name\": \"Backup.java\", \"lease_ms\": 30000}";
     static final AtomicLong SEQUENCE = new AtomicLong();
     static String session = "none";
     static volatile long validUntil;
@@ -33,12 +36,11 @@ public class Backup {
     }
 
     /** Sends a request. Throws unless it succeeds. */
-    static String ask(String method, String path, String body, int timeoutSeconds)
-            throws IOException, InterruptedException {
+    static String ask(String method, String path, String body) throws IOException, InterruptedException {
         var request = HttpRequest.newBuilder(URI.create(URL + "/v1/" + path))
                 .header("Lock-Session", session)
                 .header("Lock-Sequence", Long.toString(SEQUENCE.incrementAndGet()))
-                .timeout(Duration.ofSeconds(timeoutSeconds))
+                .timeout(TIMEOUT)
                 .method(method, BodyPublishers.ofString(body));
         var response = CLIENT.send(request.build(), BodyHandlers.ofString());
         if (response.statusCode() >= 300) {
@@ -56,7 +58,7 @@ public class Backup {
     static void renew() {
         try {
             long sent = now();
-            validUntil = sent + Long.parseLong(field(ask("PUT", "session", "", 3), "valid_ms"));
+            validUntil = sent + Long.parseLong(field(ask("PUT", "session", ""), "valid_ms"));
         } catch (IOException | InterruptedException error) {
             System.err.println("cannot renew: " + error);
         }
@@ -71,10 +73,10 @@ public class Backup {
 
     public static void main(String[] arguments) throws IOException, InterruptedException {
         int steps = arguments.length > 0 ? Integer.parseInt(arguments[0]) : 3;
-        session = field(ask("POST", "session", "{\"name\": \"Backup.java\"}", 15), "session");
+        session = field(ask("POST", "session", SESSION), "session");
         var renewer = Executors.newSingleThreadScheduledExecutor();
         try {
-            String token = field(ask("POST", "locks?name=backup&wait=5s", "", 15), "token");
+            String token = field(ask("POST", "locks?name=backup&wait=5s", ""), "token");
             renew();
             renewer.scheduleWithFixedDelay(Backup::renew, 2, 2, TimeUnit.SECONDS);
 
@@ -88,8 +90,8 @@ public class Backup {
             check();
         } finally {
             renewer.shutdown();
-            renewer.awaitTermination(5, TimeUnit.SECONDS);
-            ask("DELETE", "session", "", 3);
+            renewer.awaitTermination(TIMEOUT.toSeconds(), TimeUnit.SECONDS);
+            ask("DELETE", "session", "");
         }
     }
 }

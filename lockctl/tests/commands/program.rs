@@ -44,10 +44,11 @@ pub(crate) fn held_elsewhere(cluster: &Cluster, name: &str) -> (blocking::LockCl
 }
 
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let began = Instant::now();
     while !holds() {
-        assert!(Instant::now() < deadline, "never came true: {what}");
-        std::thread::sleep(Duration::from_micros(200));
+        assert!(began.elapsed() < PATIENCE, "never came true: {what}");
+        // A look can start a process or run a script, which takes the CPU from what the test waits for.
+        std::thread::sleep((began.elapsed() / 20).clamp(Duration::from_micros(200), Duration::from_millis(50)));
     }
 }
 

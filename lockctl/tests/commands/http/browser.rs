@@ -50,18 +50,31 @@ impl Browser {
             // Chromium does not start as root otherwise.
             arguments.push("--no-sandbox");
         }
-        let metrics = json!({ "width": width, "height": 844, "pixelRatio": 1 });
-        let options = json!({ "args": arguments, "mobileEmulation": { "deviceMetrics": metrics } });
+        let options = json!({ "args": arguments });
         let wanted = json!({ "browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
         let sessions = format!("http://127.0.0.1:{port}/session");
         let opened = send(&sessions, &json!({ "capabilities": { "alwaysMatch": wanted } }));
         let session = format!("{sessions}/{}", opened["sessionId"].as_str().expect("a session"));
         let browser = Browser { session, _driver: Process(driver) };
-        let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
-        let emulate = json!({ "cmd": "Emulation.setEmulatedMedia", "params": { "features": features } });
-        send(&format!("{}/goog/cdp/execute", browser.session), &emulate);
+        browser.emulate(width, scheme);
         send(&format!("{}/url", browser.session), &json!({ "url": url }));
         Some(browser)
+    }
+
+    /// Sets the width of the window and the colour scheme.
+    pub(crate) fn emulate(&self, width: u32, scheme: &str) {
+        for (command, parameters) in [
+            (
+                "Emulation.setEmulatedMedia",
+                json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),
+            ),
+            (
+                "Emulation.setDeviceMetricsOverride",
+                json!({ "width": width, "height": 844, "deviceScaleFactor": 1, "mobile": true }),
+            ),
+        ] {
+            send(&format!("{}/goog/cdp/execute", self.session), &json!({ "cmd": command, "params": parameters }));
+        }
     }
 
     /// The value of a JavaScript expression.

@@ -3,7 +3,7 @@
 //! Each example takes a number of steps, and appends a line to `backup.log` in each step.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{BufRead, BufReader, ErrorKind};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,9 +14,9 @@ use serde_json::json;
 use tempfile::TempDir;
 use test_size::short_or_long;
 
-use super::caller::{Process, Service};
+use super::caller::{Process, Service, agent};
 use super::has;
-use crate::program::{Lines, exit_of, signal, until};
+use crate::program::{exit_of, signal, until};
 use crate::server::Server;
 
 /// The command for the shell example. A child of the command writes the log.
@@ -71,7 +71,8 @@ impl Example {
         command.env_remove("no_proxy").env_remove("NO_PROXY");
         let log = fs::File::create(self.dir.path().join("stderr")).expect("created");
         let mut process = Process(command.stdout(Stdio::piped()).stderr(log).spawn().expect("it starts"));
-        let line = Lines::of(process.0.stdout.take()).next();
+        // A JVM can take long to start. Each request of the example has a timeout, so this wait ends.
+        let line = BufReader::new(process.0.stdout.take().expect("it is piped")).lines().next().and_then(Result::ok);
         let token = line.map(|line| line.trim_start_matches("I hold backup with token ").parse().expect("a token"));
         (process, token)
     }
@@ -84,14 +85,23 @@ impl Example {
         assert!(reason.map_or(stderr.is_empty(), |reason| stderr.contains(reason)), "{stderr}");
     }
 
-    /// A lock that ended with its lease would be free only after 10 s.
-    fn has_released(&self) {
+    /// The line of the metrics that counts the expired sessions.
+    fn expired(&self) -> String {
+        let mut answer = agent().get(format!("{}/metrics", self.service.url)).call().expect("an answer");
+        let page = answer.body_mut().read_to_string().expect("text");
+        page.lines().find(|line| line.starts_with("plumeria_http_sessions_expired_total")).expect("a sample").into()
+    }
+
+    /// The lock must become free, and not through the end of a lease.
+    fn has_released(&self, expired_before: &str) {
         let session = self.service.open("next", 60_000);
-        assert_eq!(self.service.of(&session, "POST", "/v1/locks?name=backup&wait=3s").0, 200);
+        assert_eq!(self.service.of(&session, "POST", "/v1/locks?name=backup&wait=50s").0, 200);
+        assert_eq!(self.expired(), expired_before);
         self.service.of(&session, "DELETE", "/v1/session");
     }
 
     fn works_with_rising_tokens_and_bypasses_the_proxy(&self) {
+        let expired = self.expired();
         let tokens = [(); 2].map(|()| {
             let (process, token) = self.start("2");
             self.ends(process, None);
@@ -99,11 +109,11 @@ impl Example {
         });
         assert!(tokens[0] < tokens[1] && self.steps_done() == 4, "{tokens:?}");
         assert_eq!(self.proxy.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
-        self.has_released();
+        self.has_released(&expired);
     }
 
     fn does_no_work_while_the_lock_is_in_use(&self) {
-        let (session, before) = (self.service.open("other", 60_000), self.steps_done());
+        let (session, before) = (self.service.open("other", 600_000), self.steps_done());
         self.service.acquire(&session, "backup");
         let (process, token) = self.start("2");
         self.ends(process, Some("409"));
@@ -124,17 +134,18 @@ impl Example {
     }
 
     fn releases_the_lock_if_its_work_fails(&self) {
+        let expired = self.expired();
         fs::remove_file(self.log()).and_then(|()| fs::create_dir(self.log())).expect("replaced");
         let (process, token) = self.start("2");
         assert!(token.is_some());
         self.ends(process, Some("backup.log"));
-        self.has_released();
+        self.has_released(&expired);
     }
 
     fn is_safe(&self) {
         let take_over = |service: &Service| {
             let session = service.open("next", 60_000);
-            until("the lock passes on", || service.of(&session, "POST", "/v1/locks?name=backup&wait=20s").0 == 200);
+            until("the lock passes on", || service.of(&session, "POST", "/v1/locks?name=backup&wait=50s").0 == 200);
             service.of(&session, "DELETE", "/v1/session");
         };
         self.works_with_rising_tokens_and_bypasses_the_proxy();
@@ -171,6 +182,8 @@ fn the_example_in_shell_is_safe_to_copy() {
 fn the_example_in_java_is_safe_to_copy() {
     if has("javac") {
         let compile = ["javac", "-Xlint:all", "-Werror", "-d", ".", &source("Backup.java")];
-        Example::new(&["java", "-cp", ".", "Backup"]).build(&compile).is_safe();
+        Example::new(&["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", "Backup"])
+            .build(&compile)
+            .is_safe();
     }
 }

@@ -50,18 +50,19 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
     let client = server.connect();
     let guard = client.acquire("<b>&\"", Mode::Exclusive).expect("it is free");
     let service = Service::start(&server.endpoint);
-    let session = service.open("<i>job", 60_000);
+    // The test does not renew this session, so its lease must outlast the start of a browser.
+    let session = service.open("<i>job", 600_000);
     let path = "/v1/locks?name=orders%2F42&value=%3Cimg%20src%3Dx%3E&wait=20s";
     assert_eq!(service.of(&session, "POST", path).0, 200);
-    for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "light")] {
-        let Some(page) = Browser::open(&service.url, width, scheme) else { return };
+    let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
+    for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "light"), (390, "dark")] {
+        page.emulate(width, scheme);
         page.wait(&format!("{ROWS}.length === 2"));
         assert_eq!(page.value(&format!("{ROWS}[0].querySelector('.name').textContent")), "<b>&\"");
         assert_eq!(page.value("document.querySelectorAll('#rows b, #rows i, #rows img').length"), 0);
-        assert_eq!(page.value("document.documentElement.scrollWidth <= innerWidth"), true, "width {width}");
+        page.wait(&format!("document.documentElement.scrollWidth <= {width}"));
         assert_eq!(page.errors(), [""; 0]);
     }
-    let Some(page) = Browser::open(&service.url, 390, "dark") else { return };
     page.search("<I>JO");
     page.wait(&format!("{ROWS}.length === 1"));
     page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
