@@ -95,7 +95,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'plumeria_serving{job="a", instance="a1"}', values: 1x30}
-      - {series: 'plumeria_view_changes_total{job="a", instance="a1"}', values: 1 2x14 3+1x9}
+      - {series: 'plumeria_view{job="a", instance="a1"}', values: 1 2x14 3+1x9}
+      - {series: 'plumeria_start_time_seconds{job="a", instance="a1"}', values: 0x30}
     promql_expr_test:
       - expr: *firing
         eval_time: 14m

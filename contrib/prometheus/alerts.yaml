@@ -1,7 +1,8 @@
 # Alerts for Plumeria clusters. Name this file under `rule_files` in the configuration of Prometheus.
 #
 # All members of a cluster must have the same label `job`, and each cluster another one.
-# After a change, run: promtool test rules alerts-test.yaml
+# Each `runbook_url` leads to the manual. Replace its beginning with the address of your copy.
+# After a change, run: promtool test rules *-test.yaml
 groups:
   - name: plumeria
     rules:
@@ -11,6 +12,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
           summary: No member of {{ $labels.job }} serves.
           description: A majority of the members is missing. Clients cannot acquire locks, and holders lose theirs after a lease.
 
@@ -23,6 +25,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
           summary: No member of {{ or $labels.job "any Plumeria cluster" }} reports metrics.
           description: All members are down, or Prometheus cannot reach their metrics ports.
 
@@ -32,6 +35,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/backup.md#lost-data
           summary: The cluster id of {{ $labels.job }} has changed.
           description: >
             Unless you have restored the cluster, it has lost all its data. A lock may have had two holders, and a job
@@ -42,6 +46,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/backup.md#lost-data
           summary: "{{ $labels.instance }} reports that {{ $labels.job }} has lost committed entries."
           description: >
             Another member has probably started from an older copy of its disk. A lock may have had two holders, and a
@@ -53,6 +58,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#tokens-are-ahead-of-the-clock
           summary: The tokens of {{ $labels.job }} are {{ $value | humanizeDuration }} ahead of the clock.
           description: >
             Tokens would fall if the cluster lost data. Check the clocks of the members. See "Tokens are ahead of the
@@ -67,6 +73,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/backup.md#lost-data
           summary: "{{ $labels.job }} has gone back to counter tokens."
           description: >
             The cluster has lost data, and its tokens have probably fallen. See "Lost data" in docs/operate/backup.md.
@@ -77,6 +84,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/members.md#replace-a-member
           summary: "{{ $value }} members of {{ $labels.job }} are unreachable."
           description: The other members have not heard from them for 10 s. The next failure can stop the service.
 
@@ -86,6 +94,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
           summary: "{{ $labels.instance }} runs, but does not serve."
           description: Its readiness probe, /readyz, says what it waits for. The next failure can stop the service.
 
@@ -95,6 +104,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
           summary: "{{ $value }} members of {{ $labels.job }} are still copying the state."
           description: They do not count for commits yet. Check the disk and the network between the members.
 
@@ -104,14 +114,19 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-log-is-full
           summary: The log of {{ $labels.instance }} is filling up.
           description: At three quarters of its capacity, clients are refused.
 
+      # Each restarted member may cause one further view, as in a rolling restart.
       - alert: PlumeriaPrimaryUnstable
-        expr: max by (job) (increase(plumeria_view_changes_total[10m])) > 3
+        expr: >
+          max by (job) (plumeria_view) - min_over_time((max by (job) (plumeria_view) > 0)[10m:15s])
+          > 3 + sum by (job) (time() - plumeria_start_time_seconds < bool 660)
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
           summary: The primary of {{ $labels.job }} changes often.
           description: Usual causes are a slow disk, an overloaded CPU and an unreliable network.
 
@@ -121,6 +136,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
           summary: One in a hundred flushes of {{ $labels.instance }} takes longer than 50 ms.
           description: Each acquire waits for a flush on a majority of the members.
 
@@ -129,6 +145,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-store-is-damaged
           summary: The disk of {{ $labels.instance }} returned damaged data.
           description: The member has repaired the data. Replace the disk soon.
 
@@ -142,6 +159,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: Renew it, and the certificates of the clients. docs/operate/security.md has the commands.
 
@@ -150,6 +168,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} has expired.
           description: New connections of clients and members fail. Renew it. No restart is needed.
 
@@ -159,6 +178,7 @@ groups:
         labels:
           severity: critical
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-client-is-refused
           summary: "{{ $labels.job }} opens no sessions ({{ $labels.reason }})."
           description: New clients cannot connect. `lockctl status` explains the reason.
 
@@ -167,6 +187,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#clients-lose-locks
           summary: Clients of {{ $labels.job }} lost locks because their leases expired.
           description: The clients died, or could not reach the cluster.
 
@@ -176,6 +197,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/guides/recovery-groups.md#if-no-client-of-the-group-is-left
           summary: Locks of {{ $labels.job }} wait for the recovery of dead clients.
           description: Start a client of their recovery group. `lockctl status` names it.
 
@@ -185,6 +207,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-waits
           summary: A client of {{ $labels.job }} has not released a lock for {{ $value | humanizeDuration }} while others wait.
           description: Use `lockctl locks` and `lockctl inspect NAME` to find the holder.
 
@@ -193,6 +216,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-waits
           summary: "A client of {{ $labels.job }} has waited {{ $value | humanizeDuration }} for a permit."
           description: "`lockctl why` finds the holders."
 
@@ -201,37 +225,64 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#clients-lose-locks
           summary: "Clients of {{ $labels.job }} lost permits."
           description: "The clients died or could not reach the cluster, or an operator took the permits."
 
+      # In the alerts for jobs and quotas, the part after `or on` is for members before 0.1.4. They report no names,
+      # and no checksum of their rules. `last_over_time` keeps an alert active during a failover.
       - alert: PlumeriaJobFailed
         expr: >
-          max by (job) (plumeria_jobs{state=~"failed|lost"}) > 0
-          or max by (job) (increase(plumeria_runs_failed_total[5m]) and on (job, instance) plumeria_jobs) > 0
+          group by (job, name) (
+            last_over_time(plumeria_job_problem{state=~"failed|lost"}[1m])
+            or plumeria_job_fault_age_seconds{fault="failed"} < 300)
+          or on (job) group by (job) (
+            plumeria_jobs{state=~"failed|lost"} > 0
+            or increase(plumeria_runs_failed_total[5m]) > 0 and on (job, instance) plumeria_jobs
+              unless on (job, instance) plumeria_access_rules_info)
         labels:
           severity: warning
         annotations:
-          summary: "A run of a job in {{ $labels.job }} failed or lost its lock."
-          description: "`lockctl marks` and `lockctl history` name it. The alert ends when the job succeeds or its mark is deleted."
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-fails-or-does-not-run
+          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} failed or lost its lock.'
+          description: "`lockctl history {{ $labels.name }}` shows the host and the exit status. The alert ends when the job succeeds or its mark is deleted."
 
       - alert: PlumeriaJobHung
-        expr: max by (job) (plumeria_jobs{state="hung"}) > 0
+        expr: >
+          group by (job, name) (last_over_time(plumeria_job_problem{state="hung"}[1m]))
+          or on (job) group by (job) (plumeria_jobs{state="hung"} > 0)
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} jobs of {{ $labels.job }} still run although their next run is due."
-          description: "`lockctl marks` names them. `lockctl run --max-hold` stops such runs."
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-fails-or-does-not-run
+          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} still runs although its next run is due.'
+          description: "`lockctl marks {{ $labels.name }}` shows its host. `lockctl run --max-hold` stops such runs."
 
       - alert: PlumeriaJobOverdue
         expr: >
-          max by (job) (plumeria_jobs{state="overdue"}) > 0
-          or max by (job) (increase(plumeria_missed_starts_total[15m]) and on (job, instance) plumeria_jobs) > 0
+          group by (job, name) (
+            last_over_time(plumeria_job_problem{state="overdue"}[1m])
+            or plumeria_job_fault_age_seconds{fault="missed_start"} < 900)
+          or on (job) group by (job) (
+            plumeria_jobs{state="overdue"} > 0
+            or increase(plumeria_missed_starts_total[15m]) > 0 and on (job, instance) plumeria_jobs
+              unless on (job, instance) plumeria_access_rules_info)
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "A job of {{ $labels.job }} has missed a scheduled start."
-          description: "`lockctl marks` names it until its next run, and `lockctl history` lists its runs. Delete the mark of a job that you have retired."
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-fails-or-does-not-run
+          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} has missed a scheduled start.'
+          description: "`lockctl history {{ $labels.name }}` lists its runs. Delete the mark of a job that you have retired."
+
+      - alert: PlumeriaJobScheduleChanged
+        expr: group by (job, name) (plumeria_job_fault_age_seconds{fault="schedule_changed"} < 600)
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/guides/scheduled-jobs.md#change-a-schedule
+          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} was started with different schedules.'
+          description: "If you have changed its schedule on all hosts, this alert ends by itself. Otherwise the hosts disagree, or two jobs share a name."
 
       - alert: PlumeriaLeaseTooShort
         expr: >
@@ -241,6 +292,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
           summary: "The flushes of {{ $labels.instance }} are almost too slow for the shortest lease."
           description: "To survive a failover, a lease needs 1 s and the time of 30 flushes. This alert fires below 40 flushes."
 
@@ -250,31 +302,41 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-cluster-is-full
           summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}."
           description: "`lockctl usage` shows which clients use them."
 
       - alert: PlumeriaQuotaNearLimit
-        expr: max by (job, resource) (plumeria_quota_used_ratio) > 0.9
+        expr: >
+          max by (job, identity, resource) (plumeria_identity_quota_used_ratio) > 0.9
+          or on (job, resource) max by (job, resource) (plumeria_quota_used_ratio) > 0.9
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "A client of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}."
-          description: "`lockctl usage` names the client."
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-cluster-is-full
+          summary: 'The client {{ or $labels.identity "(not named)" }} in {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.'
+          description: "`lockctl usage` shows its processes."
 
       - alert: PlumeriaQuotaReached
-        expr: max by (job, resource) (increase(plumeria_quota_refusals_total[10m])) > 0
+        expr: >
+          group by (job, identity, resource) (last_over_time(plumeria_quota_refusal_age_seconds[1m]) < 600)
+          or on (job, resource) group by (job, resource) (
+            increase(plumeria_quota_refusals_total[10m]) > 0
+            unless on (job, instance) last_over_time(plumeria_access_rules_info[10m]))
         labels:
           severity: warning
         annotations:
-          summary: "A quota of {{ $labels.job }} has refused requests."
-          description: "`lockctl usage` names the client."
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-cluster-is-full
+          summary: 'The quota of {{ $labels.resource }} has refused the client {{ or $labels.identity "(not named)" }} in {{ $labels.job }}.'
+          description: "Its jobs may not have run. `lockctl usage` shows its processes."
 
       - alert: PlumeriaHistoryNotWritten
         expr: increase(plumeria_history_records_total{result="failed"}[15m]) > 0
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-disk-is-full
           summary: "{{ $labels.instance }} cannot write its history."
           description: "Check the disk of its data directory."
 
@@ -284,5 +346,53 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
           summary: "{{ $labels.instance }} has rejected its new access rules."
-          description: "It uses the earlier rules, and would not start again. Its log names the mistake."
+          description: "It uses the earlier rules until its next start, and then serves no client. Its log names the mistake."
+
+      # Names each member that does not belong to a majority with equal files.
+      - alert: PlumeriaAccessRulesDiffer
+        expr: >
+          plumeria_access_rules_info and on (job, fingerprint) (
+            2 * count by (job, fingerprint) (plumeria_access_rules_info)
+            <= on (job) group_left count by (job) (plumeria_access_rules_info))
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-members-differ
+          summary: '{{ $labels.instance }} has other access rules than other members of {{ $labels.job }}.'
+          description: "A failover would change the rights and quotas of the clients. `lockctl status` compares the members."
+
+      - alert: PlumeriaTlsFilesRejected
+        expr: plumeria_tls_files_rejected > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
+          summary: '{{ $labels.instance }} has rejected its new certificate, key or CA file.'
+          description: "It uses the earlier files, and would not start again. Its log names the mistake."
+
+      - alert: PlumeriaAuthoritiesDiffer
+        expr: >
+          plumeria_tls_authorities_info and on (job, fingerprint) (
+            2 * count by (job, fingerprint) (plumeria_tls_authorities_info)
+            <= on (job) group_left count by (job) (plumeria_tls_authorities_info))
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-members-differ
+          summary: '{{ $labels.instance }} accepts other CAs than other members of {{ $labels.job }}.'
+          description: "After a failover, some clients may be unable to connect. `lockctl status` compares the members."
+
+      - alert: PlumeriaHttpFileRejected
+        expr: plumeria_http_file_rejected > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
+          summary: 'The HTTP service {{ $labels.instance }} has rejected its new {{ $labels.file }} file.'
+          description: "It uses the earlier content, and would not start again."

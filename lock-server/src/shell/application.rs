@@ -32,6 +32,8 @@ pub struct LockApplication {
     unknown_op: Option<u64>,
     /// Number of times that this member began to serve.
     terms: u64,
+    /// Whether the executed ops can be older than this process.
+    is_replaying: bool,
     /// `None` if the history is off.
     recording: Option<Recording>,
 }
@@ -82,7 +84,7 @@ impl LockApplication {
     pub(crate) fn new(creation: Creation, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
-        LockApplication { machine, outlets, creation, unknown_op: None, terms: 0, recording }
+        LockApplication { machine, outlets, creation, unknown_op: None, terms: 0, is_replaying: true, recording }
     }
 
     /// The lock machine.
@@ -121,6 +123,18 @@ impl LockApplication {
     /// Number of times that this member began to serve as primary.
     pub(crate) fn terms(&self) -> u64 {
         self.terms
+    }
+
+    /// Whether the machine's statistics can include events from before the start of this process.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.is_replaying
+    }
+
+    /// Counts all further ops as new events. `was_old` is false if the ops so far were new, too.
+    pub(crate) fn end_replay(&mut self, was_old: bool) {
+        if std::mem::take(&mut self.is_replaying) && was_old {
+            self.machine.reset_counters();
+        }
     }
 
     pub(crate) fn recording(&self) -> Option<&Recording> {
@@ -163,6 +177,9 @@ impl StateMachine for LockApplication {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         static MALFORMED: LazyLock<Vec<u8>> = LazyLock::new(|| Reply::Malformed.encode());
         let reply = self.machine.apply(op, command);
+        for (name, fault) in self.machine.take_job_faults().into_iter().filter(|_| !self.is_replaying) {
+            self.outlets.counters.job_fault(&name, fault);
+        }
         if reply == *MALFORMED {
             self.unknown_op.get_or_insert(op);
         }
@@ -228,6 +245,7 @@ impl Application for LockApplication {
     }
 
     fn serving(&mut self) {
+        self.end_replay(true);
         self.machine.set_serving(true);
         self.terms += 1;
         let serving = Serving { since: RawTime::now(), term: self.terms, sessions: self.machine.session_count() };

@@ -22,7 +22,7 @@ use crate::shell::edge::limits::seats::Seats;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::edge::{ATTACHES_MAX, Edge, QUERIES_MAX};
 use crate::shell::history::History;
-use crate::shell::metrics::{Counters, LockFamilies};
+use crate::shell::metrics::{Counters, LockFamilies, count_after_replay};
 use crate::shell::options::settings::Admission;
 use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
@@ -76,11 +76,11 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
     let own = own.map(|(_, endpoint, _)| (endpoint.clone(), settings.listen.clone()));
-    let (cluster, has_tls) = (settings.node.cluster.clone(), settings.node.tls.is_some());
+    let (cluster, tls) = (settings.node.cluster.clone(), settings.node.tls.clone());
     let (pulse_sender, pulse) = watch::channel(Pulse::default());
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
-    let counters = Arc::new(Counters::default());
+    let counters = Arc::new(Counters::new(creation.metrics_names()));
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
         creation,
@@ -122,6 +122,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
         member.spawn(enable_in_new_cluster(handle.clone(), pulse.clone()));
+        member.spawn(count_after_replay(handle.clone()));
         let network = member.start_network_threads(network_threads)?;
         let ticker =
             TickerTask { network, handle: handle.clone(), pulse: pulse.clone(), keep_alives: Arc::clone(&keep_alives) };
@@ -142,7 +143,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             watches,
             revoker,
             retryer,
-            has_tls,
+            tls,
             access,
             owners: Bindings::default(),
             seats,

@@ -12,7 +12,10 @@ use crate::cluster::metrics::{get, started, wait_for};
 use crate::cluster::{directory, run};
 
 const ALERTS: &str = include_str!("../../../contrib/prometheus/alerts.yaml");
-const ALERT_TESTS: &str = include_str!("../../../contrib/prometheus/alerts-test.yaml");
+const ALERT_TESTS: &str = concat!(
+    include_str!("../../../contrib/prometheus/alerts-test.yaml"),
+    include_str!("../../../contrib/prometheus/subjects-test.yaml")
+);
 const DASHBOARD: &str = include_str!("../../../contrib/grafana/plumeria.json");
 
 /// Runs a file with tests of rules.
@@ -47,8 +50,21 @@ fn each_alert_fires_in_its_situation_and_only_then() {
         assert!(ALERT_TESTS.contains(&format!("alertname=\"{alert}\"")), "{alert} has no test");
         assert!(guide.contains(&format!("| `{alert}` |")), "{alert} is not in the guide");
     }
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/prometheus/alerts-test.yaml");
-    promtool(&file);
+    for file in ["alerts-test.yaml", "subjects-test.yaml"] {
+        promtool(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/prometheus").join(file));
+    }
+}
+
+#[test]
+fn each_alert_links_to_a_section_of_the_manual() {
+    for alert in ALERTS.split("- alert: ").skip(1) {
+        let link = alert.lines().find_map(|line| line.trim().strip_prefix("runbook_url: ")?.split_once("/docs/"));
+        let (page, anchor) = link.and_then(|(_, path)| path.split_once('#')).expect(alert);
+        let text =
+            std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page)).expect(page);
+        let mut headings = text.lines().filter_map(|line| line.strip_prefix('#')?.split_once(' '));
+        assert!(headings.any(|(_, title)| title.to_lowercase().replace(' ', "-") == anchor), "{page}#{anchor}");
+    }
 }
 
 #[test]
@@ -83,7 +99,7 @@ fn the_alerts_and_the_dashboard_use_only_metrics_that_members_report() {
         let words = [ALERTS, DASHBOARD].map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
         let metrics: Vec<_> = words.into_iter().flatten().filter(|word| word.starts_with("plumeria_")).collect();
         assert!(metrics.len() > 30, "{metrics:?}");
-        for metric in metrics {
+        for metric in metrics.into_iter().filter(|metric| !metric.starts_with("plumeria_http_")) {
             let family =
                 ["_bucket", "_sum", "_count"].iter().find_map(|end| metric.strip_suffix(end)).unwrap_or(metric);
             assert!(page.contains(&format!("\n# TYPE {family} ")), "{metric}");

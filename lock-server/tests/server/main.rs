@@ -13,6 +13,7 @@ mod health;
 mod hostile;
 mod lost_data;
 mod members;
+mod monitoring;
 mod opentelemetry;
 mod operations;
 mod probes;

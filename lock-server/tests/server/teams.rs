@@ -128,7 +128,9 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
             () = fetches => panic!("the connection broke"),
             () = while_it_waits => {}
         }
-        assert!(!get(port, "/metrics").await.1.contains("Shop"));
+        let page = get(port, "/metrics").await.1;
+        let refused = format!("plumeria_quota_refusal_age_seconds{{identity=\"{SHOP}\"");
+        assert_eq!(page.matches(&refused).count(), 4, "{page}");
         until("the cancelled watch makes room", async || shop.watch("a/next").await.is_ok()).await;
     });
 }
@@ -172,8 +174,8 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
             std::fs::write(secured.cluster.dir.path().join("rules.toml"), rules).expect("written");
             signal(secured.cluster.pid(1), Signal::HUP);
         };
-        change("");
-        until("the warning", async || secured.cluster.logged(1).contains("all clients are refused")).await;
+        change(&RULES.replace("mail", "other"));
+        until("the reload", async || secured.cluster.logged(1).contains("access rules read again")).await;
         assert!(matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. })));
         assert_eq!(mail.acquire(holder, 1, "a/1").await, Ok(Outcome::Granted { token: held, others_waiting: false }));
         let release = Command::Release { name: name("a/1"), token: held, requeue: Some(Mode::Exclusive) };

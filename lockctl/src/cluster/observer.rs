@@ -15,8 +15,8 @@ use lock_client::{
 };
 use tokio::time::{timeout, timeout_at};
 
-use crate::cluster::expiry;
 use crate::cluster::status::{Cluster, Report, newest_view, report_of};
+use crate::cluster::{differences, expiry};
 use crate::options::arguments::Common;
 use crate::output::failure::seconds;
 
@@ -26,8 +26,8 @@ const SLOWER_MAX: u32 = 3;
 const MEMBER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Upper limit of that timeout. An answer needs four round trips, which may take a second each.
 const MEMBER_TIMEOUT_MAX: Duration = Duration::from_millis(4500);
-/// Time between two checks of the certificates. Each check opens a connection to every member.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// Time between two calls of [`setup_warnings`], which opens connections to every member.
+const SETUP_INTERVAL: Duration = Duration::from_secs(15);
 /// Most members of a view that are asked. The view comes from a member, which may list anything.
 const MEMBERS_MAX: usize = 64;
 
@@ -57,6 +57,13 @@ pub(crate) async fn gather(common: &Common) -> Cluster {
         }
     }
     cluster
+}
+
+/// Warnings about versions, access rules and certificates.
+pub(crate) async fn setup_warnings(cluster: &Cluster, common: &Common) -> Vec<String> {
+    let (ends, others) =
+        tokio::join!(expiry::warnings(cluster, common), differences::warnings(cluster, common.tls.as_ref()));
+    [ends, others].concat()
 }
 
 /// The answers of the rounds so far.
@@ -128,9 +135,9 @@ struct Counters {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observer {
     counters: Option<Counters>,
-    /// Warnings about certificates, from the last check.
-    expiring: Vec<String>,
-    expiry_checked_at: Option<Instant>,
+    /// Result of the last call of [`setup_warnings`].
+    setup_warnings: Vec<String>,
+    setup_checked_at: Option<Instant>,
 }
 
 /// The state of the cluster at one moment.
@@ -144,11 +151,11 @@ pub(crate) struct Look {
 impl Observer {
     pub(crate) async fn look(&mut self, common: &Common) -> Look {
         let mut cluster = gather(common).await;
-        if self.expiry_checked_at.is_none_or(|at| at.elapsed() > EXPIRY_INTERVAL) && cluster.is_answered() {
-            self.expiring = expiry::warnings(&cluster, common).await;
-            self.expiry_checked_at = Some(Instant::now());
+        if self.setup_checked_at.is_none_or(|at| at.elapsed() > SETUP_INTERVAL) && cluster.is_answered() {
+            self.setup_warnings = setup_warnings(&cluster, common).await;
+            self.setup_checked_at = Some(Instant::now());
         }
-        cluster.expiring.clone_from(&self.expiring);
+        cluster.setup_warnings.clone_from(&self.setup_warnings);
         let activity = match cluster.primary() {
             Some(primary) => {
                 let asked = timeout(cluster.timeout, member_activity(primary, common.tls.as_ref())).await;

@@ -63,8 +63,8 @@ pub(crate) struct Cluster {
     has_committed: bool,
     /// Timeout for further requests to these members. `gather` sets it.
     pub(crate) timeout: Duration,
-    /// Warnings about certificates. Only the commands that show warnings ask for them.
-    pub(crate) expiring: Vec<String>,
+    /// Warnings about versions, access rules and certificates. Only the commands that show warnings ask for them.
+    pub(crate) setup_warnings: Vec<String>,
 }
 
 /// Whether the cluster serves, and why not.
@@ -119,7 +119,7 @@ pub(crate) fn report_of<'a>(
 impl Cluster {
     pub(crate) fn new(reports: Vec<Report>) -> Self {
         let status = merge(&reports);
-        Cluster { reports, status, has_committed: false, timeout: Duration::ZERO, expiring: Vec::new() }
+        Cluster { reports, status, has_committed: false, timeout: Duration::ZERO, setup_warnings: Vec::new() }
     }
 
     /// Notes that the primary has committed a read for this program. This proves that the primary
@@ -270,10 +270,10 @@ impl Cluster {
         [self.restrictions(), self.warnings()].concat()
     }
 
-    /// Warnings about certificates, about replaced processes, about members whose states differ at the
+    /// Warnings about the setup, about replaced processes, about members whose states differ at the
     /// same op, and about endpoints that belong to several clusters.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = [self.expiring.clone(), self.strays()].concat();
+        let mut warnings = [self.setup_warnings.clone(), self.strays()].concat();
         warnings.extend(self.status.level.as_ref().and_then(|level| level.warning.clone()));
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         for status in statuses(&self.reports) {

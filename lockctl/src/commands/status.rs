@@ -6,9 +6,8 @@ use lock_client::{Activity, Role};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cluster::expiry;
 use crate::cluster::level::Level;
-use crate::cluster::observer::{Look, Observer, gather, retained_locks};
+use crate::cluster::observer::{Look, Observer, gather, retained_locks, setup_warnings};
 use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::no_cluster;
 use crate::commands::dead_sessions;
@@ -26,7 +25,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     }
     let begun = Instant::now();
     let mut cluster = gather(common).await;
-    cluster.expiring = expiry::warnings(&cluster, common).await;
+    cluster.setup_warnings = setup_warnings(&cluster, common).await;
     let (dead, has_more) = retained_locks(&cluster, common.tls.as_ref()).await;
     cluster.status.level = Level::of(&cluster, common.tls.as_ref()).await;
     if common.json {

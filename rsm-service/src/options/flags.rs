@@ -146,8 +146,8 @@ settings! {
     /// and none with two cores] [env: {variables}_NETWORK_THREADS].
     #[arg(long, value_name = "N", hide = true)]
     network_threads: usize = input::text,
-    /// Address for GET /metrics (Prometheus), /healthz and /readyz. It needs no authentication and
-    /// shows no names of {contents} [default: none] [env: {variables}_METRICS_LISTEN].
+    /// Address for GET /metrics (Prometheus), /healthz and /readyz. It needs no authentication
+    /// [default: none] [env: {variables}_METRICS_LISTEN].
     #[arg(long, value_name = "ADDR")]
     #[serde(deserialize_with = "from_text")]
     metrics_listen: Endpoint = input::text,

@@ -1,4 +1,4 @@
-//! Counts what the executed ops did, since the process started. All members count the same ops.
+//! Counts what the executed ops did. A member resets the counts when it has replayed the old ops.
 //!
 //! The counts are not part of the state: they are not in snapshots or in the hash, and no op
 //! depends on them. Durations are in service time, so their resolution is a tick, and outages are
@@ -68,6 +68,12 @@ impl Machine {
     /// What the executed ops did.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
+    }
+
+    /// Sets all counts of events to 0.
+    pub(crate) fn reset_counters(&mut self) {
+        self.statistics = Statistics { waiters: self.statistics.waiters, ..Statistics::default() };
+        self.permit_statistics = Default::default();
     }
 
     /// Service time for which the holder has had the lock while its first waiter waited. `None` if the

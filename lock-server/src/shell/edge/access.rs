@@ -13,7 +13,7 @@
 //! With a file, everything that no rule allows is refused. The member that receives a request
 //! decides that before it makes an op, so members with different files still execute the same ops.
 //! Releasing, cancelling, renewing a session, ending it, and upgrading a held lock are always
-//! allowed. If a changed file is wrong, the old rules stay in use.
+//! allowed. If a changed file is wrong or allows nothing, the old rules stay in use.
 //!
 //! # Identities
 //!
@@ -39,7 +39,7 @@ use wire::input::quoted;
 use self::rules::{Rule, Rules};
 use super::owners::CertificateNames;
 
-/// An action that a rule can allow.
+/// An action that a rule can allow. Variants are only added at the end, because fingerprints have their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Action {
@@ -72,7 +72,7 @@ struct Inner {
     is_rejected: AtomicBool,
 }
 
-/// Modification time (s, ns), inode and size of a file. `None` if it cannot be examined.
+/// Time of the last change of content or permissions (s, ns), inode and size of a file. `None` if it cannot be examined.
 type Stamp = Option<(i64, i64, u64, u64)>;
 
 /// A client, identified by the names in its certificate.
@@ -84,26 +84,31 @@ pub(crate) struct Caller {
 }
 
 impl Access {
-    /// Reads the file.
+    /// Reads the file. One that allows nothing counts as rejected, but applies for lack of earlier rules.
     ///
     /// # Errors
     /// One line with the place and the cause.
     pub(crate) fn read(path: &Path) -> Result<Access, String> {
         let last_read = Mutex::new(stamp(path));
         let rules = Rules::read(path)?;
-        let generation = hash(&rules).into();
+        let (generation, is_rejected) = (hash(&rules).into(), rules.allow_nothing().into());
         Ok(Access(Arc::new(Inner {
             path: path.to_owned(),
             rules: RwLock::new(rules),
             generation,
             last_read,
-            is_rejected: false.into(),
+            is_rejected,
         })))
     }
 
     /// Differs for different rules.
     pub(crate) fn generation(&self) -> u64 {
         self.0.generation.load(Ordering::Acquire)
+    }
+
+    /// See [`lock_protocol::Level::rules_fingerprint`].
+    pub(crate) fn fingerprint(access: Option<&Access>) -> String {
+        access.map_or("none".into(), |access| format!("{:08x}", access.0.rules.read().fingerprint()))
     }
 
     /// The limits of an identity.
@@ -158,7 +163,10 @@ impl Access {
         // The stamp is taken before the file is read. So if the file changes meanwhile, it is read
         // again later.
         *last_read.lock() = stamp(path);
-        let read = Rules::read(path);
+        let read = Rules::read(path).and_then(|read| match read.allow_nothing() {
+            true => Err(format!("{}: no rule allows anything, so all clients would be refused", path.display())),
+            false => Ok(read),
+        });
         is_rejected.store(read.is_err(), Ordering::Relaxed);
         match read {
             Ok(read) => {
@@ -180,7 +188,7 @@ fn hash(rules: &Rules) -> u64 {
 
 fn stamp(path: &Path) -> Stamp {
     let found = std::fs::metadata(path).ok()?;
-    Some((found.mtime(), found.mtime_nsec(), found.ino(), found.size()))
+    Some((found.ctime(), found.ctime_nsec(), found.ino(), found.size()))
 }
 
 impl Caller {
@@ -233,6 +241,11 @@ impl Caller {
             true => Ok(()),
             false => Err(Refusal::Denied(format!("no access rule allows {self} to {action}"))),
         }
+    }
+
+    /// See [`lock_protocol::Level::listable_prefixes`].
+    pub(crate) fn listable(&self) -> Vec<String> {
+        self.access.as_ref().map_or(vec![String::new()], |access| access.0.rules.read().listable(self.names()))
     }
 
     pub(crate) fn may_ask(&self, query: &Query) -> Result<(), Refusal> {

@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, Level, PERMIT_REVISION, Refusal, TEAM_REVISION};
 use rsm::{Handle, MemberId};
 use tokio::sync::watch;
+use wire::Tls;
 
 use super::Edge;
-use super::access::Action;
+use super::access::{Access, Action};
 use super::service::Service;
 use crate::core::machine::{AddedOp, Machine, Op};
 use crate::core::primary::answers;
@@ -90,6 +91,7 @@ impl Service {
         match call {
             AddedCall::Level => self.level().await.map(AddedAnswer::Level),
             AddedCall::Upgrade => self.upgrade().await.map(AddedAnswer::Level),
+            AddedCall::History(asked) => self.on_filtered_history(asked.0, asked.1).await.map(AddedAnswer::History),
             _ => Err(Refusal::Invalid("this member does not know the call".into())),
         }
     }
@@ -98,7 +100,14 @@ impl Service {
         let _turn = self.query_turn().await;
         let time_us = self.edge.handle.majority_time_us();
         let level = self.edge.handle.visit(move |application: &mut LockApplication| application.level(time_us)).await;
-        level.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
+        let mut level = level.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))?;
+        let (access, tls) = (self.edge.access.as_ref(), self.edge.tls.as_ref());
+        level.rules_fingerprint = Access::fingerprint(access);
+        level.has_rejected_rules = access.is_some_and(Access::is_rejected);
+        level.authorities_fingerprint = tls.map(Tls::authorities_fingerprint);
+        level.has_rejected_tls = tls.is_some_and(Tls::is_rejected);
+        level.listable_prefixes = self.caller.listable();
+        Ok(level)
     }
 
     async fn upgrade(&self) -> Result<Level, Refusal> {

@@ -1,16 +1,28 @@
 //! The handler that reads this member's history.
 
 use lock_protocol::Refusal;
-use lock_protocol::history::{HistoryPage, HistoryQuery};
+use lock_protocol::history::{HistoryFilter, HistoryPage, HistoryQuery, Selection};
 
 use super::access::Action;
 use super::service::Service;
 
 impl Service {
     pub(super) async fn on_history(&self, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
-        self.caller.may(Action::List, &query.prefix)?;
+        self.on_filtered_history(query, HistoryFilter::default()).await
+    }
+
+    pub(super) async fn on_filtered_history(
+        &self,
+        query: HistoryQuery,
+        filter: HistoryFilter,
+    ) -> Result<HistoryPage, Refusal> {
+        let listable = self.caller.listable();
+        if !(filter.within_rights && listable.iter().any(|prefix| prefix.starts_with(&query.prefix))) {
+            self.caller.may(Action::List, &query.prefix)?;
+        }
+        let selection = Selection::filtered(query.clone(), filter, Some(listable));
         self.call.large.take().await;
         let _turn = self.visitor.share.query_turn().await;
-        self.edge.history.answer(&self.edge.handle, query).await
+        self.edge.history.answer(&self.edge.handle, query, selection).await
     }
 }

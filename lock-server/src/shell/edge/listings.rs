@@ -13,12 +13,29 @@ impl Service {
     pub(super) async fn on_list(&self, listing: Listing) -> Result<Listed, Refusal> {
         let target = match &listing {
             Listing::Permits { prefix, .. } | Listing::Marks { prefix, .. } | Listing::Waits { prefix, .. } => prefix,
+            Listing::Sessions { after } if self.caller.listable().first().is_some_and(|first| !first.is_empty()) => {
+                return self.own_sessions(*after).await;
+            }
             Listing::Sessions { .. } => "",
         };
         self.caller.may(Action::List, target)?;
         let is_watch = matches!(listing, Listing::Permits { watch: true, .. });
         let _watch = if is_watch { Some(self.begin_watch(Kind::Permits, target).await?) } else { None };
         self.read_page(move |application| application.list(&listing)).await?
+    }
+
+    /// A page of the sessions of the client's identity. Only the last page can be empty.
+    async fn own_sessions(&self, mut after: Option<SessionId>) -> Result<Listed, Refusal> {
+        let own = self.caller.identity();
+        loop {
+            let Page { entries, more } =
+                self.read_page(move |application| application.machine().owned_sessions(after)).await?;
+            after = entries.last().map(|last| last.entry.session);
+            let sessions: Vec<_> = entries.into_iter().filter(|it| it.identity == own).map(|it| it.entry).collect();
+            if !more || !sessions.is_empty() {
+                return Ok(Listed::Sessions { sessions, more });
+            }
+        }
     }
 
     pub(super) async fn on_jobs(&self, prefix: String, after: Option<LockName>) -> Result<Page<Job>, Refusal> {

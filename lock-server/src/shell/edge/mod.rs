@@ -65,8 +65,8 @@ pub(crate) struct Edge {
     pub(crate) watches: Arc<Watches>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
-    /// Whether clients have certificates.
-    pub(crate) has_tls: bool,
+    /// Present if clients have certificates.
+    pub(crate) tls: Option<wire::Tls>,
     pub(crate) access: Option<Access>,
     /// See `owners.rs`.
     pub(crate) owners: Bindings<CertificateNames>,
@@ -109,7 +109,7 @@ impl Drop for Edge {
 
 impl Clients for Edge {
     async fn check(self: &Arc<Self>, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
-        if self.has_tls {
+        if self.tls.is_some() {
             let identity = Caller::new(self.names(connection), self.access.clone()).identity();
             self.resources.shares.admit(&identity).map_err(|reason| (TurnedAway::Full, reason))?;
         }
@@ -122,7 +122,7 @@ impl Clients for Edge {
     async fn serve(self: &Arc<Self>, connection: Connection, hello: Hello) {
         let names = self.names(&connection);
         let caller = Caller::new(names.clone(), self.access.clone());
-        let share = self.resources.shares.join(self.has_tls.then(|| caller.identity().into()));
+        let share = self.resources.shares.join(self.tls.is_some().then(|| caller.identity().into()));
         if hello.role == Role::Callback {
             let session = SessionId(hello.sender);
             let span = tracing::info_span!("callback", %session, peer = connection.peer());
@@ -209,7 +209,7 @@ impl Edge {
 
     /// The names in a client's certificate; `None` without TLS.
     fn names(&self, connection: &Connection) -> Option<CertificateNames> {
-        self.has_tls.then(|| CertificateNames::new(&[connection.names(), connection.uris()].concat()))
+        self.tls.is_some().then(|| CertificateNames::new(&[connection.names(), connection.uris()].concat()))
     }
 
     /// Binds the names of a client to a session, after the client has proved that the session is

@@ -29,27 +29,32 @@ const SLICE_PAUSE: Duration = Duration::from_micros(100);
 const LINE_MAX_BYTES: u64 = 1 << 16;
 
 impl History {
-    pub(crate) async fn answer(self: &Arc<Self>, handle: &Handle, query: HistoryQuery) -> Result<HistoryPage, Refusal> {
+    pub(crate) async fn answer(
+        self: &Arc<Self>,
+        handle: &Handle,
+        query: HistoryQuery,
+        selection: Selection,
+    ) -> Result<HistoryPage, Refusal> {
         let busy = || Refusal::Busy("this member is overloaded".into());
         let turn = Arc::clone(&self.queries).acquire_owned().await.map_err(|_| busy())?;
         let (history, handle) = (Arc::clone(self), handle.clone());
         let reading = tokio::task::spawn_blocking(move || {
             // The thread goes on if the client cancels its call, so the turn must end here.
             let _turn = turn;
-            history.read(&handle, &query)
+            history.read(&handle, &query, selection)
         });
         reading.await.ok().flatten().ok_or_else(busy)
     }
 
     /// `None` if the replica does not answer.
-    fn read(&self, handle: &Handle, query: &HistoryQuery) -> Option<HistoryPage> {
+    fn read(&self, handle: &Handle, query: &HistoryQuery, selection: Selection) -> Option<HistoryPage> {
         let (began, now_ms, runtime) = (Instant::now(), now_ms(), runtime::Handle::current());
         let kind = handle.status().view.as_ref().and_then(|view| view.slot(handle.member())).map(|slot| slot.kind);
         if !self.settings.is_on() || kind == Some(rsm::Kind::Witness) {
             let gap = Gap { start_ms: query.since_ms, end_ms: query.until_ms, cause: GapCause::Off };
             return Some(HistoryPage { gaps: vec![gap], now_ms, ..HistoryPage::default() });
         }
-        let mut reader = Reader::new(query, began + QUERY_TIMEOUT);
+        let mut reader = Reader { selection, ..Reader::new(query, began + QUERY_TIMEOUT) };
         runtime.block_on(sample(handle));
         let mut after = None;
         loop {
@@ -80,6 +85,8 @@ struct Head<'a> {
     kind: &'a str,
     #[serde(default, borrow)]
     name: Cow<'a, str>,
+    #[serde(default)]
+    number: u64,
     start_ms: u64,
     end_ms: u64,
 }
@@ -142,6 +149,7 @@ impl<'a> Reader<'a> {
             return serde_json::from_slice(line).map(Some);
         }
         if head.name.starts_with(&self.query.prefix)
+            && self.selection.wants_named(&head.name, head.number)
             && let Ok(kind) = Kind::deserialize(StrDeserializer::<Error>::new(head.kind))
             && self.selection.wants(kind, head.start_ms, head.end_ms)
         {

@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lock_protocol::{Command, Marked, Outcome, Refusal};
+use lock_protocol::{Command, LockName, Marked, Outcome, Refusal};
 use parking_lot::Mutex;
 use rsm_service::{Labelled, label};
 
+use super::named::Events;
 use super::usage::QUOTA_RESOURCES;
-use crate::core::machine::{Durations, QUOTA_REFUSAL};
+use crate::core::machine::{Durations, JobFault, QUOTA_REFUSAL};
 
 label! {
     /// Kinds of requests.
@@ -69,15 +70,22 @@ pub(crate) struct Counters {
     pub(super) refusals: Labelled,
     pub(super) quota_refusals: Labelled,
     pub(super) callbacks: Labelled,
+    /// The setting `metrics-names`.
+    pub(super) names_max: usize,
+    pub(super) job_faults: Events,
+    pub(super) refused_identities: Events,
     /// Grants that holders were asked to give up.
     revokes: AtomicU64,
     /// Time from reading an acquire to answering it. Only a scrape competes for the mutex.
     acquires: Mutex<Durations>,
 }
 
-impl Default for Counters {
-    fn default() -> Self {
+impl Counters {
+    pub(crate) fn new(names_max: usize) -> Self {
         Counters {
+            names_max,
+            job_faults: Events::new(names_max),
+            refused_identities: Events::new(names_max),
             requests: Labelled::new(Request::NAMES),
             refusals: Labelled::new(Reason::NAMES),
             quota_refusals: Labelled::new(QUOTA_RESOURCES),
@@ -86,9 +94,16 @@ impl Default for Counters {
             acquires: Mutex::default(),
         }
     }
-}
 
-impl Counters {
+    pub(crate) fn job_fault(&self, name: &LockName, fault: JobFault) {
+        let kind = match fault {
+            JobFault::Failed => "failed",
+            JobFault::MissedStart => "missed_start",
+            JobFault::ScheduleChanged => "schedule_changed",
+        };
+        self.job_faults.note(kind, name.as_str());
+    }
+
     pub(crate) fn request(&self, request: Request) {
         self.requests.add(request as usize, 1);
     }
@@ -172,6 +187,8 @@ impl Counters {
         self.refusals.add(Reason::LimitReached as usize, 1);
         let Some((key, _)) = text.strip_prefix(QUOTA_REFUSAL).and_then(|rest| rest.split_once(' ')) else { return };
         if let Some(index) = QUOTA_RESOURCES.iter().position(|resource| resource.split('_').eq(key.split('-'))) {
+            let identity = text.split_once(" of the client ").and_then(|(_, rest)| rest.split_once(" is used up"));
+            self.refused_identities.note(QUOTA_RESOURCES[index], identity.unwrap_or_default().0);
             self.quota_refusals.add(index, 1);
         }
     }
@@ -191,7 +208,7 @@ impl Counters {
 
 #[cfg(test)]
 mod tests {
-    use lock_protocol::{LockName, Mode, RequestNumber};
+    use lock_protocol::{Mode, RequestNumber};
 
     use super::*;
 
@@ -201,7 +218,7 @@ mod tests {
 
     #[test]
     fn the_commands_of_a_submission_are_counted_by_kind() {
-        let counters = Counters::default();
+        let counters = Counters::new(0);
         let name = LockName::new("a").expect("a name");
         let acquire = Command::Acquire { name: name.clone(), mode: Mode::Shared };
         let cancel = Command::Cancel { name, acquire: RequestNumber(1) };

@@ -30,14 +30,19 @@ rsm_service::families! {
     MARKED: Counter "marks_set_total" "Periods that were marked as done.";
     OLDEST_PERMIT_WAIT: Gauge "oldest_permit_wait_seconds" "Service time for which the oldest waiting permit has waited.";
     JOBS: Gauge "jobs" "Jobs by the outcome of their latest run, and those that are hung or overdue; only from the primary.";
+    JOB_PROBLEM: Gauge "job_problem" "1 for each job whose latest run failed or was lost, or that is hung or overdue, by name and state; only from the primary.";
+    JOB_FAULT_AGE: Gauge "job_fault_age_seconds" "Time since a job failed, ran after a missed start, or was started with another schedule, by name and fault; for one hour.";
     RUNS_FAILED: Counter "runs_failed_total" "Runs that failed or were lost. A crash counts when the next run begins.";
     MISSED_STARTS: Counter "missed_starts_total" "Runs that followed a scheduled start without a run.";
 
     RESOURCE_USED: Gauge "resource_used" "Entries of each table and queue that clients can fill.";
     RESOURCE_LIMIT: Gauge "resource_limit" "Most entries of each table and queue.";
-    RULES_REJECTED: Gauge "access_rules_rejected" "1 if the file with the access rules is wrong, so that the member uses its earlier rules.";
+    RULES_REJECTED: Gauge "access_rules_rejected" "1 if the file with the access rules is wrong or allows nothing. The member then uses its earlier rules, if it has any.";
+    RULES: Gauge "access_rules_info" "Always 1. The label has a checksum of the access rules in use, or none.";
     QUOTA_USED: Gauge "quota_used_ratio" "Used part of the fullest quota, by resource.";
     QUOTA_REFUSALS: Counter "quota_refusals_total" "Requests that a quota refused, by resource.";
+    IDENTITY_QUOTA_USED: Gauge "identity_quota_used_ratio" "Used part of each quota that is at least half full, by identity and resource.";
+    QUOTA_REFUSAL_AGE: Gauge "quota_refusal_age_seconds" "Time since a quota refused a request, by identity and resource; for one hour.";
 
     REQUESTS: Counter "requests_total" "Requests of clients by kind, including repeated ones.";
     REFUSALS: Counter "refusals_total" "Refused requests, by reason.";

@@ -1,4 +1,4 @@
-//! Counts the jobs by their state.
+//! Counts the jobs by their state, and names those with a problem.
 //!
 //! Whether a job is hung or overdue depends on the time of day, so the state machine cannot count it. With
 //! many jobs, one count takes several scrapes. Each of them reports the last complete count.
@@ -8,15 +8,35 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_protocol::{Job, LockName};
 use rsm::Handle;
+use rsm_service::Page;
 use tokio::sync::Mutex;
 
+use super::families::{JOB_PROBLEM, JOBS};
+use super::named::Named;
 use crate::shell::application::LockApplication;
 
 /// Longest time that one scrape spends on the count.
 const SCRAPE_TIME: Duration = Duration::from_millis(200);
 const STATES: [&str; 7] = ["running", "succeeded", "failed", "lost", "unknown", "hung", "overdue"];
+const PROBLEMS: [&str; 4] = ["failed", "lost", "hung", "overdue"];
 
-type Counts = BTreeMap<&'static str, u64>;
+#[derive(Default)]
+struct Counts {
+    by_state: BTreeMap<&'static str, u64>,
+    /// The value says whether the job has a schedule, so that such jobs are named first.
+    problems: Named<bool>,
+}
+
+impl Counts {
+    fn add(&mut self, job: &Job, now_ms: u64) {
+        for state in states(job, now_ms) {
+            *self.by_state.entry(state).or_default() += 1;
+            if PROBLEMS.contains(&state) {
+                self.problems.set(state, job.run.name.as_str(), job.schedule.is_some());
+            }
+        }
+    }
+}
 
 /// The count that is under way, and the last complete one.
 #[derive(Default)]
@@ -25,7 +45,7 @@ pub(crate) struct JobCensus(Mutex<Progress>);
 #[derive(Default)]
 struct Progress {
     /// The period as primary in which the jobs were counted.
-    term: u64,
+    term: Option<u64>,
     /// Last job in `partial`.
     after: Option<LockName>,
     partial: Counts,
@@ -33,15 +53,22 @@ struct Progress {
 }
 
 impl JobCensus {
-    /// Returns `None` on a backup, which has no `term`, and until the first count is complete.
-    pub(super) async fn counts(&self, handle: &Handle, term: Option<u64>) -> Option<[(&'static str, u64); 7]> {
-        let (term, mut progress) = (term?, self.0.lock().await);
+    /// Writes no samples on a backup, which has no `term`, and until the first count is complete.
+    pub(super) async fn write(&self, page: &mut Page, handle: &Handle, term: Option<u64>, names_max: usize) {
+        let mut progress = self.0.lock().await;
         if progress.term != term {
             *progress = Progress { term, ..Progress::default() };
         }
-        drop(tokio::time::timeout(SCRAPE_TIME, progress.go_on(handle)).await);
-        let counts = progress.complete.as_ref()?;
-        Some(STATES.map(|state| (state, counts.get(state).copied().unwrap_or(0))))
+        if progress.after.is_none() {
+            progress.partial.problems = Named::new(names_max);
+        }
+        if term.is_some() {
+            drop(tokio::time::timeout(SCRAPE_TIME, progress.go_on(handle)).await);
+        }
+        let counts = |all: &Counts| STATES.map(|state| (state, all.by_state.get(state).copied().unwrap_or(0)));
+        page.labelled(&JOBS, "state", progress.complete.iter().flat_map(counts));
+        let problems = progress.complete.iter().flat_map(|all| all.problems.samples());
+        page.paired(&JOB_PROBLEM, ["name", "state"], problems.map(|(of, _)| (of, 1)));
     }
 }
 
@@ -54,9 +81,7 @@ impl Progress {
             let after = self.after.clone();
             let read = move |application: &mut LockApplication| application.machine().jobs("", after.as_ref());
             let Some(mut page) = handle.visit(read).await else { return };
-            for state in page.entries.iter().flat_map(|job| states(job, now_ms)) {
-                *self.partial.entry(state).or_default() += 1;
-            }
+            page.entries.iter().for_each(|job| self.partial.add(job, now_ms));
             self.after = page.entries.pop().filter(|_| page.more).map(|last| last.run.name);
             if self.after.is_none() {
                 self.complete = Some(std::mem::take(&mut self.partial));

@@ -7,8 +7,11 @@
 mod counters;
 mod families;
 mod jobs;
+mod named;
+mod replay;
 mod report;
 mod usage;
 
 pub(crate) use counters::{Callback, Counters, Request};
+pub(crate) use replay::count_after_replay;
 pub(crate) use report::LockFamilies;

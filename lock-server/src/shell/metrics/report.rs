@@ -15,6 +15,7 @@ use super::usage::UsageReport;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::Obstacle;
 use crate::shell::application::{LockApplication, Pulse};
+use crate::shell::edge::access::Access;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::history::History;
 
@@ -35,6 +36,7 @@ pub(crate) struct LockFamilies {
 
 /// What the machine reports.
 struct MachineReport {
+    is_replaying: bool,
     statistics: Statistics,
     sessions: usize,
     locks: usize,
@@ -53,6 +55,7 @@ impl Families for LockFamilies {
     async fn report(&self, page: &mut Page, handle: Option<&Handle>) {
         if let Some(handle) = handle {
             let visit = handle.visit(|application: &mut LockApplication| MachineReport {
+                is_replaying: application.is_replaying(),
                 statistics: application.machine().statistics().clone(),
                 sessions: application.machine().session_count(),
                 locks: application.machine().lock_count(),
@@ -68,10 +71,14 @@ impl Families for LockFamilies {
             let (report, oldest, usage) = tokio::join!(
                 timeout(VISIT_TIMEOUT, visit),
                 timeout(VISIT_TIMEOUT, oldest_revoke(handle)),
-                timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources))
+                timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources, self.counters.names_max))
             );
             let mut pulse = *self.pulse.borrow();
-            if let Ok(Some(report)) = report {
+            if let Ok(Some(mut report)) = report {
+                if report.is_replaying {
+                    report.statistics = Statistics { waiters: report.statistics.waiters, ..Statistics::default() };
+                    report.permits = PermitStatistics::default();
+                }
                 machine(page, &report);
                 page.value(&CLOCK_TOKENS, u8::from(report.has_clock_tokens));
                 let time_us = (report.has_clock_tokens && pulse.serving.is_some()).then(|| handle.majority_time_us());
@@ -85,7 +92,7 @@ impl Families for LockFamilies {
             }
             page.value(&SHORTEST_LEASE, pulse.shortest_lease.unwrap_or_default().as_secs_f64());
             let term = pulse.serving.map(|serving| serving.term);
-            page.labelled(&JOBS, "state", self.jobs.counts(handle, term).await.into_iter().flatten());
+            self.jobs.write(page, handle, term, self.counters.names_max).await;
             if let Ok(Some(usage)) = usage {
                 usage.write(page);
             }
@@ -106,6 +113,9 @@ impl Families for LockFamilies {
             u8::from(self.resources.access.as_ref().is_some_and(|access| access.is_rejected())),
         );
         page.labelled(&QUOTA_REFUSALS, "resource", counters.quota_refusals.iter());
+        counters.refused_identities.write(page, &QUOTA_REFUSAL_AGE, ["identity", "resource"]);
+        counters.job_faults.write(page, &JOB_FAULT_AGE, ["name", "fault"]);
+        page.facts(&RULES, &[("fingerprint", &Access::fingerprint(self.resources.access.as_ref()))]);
         add_durations(page, &ACQUIRE, &counters.acquires());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());
         page.labelled(&HISTORY_RECORDS, "result", self.history.counts());

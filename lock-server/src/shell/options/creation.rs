@@ -7,6 +7,9 @@ use clap::Args;
 use serde::Deserialize;
 use wire::input::{self, or_variable};
 
+/// Default of `metrics-names`. An operator cannot act on more alerts of one kind.
+const METRICS_NAMES: u16 = 100;
+
 /// These settings from one source.
 #[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -21,6 +24,10 @@ pub(crate) struct Creation {
     /// LOCK_SERVER_TOKENS].
     #[arg(long, value_name = "clock|counter")]
     tokens: Option<Tokens>,
+    /// Most jobs or identities that the metrics name for each kind of problem. With 0, the metrics
+    /// reveal no names [default: 100] [env: LOCK_SERVER_METRICS_NAMES].
+    #[arg(long, value_name = "COUNT")]
+    metrics_names: Option<u16>,
 }
 
 /// The source of a cluster's fencing tokens.
@@ -34,19 +41,28 @@ pub(crate) enum Tokens {
 
 impl Creation {
     /// The keys in the configuration file.
-    pub(crate) const KEYS: [&str; 2] = ["no-bootstrap", "tokens"];
+    pub(crate) const KEYS: [&str; 3] = ["no-bootstrap", "tokens", "metrics-names"];
 
     /// Fills missing fields from variables.
     pub(crate) fn or_environment(self) -> Result<Creation, String> {
         Ok(Creation {
             no_bootstrap: or_variable(self.no_bootstrap, "LOCK_SERVER_NO_BOOTSTRAP", input::text)?,
             tokens: or_variable(self.tokens, "LOCK_SERVER_TOKENS", input::text)?,
+            metrics_names: or_variable(self.metrics_names, "LOCK_SERVER_METRICS_NAMES", input::text)?,
         })
     }
 
     /// Fills missing fields from a file.
     pub(crate) fn or(self, file: Creation) -> Creation {
-        Creation { no_bootstrap: self.no_bootstrap.or(file.no_bootstrap), tokens: self.tokens.or(file.tokens) }
+        Creation {
+            no_bootstrap: self.no_bootstrap.or(file.no_bootstrap),
+            tokens: self.tokens.or(file.tokens),
+            metrics_names: self.metrics_names.or(file.metrics_names),
+        }
+    }
+
+    pub(crate) fn metrics_names(self) -> usize {
+        self.metrics_names.unwrap_or(METRICS_NAMES).into()
     }
 
     pub(crate) fn may_bootstrap(self) -> bool {

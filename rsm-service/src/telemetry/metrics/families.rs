@@ -16,6 +16,8 @@ families! {
     MEMORY: Gauge "resident_memory_bytes" "Memory of the process in RAM.";
     LINES_DROPPED: Counter "log_lines_dropped_total" "Lines of output that were dropped because stderr or stdout could not be written.";
     CERTIFICATE: Gauge "certificate_validity_seconds" "Start and end of the validity of the member's certificate, seconds since 1970; only with TLS.";
+    TLS_REJECTED: Gauge "tls_files_rejected" "1 if the file with the certificate, the key or the CAs is wrong, so that the member uses the earlier ones.";
+    AUTHORITIES: Gauge "tls_authorities_info" "Always 1. The label has a checksum of the CAs that the member accepts; only with TLS.";
 
     SERVING: Gauge "serving" "1 if the member serves: as a primary that answers, or as a backup that hears from one.";
     READY: Gauge "ready" "1 if /readyz answers 200.";

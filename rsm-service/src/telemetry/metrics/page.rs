@@ -73,6 +73,20 @@ impl Page {
         }
     }
 
+    /// Adds a family with a sample for each pair of values of two labels.
+    pub fn paired<'a, V: Display>(
+        &mut self,
+        family: &Family,
+        [first, second]: [&str; 2],
+        values: impl IntoIterator<Item = ([&'a str; 2], V)>,
+    ) {
+        self.head(family);
+        for (of, value) in values {
+            let [one, other] = of.map(escaped);
+            self.sample(family, format_args!("{{{first}=\"{one}\",{second}=\"{other}\"}} {value}"));
+        }
+    }
+
     /// Adds a family whose value is always 1, and whose labels have the information.
     pub fn facts(&mut self, family: &Family, labels: &[(&str, &str)]) {
         self.head(family);

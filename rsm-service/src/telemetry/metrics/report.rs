@@ -116,6 +116,8 @@ impl<F: Families> Probe<F> {
         let limits =
             self.tls.iter().map(Tls::validity).flat_map(|valid| [("start", *valid.start()), ("end", *valid.end())]);
         page.labelled(&CERTIFICATE, "limit", limits.map(|(limit, time)| (limit, seconds(time))));
+        page.value(&TLS_REJECTED, u8::from(self.tls.as_ref().is_some_and(Tls::is_rejected)));
+        page.labelled(&AUTHORITIES, "fingerprint", self.tls.iter().map(|tls| (tls.authorities_fingerprint(), 1)));
         page.value(&MEMORY, resident_bytes());
         page.value(&LINES_DROPPED, daemon::output::dropped_lines());
     }

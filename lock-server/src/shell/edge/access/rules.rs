@@ -1,7 +1,7 @@
 //! The content of a file with access rules.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use lock_protocol::{IDENTITY_MAX_BYTES, Quota};
@@ -69,9 +69,31 @@ impl Rules {
     /// One line for each rule that has a warning, and one if no rule allows anything.
     pub(super) fn warnings(&self) -> Vec<String> {
         let lines = (1..).zip(&self.rule).map(|(number, rule)| Some(format!("rule {number}: {}", rule.warning()?)));
-        let is_empty = self.rule.iter().all(|rule| rule.may.is_empty());
-        let empty = is_empty.then(|| "rules: no rule allows anything, so all clients are refused".into());
+        let empty = self.allow_nothing().then(|| "rules: no rule allows anything, so all clients are refused".into());
         lines.flatten().chain(empty).collect()
+    }
+
+    pub(super) fn allow_nothing(&self) -> bool {
+        self.rule.iter().all(|rule| rule.may.is_empty())
+    }
+
+    /// A checksum that must stay the same in all versions. It ignores comments and layout. It covers the
+    /// order of the rules, which can decide an identity.
+    pub(super) fn fingerprint(&self) -> u32 {
+        self.rule.iter().fold(0, |sum, Rule { client, prefix, may, quota }| {
+            let rights = may.iter().fold(0_u32, |bits, action| bits | (1 << *action as u32));
+            let quota = quota.map(|it| [it.sessions, it.lock_entries, it.watches, it.marks]);
+            let text = serde_json::json!([normalized(client), prefix, rights, quota]).to_string();
+            crc32c::crc32c_append(sum, text.as_bytes())
+        })
+    }
+
+    /// See [`lock_protocol::Level::listable_prefixes`].
+    pub(super) fn listable(&self, names: &[String]) -> Vec<String> {
+        let rules = self.rule.iter().filter(|rule| rule.may.contains(&Action::List) && rule.is_for(names));
+        let mut prefixes = Vec::from_iter(rules.map(|rule| rule.prefix.clone()).collect::<BTreeSet<_>>());
+        prefixes.dedup_by(|longer, kept| longer.starts_with(kept.as_str()));
+        prefixes
     }
 
     /// Returns whether a client with these names may do this to all locks whose names begin with

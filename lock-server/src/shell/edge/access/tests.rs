@@ -189,3 +189,32 @@ fn a_certificate_counts_for_one_identity_and_a_further_name_evades_no_quota() {
     let [one, other] = [&long, &format!("{long}y")].map(|name| caller(name, &access));
     assert_eq!((one.identity().len(), one.quota().sessions, other.quota().sessions), (255, Some(9), Some(3)));
 }
+
+#[test]
+fn a_file_that_allows_nothing_replaces_no_rules_and_is_reported_after_a_start() {
+    for text in ["", "# from a template\n", "rule = []", "[[rule]]\nclient = '*'\nquota = { sessions = 1 }"] {
+        let (dir, rules) = access(RULES);
+        let rules = rules.expect("valid");
+        std::fs::write(dir.path().join("access.toml"), text).expect("written");
+        rules.refresh();
+        assert!(rules.is_rejected() && access(text).1.expect("a member starts").is_rejected(), "{text}");
+        assert_eq!(caller("indexer-7", &rules).listable(), ["index/", "public/"]);
+    }
+}
+
+#[test]
+fn the_fingerprint_is_fixed_and_depends_on_the_content_but_not_on_the_layout() {
+    let of = |text: &str| Access::fingerprint(Some(&access(text).1.expect("valid")));
+    let text = "[[rule]]\nclient = 'x'\nprefix = 'b/'\nmay = ['acquire', 'list']\nquota = { marks = 1 }";
+    assert_eq!(of(text), format!("{:08x}", crc32c::crc32c(br#"["x","b/",3,[null,null,null,1]]"#)));
+    for (old, new, is_equal) in [
+        ("\n", " # note\r\n", true),
+        ("'acquire', 'list'", "'list', 'acquire'", true),
+        ("'x'", "'y'", false),
+        ("b/", "b", false),
+        (", 'list'", "", false),
+        ("marks", "watches", false),
+    ] {
+        assert_eq!(of(text) == of(&text.replace(old, new)), is_equal, "{new}");
+    }
+}

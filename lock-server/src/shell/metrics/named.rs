@@ -1,0 +1,95 @@
+//! Series that name a job or an identity.
+//!
+//! Clients choose these names, so their number needs a bound. Each kind of problem has its own, so that
+//! a frequent one hides no other. One series with an empty name stands for all names beyond the bound.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rsm_service::{Family, Page};
+
+/// Time for which an event has a series. It exceeds the windows of the alerts.
+const EVENT_KEPT: Duration = Duration::from_secs(3600);
+
+/// For each kind, the names with the greatest values.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Named<V> {
+    names_max: usize,
+    kinds: BTreeMap<&'static str, Kind<V>>,
+}
+
+#[derive(Clone, Debug)]
+struct Kind<V> {
+    names: BTreeMap<String, V>,
+    /// Greatest value of the names beyond the bound.
+    rest: Option<V>,
+}
+
+impl<V: Copy + PartialOrd> Named<V> {
+    pub(super) fn new(names_max: usize) -> Self {
+        Named { names_max, kinds: BTreeMap::new() }
+    }
+
+    /// Sets the value of a name. Among equal values, the lowest names stay.
+    pub(super) fn set(&mut self, kind: &'static str, name: &str, mut value: V) {
+        let Kind { names, rest } = self.kinds.entry(kind).or_insert(Kind { names: BTreeMap::new(), rest: None });
+        if !name.is_empty() {
+            names.insert(name.to_owned(), value);
+            if names.len() <= self.names_max {
+                return;
+            }
+            let least = names.iter().reduce(|least, next| if next.1 <= least.1 { next } else { least });
+            let least = least.map(|(name, _)| name.clone());
+            value = least.and_then(|name| names.remove(&name)).unwrap_or(value);
+        }
+        *rest = rest.filter(|rest| *rest > value).or(Some(value));
+    }
+
+    /// The name, kind and value of each series.
+    pub(super) fn samples(&self) -> impl Iterator<Item = ([&str; 2], V)> {
+        self.kinds.iter().flat_map(|(kind, Kind { names, rest })| {
+            let named = names.iter().map(|(name, value)| (name.as_str(), *value));
+            named.chain(rest.map(|rest| ("", rest))).map(|(name, value)| ([name, *kind], value))
+        })
+    }
+}
+
+/// The latest event of each name. The series are ages, because Prometheus cannot see the first increase
+/// of a new counter.
+#[derive(Debug)]
+pub(super) struct Events(Mutex<Named<Instant>>);
+
+impl Events {
+    pub(super) fn new(names_max: usize) -> Self {
+        Events(Mutex::new(Named::new(names_max)))
+    }
+
+    pub(super) fn note(&self, kind: &'static str, name: &str) {
+        self.0.lock().set(kind, name, Instant::now());
+    }
+
+    pub(super) fn write(&self, page: &mut Page, family: &Family, labels: [&str; 2]) {
+        let events = self.0.lock().clone();
+        let recent = events.samples().filter(|(_, at)| at.elapsed() < EVENT_KEPT);
+        page.paired(family, labels, recent.map(|(of, at)| (of, at.elapsed().as_secs())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_beyond_the_bound_share_one_series_and_hide_no_other_kind() {
+        for (names_max, expected) in [
+            (2, &[(["998", "a"], 998), (["999", "a"], 999), (["", "a"], 997), (["rare", "b"], 0)][..]),
+            (0, &[(["", "a"], 999), (["", "b"], 0)]),
+        ] {
+            let mut named = Named::new(names_max);
+            named.set("b", "rare", 0);
+            (0..1000).map(|step| step * 7 % 1000).for_each(|value| named.set("a", &value.to_string(), value));
+            assert_eq!(named.samples().collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Warnings about members whose version, access rules or certificates differ. Such a difference often
+//! has no effect until a failover or a restart.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use lock_client::{Level, Operator, Tls, member_about};
+use tokio::time::timeout;
+
+use crate::cluster::status::Cluster;
+use crate::output::text::one_line;
+
+/// What one member has reported. A member of an older version reports no level.
+struct Setup {
+    id: u64,
+    version: Option<String>,
+    level: Option<Level>,
+}
+
+/// Compares the members that have answered.
+pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String> {
+    let ask = |(id, address): (u64, String)| async move {
+        // Members without TLS have no files to compare.
+        let level = async { Operator::level_at(&address.parse().ok()?, Some(tls?)).await.ok() };
+        let (about, level) =
+            tokio::join!(timeout(cluster.timeout, member_about(&address, tls)), timeout(cluster.timeout, level));
+        let version =
+            about.ok().and_then(Result::ok).map(|about| about.map_or("0.1.1 or older".into(), |it| it.version));
+        Setup { id, version, level: level.ok().flatten() }
+    };
+    compare(&join_all(cluster.answered().into_iter().map(ask)).await)
+}
+
+fn compare(members: &[Setup]) -> Vec<String> {
+    let differ = |what: &str, remedy: &str, value: fn(&Setup) -> Option<&String>| {
+        let mut groups: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+        for (value, id) in members.iter().filter_map(|member| Some((value(member)?, member.id))) {
+            groups.entry(value).or_default().push(format!("member {id}"));
+        }
+        let groups: Vec<_> =
+            groups.iter().map(|(value, ids)| format!("{} on {}", one_line(value), ids.join(", "))).collect();
+        (groups.len() > 1).then(|| format!("the members' {what} differ ({}): {remedy}", groups.join("; ")))
+    };
+    let same_file = "install the same file on all members";
+    let mut warnings = vec![
+        differ("versions", "finish the upgrade", |it| it.version.as_ref()),
+        differ("access rules", same_file, |it| Some(&it.level.as_ref()?.rules_fingerprint)),
+        differ("CA certificates", same_file, |it| it.level.as_ref()?.authorities_fingerprint.as_ref()),
+    ];
+    for (id, level) in members.iter().filter_map(|member| Some((member.id, member.level.as_ref()?))) {
+        for (what, is_rejected) in [("access rules", level.has_rejected_rules), ("TLS files", level.has_rejected_tls)] {
+            warnings
+                .push(is_rejected.then(|| format!("the {what} of member {id} are wrong: its log names the mistake")));
+        }
+    }
+    warnings.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64) -> Setup {
+        let mut level = Level::default();
+        (level.rules_fingerprint, level.authorities_fingerprint) = ("aa".into(), Some("bb".into()));
+        Setup { id, version: Some("0.1.4".into()), level: Some(level) }
+    }
+
+    #[test]
+    fn each_difference_names_its_members_and_a_missing_answer_is_none() {
+        assert_eq!(compare(&[member(1), member(2), Setup { id: 3, version: None, level: None }]), [""; 0]);
+        let mut level = Level::default();
+        (level.rules_fingerprint, level.authorities_fingerprint) = ("none".into(), Some("cc".into()));
+        let (other, older) = (Setup { level: Some(level), ..member(2) }, Some("0.1.3".into()));
+        assert_eq!(
+            compare(&[member(1), other, Setup { id: 3, version: older, level: None }]),
+            [
+                "the members' versions differ (0.1.3 on member 3; 0.1.4 on member 1, member 2): finish the upgrade",
+                "the members' access rules differ (aa on member 1; none on member 2): install the same file on all members",
+                "the members' CA certificates differ (bb on member 1; cc on member 2): install the same file on all members",
+            ]
+        );
+    }
+}
