@@ -91,7 +91,7 @@ addEventListener('hashchange', updateDetails);
 
 $('details').addEventListener('close', () => {
   if ($('details').open) return;
-  if (isSame(wanted(), shown)) history.replaceState(null, '', link({ lock: '', semaphore: '', ...listSpan }));
+  if (isSame(wanted(), shown)) history.replaceState(null, '', link({ lock: '', semaphore: '', page: '', ...listSpan }));
   shown = null;
 });
 

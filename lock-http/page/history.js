@@ -1,8 +1,8 @@
 // The history of the lock or semaphore whose details are open.
 
-import { $, count, element, link, number, patch, problemOf, quiet, who } from './common.js';
+import { $, count, element, link, number, patch, place, problemOf, quiet, who } from './common.js';
 import { VERBS, addressOf, askHistory, duration, longestWaits, omissions, showBlockers, showOutcome, showValue } from './records.js';
-import { instant, moment, spanChoice, wantedSpan } from './span.js';
+import { moment, spanChoice, wantedSpan } from './span.js';
 import { showTimeline } from './timeline.js';
 
 /** @import { Resource } from './common.js' */
@@ -17,12 +17,25 @@ const showLongestWait = (records) => longestWaits(records).slice(0, 1).map((wait
   element('p', { className: 'notice' }, element('strong', {}, 'Longest wait: '), who(wait), ' waited ',
     element('a', { href: addressOf(wait) }, `${duration(wait)} from ${moment(wait.start_ms)}`), ...showBlockers(wait, records), '.'));
 
+/** Identifies the name and the span in the address. */
+const listKey = () => ['lock', 'semaphore', 'since', 'until'].map((key) => `${place().get(key) ?? ''}*`).join('');
+
+/** The position after which the records begin. It applies only to the name and span for which it was chosen. */
+function wantedPage() {
+  const page = place().get('page') ?? '';
+  return page.startsWith(listKey()) ? page.slice(listKey().length) : '';
+}
+
 /** @param {History} history */
-function showMore({ more, records, since_ms: since }) {
-  if (!more) return [];
-  const oldest = records.at(-1);
-  const earlier = oldest ? element('a', { href: link({ since: instant(since), until: instant(oldest.start_ms + 999) }) }, 'Show earlier ones') : '';
-  return [element('p', { className: 'notice' }, `These are only the latest ${number(records.length)} records. `, earlier)];
+function showMore({ more, next, records }) {
+  const isFirst = !wantedPage();
+  if (!more && isFirst) return [];
+  /** @param {string} text @param {string} page */
+  const turn = (text, page) => [' ', element('a', { href: link({ page }) }, text)];
+  return [element('p', { className: 'notice pages' },
+    isFirst ? `These are only the latest ${number(records.length)} records.` : `This page has ${count(records.length, 'earlier record')}.`,
+    ...(next ? turn('Show earlier ones', listKey() + next) : more ? [' Choose a shorter span to see the others.'] : []),
+    ...(isFirst ? [] : turn('Show the latest ones', '')))];
 }
 
 /** @param {HistoryRecord[]} records */
@@ -40,7 +53,7 @@ function showTable(records) {
 
 /** @param {Resource} resource */
 export async function updateHistory(resource) {
-  const parameters = { ...resource, ...wantedSpan() };
+  const parameters = { ...resource, ...wantedSpan(), order: 'number', after: wantedPage() };
   const key = JSON.stringify(parameters);
   if (key !== shown.key) {
     shown = { key };

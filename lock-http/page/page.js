@@ -100,6 +100,9 @@ async function updateStatus() {
       document.title = `${status.name} · Plumeria`;
     }
     $('members').replaceChildren(...status.members.map((member) => showMember(member, status.versions[member.address])));
+    $('scope').hidden = status.prefixes.includes('');
+    write($('scope'), `The access rules limit this page to the names that begin with “${status.prefixes.join('” or “')}”, `
+      + 'and to the sessions of its own identity. Chains and deadlocks that pass through other names are incomplete or missing.');
     showFigures(status);
     draw('grants', status.grants_per_second);
     draw('ops', status.ops_per_second);

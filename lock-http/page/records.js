@@ -10,7 +10,7 @@ import { around, moment } from './span.js';
  *   value: string | null, blockers: (Client & {token: number})[]}} HistoryRecord
  * @typedef {{start_ms: number, end_ms: number, cause: string}} Gap
  * @typedef {{since_ms: number, until_ms: number, threshold_ms: number, more: boolean, records: HistoryRecord[],
- *   gaps: Gap[], unanswered: string[]}} History
+ *   gaps: Gap[], unanswered: string[], next?: string}} History
  */
 
 /** Time for which an answer is reused. Each request reads files on all members. */

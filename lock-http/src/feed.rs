@@ -47,7 +47,7 @@ impl Status {
     }
 
     /// The answer to a request for the status, with the warnings of the service itself.
-    pub(crate) fn into_answer(mut self, warnings: Vec<String>) -> StatusAnswer {
+    pub(crate) fn into_answer(mut self, warnings: Vec<String>, prefixes: &[String]) -> StatusAnswer {
         self.overview.warnings.extend(warnings);
         let abouts = self.abouts.iter().filter_map(|(address, (_, about))| Some((address, about.as_ref()?)));
         StatusAnswer {
@@ -55,6 +55,7 @@ impl Status {
             name: abouts.clone().next().map(|(_, about)| about.cluster_name.clone()),
             versions: abouts.map(|(address, about)| (address.clone(), about.version.clone())).collect(),
             service_version: env!("CARGO_PKG_VERSION"),
+            prefixes: prefixes.to_vec(),
         }
     }
 }
@@ -68,6 +69,8 @@ pub(crate) struct StatusAnswer {
     /// Versions of the members, by address.
     versions: BTreeMap<String, String>,
     service_version: &'static str,
+    /// Beginnings of the names that the service may list.
+    prefixes: Vec<String>,
 }
 
 /// Asks the cluster for all observers.

@@ -21,6 +21,7 @@ use crate::probes::Probes;
 use crate::protection::{Headers, Protection};
 use crate::requests::{self, Input};
 use crate::routes::{self, NoRoute, Probe, Route};
+use crate::scope::Scope;
 use crate::secrets::Secrets;
 use crate::service::Service;
 use crate::sessions::{Sent, SessionKey};
@@ -40,6 +41,7 @@ pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) survey: Arc<Survey>,
+    pub(crate) scope: Arc<Scope>,
     pub(crate) history: HistoryReader,
     pub(crate) probes: Probes,
     /// One permit for each observer of events.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use lock_client::Resource;
-use lock_client::history::{History, HistoryError, HistoryQuery};
+use lock_client::history::{History, HistoryError};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -21,15 +20,15 @@ type Answer = BoxFuture<'static, Result<History, HistoryError>>;
 
 /// Reads the history for all callers.
 pub(crate) struct HistoryReader {
-    ask: Box<dyn Fn(HistoryQuery) -> Answer + Send + Sync>,
+    ask: Box<dyn Fn(HistoryRequest) -> Answer + Send + Sync>,
     turns: Semaphore,
 }
 
 impl HistoryReader {
     pub(crate) fn new(backend: impl Backend) -> Self {
-        let ask = move |query| -> Answer {
+        let ask = move |HistoryRequest { query, filter }| -> Answer {
             let backend = backend.clone();
-            Box::pin(async move { backend.history(&query).await })
+            Box::pin(async move { backend.filtered_history(&query, &filter).await })
         };
         HistoryReader { ask: Box::new(ask), turns: Semaphore::new(QUESTIONS_MAX) }
     }
@@ -37,14 +36,10 @@ impl HistoryReader {
     pub(crate) async fn read(&self, request: HistoryRequest) -> Result<History, Refusal> {
         let busy = |_| Refusal::Limit("too many callers read the history; try again later".to_owned());
         let _turn = timeout(TURN_WAIT, self.turns.acquire()).await.map_err(busy)?;
-        let mut history = (self.ask)(request.query).await.map_err(|error| match error {
+        (self.ask)(request).await.map_err(|error| match error {
             HistoryError::Denied(reason) => Refusal::Denied(reason),
             error => Refusal::Unavailable(error.to_string()),
-        })?;
-        if let Some(wanted) = request.of_semaphores {
-            history.records.retain(|record| matches!(record.resource, Resource::Semaphore(_)) == wanted);
-        }
-        Ok(history)
+        })
     }
 }
 

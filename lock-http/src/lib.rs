@@ -11,6 +11,7 @@
 //! | `service`, `cluster` | the clock and the tasks around `sessions`, and one cluster session for each |
 //! | `events`, `feed`, `overview` | changes of locks, and the state of the cluster |
 //! | `survey` | the service's copy of all locks and of the jobs, in which the web page searches |
+//! | `scope` | the prefixes that the service may list |
 //! | `history` | questions about the members' history |
 //! | `listed`, `jobs`, `blockers`, `answers` | locks, jobs and chains of waits in JSON, responses and errors |
 //! | `probes` | health, readiness and metrics |
@@ -39,6 +40,7 @@ mod probes;
 mod protection;
 mod requests;
 mod routes;
+mod scope;
 mod secrets;
 mod server;
 mod service;
@@ -48,7 +50,7 @@ mod time_span;
 
 use std::time::Duration;
 
-use lock_client::history::{History, HistoryError, HistoryQuery};
+use lock_client::history::{History, HistoryError, HistoryFilter, HistoryQuery};
 use lock_client::{About, LockClient, Operator};
 
 pub use crate::overview::{MemberState, Overview};
@@ -81,6 +83,24 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Asks the members for their history; see [`lock_client::history::read`].
     fn history(&self, _query: &HistoryQuery) -> impl Future<Output = Result<History, HistoryError>> + Send {
         std::future::ready(Err(HistoryError::Unsupported("this service does not offer the history".to_owned())))
+    }
+
+    /// See [`lock_client::history::read_filtered`]. The default filters the answer of [`Backend::history`].
+    fn filtered_history(
+        &self,
+        query: &HistoryQuery,
+        filter: &HistoryFilter,
+    ) -> impl Future<Output = Result<History, HistoryError>> + Send {
+        async {
+            let mut history = self.history(query).await?;
+            history.records.retain(|record| filter.admits(record));
+            Ok(history)
+        }
+    }
+
+    /// Asks the primary for [`lock_client::Level::listable_prefixes`]. `None` if they are not known.
+    fn listable_prefixes(&self) -> impl Future<Output = Option<Vec<String>>> + Send {
+        std::future::ready(None)
     }
 
     /// Writes a line for the operator. It must not block.

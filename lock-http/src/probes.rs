@@ -44,6 +44,7 @@ impl Probes {
         let version = vec![(format!("{{version=\"{}\"}}", env!("CARGO_PKG_VERSION")), 1)];
         let answers = self.answers.lock().iter().map(|(code, sum)| (format!("{{code=\"{code}\"}}"), *sum)).collect();
         let end = secrets.certificate().and_then(|it| it.validity.end().duration_since(UNIX_EPOCH).ok());
+        let rejected = secrets.rejections().map(|(file, why)| (format!("{{file=\"{file}\"}}"), why.is_some().into()));
         let families = [
             ("info", "Always 1. The label has the version.", version),
             ("ready", "1 if /readyz answers 200.", one(is_ready.into())),
@@ -52,6 +53,7 @@ impl Probes {
             ("held", "Locks and permits that callers hold.", one(counts.held as u64)),
             ("waiting", "Locks and permits that callers wait for.", one(counts.waiting as u64)),
             ("sessions_expired_total", "Sessions whose caller did not renew them.", one(counts.expired)),
+            ("file_rejected", "1 if a file is wrong, so that the service uses its earlier content.", rejected.into()),
             ("answers_total", "Answers by HTTP status.", answers),
             (
                 "log_lines_dropped_total",

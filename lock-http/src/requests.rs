@@ -4,7 +4,7 @@ mod parameters;
 
 use std::time::Duration;
 
-use lock_client::history::{HistoryQuery, Order};
+use lock_client::history::{HistoryFilter, HistoryQuery, Order};
 use lock_client::{
     FencingToken, LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode, PermitSize, Resource,
     RunOutcome,
@@ -86,8 +86,7 @@ pub(crate) struct Page {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HistoryRequest {
     pub(crate) query: HistoryQuery,
-    /// Whether it asks only for semaphores or only for locks. `None` for both.
-    pub(crate) of_semaphores: Option<bool>,
+    pub(crate) filter: HistoryFilter,
 }
 
 /// A list of the web page.
@@ -202,18 +201,28 @@ impl Input<'_> {
     }
 
     pub(crate) fn history(self) -> Result<HistoryRequest, String> {
-        let given = self.with(&["prefix", "name", "kind", "since", "until", "order", "limit"])?;
+        let given = self.with(&["prefix", "name", "kind", "since", "until", "order", "after", "limit"])?;
         let (since_ms, until_ms) = time_span(given.word("since")?, given.word("until")?, &jiff::ZonedDateTime::now())?;
         let names = names(&given)?;
+        let orders = [("latest", Some(Order::Latest)), ("longest_waits", Some(Order::LongestWaits)), ("number", None)];
+        let order = choice(&given, "order", &orders)?;
+        let mut filter = HistoryFilter::default();
+        filter.of_semaphores = given.word("kind")?.map(|_| is_semaphore(&given)).transpose()?;
+        filter.within_rights = names.prefix().is_empty();
+        filter.by_position = order.is_none();
+        if let Some(after) = given.word("after")? {
+            let below = after.parse().ok().filter(|_| filter.by_position);
+            filter.below = Some(below.ok_or("after needs order=number, and the value of next from such an answer")?);
+        }
         let query = HistoryQuery {
             prefix: names.prefix().to_owned(),
             exact: matches!(names, Names::Exact(_)),
             since_ms,
             until_ms,
-            order: choice(&given, "order", &[("latest", Order::Latest), ("longest_waits", Order::LongestWaits)])?,
+            order: order.unwrap_or(Order::Latest),
             limit: u32::try_from(limit(&given)?).unwrap_or(u32::MAX),
         };
-        Ok(HistoryRequest { query, of_semaphores: given.word("kind")?.map(|_| is_semaphore(&given)).transpose()? })
+        Ok(HistoryRequest { query, filter })
     }
 
     /// A request with only a name.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use daemon::files;
-use lock_client::input;
+use lock_client::{Tls, input};
 use parking_lot::Mutex;
 
 use crate::https::Certificate;
@@ -22,17 +22,22 @@ const TOKEN_FILE_MAX_BYTES: u64 = 128 << 10;
 pub(crate) struct Secrets {
     token: Option<Reloaded<String>>,
     certificate: Option<Reloaded<Certificate>>,
+    cluster_tls: Option<Tls>,
 }
 
 impl Secrets {
     /// Reads the files. Creates a random token if its file does not exist.
-    pub(crate) fn read(token: Option<PathBuf>, https: Option<(PathBuf, PathBuf)>) -> Result<Self, String> {
+    pub(crate) fn read(
+        token: Option<PathBuf>,
+        https: Option<(PathBuf, PathBuf)>,
+        cluster_tls: Option<Tls>,
+    ) -> Result<Self, String> {
         token.as_deref().map(create_token).transpose()?;
         let token = token.map(|file| Reloaded::new(vec![file], |files| read_token(&files[0])));
         let certificate = https.map(|(certificate, key)| {
             Reloaded::new(vec![certificate, key], |files| Certificate::read(&files[0], &files[1], SystemTime::now()))
         });
-        Ok(Secrets { token: token.transpose()?, certificate: certificate.transpose()? })
+        Ok(Secrets { token: token.transpose()?, certificate: certificate.transpose()?, cluster_tls })
     }
 
     pub(crate) fn token(&self) -> Option<String> {
@@ -52,8 +57,18 @@ impl Secrets {
     /// Problems that need an operator.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let expiry = self.certificate().and_then(|certificate| certificate.warning(SystemTime::now()));
-        let token = self.token.as_ref().and_then(Reloaded::problem);
-        [token, self.certificate.as_ref().and_then(Reloaded::problem), expiry].into_iter().flatten().collect()
+        self.rejections().into_iter().filter_map(|(_, problem)| problem).chain(expiry).collect()
+    }
+
+    /// Each kind of file, and why its present content is not in use.
+    pub(crate) fn rejections(&self) -> [(&'static str, Option<String>); 3] {
+        let tls = self.cluster_tls.as_ref().inspect(|tls| tls.refresh()).filter(|tls| tls.is_rejected());
+        let wrong = "a file of --tls-cert, --tls-key or --tls-ca is wrong; the service keeps what it read before";
+        [
+            ("token", self.token.as_ref().and_then(Reloaded::problem)),
+            ("https", self.certificate.as_ref().and_then(Reloaded::problem)),
+            ("tls", tls.map(|_| wrong.to_owned())),
+        ]
     }
 }
 

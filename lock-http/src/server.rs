@@ -21,6 +21,7 @@ use crate::handlers::Api;
 use crate::history::HistoryReader;
 use crate::probes::Probes;
 use crate::protection::{Protection, is_this_host};
+use crate::scope::Scope;
 use crate::secrets::Secrets;
 use crate::service::{Service, TICK};
 use crate::sessions::{SESSIONS_MAX, Sessions};
@@ -77,6 +78,8 @@ pub struct Options {
     pub metrics_listen: Option<Endpoint>,
     /// Longest time for which a stopping service lets its callers finish.
     pub stop_timeout: Duration,
+    /// The certificate with which the backend connects. The service reports it if its files become wrong.
+    pub cluster_tls: Option<lock_client::Tls>,
 }
 
 /// Why the service does not start.
@@ -124,7 +127,8 @@ impl Server {
                 "other hosts can reach {address}: use --https-cert, --https-key and --token-file, or listen on 127.0.0.1"
             )));
         }
-        let secrets = Arc::new(Secrets::read(token_file, https).map_err(StartError::Settings)?);
+        let secrets =
+            Arc::new(Secrets::read(token_file, https, options.cluster_tls.clone()).map_err(StartError::Settings)?);
         let bind =
             async |at: &Endpoint| Listener::bind(at).await.map_err(|error| StartError::Listen(at.clone(), error));
         let probe_listener = match &options.metrics_listen {
@@ -165,10 +169,12 @@ impl Server {
             let secrets = Arc::clone(&secrets);
             Arc::new(move || secrets.certificate().unwrap_or_else(|| first.clone()).config) as TlsSource
         });
+        let scope = Scope::start(backend.clone());
         let api = Arc::new(Api {
             service,
             feed: Feed::start(backend.clone()),
-            survey: Survey::start(Arc::clone(&cluster)),
+            survey: Survey::start(Arc::clone(&cluster), Arc::clone(&scope)),
+            scope,
             history: HistoryReader::new(backend.clone()),
             probes: Probes::default(),
             observers: Arc::new(Semaphore::new(OBSERVERS_MAX)),

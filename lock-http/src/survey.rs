@@ -1,17 +1,19 @@
 //! The service's copy of the cluster's lists, in which the web page searches and sorts.
 //!
-//! The cluster lists only by name. So the service watches all locks and semaphores, but only while
-//! the page is in use. It reads sessions, marks and jobs on demand. Searches run on threads of their own, so
-//! that they do not delay the callers.
+//! The cluster lists only by name. So the service watches all locks and semaphores in its scope, but
+//! only while the page is in use. It reads sessions, marks and jobs on demand. Searches run on threads of their
+//! own, so that they do not delay the callers.
 
 mod history;
 mod index;
 mod job_list;
 mod search;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{join, join_all, try_join_all};
 use lock_client::{Mark, Operator, QueryError, Resource, SemaphoreEvent, SessionEntry, WaitGraph, WatchEvent};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
@@ -22,6 +24,7 @@ use self::index::Index;
 use self::job_list::JobList;
 use crate::cluster::Cluster;
 use crate::requests::{List, Search};
+use crate::scope::Scope;
 use crate::sessions::Refusal;
 
 /// Time without a request after which the service drops its copy.
@@ -40,10 +43,11 @@ const CHANGES_PER_SECOND_MAX: u32 = 5000;
 
 pub(crate) struct Survey {
     cluster: Arc<Cluster>,
+    scope: Arc<Scope>,
     started: Instant,
     index: Arc<Mutex<Index>>,
-    /// Why the locks in the index are missing or old.
-    problem: parking_lot::Mutex<Option<Refusal>>,
+    /// Why the locks of a prefix are missing or old.
+    problems: parking_lot::Mutex<BTreeMap<String, Option<Refusal>>>,
     used: Notify,
     sessions: Cached<SessionEntry>,
     marks: Cached<Mark>,
@@ -51,12 +55,13 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    pub(crate) fn start(cluster: Arc<Cluster>) -> Arc<Self> {
+    pub(crate) fn start(cluster: Arc<Cluster>, scope: Arc<Scope>) -> Arc<Self> {
         let survey = Arc::new(Survey {
             cluster,
+            scope,
             started: Instant::now(),
             index: Arc::default(),
-            problem: parking_lot::Mutex::default(),
+            problems: parking_lot::Mutex::default(),
             used: Notify::new(),
             sessions: Cached(Mutex::default()),
             jobs: JobList::default(),
@@ -69,14 +74,15 @@ impl Survey {
     /// Finds rows of a list.
     pub(crate) async fn search(&self, search: Search) -> Result<Value, Refusal> {
         self.used.notify_one();
+        let prefixes = self.scope.prefixes().await;
         let searched = match search.list {
             List::Locks => {
-                let loaded = self.loaded().await?;
-                let (is_partial, is_stale) = (loaded.is_none(), self.problem.lock().is_some());
+                let loaded = self.loaded(&prefixes).await?;
+                let (is_partial, is_stale) = (loaded.is_none(), self.problem().is_some());
                 let index = match loaded {
                     Some(index) => index,
                     None => {
-                        let graph = match self.cluster.reader()?.wait_graph("").await {
+                        let graph = match self.cluster.reader()?.wait_graph_among(&prefixes).await {
                             Err(error) if error.is_unsupported() => WaitGraph::default(),
                             graph => graph?,
                         };
@@ -94,9 +100,11 @@ impl Survey {
                 let sessions = self.sessions.get(self.cluster.reader()?.sessions()).await?;
                 spawn_blocking(move || search::sessions(&sessions, &search))
             }
-            List::Jobs => spawn_blocking(self.jobs.prepare(self.cluster.reader()?, search).await?),
+            List::Jobs => spawn_blocking(self.jobs.prepare(self.cluster.reader()?, prefixes, search).await?),
             List::Marks => {
-                let marks = self.marks.get(self.cluster.reader()?.marks("")).await?;
+                let reader = self.cluster.reader()?;
+                let parts = try_join_all(prefixes.iter().map(|prefix| reader.marks(prefix)));
+                let marks = self.marks.get(async { Ok(parts.await?.into_iter().flatten().collect()) }).await?;
                 spawn_blocking(move || search::marks(&marks, &search))
             }
         };
@@ -106,7 +114,7 @@ impl Survey {
     /// The recent changes of a lock or semaphore.
     pub(crate) async fn changes(&self, resource: &Resource) -> Result<Value, Refusal> {
         self.used.notify_one();
-        let loaded = self.loaded().await?;
+        let loaded = self.loaded(&self.scope.around(resource.name().as_str()).await?).await?;
         let index = loaded.ok_or_else(|| Refusal::Unavailable("the service is still reading the locks".to_owned()))?;
         Ok(index.history.of(resource, self.now_ms()))
     }
@@ -117,21 +125,25 @@ impl Survey {
         self.marks.0.lock().await.take();
     }
 
+    fn problem(&self) -> Option<Refusal> {
+        self.problems.lock().values().find_map(Clone::clone)
+    }
+
     fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// `None` if the first reading takes longer.
-    async fn loaded(&self) -> Result<Option<OwnedMutexGuard<Index>>, Refusal> {
+    async fn loaded(&self, prefixes: &[String]) -> Result<Option<OwnedMutexGuard<Index>>, Refusal> {
         let end = Instant::now() + LOAD_WAIT;
         loop {
             let index = Arc::clone(&self.index).lock_owned().await;
-            if index.is_loaded() {
+            if index.is_loaded(prefixes) {
                 return Ok(Some(index));
             }
             drop(index);
             self.cluster.reader()?;
-            self.problem.lock().clone().map_or(Ok(()), Err)?;
+            self.problem().map_or(Ok(()), Err)?;
             if Instant::now() >= end {
                 return Ok(None);
             }
@@ -142,31 +154,34 @@ impl Survey {
     async fn follow_while_used(self: Arc<Self>) {
         loop {
             self.used.notified().await;
+            let prefixes = self.scope.prefixes().await;
+            let followers =
+                prefixes.iter().map(|prefix| join(self.follow_locks(prefix), self.follow_semaphores(prefix)));
             tokio::select! {
-                () = self.follow_locks() => {}
-                () = self.follow_semaphores() => {}
+                _ = join_all(followers) => {}
+                () = self.scope.changed(&prefixes) => self.used.notify_one(),
                 () = async { while timeout(UNUSED_MAX, self.used.notified()).await.is_ok() {} } => {}
             }
             *self.index.lock().await = Index::default();
-            self.problem.lock().take();
+            self.problems.lock().clear();
             self.sessions.0.lock().await.take();
             self.forget_marks().await;
         }
     }
 
-    async fn follow_locks(&self) {
+    async fn follow_locks(&self, prefix: &str) {
         loop {
             let reader = self.cluster.connected().await;
-            // Members of the first release have no watches.
-            if self.watch_locks(&reader).await.is_err() {
-                let problem = match reader.locks("").await {
+            // Members of the first version have no watches, and a quota can refuse one.
+            if self.watch_locks(&reader, prefix).await.is_err() {
+                let problem = match reader.locks(prefix).await {
                     Ok(locks) => {
-                        self.index.lock().await.set_locks(locks.into_iter().map(Into::into), self.now_ms());
+                        self.index.lock().await.set_locks(prefix, locks.into_iter().map(Into::into), self.now_ms());
                         None
                     }
                     Err(error) => Some(error.into()),
                 };
-                *self.problem.lock() = problem;
+                self.problems.lock().insert(prefix.to_owned(), problem);
             }
             let rows = self.index.lock().await.len();
             sleep(read_pause(rows)).await;
@@ -174,14 +189,17 @@ impl Survey {
     }
 
     /// Returns when the changes come too fast.
-    async fn watch_locks(&self, reader: &Operator) -> Result<(), QueryError> {
-        let (mut watch, mut rate) = (reader.watch(""), Rate::new());
+    async fn watch_locks(&self, reader: &Operator, prefix: &str) -> Result<(), QueryError> {
+        let (mut watch, mut rate) = (reader.watch(prefix), Rate::new());
         while rate.allows_one_more() {
             let event = watch.next().await?;
             let is_silent = event == WatchEvent::Silent;
-            *self.problem.lock() = is_silent.then(|| Refusal::Unavailable("the cluster does not answer".to_owned()));
+            let problem = is_silent.then(|| Refusal::Unavailable("the cluster does not answer".to_owned()));
+            self.problems.lock().insert(prefix.to_owned(), problem);
             match event {
-                WatchEvent::State(state) => self.index.lock().await.set_locks(state.locks.into_values(), self.now_ms()),
+                WatchEvent::State(state) => {
+                    self.index.lock().await.set_locks(prefix, state.locks.into_values(), self.now_ms())
+                }
                 WatchEvent::Change(event) => self.index.lock().await.on_lock(event, self.now_ms()),
                 _ => {}
             }
@@ -189,19 +207,21 @@ impl Survey {
         Ok(())
     }
 
-    /// A cluster that refuses the watch has no semaphores, or does not list its locks either.
-    async fn follow_semaphores(&self) {
+    /// A cluster that refuses both the watch and the listing has no semaphores, or does not list its locks either.
+    async fn follow_semaphores(&self, prefix: &str) {
         loop {
-            let (mut watch, mut rate) = (self.cluster.connected().await.watch_semaphores(""), Rate::new());
+            let reader = self.cluster.connected().await;
+            let (mut watch, mut rate) = (reader.watch_semaphores(prefix), Rate::new());
             while rate.allows_one_more() {
                 match watch.next().await {
                     Ok(SemaphoreEvent::State { semaphores, .. }) => {
-                        self.index.lock().await.set_semaphores(semaphores, self.now_ms());
+                        self.index.lock().await.set_semaphores(prefix, semaphores, self.now_ms());
                     }
                     Ok(SemaphoreEvent::Change(event)) => self.index.lock().await.on_permit(event, self.now_ms()),
                     Ok(_) => {}
                     Err(_) => {
-                        self.index.lock().await.set_semaphores(Vec::new(), self.now_ms());
+                        let semaphores = reader.semaphores(prefix).await.unwrap_or_default();
+                        self.index.lock().await.set_semaphores(prefix, semaphores, self.now_ms());
                         break;
                     }
                 }

@@ -22,7 +22,10 @@ impl Api {
             ReadRoute::Marks => marks(input.page().map_err(bad)?, &cluster.reader()?).await,
             ReadRoute::Jobs => list_jobs(input.page().map_err(bad)?, &cluster.reader()?).await,
             ReadRoute::History => ok(&self.history.read(input.history().map_err(bad)?).await?),
-            ReadRoute::Status => ok(&self.feed.status().await.into_answer(self.secrets.warnings())),
+            ReadRoute::Status => {
+                let (status, prefixes) = tokio::join!(self.feed.status(), self.scope.prefixes());
+                ok(&status.into_answer(self.secrets.warnings(), &prefixes))
+            }
             ReadRoute::Events => {
                 let followed = input.events().map_err(bad)?;
                 let too_many = |_| Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many callers follow events");
@@ -32,12 +35,13 @@ impl Api {
             ReadRoute::Why => {
                 let resource = input.resource().map_err(bad)?;
                 let reader = cluster.reader()?;
-                ok(&blockers::chain(&reader, &reader.wait_graph("").await?, &resource).await)
+                let prefixes = self.scope.around(resource.name().as_str()).await?;
+                ok(&blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await)
             }
             ReadRoute::Deadlocks => {
                 input.nothing().map_err(bad)?;
                 let reader = cluster.reader()?;
-                ok(&blockers::deadlocks(&reader, &reader.deadlocks("").await?).await)
+                ok(&blockers::deadlocks(&reader, &reader.deadlocks_among(&self.scope.prefixes().await).await?).await)
             }
             ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad)?).await?),
             ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad)?).await?),

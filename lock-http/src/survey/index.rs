@@ -4,7 +4,7 @@
 //! at the time [`HORIZON_MS`]. That number stays the same, and has the order of the ages.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lock_client::{
     FencingToken, Holder, LockChange, LockEvent, LockName, PermitChange, PermitEntry, PermitEvent, Resource,
@@ -27,6 +27,10 @@ const PARTIES_MAX: usize = 3;
 pub(super) struct Index {
     locks: Option<WatchedState>,
     semaphores: Option<BTreeMap<LockName, SemaphoreEntry>>,
+    /// The prefixes whose locks have been read.
+    read_locks: BTreeSet<String>,
+    /// The prefixes whose semaphores have been read.
+    read_semaphores: BTreeSet<String>,
     pub(super) history: History,
 }
 
@@ -64,33 +68,39 @@ impl Index {
             }
         }
         let mut index = Index::default();
-        index.set_locks(locks.into_iter(), now_ms);
-        index.set_semaphores(semaphores, now_ms);
+        index.set_locks("", locks.into_iter(), now_ms);
+        index.set_semaphores("", semaphores, now_ms);
         index
     }
 
-    pub(super) fn is_loaded(&self) -> bool {
-        self.locks.is_some() && self.semaphores.is_some()
+    pub(super) fn is_loaded(&self, prefixes: &[String]) -> bool {
+        self.read_locks.iter().eq(prefixes) && self.read_semaphores.iter().eq(prefixes)
     }
 
     pub(super) fn len(&self) -> usize {
         self.rows().size_hint().0
     }
 
-    pub(super) fn set_locks(&mut self, locks: impl Iterator<Item = WatchedLock>, now_ms: u64) {
+    pub(super) fn set_locks(&mut self, prefix: &str, locks: impl Iterator<Item = WatchedLock>, now_ms: u64) {
         let locks = locks.map(|mut lock| {
             lock.holders.iter_mut().for_each(|held| to_horizon(&mut held.holder.since_ms, now_ms));
             lock.waiters.iter_mut().for_each(|waiter| to_horizon(&mut waiter.since_ms, now_ms));
             (lock.name.clone(), lock)
         });
-        self.locks = Some(WatchedState { op: 0, locks: locks.collect() });
+        let others = self.locks.take().into_iter().flat_map(|state| state.locks);
+        let others = others.filter(|(name, _)| !name.as_str().starts_with(prefix));
+        self.locks = Some(WatchedState { op: 0, locks: others.chain(locks).collect() });
+        self.read_locks.insert(prefix.to_owned());
         self.history.since_ms = now_ms;
     }
 
-    pub(super) fn set_semaphores(&mut self, mut semaphores: Vec<SemaphoreEntry>, now_ms: u64) {
+    pub(super) fn set_semaphores(&mut self, prefix: &str, mut semaphores: Vec<SemaphoreEntry>, now_ms: u64) {
         let permits = semaphores.iter_mut().flat_map(|it| it.holders.iter_mut().chain(&mut it.waiters));
         permits.for_each(|permit| to_horizon(&mut permit.since_ms, now_ms));
-        self.semaphores = Some(semaphores.into_iter().map(|it| (it.name.clone(), it)).collect());
+        let all = self.semaphores.get_or_insert_default();
+        all.retain(|name, _| !name.as_str().starts_with(prefix));
+        all.extend(semaphores.into_iter().map(|it| (it.name.clone(), it)));
+        self.read_semaphores.insert(prefix.to_owned());
     }
 
     pub(super) fn on_lock(&mut self, mut event: LockEvent, now_ms: u64) {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::{LOAD_WAIT, read_pause, search};
 use crate::jobs::{now_ms, urgency};
 use crate::requests::Search;
+use crate::scope::Prefixes;
 use crate::sessions::Refusal;
 
 /// Most jobs in the copy.
@@ -52,16 +53,19 @@ impl Selection {
         }
     }
 
-    async fn read(reader: &Operator) -> Result<Self, QueryError> {
+    async fn read(reader: &Operator, prefixes: &[String]) -> Result<Self, QueryError> {
         let (mut selection, mut after) = (Selection::default(), None);
-        loop {
-            let page = reader.jobs_page("", after).await?;
-            after = page.entries.last().filter(|_| page.more).map(|last| last.run.name.clone());
-            selection.add(page.entries, after.is_none(), now_ms());
-            if after.is_none() {
-                return Ok(selection);
+        for prefix in prefixes {
+            loop {
+                let page = reader.jobs_page(prefix, after).await?;
+                after = page.entries.last().filter(|_| page.more).map(|last| last.run.name.clone());
+                selection.add(page.entries, after.is_none(), now_ms());
+                if after.is_none() {
+                    break;
+                }
             }
         }
+        Ok(selection)
     }
 }
 
@@ -70,17 +74,22 @@ impl JobList {
     pub(super) async fn prepare(
         &self,
         reader: Operator,
+        prefixes: Prefixes,
         search: Search,
     ) -> Result<impl FnOnce() -> Value + use<>, Refusal> {
-        let State { copy, problem, .. } = self.current(&reader).await;
+        let State { copy, problem, .. } = self.current(&reader, &prefixes).await;
         let (is_partial, is_stale) = (copy.is_none(), problem.is_some());
         problem.filter(|problem| is_partial || matches!(problem, Refusal::Denied(_))).map_or(Ok(()), Err)?;
         let (copy, prefix) = (copy.unwrap_or_default(), search.text.trim());
         // The cluster finds the jobs that the copy lacks, but only by the beginning of their names.
-        let further = match is_partial || copy.omitted > 0 && !is_stale && LockName::new(prefix).is_ok() {
-            true => reader.jobs_page(prefix, None).await?.entries,
-            false => Vec::new(),
-        };
+        let mut further = Vec::new();
+        if is_partial || copy.omitted > 0 && !is_stale && LockName::new(prefix).is_ok() {
+            for allowed in prefixes.iter() {
+                if allowed.starts_with(prefix) || prefix.starts_with(allowed) {
+                    further.extend(reader.jobs_page(prefix.max(allowed.as_str()), None).await?.entries);
+                }
+            }
+        }
         Ok(move || {
             let by_name: BTreeMap<_, _> = copy.jobs.iter().chain(&further).map(|job| (&job.run.name, job)).collect();
             let mut found = search::jobs(by_name.into_values(), &search, now_ms());
@@ -95,19 +104,19 @@ impl JobList {
         self.0.send_modify(|state| *state = State { is_reading: state.is_reading, ..State::default() });
     }
 
-    async fn current(&self, reader: &Operator) -> State {
+    async fn current(&self, reader: &Operator, prefixes: &Prefixes) -> State {
         let begin = |state: &mut State| {
             state.due.is_none_or(|due| due <= Instant::now()) && !std::mem::replace(&mut state.is_reading, true)
         };
         if self.0.send_if_modified(begin) {
-            drop(tokio::spawn(self.clone().read(reader.clone())));
+            drop(tokio::spawn(self.clone().read(reader.clone(), Arc::clone(prefixes))));
         }
         drop(timeout(LOAD_WAIT, self.0.subscribe().wait_for(|state| !state.is_reading)).await);
         self.0.borrow().clone()
     }
 
-    async fn read(self, reader: Operator) {
-        let read = Selection::read(&reader).await;
+    async fn read(self, reader: Operator, prefixes: Prefixes) {
+        let read = Selection::read(&reader, &prefixes).await;
         let due = Some(Instant::now() + read_pause(read.as_ref().map_or(0, |it| it.jobs.len() + it.omitted)));
         self.0.send_modify(|state| {
             let (copy, problem) = match read {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_client::history::{self, History, HistoryError, HistoryQuery};
+use lock_client::history::{self, History, HistoryError, HistoryFilter, HistoryQuery};
 use lock_client::{About, LockClient, Operator, Role, Tls, member_about};
 use lock_http::{Backend, MemberState, Options, Overview, Server, Settings, StartError};
 use rustix::process::{Signal, getppid};
@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
-use crate::cluster::observer::{Look, Observer};
+use crate::cluster::observer::{Look, Observer, gather};
 use crate::cluster::session::{connect, operator};
 use crate::cluster::unreachable::by_reason;
 use crate::options::arguments::Common;
@@ -33,6 +33,7 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     let mut further = Options::default();
     further.require_token = options.require_token;
     further.metrics_listen = options.metrics_listen;
+    further.cluster_tls.clone_from(&common.tls);
     // The parent takes its cluster with it, so no caller could finish.
     further.stop_timeout = if options.parent.is_some() { Duration::ZERO } else { options.stop_timeout };
     let settings = Settings { listen: options.listen, token_file: options.token_file, https };
@@ -138,8 +139,15 @@ impl Backend for Access {
         operator(&self.common).await.ok()
     }
 
-    async fn history(&self, query: &HistoryQuery) -> Result<History, HistoryError> {
-        history::read(&self.common.endpoints, self.common.tls.as_ref(), query).await
+    async fn filtered_history(&self, query: &HistoryQuery, filter: &HistoryFilter) -> Result<History, HistoryError> {
+        history::read_filtered(&self.common.endpoints, self.common.tls.as_ref(), query, filter).await
+    }
+
+    async fn listable_prefixes(&self) -> Option<Vec<String>> {
+        // Access rules need TLS.
+        let tls = self.common.tls.as_ref()?;
+        let primary = gather(&self.common).await.primary()?.parse().ok()?;
+        Operator::level_at(&primary, Some(tls)).await.ok().map(|level| level.listable_prefixes)
     }
 
     fn say(&self, line: &str) {

@@ -1,5 +1,6 @@
 //! The history, over HTTP and on the web page.
 
+use lock_client::Mode;
 use serde_json::json;
 
 use super::browser::Browser;
@@ -45,4 +46,53 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
     assert_eq!(page.errors(), [""; 0]);
     page.value("location.hash = 'lock=a&since=teatime'");
     page.shows("#history-problem", "teatime");
+}
+
+#[test]
+fn the_kind_applies_before_the_limit_and_pages_separate_records_with_equal_starts() {
+    let (server, client) = Server::serving();
+    let service = Service::start(&server.endpoint);
+    let _lock = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let session = service.open("worker", 600_000);
+    let names: String = (0..7).map(|number| format!("&name=set/{number}")).collect();
+    assert_eq!(service.of(&session, "POST", &format!("/v1/locks?wait=20s{names}")).0, 200);
+    for id in 0..5 {
+        assert_eq!(service.of(&session, "POST", &format!("/v1/semaphores?name=a&limit=5&wait=20s&id={id}")).0, 200);
+    }
+    let count = |answer: &serde_json::Value| answer["records"].as_array().map_or(0, Vec::len);
+    service.acquire(&session, "last");
+    until("all holds are long", || count(&service.get("/v1/history?name=last")) == 1);
+    let lock = service.get("/v1/history?name=a&kind=lock&limit=1");
+    assert_eq!((&lock["records"][0]["resource"], &lock["more"]), (&json!("lock"), &json!(false)));
+
+    let mut after = String::new();
+    for (first, records) in [("set/6", 3), ("set/3", 3), ("set/0", 1)] {
+        let answer = service.get(&format!("/v1/history?prefix=set/&order=number&limit=3&after={after}"));
+        assert_eq!((&answer["records"][0]["name"], count(&answer)), (&json!(first), records));
+        after = answer["next"].as_str().unwrap_or_default().to_owned();
+    }
+    assert_eq!(after, "");
+    for query in ["order=number&after=7", "after=1.1.1.lock.a"] {
+        assert_eq!(service.ask("GET", &format!("/v1/history?{query}"), &[], "").0, 400, "{query}");
+    }
+
+    let Some(page) = Browser::open(&format!("{}/#lock=a", service.url), 1280, "light") else { return };
+    let has_rows =
+        |rows: usize| page.wait(&format!("document.querySelectorAll('.records tbody tr').length === {rows}"));
+    has_rows(1);
+    // Small pages spare the test a thousand records.
+    page.value(
+        "void (fetch = ((real) => (path, options) => real(path.replace('limit=1000', 'limit=2'), options))(fetch))",
+    );
+    page.value("location.hash = 'semaphore=a'");
+    page.shows(".pages", "latest 2 records. Show earlier ones");
+    page.click(".pages a");
+    page.shows(".pages", "2 earlier records. Show earlier ones");
+    page.click(".pages a");
+    has_rows(1);
+    page.shows(".pages", "1 earlier record. Show the latest ones");
+    // Another span begins with its first page.
+    page.click("#history-span a");
+    page.shows(".pages", "latest 2 records");
+    assert_eq!(page.errors(), [""; 0]);
 }

@@ -15,6 +15,7 @@ mod quotas;
 mod semaphores;
 mod sessions;
 mod sockets;
+mod team;
 
 /// Whether a program exists. If not, reports that a test is skipped.
 fn has(program: &str) -> bool {
