@@ -1,0 +1,160 @@
+"""A cluster with TLS and access rules, and a Prometheus that evaluates the shipped alerts for it."""
+
+import json
+import os
+import re
+import shlex
+import socket
+import subprocess
+import time
+import urllib.parse
+import urllib.request
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAMS = Path(os.environ.get("LOCK_BIN", ROOT / "target/debug")).resolve()
+MEMBERS = (1, 2, 3)
+TEAM = "spiffe://example.org/team"
+# Names of the certificates' files.
+AS_TEAM, AS_OPERATOR = "spiffe_example.org_team", "operator"
+# Longest wait for a condition. A job that starts each minute is overdue after 90 s.
+PATIENCE_S = 240
+# The times of the alerts are divided by this number, but stay longer than a failover.
+SPEED_UP, SHORTEST_S = 20, 10
+
+
+def rules(sessions: int = 20) -> str:
+    """Access rules with this quota for the team."""
+    return f"""
+[[rule]]
+client = "{TEAM}"
+prefix = "team/"
+may = ["acquire", "list"]
+quota = {{ sessions = {sessions} }}
+
+[[rule]]
+client = "operator"
+may = ["list", "force-release", "promote"]
+"""
+
+
+def shortened(alert: str) -> str:
+    """Shortens the waits, windows and ages in the text of an alert."""
+    # This alert counts the views of a whole rolling restart, which takes its real time.
+    if "PlumeriaPrimaryUnstable" in alert:
+        return alert
+    alert = re.sub(r"(for: |\[)(\d+)m\b", lambda it: f"{it[1]}{max(int(it[2]) * 60 // SPEED_UP, SHORTEST_S)}s", alert)
+    return re.sub(r"(_age_seconds\S* < )(\d+)", lambda it: f"{it[1]}{int(it[2]) // SPEED_UP}", alert)
+
+
+def until(what: str, holds: Callable[[], object]) -> None:
+    """Waits for a condition. A failed HTTP request means that it does not hold yet."""
+    deadline = time.monotonic() + PATIENCE_S
+    while time.monotonic() < deadline:
+        with suppress(OSError):
+            if holds():
+                return
+        time.sleep(0.5)
+    raise AssertionError(f"never came true: {what}")
+
+
+def get(address: str, path: str) -> str:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://{address}{path}", timeout=30) as answer:
+        return str(answer.read().decode())
+
+
+class Setting:
+    """All files are in `folder`, and all processes end with `stack`."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder, self.stack = folder, stack
+        self.endpoints = {member: self.reserve() for member in MEMBERS}
+        self.instances = {member: self.reserve() for member in MEMBERS}
+        self.prometheus, self.web = self.reserve(), self.reserve()
+        self.members: dict[int, subprocess.Popen[bytes]] = {}
+        self.certs(f"tls --member 1 --member 2 --member 3 --client operator --client {TEAM}")
+        self.set_rules(rules())
+        for member in MEMBERS:
+            (folder / f"ca-{member}.crt").write_text((folder / "tls/ca.crt").read_text())
+            self.start_member(member)
+        self.start_prometheus()
+        until("all members are ready", lambda: len(self.query("plumeria_ready == 1")) == len(MEMBERS))
+
+    def reserve(self) -> str:
+        """An address that the system gives to no other socket, also while its server restarts."""
+        holder = self.stack.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{holder.getsockname()[1]}"
+
+    def certs(self, line: str) -> None:
+        assert self.spawn("certs", [f"{PROGRAMS}/lock-server", "certs", *line.split()]).wait() == 0
+
+    def spawn(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
+        with (self.folder / f"{name}.log").open("ab") as log:
+            process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.stack.enter_context(process)
+        self.stack.callback(process.kill)
+        return process
+
+    def start_member(self, member: int) -> None:
+        cluster = ",".join(f"{other}={address}" for other, address in self.endpoints.items())
+        flags = f"""--id {member} --cluster {cluster} --data-dir data-{member} --metrics-listen {self.instances[member]}
+            --tls-cert tls/member-{member}.crt --tls-key tls/member-{member}.key --tls-ca ca-{member}.crt
+            --access-rules rules-{member}.toml"""
+        self.members[member] = self.spawn(f"member-{member}", [f"{PROGRAMS}/lock-server", *flags.split()])
+
+    def start_prometheus(self) -> None:
+        alerts = (ROOT / "contrib/prometheus/alerts.yaml").read_text().split("\n\n")
+        (self.folder / "alerts.yaml").write_text("\n\n".join(map(shortened, alerts)))
+        targets = {"drill": list(self.instances.values()), "web": [self.web]}
+        config = {
+            "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
+            "rule_files": ["alerts.yaml"],
+            "scrape_configs": [{"job_name": job, "static_configs": [{"targets": it}]} for job, it in targets.items()],
+        }
+        (self.folder / "prometheus.yml").write_text(json.dumps(config))
+        self.spawn(
+            "prometheus",
+            [
+                "prometheus",
+                "--config.file=prometheus.yml",
+                "--storage.tsdb.path=series",
+                f"--web.listen-address={self.prometheus}",
+            ],
+        )
+
+    def set_rules(self, text: str) -> None:
+        for member in MEMBERS:
+            (self.folder / f"rules-{member}.toml").write_text(text)
+
+    def command(self, client: str, line: str) -> list[str]:
+        flags = f"--tls-cert tls/{client}.crt --tls-key tls/{client}.key --tls-ca tls/ca.crt"
+        return [
+            f"{PROGRAMS}/lockctl",
+            "--endpoints",
+            ",".join(self.endpoints.values()),
+            *shlex.split(f"{flags} {line}"),
+        ]
+
+    def lockctl(self, client: str, line: str, status: int | None = 0) -> str:
+        """Returns stdout and stderr. Checks the exit status unless `status` is None."""
+        ended = subprocess.run(
+            self.command(client, line), cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        )
+        assert status in (None, ended.returncode), ended
+        return ended.stdout + ended.stderr
+
+    def primary(self) -> int:
+        status, _ = json.JSONDecoder().raw_decode(self.lockctl(AS_OPERATOR, "status --json", None))
+        return int(status["view"]["primary"])
+
+    def api(self, path: str) -> dict[str, Any]:
+        return dict(json.loads(get(self.prometheus, f"/api/v1/{path}"))["data"])
+
+    def query(self, expression: str) -> list[dict[str, Any]]:
+        return list(self.api(f"query?query={urllib.parse.quote(expression)}")["result"])
