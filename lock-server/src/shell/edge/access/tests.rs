@@ -150,9 +150,9 @@ fn changed_rules_are_used_at_once_and_damaged_ones_are_ignored() {
     access.refresh();
     indexer.may(Action::Acquire, "index/a").expect("as before");
     assert_eq!(access.generation(), generation);
-    std::fs::write(&path, "").expect("written");
+    std::fs::write(&path, "[[rule]]\nclient = 'other'\nmay = ['list']").expect("written");
     access.refresh();
-    indexer.may(Action::Acquire, "index/a").expect_err("no rule is left");
+    indexer.may(Action::Acquire, "index/a").expect_err("its rule is gone");
     assert_ne!(access.generation(), generation);
     std::fs::remove_file(&path).expect("removed");
     access.refresh();
