@@ -1,34 +1,42 @@
 //! A folder as a storage whose answers can be believed.
 //!
-//! [`LocalFileSystem`] does the work, with three corrections. Its listing leaves out a file whose
+//! [`LocalFileSystem`] does the work, with four corrections. Its listing leaves out a file whose
 //! metadata cannot be read. It reports a file as existing although its name may not be on the disk yet.
-//! And its errors do not say that a write must not be repeated.
+//! Its errors do not say that a write must not be repeated. And it follows its path into an empty mount point.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io};
 
 use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
+use object_store::prefix::PrefixStore;
 use object_store::{
-    CopyOptions, Error as StoreError, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
+    CopyOptions, Error as StoreError, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
+use crate::root::Root;
+
+/// Requests that run at the same time. Each needs a thread and a few descriptors.
+const REQUESTS_MAX: usize = 64;
+/// Files that one call deletes at the same time.
+const DELETES_AT_ONCE: usize = 10;
 
 /// Returns an existing folder as a storage whose writes are flushed to the disk.
 ///
 /// Use it instead of a plain [`LocalFileSystem`], which loses writes in a power failure, and treats a
-/// file as absent after an I/O error.
+/// file as absent after an I/O error. While an opened journal is missing from the folder, for example after an
+/// unmount, its requests fail.
 pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>, Error> {
     let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true).with_automatic_cleanup(true);
     let root = fs::canonicalize(&path).map_err(|error| failed(path.as_ref(), &error))?;
-    Ok(Arc::new(Folder { files, root }))
+    Ok(Arc::new(Folder { files, root: Arc::new(Root::new(root)), threads: Arc::new(Semaphore::new(REQUESTS_MAX)) }))
 }
 
 /// A failed write to a folder. A second attempt proves nothing, because Linux reports a failed flush
@@ -45,22 +53,74 @@ pub(crate) fn is_final(error: &StoreError) -> bool {
 #[derive(Clone, Debug)]
 struct Folder {
     files: LocalFileSystem,
-    root: PathBuf,
+    root: Arc<Root>,
+    threads: Arc<Semaphore>,
 }
 
 impl Folder {
+    /// Runs a request about `location` in the root that has its journal.
+    async fn request<T: Send + 'static>(
+        &self,
+        location: &Path,
+        work: impl FnOnce(&Entered<'_>, &Path) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (root, location) = (Arc::clone(&self.root), location.clone());
+        // Outside of a runtime, `LocalFileSystem` works on the calling thread. So none of its calls outlives the
+        // descriptor of the root, even if the request is cancelled.
+        let (answer, answered) = oneshot::channel();
+        let permit = Arc::clone(&self.threads).acquire_owned().await;
+        let request = move || {
+            let result = root.enter(&location, |entered| {
+                let files = LocalFileSystem::new().with_fsync(true);
+                let files = PrefixStore::new(files, Path::from_absolute_path(entered)?);
+                work(&Entered { files, root: entered }, &location)
+            });
+            drop((answer.send(result), permit));
+        };
+        std::thread::Builder::new().spawn(request).map_err(|error| failed(&self.root.path, &error))?;
+        answered.await.map_err(|error| failed(&self.root.path, &error))?
+    }
+}
+
+/// The root during one request.
+struct Entered<'a> {
+    files: PrefixStore<LocalFileSystem>,
+    root: &'a std::path::Path,
+}
+
+impl Entered<'_> {
+    fn put(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+        let write_failed = |error| StoreError::Generic { store: "folder", source: Box::new(WriteFailed(error)) };
+        match finished(self.files.put_opts(location, payload, options)) {
+            Err(exists @ StoreError::AlreadyExists { .. }) => {
+                self.flush_name(location).map_err(write_failed)?;
+                Err(exists)
+            }
+            Err(error @ StoreError::Generic { .. }) if !is_race_with_cleanup(&error) => Err(write_failed(error)),
+            result => result,
+        }
+    }
+
     /// Flushes the folders from that of a file up to the root. The file's writer has flushed its
     /// content before it gave it its name, but may have failed after that.
     fn flush_name(&self, location: &Path) -> Result<()> {
-        let file = self.files.path_to_filesystem(location)?;
-        for folder in file.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.root)) {
+        let file = self.root.join(location.as_ref());
+        for folder in file.ancestors().skip(1).take_while(|folder| folder.starts_with(self.root)) {
             unless_absent(folder, File::open(folder).and_then(|folder| folder.sync_all()))?;
         }
         Ok(())
     }
 
-    /// Adds the paths of all files below a folder to `found`.
-    fn walk(&self, prefix: &Path, found: &mut Vec<Path>) -> Result<()> {
+    /// Deletes a file, and the folders below the root that become empty.
+    fn delete(&self, location: &Path) -> Result<Path> {
+        finished(self.files.delete(location))?;
+        let file = self.root.join(location.as_ref());
+        drop(file.ancestors().skip(1).take_while(|folder| *folder != self.root).try_for_each(fs::remove_dir));
+        Ok(location.clone())
+    }
+
+    /// Adds all files below a folder to `found`.
+    fn walk(&self, prefix: &Path, found: &mut Vec<ObjectMeta>) -> Result<()> {
         let folder = self.root.join(prefix.as_ref());
         for entry in unless_absent(&folder, fs::read_dir(&folder))?.into_iter().flatten() {
             let Some(entry) = unless_absent(&folder, entry)? else { break };
@@ -68,12 +128,22 @@ impl Folder {
             let location = Path::parse(format!("{prefix}/{name}"))?;
             match unless_absent(&entry.path(), fs::metadata(entry.path()))? {
                 Some(metadata) if metadata.is_dir() => self.walk(&location, found)?,
-                Some(metadata) if metadata.is_file() && !is_temporary(&name) => found.push(location),
+                Some(metadata) if metadata.is_file() && !is_temporary(&name) => {
+                    match finished(self.files.head(&location)) {
+                        Err(StoreError::NotFound { .. }) => {}
+                        file => found.push(ObjectMeta { location, ..file? }),
+                    }
+                }
                 _ => {}
             }
         }
         Ok(())
     }
+}
+
+/// Returns the result of a call of [`LocalFileSystem`] on a thread without a runtime.
+fn finished<T>(call: impl Future<Output = T>) -> T {
+    call.now_or_never().expect("without a runtime, the call blocks until it has finished")
 }
 
 /// Whether [`LocalFileSystem`] uses this name for a write in progress.
@@ -82,7 +152,7 @@ fn is_temporary(name: &str) -> bool {
 }
 
 /// Returns `None` only if the file system says that the path does not exist.
-fn unless_absent<T>(path: &std::path::Path, result: io::Result<T>) -> Result<Option<T>> {
+pub(crate) fn unless_absent<T>(path: &std::path::Path, result: io::Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
@@ -90,16 +160,8 @@ fn unless_absent<T>(path: &std::path::Path, result: io::Result<T>) -> Result<Opt
     }
 }
 
-fn failed(path: &std::path::Path, error: &io::Error) -> StoreError {
+pub(crate) fn failed(path: &std::path::Path, error: &dyn fmt::Display) -> StoreError {
     StoreError::Generic { store: "folder", source: format!("{}: {error}", path.display()).into() }
-}
-
-/// Runs file system calls on a thread that may block, if there is a runtime.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    match tokio::runtime::Handle::try_current() {
-        Ok(runtime) => runtime.spawn_blocking(work).await?,
-        Err(_) => work(),
-    }
 }
 
 impl fmt::Display for Folder {
@@ -111,42 +173,36 @@ impl fmt::Display for Folder {
 #[async_trait]
 impl ObjectStore for Folder {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let write_failed = |error| StoreError::Generic { store: "folder", source: Box::new(WriteFailed(error)) };
-        match self.files.put_opts(location, payload, options).await {
-            Err(exists @ StoreError::AlreadyExists { .. }) => {
-                let (this, location) = (self.clone(), location.clone());
-                blocking(move || this.flush_name(&location)).await.map_err(write_failed)?;
-                Err(exists)
-            }
-            Err(error @ StoreError::Generic { .. }) if !is_race_with_cleanup(&error) => Err(write_failed(error)),
-            result => result,
-        }
+        self.request(location, |root, location| root.put(location, payload, options)).await
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (this, files, prefix) = (self.clone(), self.files.clone(), prefix.cloned().unwrap_or_default());
-        let walk = blocking(move || {
+        let (this, prefix) = (self.clone(), prefix.cloned().unwrap_or_default());
+        let walk = |root: &Entered<'_>, prefix: &Path| {
             let mut found = Vec::new();
-            this.walk(&prefix, &mut found).map(|()| stream::iter(found).map(Ok::<_, StoreError>))
-        });
-        let describe = move |location: Path| {
-            let files = files.clone();
-            async move {
-                match files.head(&location).await {
-                    Err(StoreError::NotFound { .. }) => Ok(None),
-                    result => result.map(Some),
-                }
-            }
+            root.walk(prefix, &mut found).map(|()| found)
         };
-        stream::once(walk).try_flatten().try_filter_map(describe).boxed()
+        let found = stream::once(async move { this.request(&prefix, walk).await });
+        found.map_ok(|found| stream::iter(found).map(Ok)).try_flatten().boxed()
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.files.get_opts(location, options).await
+        let mut file =
+            self.request(location, |root, location| finished(root.files.get_opts(location, options))).await?;
+        file.meta.location = location.clone();
+        if let GetResultPayload::File(_, path) = &mut file.payload {
+            *path = self.root.path.join(location.as_ref());
+        }
+        Ok(file)
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.files.delete_stream(locations)
+        let this = self.clone();
+        let delete = move |location: Result<Path>| {
+            let this = this.clone();
+            async move { this.request(&location?, |root, location| root.delete(location)).await }
+        };
+        locations.map(delete).buffered(DELETES_AT_ONCE).boxed()
     }
 
     async fn put_multipart_opts(&self, at: &Path, options: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {

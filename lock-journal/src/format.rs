@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
+/// Name of the file that identifies a journal.
+pub(crate) const FORMAT_FILE: &str = "format";
 /// Start of the file `format`. The id of the journal follows, in 8 hexadecimal digits.
 pub(crate) const FORMAT: &str = "lock-journal 1 ";
 /// Content of a seal. It is not a valid entry.
@@ -42,6 +44,11 @@ pub(crate) fn encode(body: &impl Serialize) -> Bytes {
     let checksum = crc32c::crc32c(&file[4..]);
     file[..4].copy_from_slice(&checksum.to_le_bytes());
     file.into()
+}
+
+/// Whether the checksum of an entry or a version is right.
+pub(crate) fn is_intact(file: &Bytes) -> bool {
+    decode::<()>(file).is_some()
 }
 
 /// Returns `None` if the file is incomplete or damaged.

@@ -59,7 +59,7 @@ impl Journal {
         name: &str,
         versioning: Versioning,
     ) -> Result<Journal, Error> {
-        let (runtime, storage) = (Handle::current(), Storage::new(store, name)?);
+        let (runtime, mut storage) = (Handle::current(), Storage::new(store, name)?);
         probe(&storage, versioning).await?;
         let name = format!("{name}/{:08x}", storage.id().await?);
         // The hooks move their work to one runtime, because the connections to a bucket belong to it.

@@ -37,7 +37,10 @@
 //! - **J7, cache.** A cached object is used only under the grant in which it was read. (`cache.rs`)
 //! - **J8, verified answers.** Only the storage's answer "not found" proves that a file is absent. Only a
 //!   create that it has answered proves that a file is durable. A file with a wrong checksum is damaged,
-//!   never unfinished. (`folder.rs`, `objects.rs`, `replay.rs`)
+//!   never unfinished. An unexpected content counts only if two reads agree. A create whose answer has another
+//!   digest is read back. (`folder.rs`, `storage.rs`)
+//! - **J9, same storage.** An answer of a folder counts only if that folder has the file `format` of the opened
+//!   journal. In any storage, an object is absent only if that file is there. (`root.rs`, `objects.rs`)
 //!
 //! Several clients can replay one log at the same time. A replay deletes files only after it has
 //! written all objects. After that, the other replays have nothing left to do, whatever they find.
@@ -54,6 +57,7 @@ pub mod mutant;
 mod objects;
 mod probe;
 mod replay;
+mod root;
 mod storage;
 mod transaction;
 

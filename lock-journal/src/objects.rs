@@ -3,7 +3,7 @@
 use object_store::path::Path;
 
 use crate::error::Error;
-use crate::format::{Object, decode, encode, escape};
+use crate::format::{Object, decode, encode, escape, is_intact};
 use crate::mutant::{self, Mutant};
 use crate::storage::{Storage, numbered};
 
@@ -15,9 +15,11 @@ fn folder(storage: &Storage, name: &str) -> Result<Path, Error> {
 /// appears nor disappears during the listing.
 pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error> {
     let folder = folder(storage, name)?;
-    let Some(version) = storage.numbers(&folder).await?.pop() else { return Ok(Object::default()) };
+    let Some(version) = storage.numbers(&folder).await?.pop() else {
+        return storage.check_id().await.map(|()| Object::default());
+    };
     let path = numbered(&folder, version);
-    let object = storage.read(&path).await?.and_then(|file| decode::<Object>(&file));
+    let object = storage.read_expecting(&path, is_intact).await?.and_then(|file| decode::<Object>(&file));
     object.filter(|object| object.version == version).ok_or(Error::Damaged(path))
 }
 

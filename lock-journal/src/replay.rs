@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lock_client::SessionId;
 
 use crate::error::Error;
-use crate::format::{Changes, Entry, SEAL, decode};
+use crate::format::{Changes, Entry, SEAL, decode, is_intact};
 use crate::log::Log;
 use crate::objects;
 use crate::storage::{Storage, in_parallel};
@@ -48,7 +48,7 @@ async fn seal(log: &Log) -> Result<u64, Error> {
 /// Returns the last version of each object in these entries.
 async fn read(log: &Log, numbers: &[u64]) -> Result<Changes, Error> {
     let paths: Vec<_> = numbers.iter().map(|number| log.entry(*number)).collect();
-    let files = in_parallel(paths.iter().map(|path| log.storage.read(path)).collect()).await?;
+    let files = in_parallel(paths.iter().map(|path| log.storage.read_expecting(path, is_intact)).collect()).await?;
     let mut changes = Changes::new();
     for (&number, file) in numbers.iter().zip(files) {
         // The entry's objects are written, so it was deleted. A slow replay may have put a seal there.

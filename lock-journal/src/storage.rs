@@ -5,41 +5,60 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use md5::{Digest, Md5};
 use object_store::path::Path;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::error::Error;
 use crate::folder;
-use crate::format::{FORMAT, escape};
+use crate::format::{FORMAT, FORMAT_FILE, escape};
 
 /// Requests that one operation has in progress. Enough to hide the latency of a bucket.
 const REQUESTS_AT_ONCE: usize = 16;
 /// Pauses between the attempts to create a file. The client of a bucket has its own retries, but
 /// does not repeat a conditional write whose answer was lost.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(100), Duration::from_secs(1)];
+/// Most reads of a file whose content is not the expected one.
+const READS_MAX: usize = 5;
 
 /// The files of one journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Storage {
     pub(crate) store: Arc<dyn ObjectStore>,
     root: Path,
+    /// Content of the file `format` when the journal was opened.
+    format: Bytes,
 }
 
 impl Storage {
     pub(crate) fn new(store: Arc<dyn ObjectStore>, journal: &str) -> Result<Self, Error> {
-        Ok(Storage { store, root: Path::from(escape(journal)?) })
+        Ok(Storage { store, root: Path::from(escape(journal)?), format: Bytes::new() })
     }
 
     /// Checks the format of the journal, or creates it. Returns the journal's random id, which tells it
     /// apart from journals with the same name in other storages.
-    pub(crate) async fn id(&self) -> Result<u32, Error> {
-        let path = self.path(["format"]);
-        let format = match self.read(&path).await? {
+    pub(crate) async fn id(&mut self) -> Result<u32, Error> {
+        let path = self.path([FORMAT_FILE]);
+        let format = match self.read_expecting(&path, |_| false).await? {
             Some(format) => format,
             None => self.create(&path, format!("{FORMAT}{:08x}", rand::random::<u32>()).into()).await?,
         };
         let id = str::from_utf8(&format).ok().and_then(|text| u32::from_str_radix(text.strip_prefix(FORMAT)?, 16).ok());
+        self.format = format;
         id.ok_or(Error::Damaged(path))
+    }
+
+    /// Checks that the storage still has the journal that was opened (J9).
+    pub(crate) async fn check_id(&self) -> Result<(), Error> {
+        let (path, is_same) = (self.path([FORMAT_FILE]), |file: &Bytes| *file == self.format);
+        let found = self.read_expecting(&path, is_same).await?.filter(is_same);
+        found
+            .map(drop)
+            .ok_or_else(|| self.failed(&path, "is missing or belongs to another journal than the opened one"))
+    }
+
+    fn failed(&self, path: &Path, problem: &str) -> Error {
+        StoreError::Generic { store: "journal", source: format!("{path} in {} {problem}", self.store).into() }.into()
     }
 
     pub(crate) fn path<'a>(&self, parts: impl IntoIterator<Item = &'a str>) -> Path {
@@ -52,18 +71,37 @@ impl Storage {
         let mut pauses = RETRY_PAUSES.into_iter();
         loop {
             let error = match self.store.put_opts(path, content.clone().into(), PutMode::Create.into()).await {
-                Ok(_) => return Ok(content),
-                // S3 also reports this for a concurrent write, which can still fail.
-                Err(error @ StoreError::AlreadyExists { .. }) => match self.read(path).await {
-                    Ok(Some(existing)) => return Ok(existing),
-                    Ok(None) => error.into(),
-                    Err(error) => error,
-                },
+                Ok(created) if !is_other_digest(created.e_tag.as_deref(), &content) => return Ok(content),
+                // S3 also reports an existing file for a concurrent write, which can still fail.
+                Ok(_) | Err(StoreError::AlreadyExists { .. }) => {
+                    match self.read_expecting(path, |file| *file == content).await {
+                        Ok(Some(existing)) => return Ok(existing),
+                        Ok(None) => self.failed(path, "is missing although the storage has reported it"),
+                        Err(error) => error,
+                    }
+                }
                 Err(error) if folder::is_final(&error) => return Err(error.into()),
                 Err(error) => error.into(),
             };
             tokio::time::sleep(pauses.next().ok_or(error)?).await;
         }
+    }
+
+    /// Reads a file until its content is as expected, or two answers in a row agree (J8).
+    pub(crate) async fn read_expecting(
+        &self,
+        path: &Path,
+        is_expected: impl Fn(&Bytes) -> bool,
+    ) -> Result<Option<Bytes>, Error> {
+        let mut last = None;
+        for _ in 0..READS_MAX {
+            let file = self.read(path).await?;
+            if file.as_ref().is_some_and(&is_expected) || last.as_ref() == Some(&file) {
+                return Ok(file);
+            }
+            last = Some(file);
+        }
+        Err(self.failed(path, "has another content in each answer"))
     }
 
     pub(crate) async fn read(&self, path: &Path) -> Result<Option<Bytes>, Error> {
@@ -98,6 +136,13 @@ impl Storage {
         }
         Ok(())
     }
+}
+
+/// Whether an entity tag has the form of an MD5 digest, as in S3, but is not that of this content.
+fn is_other_digest(tag: Option<&str>, content: &[u8]) -> bool {
+    let digits = tag.map(|tag| tag.trim_matches('"')).filter(|digits| digits.len() == 32);
+    let digest = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
+    digest.is_some_and(|digest| digest != u128::from_be_bytes(Md5::digest(content).into()))
 }
 
 /// Returns the path of an entry or a version in its folder.

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lock_journal::object_store::ObjectStoreExt;
 use lock_journal::{Error, Journal};
 use test_bucket::{ACCESS_KEY, BUCKET, Fault, Proxy, REGION, S3Server, SECRET_KEY};
 
@@ -26,6 +27,45 @@ pub(crate) fn a_bucket_with_versioning_is_refused_unless_the_program_accepts_it(
         let journal = Journal::open_versioned(setup.locks(), store, "shop").await.expect("it opens");
         begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
         assert_eq!(read(&journal, "a").await.expect("read"), "a=1");
+    });
+}
+
+pub(crate) fn a_changed_upload_is_not_confirmed(setup: Setup) {
+    let proxy = Proxy::before(&setup.storage);
+    setup.run(async {
+        let journal = Journal::open(setup.locks(), open_store(&proxy.endpoint()), &setup.name).await.expect("it opens");
+        begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
+        proxy.fail_once(Fault::ChangeUpload, |request| request.method == "PUT");
+        let flushed = journal.flush().await;
+        let Err(Error::Damaged(version)) = flushed else { panic!("{flushed:?}") };
+        setup.store.delete(&version).await.expect("deleted");
+
+        proxy.fail_once(Fault::ChangeUpload, |request| request.method == "PUT");
+        let committed = begin(&journal, "a=2").await.expect("locked").commit().await;
+        let Err(Error::Uncertain(cause)) = committed else { panic!("{committed:?}") };
+        let Error::Damaged(entry) = *cause else { panic!("{cause:?}") };
+        setup.store.delete(&entry).await.expect("deleted");
+        assert_eq!(read(&setup.open().await, "a").await.expect("read"), "a=1");
+    });
+}
+
+pub(crate) fn one_bad_answer_is_not_damage(setup: Setup) {
+    let proxy = Proxy::before(&setup.storage);
+    setup.run(async {
+        let writer = setup.open().await;
+        let cases = [
+            (Fault::ChangeAnswer, "/format"),
+            (Fault::ChangeAnswer, "/a/0"),
+            (Fault::Refuse(404, "NoSuchKey"), "/a/0"),
+        ];
+        for (round, (fault, file)) in (1..).zip(cases) {
+            let value = format!("a={round}");
+            begin(&writer, &value).await.expect("locked").commit().await.expect("committed");
+            proxy.fail_once(fault, move |request| request.method == "GET" && request.target.contains(file));
+            let reader =
+                Journal::open(setup.locks(), open_store(&proxy.endpoint()), &setup.name).await.expect("it opens");
+            assert_eq!((read(&reader, "a").await.expect("read"), proxy.counts().faults), (value, round));
+        }
     });
 }
 

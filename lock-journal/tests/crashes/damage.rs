@@ -7,10 +7,12 @@ use std::sync::Arc;
 use lock_journal::object_store::ObjectStoreExt;
 use lock_journal::object_store::path::Path;
 use lock_journal::{Bytes, Error, Journal};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tempfile::TempDir;
 
 use crate::bank::balances;
 use crate::client::{Client, begin, read};
-use crate::setup::{LONG_LEASE, Setup};
+use crate::setup::{LONG_LEASE, Setup, files, open_store};
 
 /// Flips one bit of a file, and returns its former content.
 async fn flip(setup: &Setup, path: &Path) -> Bytes {
@@ -113,6 +115,71 @@ pub(crate) fn a_commit_whose_folder_is_not_flushed_is_uncertain(setup: Setup) {
     }
     drop(client);
     strace.wait().expect("it ends with the client");
+}
+
+pub(crate) fn an_object_is_not_absent_in_a_storage_that_has_lost_the_journal(setup: Setup) {
+    setup.run(async {
+        let journal = setup.open().await;
+        open_store(&setup.storage).delete(&format!("{}/format", setup.name).into()).await.expect("deleted");
+        let value = journal.read("a").await;
+        assert!(matches!(value, Err(Error::Storage(_))), "{value:?}");
+    });
+}
+
+/// Stores `a=1`. Returns an empty directory that stands for the mount point of the folder.
+fn share_with_an_object(setup: &Setup) -> TempDir {
+    setup.run(async {
+        let journal = setup.open().await;
+        begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
+        journal.close().await.expect("closed");
+    });
+    TempDir::new_in(files()).expect("a folder")
+}
+
+/// Has the effect of an unmount, or of the next mount.
+fn exchange(folder: &str, mount_point: &TempDir) {
+    renameat_with(CWD, folder, CWD, mount_point.path(), RenameFlags::EXCHANGE).expect("exchanged");
+}
+
+pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: Setup) {
+    let mount_point = share_with_an_object(&setup);
+    setup.run(async {
+        let (reader, writer) = (setup.open().await, setup.open().await);
+        begin(&writer, "b=1").await.expect("locked").commit().await.expect("committed");
+        exchange(&setup.storage, &mount_point);
+        let value = reader.read("a").await;
+        assert!(matches!(&value, Err(Error::Storage(error)) if error.to_string().contains("mount its")), "{value:?}");
+        assert!(writer.flush().await.is_err());
+        let committed = begin(&writer, "b=2").await.expect("cached").commit().await;
+        assert!(matches!(committed, Err(Error::Uncertain(_))), "{committed:?}");
+        let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
+        assert!(matches!(opened, Err(Error::Storage(_))), "{opened:?}");
+        exchange(&setup.storage, &mount_point);
+        assert_eq!(read(&reader, "a b").await.expect("read"), "a=1 b=1");
+    });
+    assert_eq!(mount_point.path().read_dir().expect("listed").count(), 0);
+}
+
+pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(setup: Setup) {
+    let (mount_point, mut stored) = (share_with_an_object(&setup), 0);
+    let (object, (running, ended)) = (setup.list("objects")[0].as_str().into(), std::sync::mpsc::channel::<()>());
+    std::thread::scope(|threads| {
+        let (_running, folder, mount_point) = (running, &setup.storage, &mount_point);
+        threads.spawn(move || {
+            while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+                (0..2).for_each(|_| exchange(folder, mount_point));
+            }
+        });
+        setup.run(async {
+            while stored < 50 {
+                let found = setup.store.head(&object).await;
+                assert!(!matches!(found, Err(lock_journal::object_store::Error::NotFound { .. })));
+                let path = format!("{}/new/{stored}", setup.name).into();
+                stored += usize::from(setup.store.put(&path, "x".into()).await.is_ok());
+            }
+        });
+    });
+    assert_eq!((setup.list("new").len(), mount_point.path().read_dir().expect("listed").count()), (stored, 0));
 }
 
 /// The example wrote the fixture, and was killed. So it has objects, and a log that is not replayed.

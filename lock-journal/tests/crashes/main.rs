@@ -55,6 +55,7 @@ fn main() -> ExitCode {
         damage::a_damaged_entry_in_the_middle_of_a_log_is_reported,
         damage::a_damaged_newest_entry_is_reported_and_kept,
         damage::a_damaged_version_does_not_replace_its_log_entry,
+        damage::an_object_is_not_absent_in_a_storage_that_has_lost_the_journal,
         late_writes::a_paused_client_cannot_extend_its_log,
         late_writes::a_paused_client_cannot_overwrite_a_newer_version_or_a_tombstone,
         late_writes::the_slower_of_two_recovering_clients_changes_nothing,
@@ -77,10 +78,14 @@ fn main() -> ExitCode {
     let in_folder = tests![
         damage::an_object_whose_file_gives_an_error_is_not_absent,
         damage::a_commit_whose_folder_is_not_flushed_is_uncertain,
+        damage::an_empty_mount_point_gives_errors_until_the_share_is_back,
+        damage::a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer,
         damage::a_journal_of_version_0_1_2_opens_completely,
     ];
     let on_s3 = tests![
         bucket::a_bucket_with_versioning_is_refused_unless_the_program_accepts_it,
+        bucket::a_changed_upload_is_not_confirmed,
+        bucket::one_bad_answer_is_not_damage,
         bucket::failing_requests_keep_the_sum_and_every_confirmed_transfer,
     ];
     // The first test on S3 starts the server, and the end of this function stops it.

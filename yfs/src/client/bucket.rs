@@ -8,22 +8,28 @@
 //! One request reads and verifies any blocks. The checksum is a CRC-32C of the block's place and data.
 //! An object is written once and its name is never reused, so a repeated or late request is harmless.
 //! Each request is repeated a few times if it makes no progress, or if the server fails.
+//! An upload counts only when the server has shown that it has the same bytes.
 
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use md5::{Digest, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::HttpConnector;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use parking_lot::Mutex;
+use reqwest::header::{HeaderMap, HeaderValue};
 
 use super::credentials::Credentials;
-use super::transport::{Connector, SILENCE_MAX};
+use super::transport::{Connector, SILENCE_MAX, Shared};
+use super::uplink::Uplink;
 use crate::model::change::{BucketAddress, ExtentId, MountId};
-use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS};
+use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, OPERATION_TIMEOUT};
 
 const STORED_BYTES: usize = BLOCK_BYTES + size_of::<u32>();
 /// Name of the object that marks the bucket.
@@ -37,6 +43,8 @@ const SILENCE_FIRST: Duration = Duration::from_secs(3);
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 /// Attempts of one request.
 const ATTEMPTS: u32 = 4;
+/// Answers that must all report missing or damaged data before it counts as lost.
+const BAD_ANSWERS: u32 = 3;
 /// Single deletions that are under way.
 const DELETES_AT_ONCE: usize = 16;
 /// Parts of the answers by which servers report a lack of space.
@@ -49,6 +57,9 @@ pub(crate) struct Bucket {
     objects: AmazonS3,
     /// For listings and `DeleteObjects`, on which no program waits.
     batches: AmazonS3,
+    /// Builds a client for each upload, because the S3 client can add and sign a header only for all its requests.
+    uploads: AmazonS3Builder,
+    uplink: Arc<Uplink>,
     /// The folder of the file system.
     root: Path,
     warned_at: Mutex<Option<Instant>>,
@@ -84,21 +95,24 @@ impl Bucket {
         // This fails if an earlier call has installed it.
         drop(rustls::crypto::ring::default_provider().install_default());
         let is_plain = address.endpoint.starts_with("http://");
+        let (options, uplink) = (ClientOptions::new().with_allow_http(is_plain), Arc::default());
+        let needs_certificates = !is_plain || matches!(credentials, Credentials::Cloud);
+        let connector = Connector { needs_certificates, uplink: Arc::clone(&uplink) };
+        let shared = Shared(connector.connect(&options).map_err(|error| describe(address, &error))?);
         let builder = AmazonS3Builder::new()
-            .with_client_options(ClientOptions::new().with_allow_http(is_plain))
-            .with_http_connector(Connector {
-                needs_certificates: !is_plain || matches!(credentials, Credentials::Cloud),
-            })
+            .with_client_options(options)
+            .with_http_connector(connector)
             .with_endpoint(&address.endpoint)
             .with_region(&address.region)
             .with_bucket_name(&address.name);
         let retry = |max_retries| RetryConfig { max_retries, ..RetryConfig::default() };
         let objects = credentials.add_to(builder.clone()).with_retry(retry(0)).with_disable_bulk_delete(true).build();
         let objects = objects.map_err(|error| describe(address, &error))?;
-        let batches = builder.with_credentials(Arc::clone(objects.credentials())).with_retry(retry(2)).build();
+        let builder = builder.with_credentials(Arc::clone(objects.credentials())).with_http_connector(shared);
+        let (batches, uploads) = (builder.clone().with_retry(retry(2)).build(), builder.with_retry(retry(0)));
         let batches = batches.map_err(|error| describe(address, &error))?;
         let root = Path::parse(format!("{}/{id:032x}", address.prefix)).map_err(|error| describe(address, &error))?;
-        Ok(Bucket { address: address.clone(), objects, batches, root, warned_at: Mutex::default() })
+        Ok(Bucket { address: address.clone(), objects, batches, uploads, uplink, root, warned_at: Mutex::default() })
     }
 
     /// Marks the bucket as that of the file system, and tries each kind of request.
@@ -137,24 +151,64 @@ impl Bucket {
 
     /// Creates or replaces a small object beside the extents.
     pub(crate) async fn write_note(&self, name: &str, text: String) -> Result<(), String> {
-        self.write(&self.path(name), text.into()).await
+        let (path, data) = (self.path(name), text.into());
+        repeat(|| self.upload(&path, &data)).await.map_err(|error| self.describe(&error))
     }
 
-    async fn write(&self, path: &Path, data: PutPayload) -> Result<(), String> {
-        repeat(|| self.objects.put(path, data.clone())).await.map(drop).map_err(|error| self.describe(&error))
+    /// Makes one attempt to store an object. `Content-MD5` lets the server refuse changed data, but a server may
+    /// ignore it. So the entity tag must confirm the digest. If the tag is something else, the object is read back.
+    async fn upload(&self, path: &Path, data: &Bytes) -> object_store::Result<()> {
+        let digest: [u8; 16] = Md5::digest(data).into();
+        let mut headers = HeaderMap::new();
+        headers.insert("content-md5", HeaderValue::try_from(BASE64_STANDARD.encode(digest)).expect("it is ASCII"));
+        let client = self.uploads.clone().with_client_options(ClientOptions::new().with_default_headers(headers));
+        let tag = client.build()?.put(path, data.clone().into()).await?.e_tag.unwrap_or_default();
+        if u128::from_str_radix(tag.trim_matches('"'), 16) == Ok(u128::from_be_bytes(digest))
+            || self.objects.get(path).await?.bytes().await? == *data
+        {
+            return Ok(());
+        }
+        let source = format!("the server has stored other data in {path} than was sent").into();
+        Err(object_store::Error::Generic { store: "S3", source })
     }
 
-    pub(crate) async fn put(&self, extent: ExtentId, data: &[u8]) -> Result<(), WriteError> {
+    /// Stores an extent. If it is not needed any more when its turn comes, it is sent only to find the end of an outage.
+    pub(crate) async fn put(
+        &self,
+        extent: ExtentId,
+        data: &[u8],
+        is_needed: impl Fn() -> bool,
+    ) -> Result<(), WriteError> {
         let mut stored = Vec::with_capacity(data.len() / BLOCK_BYTES * STORED_BYTES);
         for (number, block) in (0..).zip(data.chunks(BLOCK_BYTES)) {
             stored.extend_from_slice(block);
             stored.extend(checksum(extent, number, block));
         }
-        self.write(&self.path_of(extent), stored.into()).await.map_err(WriteError)
+        let (path, stored) = (self.path_of(extent), Bytes::from(stored));
+        let attempt = || async {
+            let upload = self.uplink.admit(stored.len() as u64).await;
+            if !is_needed() && self.uplink.works() {
+                return Ok(());
+            }
+            let result = self.upload(&path, &stored).await;
+            upload.end(result.is_ok());
+            result
+        };
+        repeat(attempt).await.map_err(|error| WriteError(self.describe(&error)))
     }
 
     /// Reads blocks of an extent, at most up to its end.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
+        for _ in 1..BAD_ANSWERS {
+            match self.get_once(extent, first, count).await {
+                Err(ReadError::Lost(_)) => {}
+                result => return result,
+            }
+        }
+        self.get_once(extent, first, count).await
+    }
+
+    async fn get_once(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
         let offset = |block: u32| u64::from(block.min(EXTENT_MAX_BLOCKS)) * STORED_BYTES as u64;
         let (path, range) = (self.path_of(extent), offset(first)..offset(first.saturating_add(count)));
         let stored = repeat(|| self.objects.get_range(&path, range.clone())).await.map_err(|error| match error {
@@ -232,12 +286,12 @@ impl Bucket {
 /// Makes the attempts of a request. The S3 client has its own kinds of errors for the answers that are final, such
 /// as 403 and 404.
 async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
-    let (mut attempt, mut silence) = (0, SILENCE_FIRST);
+    let (mut attempt, mut silence, deadline) = (0, SILENCE_FIRST, Instant::now() + OPERATION_TIMEOUT);
     loop {
         let began = Instant::now();
         match SILENCE_MAX.scope(silence, request()).await {
             Err(error @ object_store::Error::Generic { .. })
-                if attempt + 1 < ATTEMPTS && !is_full(&error.to_string()) =>
+                if attempt + 1 < ATTEMPTS && Instant::now() < deadline && !is_full(&error.to_string()) =>
             {
                 tracing::debug!("a request to the bucket is repeated: {error}");
             }

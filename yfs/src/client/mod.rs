@@ -7,3 +7,4 @@ pub(crate) mod member;
 pub(crate) mod primary;
 pub(crate) mod reader;
 mod transport;
+mod uplink;

@@ -1,12 +1,12 @@
 //! HTTP for the S3 client, with a timeout that measures missing progress.
 //!
 //! A request fails if no byte is sent or received for a while. So a large request on a slow link can finish,
-//! and a request that hangs is noticed early.
+//! and a request that hangs is noticed early. An upload also gets the time that `uplink.rs` expects it to spend in buffers.
 
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -17,10 +17,13 @@ use object_store::{ClientConfigKey, ClientOptions};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::uplink::Uplink;
 use crate::model::limits::OPERATION_TIMEOUT;
 
 /// Bytes of a request that count as one step of progress.
 const STEP_BYTES: usize = 32 << 10;
+/// Time between two checks of a silent upload, whose timeout changes with the other uploads.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
     /// Longest time without progress for the requests of a future. The default is [`OPERATION_TIMEOUT`].
@@ -31,6 +34,7 @@ tokio::task_local! {
 pub(super) struct Connector {
     /// Whether the certificates of the system are loaded. A host without any can use plain HTTP.
     pub(super) needs_certificates: bool,
+    pub(super) uplink: Arc<Uplink>,
 }
 
 impl HttpConnector for Connector {
@@ -39,27 +43,44 @@ impl HttpConnector for Connector {
         let builder = reqwest::Client::builder().user_agent("yfs").http1_only().https_only(!allows_plain);
         let builder = if self.needs_certificates { builder } else { builder.tls_certs_only([]) };
         let failed = |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
-        Ok(HttpClient::new(Transport(builder.build().map_err(failed)?)))
+        Ok(HttpClient::new(Transport { client: builder.build().map_err(failed)?, uplink: Arc::clone(&self.uplink) }))
+    }
+}
+
+/// Lets several S3 clients use the same connections.
+#[derive(Debug)]
+pub(super) struct Shared(pub(super) HttpClient);
+
+impl HttpConnector for Shared {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
     }
 }
 
 #[derive(Debug)]
-struct Transport(reqwest::Client);
+struct Transport {
+    client: reqwest::Client,
+    uplink: Arc<Uplink>,
+}
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let limit = SILENCE_MAX.try_with(|limit| *limit).unwrap_or(OPERATION_TIMEOUT);
         let progress = Arc::new(Notify::new());
+        let (is_upload, mut progressed) = (request.method() == reqwest::Method::PUT, Instant::now());
         let mut exchange = Box::pin(self.exchange(request, &progress));
         loop {
             tokio::select! {
                 biased;
                 answer = &mut exchange => return answer,
-                () = progress.notified() => {}
-                () = sleep(limit) => {
-                    let silence = io::Error::other(format!("no progress for {limit:?}"));
-                    return Err(HttpError::new(HttpErrorKind::Timeout, silence));
+                () = progress.notified() => progressed = Instant::now(),
+                () = sleep(limit.saturating_sub(progressed.elapsed()).max(CHECK_INTERVAL)) => {
+                    let silence = progressed.elapsed();
+                    if !is_upload || silence >= limit + self.uplink.drain_time() {
+                        let error = io::Error::other(format!("no progress for {silence:.0?}"));
+                        return Err(HttpError::new(HttpErrorKind::Timeout, error));
+                    }
                 }
             }
         }
@@ -72,7 +93,7 @@ impl Transport {
         let failed = |error: reqwest::Error| HttpError::new(HttpErrorKind::Request, error.without_url());
         let (head, body) = request.into_parts();
         let (body, sent) = (body.collect().await?.to_bytes(), Arc::clone(progress));
-        let mut request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);
+        let mut request = self.client.request(head.method, head.uri.to_string()).headers(head.headers);
         request = if body.len() <= STEP_BYTES {
             request.body(body)
         } else {

@@ -372,7 +372,8 @@ impl Log {
             self.state.lock().pending.on_stored(extent, &by);
             return self.ready.notify_one();
         };
-        while let Err(failure) = bucket.put(extent, &data).await {
+        let is_needed = || !self.state.lock().pending.is_abandoned(extent);
+        while let Err(failure) = bucket.put(extent, &data, is_needed).await {
             bucket.warn(&format!("changes wait: {failure}"));
             self.progress.send_modify(|progress| progress.is_bucket_full |= failure.is_full());
             self.divert(RecordNumber::MAX, failure.is_full());

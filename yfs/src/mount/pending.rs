@@ -52,7 +52,7 @@ pub(super) struct Pending {
     last_extent: u64,
     /// Extents whose upload has not begun.
     pub(super) to_store: VecDeque<Extent>,
-    /// Sizes of the extents of diverted records, until the bucket takes them. They limit the data that is
+    /// Sizes of the extents of diverted records, until the bucket works again. They limit the data that is
     /// diverted during an outage, and show when it ends.
     abandoned: HashMap<ExtentId, usize>,
     /// Size of the records in bytes.
@@ -103,6 +103,11 @@ impl Pending {
     /// Whether the bucket has still not taken an extent of a diverted record.
     pub(super) fn has_abandoned(&self) -> bool {
         !self.abandoned.is_empty()
+    }
+
+    /// Whether the record of this extent was diverted.
+    pub(super) fn is_abandoned(&self, extent: ExtentId) -> bool {
+        self.abandoned.contains_key(&extent)
     }
 
     /// Whether the oldest record waits for its extents.

@@ -237,3 +237,58 @@ fn a_server_without_delete_objects_can_be_used() {
     let (bucket, endpoint) = (format!("s3://test/{}", test.prefix), test.proxy.endpoint());
     Cluster::without_bucket(&["--replicas", "1", "--mounts", "1", "--bucket", &bucket, "--endpoint", &endpoint]);
 }
+
+#[test]
+#[ignore = "slow, so tests/long runs it"]
+fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
+    let Some(test) = Disturbed::start("2") else { return };
+    let is_signed = |request: &Request| request.header("authorization").is_some_and(|it| it.contains("content-md5"));
+    // Small writes reach the bucket when the mount tidies the file.
+    let cases = [(Fault::ChangeUpload, MIB), (Fault::ChangeUpload, 8192), (Fault::ConfirmOther, MIB)];
+    for (round, (fault, write_bytes)) in (1..).zip(cases) {
+        test.proxy.fail_once(fault, move |request| is_upload(request) && is_signed(request));
+        let (name, data) = (round.to_string(), random_bytes(round, MIB / 8));
+        let mut file = File::create(test.path(1, &name)).expect("created");
+        for piece in data.chunks(write_bytes as usize) {
+            file.write_all(piece).and_then(|()| file.sync_all()).expect("stored");
+        }
+        wait_until("the data is in the bucket", || test.extent_bytes() >= round * MIB / 8);
+        assert_eq!(test.proxy.counts().faults, round);
+        assert!(has(&test.path(2, &name), &data), "{fault:?}");
+    }
+    test.assert_nothing_is_lost();
+}
+
+#[test]
+#[ignore = "slow, so tests/long runs it"]
+fn one_bad_answer_is_not_reported_as_a_loss() {
+    let Some(test) = Disturbed::start("1") else { return };
+    store(&test.path(1, "file"), &random_bytes(1, MIB / 4)).expect("stored");
+    wait_until("the data is in the bucket", || test.extent_bytes() == MIB / 4);
+    for fault in [Fault::ChangeAnswer, Fault::Refuse(404, "NoSuchKey")] {
+        test.proxy.fail_once(fault, |request| request.method == "GET" && is_extent(&request.target));
+        assert_eq!(test.cluster.ask(&["check", "--data"]), "no errors\n");
+    }
+    assert_eq!(test.proxy.counts().faults, 2);
+}
+
+#[test]
+#[ignore = "slow, so tests/long runs it"]
+fn a_slow_uplink_carries_a_large_file_about_once() {
+    let Some(test) = Disturbed::start("2") else { return };
+    test.proxy.set_rule(|request| is_upload(request).then_some(Fault::Uplink(5_000_000 / 8)));
+    // `fsync` diverts a file to the members, so the uploads that are under way at that moment are sent twice.
+    for (name, mib, repeated_mib) in [("plain", 28, 0), ("synced", 12, 4)] {
+        let (data, began) = (random_bytes(mib, mib * MIB), std::time::Instant::now());
+        let (stored, sent, path) = (test.extent_bytes(), test.proxy.counts().sent_bytes, test.path(1, name));
+        if name == "synced" { store(&path, &data) } else { fs::write(&path, &data) }.expect("written");
+        for part in 1..=mib {
+            wait_until("more data is in the bucket", || test.extent_bytes() >= stored + part * MIB);
+        }
+        let sent_mib = (test.proxy.counts().sent_bytes - sent) / MIB;
+        eprintln!("{name}: {sent_mib} MiB were sent for {mib} MiB in {:.0?}", began.elapsed());
+        assert!(sent_mib <= mib + repeated_mib);
+        assert!(has(&test.path(2, name), &data));
+    }
+    test.assert_nothing_is_lost();
+}

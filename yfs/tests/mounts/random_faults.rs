@@ -35,7 +35,8 @@ impl RandomFaults {
     /// faults, because most of them cost seconds. The file `faults.log` in `dir` lists the disturbed requests.
     pub(crate) fn start(&self, proxy: &Proxy, seed: u64, dir: &Path) {
         let (rarity, allowed) = (if self.is_long { 1 } else { 3 }, Arc::clone(&self.allowed));
-        let mut single = random_rule(seed, 8 * rarity, &Fault::TRANSIENT);
+        let faults = [&Fault::TRANSIENT[..], &[Fault::ChangeUpload, Fault::ChangeAnswer]].concat();
+        let mut single = random_rule(seed, 8 * rarity, &faults);
         let kinds = [Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL];
         let mut begins = random_rule(!seed, 50 * rarity, &kinds);
         let mut outage: Option<(Fault, Instant)> = None;

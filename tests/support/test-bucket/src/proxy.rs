@@ -1,6 +1,6 @@
 //! An HTTP proxy that disturbs the requests to an S3 server.
 //!
-//! It passes requests on unchanged, so their signatures stay valid. A rule chooses the fault of each request.
+//! It passes the heads of requests on unchanged, so their signatures stay valid. A rule chooses the fault of each request.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{sleep, spawn};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Bytes that a throttled request or answer transfers at once.
 const STEP_BYTES: usize = 4096;
@@ -34,6 +34,14 @@ pub enum Fault {
     CutAnswer,
     /// The client gets the first half of the answer. Then the connection stays silent.
     StallAnswer,
+    /// The server gets the request with one flipped bit in its body.
+    ChangeUpload,
+    /// The client gets the answer with one flipped bit in its last byte, if that belongs to an object.
+    ChangeAnswer,
+    /// The proxy confirms an upload with an entity tag that is not its digest. The server never gets the request.
+    ConfirmOther,
+    /// The proxy buffers the body at once. All such bodies share a link of this many bytes a second to the server.
+    Uplink(u64),
 }
 
 impl Fault {
@@ -99,6 +107,8 @@ struct Shared {
     server: String,
     rule: Mutex<Rule>,
     counts: Mutex<Counts>,
+    /// Time at which the link of [`Fault::Uplink`] is free again.
+    uplink: Mutex<Instant>,
     is_dropped: AtomicBool,
 }
 
@@ -113,6 +123,7 @@ impl Proxy {
             server: endpoint.trim_start_matches("http://").to_owned(),
             rule: Mutex::new(Box::new(|_| None)),
             counts: Mutex::default(),
+            uplink: Mutex::new(Instant::now()),
             is_dropped: AtomicBool::new(false),
         });
         let proxy = Proxy { address: listener.local_addr().expect("an address"), shared: Arc::clone(&shared) };
@@ -199,15 +210,29 @@ impl Shared {
             let rate = if let Some(Fault::Throttle(rate)) = fault { Some(rate) } else { None };
             let mut body = Vec::with_capacity(request.body_bytes);
             transfer(&mut reader, &mut body, request.body_bytes, rate)?;
-            let answer = match fault {
+            if let (Some(Fault::ChangeUpload), Some(byte)) = (fault, body.get_mut(request.body_bytes / 2)) {
+                *byte ^= 1;
+            }
+            let mut answer = match fault {
                 Some(Fault::Hang | Fault::Drop) => Vec::new(),
                 Some(Fault::Refuse(status, code)) => refusal(&request, status, code),
+                Some(Fault::ConfirmOther) => {
+                    format!("HTTP/1.1 200 OK\r\nETag: \"{:032}\"\r\nContent-Length: 0\r\n\r\n", 0).into()
+                }
+                Some(Fault::Uplink(rate)) => {
+                    body.chunks(16 * STEP_BYTES).for_each(|step| self.pass_uplink(step.len(), rate));
+                    self.ask_server(&request, &body)?
+                }
                 Some(Fault::Delay(delay)) => {
                     sleep(delay);
                     self.ask_server(&request, &body)?
                 }
                 _ => self.ask_server(&request, &body)?,
             };
+            let has_object = request.method == "GET" && !request.target.contains('?') && !answer.ends_with(b"\r\n\r\n");
+            if let (Some(Fault::ChangeAnswer), true, Some(byte)) = (fault, has_object, answer.last_mut()) {
+                *byte ^= 1;
+            }
             let length = match fault {
                 Some(Fault::LoseAnswer | Fault::HangAnswer) => 0,
                 Some(Fault::CutAnswer | Fault::StallAnswer) => answer.len() / 2,
@@ -222,6 +247,14 @@ impl Shared {
                 _ => {}
             }
         }
+    }
+
+    fn pass_uplink(&self, bytes: usize, rate: u64) {
+        let (mut free, now) = (lock(&self.uplink), Instant::now());
+        *free = now.max(*free) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        let wait = *free - now;
+        drop(free);
+        sleep(wait);
     }
 
     /// Returns the server's answer as it was sent.

@@ -1,0 +1,81 @@
+//! Binds each request to the directory that has the opened journals (J9).
+//!
+//! After an unmount, the path of a share leads to an empty directory. So each request opens the root, finds
+//! its journal's file `format` there, and works relative to that descriptor. No descriptor stays open between
+//! requests, so a share can be unmounted and mounted again.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use object_store::path::Path;
+use object_store::{Error as StoreError, Result};
+use parking_lot::Mutex;
+
+use crate::folder::{failed, unless_absent};
+use crate::format::{FORMAT, FORMAT_FILE};
+
+#[derive(Debug)]
+pub(crate) struct Root {
+    pub(crate) path: PathBuf,
+    /// Content of the file `format` of each journal that was opened, by the journal's folder.
+    journals: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
+}
+
+impl Root {
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Root { path, journals: Mutex::default() }
+    }
+
+    /// Runs a request about `location`. `work` gets the path under which it must use the root.
+    pub(crate) fn enter<T>(&self, location: &Path, work: impl FnOnce(&std::path::Path) -> Result<T>) -> Result<T> {
+        let location = std::path::Path::new(location.as_ref());
+        let directory = File::open(&self.path).map_err(|error| failed(&self.path, &error))?;
+        let root = path_of(&directory).unwrap_or_else(|| self.path.clone());
+        self.check(&root, location)?;
+        let result = work(&root);
+        if let Ok(_) | Err(StoreError::NotFound { .. } | StoreError::AlreadyExists { .. }) = result {
+            self.check(&root, location)?;
+        }
+        if result.is_ok() {
+            self.remember(&root, location)?;
+        }
+        result
+    }
+
+    fn check(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
+        let opened = location.ancestors().find_map(|folder| Some((folder, self.journals.lock().get(folder)?.clone())));
+        let Some((folder, format)) = opened else { return Ok(()) };
+        let shown = self.path.join(folder);
+        if unless_absent(&shown, fs::read(root.join(folder).join(FORMAT_FILE)))? == Some(format) {
+            return Ok(());
+        }
+        let problem = "the journal that was opened is not there: mount its file system again, or call \
+                       lock_journal::folder again if you have replaced the journal";
+        Err(failed(&shown, &problem))
+    }
+
+    fn remember(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
+        let file = root.join(location);
+        if let Some(folder) = location.parent().filter(|_| location.ends_with(FORMAT_FILE) && !file.is_dir())
+            && let Some(format) = unless_absent(&self.path.join(location), fs::read(file))?
+            && format.starts_with(FORMAT.as_bytes())
+        {
+            self.journals.lock().entry(folder.into()).or_insert(format);
+        }
+        Ok(())
+    }
+}
+
+/// Returns a path that leads to an open directory, whatever is mounted or renamed meanwhile.
+#[cfg(target_os = "linux")]
+fn path_of(directory: &File) -> Option<PathBuf> {
+    let path = PathBuf::from(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(directory)));
+    path.is_symlink().then_some(path)
+}
+
+/// Other systems have only the checks before and after the request.
+#[cfg(not(target_os = "linux"))]
+fn path_of(_: &File) -> Option<PathBuf> {
+    None
+}

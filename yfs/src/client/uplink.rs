@@ -1,0 +1,95 @@
+//! Fits the uploads to the measured speed of the link to the bucket.
+//!
+//! Buffers in the kernel and in proxies take a whole extent at once, so a slow upload looks like one that hangs.
+//! Therefore only as many uploads begin as the link can finish soon, and their timeout includes that time.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Time in which the link should finish all uploads that are under way.
+const BACKLOG: Duration = Duration::from_secs(2);
+/// Bytes that may always be under way. Two extents keep the link busy while one of them waits for its answer.
+const WINDOW_MIN_BYTES: f64 = (2 << 20) as f64;
+/// Assumed speed before the first upload and after a failure, in bytes per second.
+const RATE_UNKNOWN: f64 = (256 << 10) as f64;
+/// Factor by which an upload may be slower than expected.
+const TOLERANCE: f64 = 3.0;
+/// Upper limit of [`Uplink::drain_time`].
+const DRAIN_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct Uplink {
+    state: Mutex<State>,
+    /// Uploads begin in the order of their calls, because the log needs the oldest extent first.
+    queue: tokio::sync::Mutex<()>,
+    ended: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Size of the uploads that are under way.
+    running_bytes: u64,
+    /// Size of all uploads that have succeeded.
+    confirmed_bytes: u64,
+    /// Speed of the link during the last upload in bytes per second, if that upload has succeeded.
+    rate: Option<f64>,
+}
+
+/// One attempt of an upload. It occupies the link until it is dropped.
+pub(super) struct Upload<'a> {
+    uplink: &'a Uplink,
+    bytes: u64,
+    began: Instant,
+    /// [`State::confirmed_bytes`] at its beginning.
+    confirmed_before: u64,
+}
+
+impl Uplink {
+    /// Waits until the link has room for another upload.
+    pub(super) async fn admit(&self, bytes: u64) -> Upload<'_> {
+        let _first = self.queue.lock().await;
+        while self.state.lock().is_full() {
+            self.ended.notified().await;
+        }
+        let mut state = self.state.lock();
+        state.running_bytes += bytes;
+        Upload { uplink: self, bytes, began: Instant::now(), confirmed_before: state.confirmed_bytes }
+    }
+
+    /// Whether the last upload has succeeded.
+    pub(super) fn works(&self) -> bool {
+        self.state.lock().rate.is_some()
+    }
+
+    /// Longest time that the running uploads should need to leave all buffers.
+    pub(super) fn drain_time(&self) -> Duration {
+        let state = self.state.lock();
+        let seconds = TOLERANCE * state.running_bytes as f64 / state.rate.unwrap_or(RATE_UNKNOWN);
+        Duration::from_secs_f64(seconds.min(DRAIN_MAX.as_secs_f64()))
+    }
+}
+
+impl State {
+    fn is_full(&self) -> bool {
+        self.running_bytes as f64 >= WINDOW_MIN_BYTES.max(self.rate.unwrap_or(RATE_UNKNOWN) * BACKLOG.as_secs_f64())
+    }
+}
+
+impl Upload<'_> {
+    /// Updates the speed of the link with the result of this attempt.
+    pub(super) fn end(self, has_succeeded: bool) {
+        let mut state = self.uplink.state.lock();
+        state.confirmed_bytes += if has_succeeded { self.bytes } else { 0 };
+        let bytes = state.confirmed_bytes - self.confirmed_before;
+        state.rate = has_succeeded.then(|| bytes as f64 / self.began.elapsed().as_secs_f64());
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        self.uplink.state.lock().running_bytes -= self.bytes;
+        self.uplink.ended.notify_one();
+    }
+}
