@@ -14,7 +14,7 @@ pub use crate::core::recovery::RecoveryEffect;
 pub use crate::core::session::Session;
 pub use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 pub use crate::core::watch::{WatchQuestion, Watching};
-pub use crate::shell::connection::clerk::ClerkThread;
+pub use crate::shell::clerk::ClerkThread;
 pub use crate::shell::connection::cluster::DATA_LOST;
 pub use crate::shell::drop_wait::set_drop_wait;
 pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
@@ -23,6 +23,11 @@ pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 pub use wire::route::Route;
 
+use std::pin::pin;
+
+use futures::future::{Either, select};
+
+use crate::shell::validity;
 use crate::{FencingToken, LockClient};
 
 /// Lets the client's clerk run on this thread. The client still has a connection of its own.
@@ -34,15 +39,28 @@ pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Bu
 
 /// The lock with this name, if blocks run under it.
 pub fn blocked_lock(client: &LockClient, name: &str) -> Option<BlockedLock> {
-    client.shared().table.find(name).and_then(BlockedLock::of)
+    client.parts().locks.table.find(name).and_then(BlockedLock::of)
 }
 
 /// All locks under which blocks run.
 pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
-    client.shared().table.locals().into_iter().filter_map(BlockedLock::of).collect()
+    client.parts().locks.table.locals().into_iter().filter_map(BlockedLock::of).collect()
 }
 
 /// Like [`Receipt::claim`], for a library that counts the uses itself. Returns false if the grant is in use.
 pub fn end_grant(client: &LockClient, name: &str, token: FencingToken) -> bool {
-    client.shared().table.find(name).is_none_or(|local| local.end_grant(token, || true))
+    client.parts().locks.table.find(name).is_none_or(|local| local.end_grant(token, || true))
+}
+
+/// Runs `wait`. Once a lease term has ended, it calls `check` at the start and at each change of the lease.
+pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl Future<Output = T>) -> T {
+    let lease = &client.shared().lease;
+    let goes_on = || {
+        (lease.term() > 0).then(&check);
+        true
+    };
+    match select(pin!(validity::lost(lease, goes_on)), pin!(wait)).await {
+        Either::Left(((), after_fork)) => after_fork.await,
+        Either::Right((result, _)) => result,
+    }
 }

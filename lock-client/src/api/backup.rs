@@ -44,8 +44,9 @@ pub async fn fetch_backup<W: Write>(
     let endpoint: Endpoint =
         endpoint.parse().map_err(|error: wire::EndpointError| QueryError::Refused(error.to_string()))?;
     let failed = |why: String| QueryError::Refused(format!("{endpoint}: {why}"));
-    let (service, _ends) =
-        dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await.map_err(|error| failed(error.to_string()))?;
+    let connected =
+        dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT, None).await.map_err(|error| failed(error.to_string()))?;
+    let service = &connected.server.service;
     let ask = async |request, limit| match tokio::time::timeout(limit, service.backup(context(), request)).await {
         Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
         Ok(Err(error)) => Err(failed(format!("the connection broke: {error}")).into()),

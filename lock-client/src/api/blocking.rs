@@ -34,7 +34,7 @@ use crate::shell::hooks::releaser::Revocation;
 use crate::shell::locks::guard::{LockGuard, UpgradeError};
 use crate::shell::state::SessionState;
 #[doc(hidden)]
-pub use executor::{block_on, block_until};
+pub use executor::{block_on, block_until, thread_waker};
 pub use semaphores::{Semaphore, SemaphoreWatch};
 
 /// A session with the lock service; see [`crate::LockClient`].

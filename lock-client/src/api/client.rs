@@ -12,10 +12,11 @@ use crate::api::connect::Builder;
 use crate::core::cache::uses::CacheMode;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::background::Background;
-use crate::shell::connection::clerk::Link;
+use crate::shell::clerk::Link;
 use crate::shell::locks::acquire::{Acquire, Wanted};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::parts::SessionParts;
 use crate::shell::shared::Shared;
 use crate::shell::state::SessionState;
 
@@ -51,7 +52,7 @@ pub struct LockClient {
 }
 
 struct ClientHandle {
-    shared: Arc<Shared>,
+    parts: Arc<SessionParts>,
     link: Arc<Link>,
     /// Keeps the timers of waiting users valid.
     runtime: Arc<Background>,
@@ -61,16 +62,17 @@ struct ClientHandle {
 
 impl Drop for ClientHandle {
     fn drop(&mut self) {
-        if self.shared.lease.origin.is_forked() {
-            std::mem::forget((Arc::clone(&self.shared), Arc::clone(&self.link), Arc::clone(&self.runtime)));
+        let SessionParts { shared, locks, .. } = &*self.parts;
+        if shared.lease.origin.is_forked() {
+            std::mem::forget((Arc::clone(&self.parts), Arc::clone(&self.link), Arc::clone(&self.runtime)));
             // The drop of the last receiver would lock a mutex.
             std::mem::forget(self.served.clone());
-        } else if !self.shared.is_over() {
-            self.shared.lease.set_orphaned();
-            self.shared.closing.drop_wait.begin();
-            let shared = Arc::clone(&self.shared);
-            drop(self.shared.handle.spawn(async move { shared.close_when_unused().await }));
-            self.shared.closing.drop_wait.wait();
+        } else if !shared.is_over() {
+            shared.lease.set_orphaned();
+            locks.context.drop_wait.begin();
+            let parts = Arc::clone(&self.parts);
+            drop(shared.handle.spawn(async move { parts.close_when_unused().await }));
+            locks.context.drop_wait.wait();
         }
     }
 }
@@ -83,12 +85,12 @@ impl LockClient {
     }
 
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        parts: Arc<SessionParts>,
         runtime: Arc<Background>,
         link: Arc<Link>,
         served: watch::Receiver<()>,
     ) -> Self {
-        LockClient { handle: Arc::new(ClientHandle { shared, link, runtime, served }), cache_mode: CacheMode::Explicit }
+        LockClient { handle: Arc::new(ClientHandle { parts, link, runtime, served }), cache_mode: CacheMode::Explicit }
     }
 
     /// Returns a clone whose acquires and lock handles have this cache mode. A new client has
@@ -99,7 +101,11 @@ impl LockClient {
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.handle.shared
+        &self.parts().shared
+    }
+
+    pub(crate) fn parts(&self) -> &Arc<SessionParts> {
+        &self.handle.parts
     }
 
     pub(super) fn tls(&self) -> Option<&Tls> {
@@ -122,16 +128,16 @@ impl LockClient {
         if self.is_inherited() {
             return Err(AcquireError::SessionLost);
         }
-        Ok(self.shared().table.local(name, self.shared().weak())?)
+        Ok(self.parts().locks.table.local(name)?)
     }
 
     pub(super) fn wanted(&self, name: &str) -> Result<Wanted<'_>, AcquireError> {
-        Ok(Wanted::new(self.shared(), self.local(name)?))
+        Ok(Wanted::new(&self.parts().locks, self.local(name)?))
     }
 
     #[inline]
     fn request<'a>(&'a self, local: &'a Arc<LocalLock>, mode: Mode) -> Acquire<'a> {
-        Acquire { shared: self.shared(), local, mode, cache_mode: self.cache_mode }
+        Acquire { locks: &self.parts().locks, local, mode, cache_mode: self.cache_mode }
     }
 
     /// Acquires a lock, and waits without a limit. Dropping the future leaves the queue.
@@ -172,7 +178,7 @@ impl LockClient {
     pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
         let local = self.local(name.as_ref()).ok()?;
         local.pin();
-        local.start(mode, self.cache_mode)
+        LockGuard::cached(&local, mode, self.cache_mode)
     }
 
     /// Like [`LockClient::acquire_cached`], but leaves it to the client whether it keeps the lock. Use it as
@@ -181,7 +187,7 @@ impl LockClient {
         if self.is_inherited() {
             return None;
         }
-        self.shared().table.find(name.as_ref())?.start(mode, self.cache_mode)
+        LockGuard::cached(&self.parts().locks.table.find(name.as_ref())?, mode, self.cache_mode)
     }
 
     /// Acquires a lock, and waits at most `timeout`.
@@ -207,7 +213,7 @@ impl LockClient {
     /// See [`CloseError`]. After `Unflushed` the session still exists, and `close` can be called
     /// again.
     pub async fn close(&self) -> Result<(), CloseError> {
-        self.end(self.shared().close()).await
+        self.end(self.parts().close()).await
     }
 
     /// The first step of a close that waits for running work. All guards and permits become invalid,
@@ -217,7 +223,7 @@ impl LockClient {
     /// Then wait for the work to stop, and call [`LockClient::close`] or [`LockClient::close_unused`].
     pub fn begin_close(&self) {
         if !self.is_inherited() {
-            self.shared().interrupt();
+            self.parts().interrupt();
         }
     }
 
@@ -227,7 +233,7 @@ impl LockClient {
     /// # Errors
     /// See [`LockClient::close`].
     pub async fn close_unused(&self) -> Result<(), CloseError> {
-        self.end(self.shared().close_unused()).await
+        self.end(self.parts().close_unused()).await
     }
 
     /// Ends the session, and waits for the clerk. So the drop of the last handle closes the client's last
@@ -248,7 +254,7 @@ impl LockClient {
     /// ends.
     pub fn abandon(&self) {
         if !self.is_inherited() {
-            self.shared().abandon();
+            self.parts().abandon();
         }
     }
 
@@ -260,7 +266,7 @@ impl LockClient {
     /// # Errors
     /// No primary confirmed the end. The locks are free when the lease ends.
     pub async fn abandon_now(&self) -> Result<(), CloseError> {
-        self.end(self.shared().abandon_now()).await
+        self.end(self.parts().abandon_now()).await
     }
 
     /// State of the session and its connection. This asks no server.
@@ -336,13 +342,13 @@ impl Lock {
     #[inline]
     pub fn acquire_cached(&self, mode: Mode) -> Option<LockGuard> {
         self.local.pin();
-        self.local.start(mode, self.client.cache_mode)
+        LockGuard::cached(&self.local, mode, self.client.cache_mode)
     }
 
     /// Like [`LockClient::acquire_if_cached`].
     #[inline]
     pub fn acquire_if_cached(&self, mode: Mode) -> Option<LockGuard> {
-        self.local.start(mode, self.client.cache_mode)
+        LockGuard::cached(&self.local, mode, self.client.cache_mode)
     }
 
     /// Name of the lock.

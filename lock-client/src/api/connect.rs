@@ -18,13 +18,14 @@ use crate::core::opening::Opening;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
+use crate::shell::clerk::{ClerkThread, Join, Link, Served, Start};
 use crate::shell::clock::Clock;
-use crate::shell::connection::clerk::{ClerkThread, Join, Link, Served, Start};
 use crate::shell::connection::cluster::{Cluster, ClusterIdentity};
 use crate::shell::connection::search::Search;
 use crate::shell::connection::sessionless::Sessionless;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::Releaser;
+use crate::shell::parts::SessionParts;
 use crate::shell::platform::host_name;
 use crate::shell::shared::Shared;
 use crate::shell::state::{Observer, StateChange};
@@ -217,7 +218,7 @@ impl Builder {
     /// [`state`](LockClient::state). It runs on the thread that renews the lease, so it must not block.
     #[must_use]
     pub fn on_state_change(mut self, observer: impl Fn(&StateChange) + Send + Sync + 'static) -> Self {
-        self.observer = Some(Observer(Arc::new(observer)));
+        self.observer = Some(Observer::new(observer));
         self
     }
 
@@ -294,11 +295,11 @@ impl Builder {
             let (in_use, served) = watch::channel(());
             let client = opened.map(|(session, context, runtime)| {
                 tracing::debug!(session = %session.id(), "opened a session");
-                let shared = Shared::new(session, releaser, recoverer, limits, context, Clock::default());
+                let shared = Shared::new(session, context, Clock::default());
                 shared.identity.get_or_init(|| cluster.identity.clone());
-                LockClient::new(shared, runtime, link, served)
+                LockClient::new(SessionParts::new(shared, releaser, recoverer, limits), runtime, link, served)
             });
-            let shared = client.as_ref().ok().map(|client| Arc::clone(client.shared()));
+            let parts = client.as_ref().ok().map(|client| Arc::clone(client.parts()));
             let client = client.and_then(|client| match cluster.check_session(client.session(), seen) {
                 Ok(()) => Ok(client),
                 // The drop of the client ends the session.
@@ -307,7 +308,7 @@ impl Builder {
             let observer = observer.filter(|_| client.is_ok());
             // If the caller has dropped the future, this drops the client, which ends the session.
             drop(answer.send(client));
-            shared.map(|shared| Served { shared, observer, in_use })
+            parts.map(|parts| Served { parts, observer, in_use })
         })
     }
 

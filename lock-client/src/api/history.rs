@@ -12,14 +12,14 @@ pub use lock_protocol::history::{
     BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryFilter, HistoryPage, HistoryQuery, Kind, Order, Position,
     RECORDS_MAX, Record, RecordJson,
 };
-use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, LockServiceClient, Refusal, TEAM_REVISION};
+use lock_protocol::{AddedAnswer, AddedCall, CLOCK_REVISION, Refusal, TEAM_REVISION};
 use serde::{Serialize, Serializer};
 use wire::{Endpoint, Tls};
 
 use crate::api::members::{answer_of, dial_member};
 use crate::api::operator::level;
 use crate::error::QueryError;
-use crate::shell::connection::dial::{Ends, context};
+use crate::shell::connection::dial::{Connected, context};
 
 /// Most addresses that are taken from views. A view comes from a member, which may list anything.
 const ADDRESSES_MAX: usize = 64;
@@ -86,7 +86,8 @@ pub async fn read_filtered(
     filter: &HistoryFilter,
 ) -> Result<History, HistoryError> {
     let (members, mut unanswered) = find_members(endpoints, tls).await;
-    let clusters: BTreeSet<u128> = members.iter().map(|member| member.ends.cluster).filter(|id| *id != 0).collect();
+    let clusters: BTreeSet<u128> =
+        members.iter().map(|member| member.connected.cluster).filter(|id| *id != 0).collect();
     if clusters.len() > 1 {
         return Err(HistoryError::Unavailable("the endpoints belong to different clusters".into()));
     }
@@ -104,7 +105,7 @@ pub async fn read_filtered(
     }
     if !pages.is_empty() {
         let mut history = History { unanswered, ..merge::merge(query, filter, pages) };
-        history.next.take_if(|_| members.iter().all(|member| member.ends.revision < CLOCK_REVISION));
+        history.next.take_if(|_| members.iter().all(|member| member.connected.server.revision < CLOCK_REVISION));
         return Ok(history);
     }
     let reasons = format!("no member gave its history ({})", unanswered.join("; "));
@@ -121,8 +122,7 @@ pub async fn read_filtered(
 struct Member {
     id: u64,
     address: String,
-    service: LockServiceClient,
-    ends: Ends,
+    connected: Connected,
 }
 
 impl Member {
@@ -133,13 +133,13 @@ impl Member {
         filter: &HistoryFilter,
     ) -> Result<HistoryPage, HistoryError> {
         let address = &self.address;
-        if self.ends.revision < TEAM_REVISION {
+        if self.connected.server.revision < TEAM_REVISION {
             return Err(HistoryError::Unsupported(format!("{address}: its version keeps no history")));
         }
-        let answer = if self.ends.revision >= CLOCK_REVISION && *filter != HistoryFilter::default() {
+        let answer = if self.connected.server.revision >= CLOCK_REVISION && *filter != HistoryFilter::default() {
             self.ask_added(tls, AddedCall::History(Box::new((query.clone(), filter.clone())))).await
         } else if filter.below.is_none() {
-            answer_of(address, self.service.history(context(), query.clone())).await
+            answer_of(address, self.connected.server.service.history(context(), query.clone())).await
         } else {
             return Err(HistoryError::Unsupported(format!("{address}: its version gives only the first page")));
         };
@@ -166,9 +166,9 @@ impl Member {
 /// Returns the members by their ids, and a line for each address that did not answer.
 async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>, Vec<String>) {
     let connect = |address: String| async move {
-        let (service, ends) = dial_member(&address, tls).await?;
-        let status = answer_of(&address, service.status(context())).await?;
-        Ok::<_, QueryError>((Member { id: status.id, address, service, ends }, status.view))
+        let connected = dial_member(&address, tls).await?;
+        let status = answer_of(&address, connected.server.service.status(context())).await?;
+        Ok::<_, QueryError>((Member { id: status.id, address, connected }, status.view))
     };
     let given: BTreeSet<String> = endpoints.iter().map(ToString::to_string).collect();
     let mut answers: Vec<_> = join_all(given.iter().cloned().map(connect)).await;
@@ -184,6 +184,6 @@ async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>
     let unanswered = answers.iter().filter_map(|answer| answer.as_ref().err()).map(ToString::to_string).collect();
     let mut members: Vec<Member> = answers.into_iter().flatten().map(|(member, _)| member).collect();
     members.sort_by_key(|member| member.id);
-    members.dedup_by_key(|member| (member.id, member.ends.cluster));
+    members.dedup_by_key(|member| (member.id, member.connected.cluster));
     (members, unanswered)
 }

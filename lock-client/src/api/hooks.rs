@@ -32,8 +32,10 @@ impl LockClient {
         Fut: Future<Output = Result<(), FlushError>> + Send + 'static,
     {
         if !self.is_inherited() {
-            self.shared().releaser.start(self.shared());
-            self.shared().releaser.on_revoke(Arc::new(move |revocation| hook(revocation).boxed()));
+            self.parts().releaser.start(self.shared());
+            self.parts()
+                .releaser
+                .on_revoke(&self.parts().locks.context, Arc::new(move |revocation| hook(revocation).boxed()));
         }
     }
 
@@ -57,8 +59,8 @@ impl LockClient {
 
     fn on_event(&self, event: SessionEvent, hook: Arc<dyn Fn() + Send + Sync>) {
         if !self.is_inherited() {
-            self.shared().releaser.start(self.shared());
-            self.shared().releaser.on_event(event, hook);
+            self.parts().releaser.start(self.shared());
+            self.parts().releaser.on_event(event, hook);
         }
     }
 }

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use lock_protocol::{
-    About, Activity, LockServiceClient, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, PERMIT_REVISION, Query,
-    QueryAnswer, Refusal, RetainedLocks,
+    About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, PERMIT_REVISION, Query, QueryAnswer, Refusal,
+    RetainedLocks,
 };
 use tarpc::client::RpcError;
 use wire::{DialError, Endpoint, EndpointError, Tls};
 
 use crate::error::{ConnectionFault, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
-use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, context, dial_service};
+use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, context, dial_service};
+use crate::shell::connection::line::Service;
 
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,7 +24,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// See [`ConnectionFault`].
 pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), ConnectionFault> {
     let endpoint = endpoint.trim().parse().map_err(|error: EndpointError| ConnectionFault::Other(error.to_string()))?;
-    match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await {
+    match dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT, None).await {
         Ok(_) => Ok(()),
         Err(error) if error.wants_tls() => Err(ConnectionFault::CertificateMissing),
         Err(DialError::Tls(reason)) => Err(ConnectionFault::Tls(reason)),
@@ -45,8 +46,8 @@ pub async fn change_members(
     tls: Option<&Tls>,
     change: MemberChange,
 ) -> Result<Result<u64, Refusal>, QueryError> {
-    let (service, _ends) = dial_member(endpoint, tls).await?;
-    let answer = tokio::time::timeout(CHANGE_TIMEOUT, service.change_members(context(), change)).await;
+    let Connected { server, .. } = &dial_member(endpoint, tls).await?;
+    let answer = tokio::time::timeout(CHANGE_TIMEOUT, server.service.change_members(context(), change)).await;
     Ok(answer.ok().and_then(Result::ok).unwrap_or(Err(Refusal::Unknown)))
 }
 
@@ -73,10 +74,10 @@ pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option
 /// # Errors
 /// The endpoint is not an address, or the member did not answer.
 pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<About>, QueryError> {
-    let (service, ends) = dial_member(endpoint, tls).await?;
-    match ends.revision < PERMIT_REVISION {
+    let Connected { server, .. } = &dial_member(endpoint, tls).await?;
+    match server.revision < PERMIT_REVISION {
         true => Ok(None),
-        false => answer_of(endpoint, service.about(context())).await.map(Some),
+        false => answer_of(endpoint, server.service.about(context())).await.map(Some),
     }
 }
 
@@ -95,22 +96,22 @@ pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<Retai
     }
 }
 
-pub(super) async fn dial_member(endpoint: &str, tls: Option<&Tls>) -> Result<(LockServiceClient, Ends), QueryError> {
+pub(super) async fn dial_member(endpoint: &str, tls: Option<&Tls>) -> Result<Connected, QueryError> {
     let endpoint: Endpoint = endpoint.parse().map_err(|error: EndpointError| QueryError::Refused(error.to_string()))?;
-    let dialled = dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT).await;
+    let dialled = dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT, None).await;
     dialled.map_err(|error| QueryError::Refused(format!("{endpoint}: {error}")))
 }
 
 async fn ask_member<R, Fut>(
     endpoint: &str,
     tls: Option<&Tls>,
-    ask: impl FnOnce(LockServiceClient) -> Fut,
+    ask: impl FnOnce(Service) -> Fut,
 ) -> Result<R, QueryError>
 where
     Fut: Future<Output = Result<R, RpcError>>,
 {
-    let (service, _ends) = dial_member(endpoint, tls).await?;
-    answer_of(endpoint, ask(service)).await
+    let Connected { server, .. } = &dial_member(endpoint, tls).await?;
+    answer_of(endpoint, ask(server.service.clone())).await
 }
 
 pub(super) async fn answer_of<R>(

@@ -1,11 +1,11 @@
 //! Sessions that run inside other sessions.
 
-use lock_protocol::{LockServiceClient, Nesting, SessionId, TEAM_REVISION};
+use lock_protocol::{Nesting, SessionId, TEAM_REVISION};
 
 use crate::api::client::LockClient;
 use crate::error::QueryError;
-use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 
 impl LockClient {
     /// States that the older session `parent` cannot go on until this one has ended. The waits of this
@@ -16,7 +16,7 @@ impl LockClient {
     /// See [`QueryError`].
     pub async fn set_parent(&self, parent: SessionId) -> Result<bool, QueryError> {
         let (shared, nesting) = (self.shared(), Nesting { session: self.session(), parent });
-        let ask = |service: LockServiceClient| async move { service.set_parent(context(), nesting).await };
-        Ok(shared.call_revision(TEAM_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await?)
+        let ask = |service: Service| async move { service.set_parent(context(), nesting).await };
+        Ok(shared.ask(TEAM_REVISION, ask).await?)
     }
 }

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use lock_protocol::{
-    BeginRun, Begun, EndRun, FencingToken, Holder, Job, LockName, LockServiceClient, Mark, Marked, Mode,
-    PERMIT_REVISION, Period, RunOutcome, Schedule, SetMark, TEAM_REVISION,
+    BeginRun, Begun, EndRun, FencingToken, Holder, Job, LockName, Mark, Marked, Mode, PERMIT_REVISION, Period,
+    RunOutcome, Schedule, SetMark, TEAM_REVISION,
 };
 
 use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
-use crate::shell::connection::calls::{CallError, QUERY_TIMEOUT};
+use crate::shell::connection::calls::CallError;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
@@ -197,11 +198,11 @@ impl Run {
     pub async fn end(&self, outcome: RunOutcome) -> Result<(), OnceError> {
         let shared = self.guard.exclusive_session()?;
         let (session, number, ended_ms) = (shared.session_id(), self.number, ms_since_1970(SystemTime::now()));
-        let ask = |service: LockServiceClient| {
+        let ask = |service: Service| {
             let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
             async move { service.end_run(context(), end).await }
         };
-        let is_stored = match shared.call_revision(TEAM_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await {
+        let is_stored = match shared.ask(TEAM_REVISION, ask).await {
             Err(CallError::UnknownCall) => false,
             answer => answer.map_err(QueryError::from)?,
         };
@@ -273,17 +274,14 @@ fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -
 
 /// The call counts as unknown until all members know it.
 async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Box<Begun>, CallError> {
-    let ask = |service: LockServiceClient| async move { service.begin_run(context(), begin.clone()).await };
-    shared
-        .call_revision(TEAM_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask)
-        .await?
-        .ok_or(CallError::UnknownCall)
+    let ask = |service: Service| async move { service.begin_run(context(), begin.clone()).await };
+    shared.ask(TEAM_REVISION, ask).await?.ok_or(CallError::UnknownCall)
 }
 
 async fn set_mark(shared: &Shared, mark: SetMark) -> Result<Option<Mark>, OnceError> {
     let mark = &mark;
-    let ask = |service: LockServiceClient| async move { service.set_mark(context(), mark.clone()).await };
-    let answer = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await;
+    let ask = |service: Service| async move { service.set_mark(context(), mark.clone()).await };
+    let answer = shared.ask(PERMIT_REVISION, ask).await;
     other_mark(answer.map_err(QueryError::from)?)
 }
 

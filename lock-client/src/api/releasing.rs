@@ -1,9 +1,8 @@
 //! The wait until a release has left the process (C2).
 //!
-//! The clerk's thread writes a release within microseconds. On a busy host, that thread can wait much
-//! longer for a core. The clerk also holds a release back while several submissions have no answer.
+//! If the connection is free, the user has written the release itself. Otherwise the clerk's thread does that,
+//! which can wait long for a core on a busy host. It also holds a release back while several submissions have no answer.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use lock_protocol::RequestNumber;
 use crate::api::blocking::block_until;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::shared::Shared;
+use crate::shell::sync::until;
 
 /// Longest wait for the write of a release. It is far above the scheduling delays of a busy host.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -88,19 +88,11 @@ impl Unwritten {
     }
 
     async fn done(&self) {
-        let shared = &self.shared;
-        loop {
-            let mut written = pin!(Arc::clone(&shared.signals.written).notified_owned());
-            written.as_mut().enable();
-            if self.is_done() {
-                return;
-            }
-            tokio::select! {
-                biased;
-                () = written => {}
-                () = shared.calls.disconnected() => return,
-                () = shared.ended() => return,
-            }
+        tokio::select! {
+            biased;
+            () = until(&self.shared.written, || self.is_done()) => {}
+            () = self.shared.calls.disconnected() => {}
+            () = self.shared.ended() => {}
         }
     }
 

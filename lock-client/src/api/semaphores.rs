@@ -4,15 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{
-    FencingToken, LockName, LockServiceClient, NameError, PERMIT_REVISION, PermitSize, PermitSizeError,
-};
+use lock_protocol::{FencingToken, LockName, NameError, PERMIT_REVISION, PermitSize, PermitSizeError};
 
 use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
 use crate::shell::sync::atomic::Ordering;
@@ -140,7 +139,7 @@ impl Semaphore {
     /// See [`PermitError`].
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
         let (shared, asked) = (self.client.shared(), Asked::default());
-        let reason = || timeout_reason(shared, asked.is_queued(shared));
+        let reason = || timeout_reason(shared, asked.is_queued(&self.client.parts().permits));
         let limited = async { timed(shared, timeout, self.wait(&asked), reason).await? };
         shared.confine(AcquireError::SessionLost.into(), limited).await
     }
@@ -151,11 +150,11 @@ impl Semaphore {
     }
 
     async fn ask(&self, wait: bool, asked: &Asked) -> Result<Option<Permit>, PermitError> {
-        let shared = self.client.shared();
-        if !shared.permits.is_enabled.load(Ordering::Relaxed) {
+        let permits = &self.client.parts().permits;
+        if !permits.is_enabled.load(Ordering::Relaxed) {
             Box::pin(self.enable()).await?;
         }
-        let held = acquire_permit(shared, &self.name, self.size, wait, asked).await?;
+        let held = acquire_permit(permits, &self.name, self.size, wait, asked).await?;
         Ok(held.map(|held| Permit { held, semaphore: self.clone() }))
     }
 
@@ -163,12 +162,12 @@ impl Semaphore {
     /// connection whenever the client sent it the request, and the session would be lost.
     async fn enable(&self) -> Result<(), PermitError> {
         let shared = self.client.shared();
-        let ask = |service: LockServiceClient| {
+        let ask = |service: Service| {
             let name = self.name.clone();
             async move { service.enable_permits(context(), name).await }
         };
         loop {
-            let answer = shared.call_revision(PERMIT_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask).await;
+            let answer = shared.ask(PERMIT_REVISION, ask).await;
             match answer.map_err(QueryError::from) {
                 Ok(()) => break,
                 Err(QueryError::NoPrimary { .. }) => {}
@@ -178,7 +177,7 @@ impl Semaphore {
                 Err(QueryError::Closed) => return Err(shared.ending().unwrap_or(AcquireError::SessionLost).into()),
             }
         }
-        shared.permits.is_enabled.store(true, Ordering::Relaxed);
+        self.client.parts().permits.is_enabled.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -264,7 +263,7 @@ impl Permit {
         let release = held.release().ok_or(QueryError::Closed)?;
         let confirmed = async {
             let waited = shared.timeout(QUERY_TIMEOUT);
-            match shared.within(waited, shared.until_released(&release)).await {
+            match shared.within(waited, semaphore.client.parts().permits.until_released(&release)).await {
                 Some(true) => Ok(()),
                 Some(false) => Err(QueryError::Closed),
                 None => Err(QueryError::NoPrimary { waited, last: None }),

@@ -10,7 +10,8 @@ use crate::api::client::LockClient;
 use crate::error::AcquireError;
 use crate::shell::locks::acquire::{Wanted, attempt, has_local_user, with_timeout};
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::sets::{self, Cells};
+use crate::shell::locks::local_lock::Cells;
+use crate::shell::locks::sets;
 
 impl LockClient {
     /// Acquires all of these locks, at most [`crate::LOCK_SET_MAX`], or none. Returns their guards,
@@ -45,9 +46,8 @@ impl LockClient {
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
     ) -> Result<Vec<LockGuard>, AcquireError> {
         let (_wanted, locals) = self.locals(locks)?;
-        self.shared()
-            .confine(AcquireError::SessionLost, sets::acquire_all(self.shared(), locals, self.cache_mode))
-            .await
+        let acquire = sets::acquire_all(&self.parts().locks, locals, self.cache_mode);
+        self.shared().confine(AcquireError::SessionLost, acquire).await
     }
 
     /// Like [`LockClient::acquire_all`], but waits at most `timeout`.
@@ -60,8 +60,8 @@ impl LockClient {
         timeout: Duration,
     ) -> Result<Vec<LockGuard>, AcquireError> {
         let (_wanted, locals) = self.locals(locks)?;
-        let shared = self.shared();
-        with_timeout(shared, &locals, timeout, sets::acquire_all(shared, Arc::clone(&locals), self.cache_mode)).await
+        let (shared, locks) = (self.shared(), &self.parts().locks);
+        with_timeout(shared, &locals, timeout, sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode)).await
     }
 
     /// Like [`LockClient::acquire_all`], but returns `None` if one of the locks is in use. It waits as
@@ -74,11 +74,11 @@ impl LockClient {
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
     ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
         let (_wanted, locals) = self.locals(locks)?;
-        let shared = self.shared();
+        let (shared, locks) = (self.shared(), &self.parts().locks);
         if has_local_user(shared, &locals) {
             return Ok(None);
         }
-        attempt(shared, &locals, sets::acquire_all(shared, Arc::clone(&locals), self.cache_mode)).await
+        attempt(locks, &locals, sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode)).await
     }
 
     /// The first part of the result must be dropped after the second.

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{FetchChanges, Listed, Listing, LockName, LockServiceClient, PERMIT_REVISION, PermitChanges};
+use lock_protocol::{FetchChanges, Listed, Listing, LockName, PERMIT_REVISION, PermitChanges};
 
 use crate::api::client::LockClient;
 use crate::api::operator::{Operator, Via, another_answer};
@@ -14,6 +14,7 @@ use crate::core::watch::{WatchEvent, WatchQuestion, WatchedState, Watching};
 use crate::error::QueryError;
 use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 
 /// Timeout of a request with its retries while the watches of the client take turns.
 const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -148,14 +149,14 @@ impl Asks for Watching {
     async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError> {
         match self.question() {
             WatchQuestion::Read(read) => {
-                let ask = |service: LockServiceClient| {
+                let ask = |service: Service| {
                     let read = read.clone();
                     async move { service.read_locks(context(), read).await }
                 };
                 self.on_page(operator.call_within(WATCH_REVISION, &operator.calls().questions, timeout, ask).await?);
             }
             WatchQuestion::Fetch(fetch) => {
-                let ask = |service: LockServiceClient| {
+                let ask = |service: Service| {
                     let fetch = in_turn(operator, &fetch);
                     async move { service.fetch_changes(context(), fetch).await }
                 };
@@ -177,7 +178,7 @@ impl Asks for PermitWatching {
         match self.question() {
             Question::Read(after) => {
                 let listing = Listing::Permits { prefix: self.prefix.clone(), after, watch: true };
-                let ask = |service: LockServiceClient| {
+                let ask = |service: Service| {
                     let listing = listing.clone();
                     async move { service.list(context(), listing).await }
                 };
@@ -188,7 +189,7 @@ impl Asks for PermitWatching {
                 self.on_page(op, permits, more, position);
             }
             Question::Fetch(fetch) => {
-                let ask = |service: LockServiceClient| {
+                let ask = |service: Service| {
                     let fetch = in_turn(operator, &fetch);
                     async move { service.fetch_permit_changes(context(), fetch).await }
                 };

@@ -21,16 +21,19 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{Refusal, RenewedSessions, RenewedWaits, SessionId, SessionNotices, SessionProof, ViewSummary};
+use lock_protocol::{
+    Refusal, RenewedSessions, RenewedWaits, SessionId, SessionNotices, SessionProof, Submission, ViewSummary,
+};
 use wire::Endpoint;
 use wire::route::Route;
 
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
 use crate::core::exchange::{BUSY_PAUSE, Departure, Exchange, SUBMIT_TIMEOUT};
+use crate::core::outbox::BatchId;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Stage};
-use crate::core::shared_session::SharedSession;
+use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::view_check::{QUICK_QUESTIONS, ViewQuestion};
 use crate::mutant::{self, Mutant};
 pub use messages::{ClerkEffect, ClerkEvent, Failure, Pause};
@@ -105,6 +108,18 @@ impl<L: SharedSession> Clerk<L> {
     /// The session may have something in its outbox, or has ended. Call [`Clerk::act`] afterwards.
     pub(crate) fn on_work(&mut self, session: SessionId) {
         self.sessions.wake(session);
+    }
+
+    /// The next submission of a session, if the connection is free. The caller sends it. This changes no lock and
+    /// no lease, so a user's thread can call it. It may move [`Clerk::next_ns`] to an earlier time.
+    pub(crate) fn submit_now(&mut self, now_ns: u64, session: SessionId) -> Option<(BatchId, Submission)> {
+        let connection = self.connection.as_mut().filter(|connection| connection.is_free())?;
+        let entry = self.sessions.get(session).filter(|entry| entry.locks.stage() == Stage::Open)?;
+        let (batch, submission) = entry.exchange.as_mut()?.next_submission(&*entry.locks, now_ns)?;
+        connection.on_sent(session, CallKey::Submission(batch), now_ns);
+        let wake_ns = entry.wake_ns.unwrap_or(u64::MAX).min(now_ns.saturating_add(nanoseconds(SUBMIT_TIMEOUT)));
+        self.sessions.plan(session, Some(wake_ns));
+        Some((batch, submission))
     }
 
     /// Takes in what happened. Call [`Clerk::act`] afterwards.
@@ -201,7 +216,7 @@ impl<L: SharedSession> Clerk<L> {
             return self.sessions.remove(session);
         }
         session_events::on_time(locks, now);
-        locks.settle_more();
+        locks.table().settle_more();
         let (mut result, mut exchange_ns) = (Ok(()), None);
         if let (Some(exchange), Some(connection)) = (exchange, &mut self.connection) {
             result = exchange.on_time(locks, now, connection, spread);
@@ -213,7 +228,7 @@ impl<L: SharedSession> Clerk<L> {
         visited(locks);
         let deadline_ns = Some(locks.session()).filter(|lease| lease.is_live()).map(|lease| lease.deadline_ns());
         let next_ns =
-            [exchange_ns, deadline_ns, locks.promise_end_ns(), locks.cooling_ns()].into_iter().flatten().min();
+            [exchange_ns, deadline_ns, locks.promise_end_ns(), locks.table().cooling_ns()].into_iter().flatten().min();
         self.sessions.plan(session, next_ns);
         if let Err(departure) = result {
             self.depart(departure, spread);
@@ -328,7 +343,7 @@ impl<L: SharedSession> Clerk<L> {
                         exchange.wait_check.on_version(version, &locks.outbox().queued);
                     }
                     if load.is_crowded {
-                        locks.on_crowded();
+                        locks.table().on_crowded();
                     }
                 }
                 Err(refusal) => result = result.and(exchange.on_refusal(&**locks, now.boot_ns, refusal)),
@@ -391,8 +406,8 @@ impl<L: SharedSession> Clerk<L> {
             }
             // While the client has no server, each new lock name that a user wants adds an entry to
             // the cache.
-            if locks.is_full() {
-                locks.sweep();
+            if locks.table().is_full() {
+                locks.table().sweep();
             }
         }
         let pause = Pause::new(pause, if connection.is_some() { spread } else { Duration::ZERO });

@@ -16,6 +16,9 @@ use crate::core::view_check::{LONG_PATIENCE, ViewCheck, ViewQuestion};
 
 /// Most submissions, lists of waits, reports and requests to end a session that are under way.
 const CALLS_MAX: usize = 32;
+/// Number of such calls from which users leave their requests to the clerk, which sends them in batches. One
+/// user that takes one lock after the other stays below it: only its last release has no answer.
+const CALLS_BUSY: usize = 2;
 /// Most messages with keep-alives that are under way. Further keep-alives wait for the next answer,
 /// which comes with the server's next tick, and then share one message.
 const RENEWALS_MAX: usize = 16;
@@ -174,6 +177,11 @@ impl Connection {
     /// Whether a session that has not waited may send a call.
     pub(crate) fn has_spare_room(&self) -> bool {
         self.has_room() && self.blocked.iter().all(VecDeque::is_empty)
+    }
+
+    /// Whether a user may send its request itself.
+    pub(crate) fn is_free(&self) -> bool {
+        self.calls.len() < CALLS_BUSY && self.has_spare_room()
     }
 
     pub(crate) fn on_sent(&mut self, session: SessionId, call: CallKey, now_ns: u64) {

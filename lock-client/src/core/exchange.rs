@@ -17,10 +17,10 @@ use lock_protocol::{Outcome, Refusal, Renewed, Request, SessionId, SessionWaits,
 use crate::core::clerk::ClerkEffect;
 use crate::core::clock::Clocks;
 use crate::core::connection::{CallKey, Connection, Priority};
-use crate::core::outbox::BatchId;
+use crate::core::outbox::{Batch, BatchId};
 use crate::core::session::{Session, nanoseconds};
 use crate::core::session_events::{self, Stage};
-use crate::core::shared_session::SharedSession;
+use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::wait_check::{ROUND_INTERVAL, WaitCheck};
 use crate::mutant::{self, Mutant};
 
@@ -97,7 +97,7 @@ impl Exchange {
             session,
             submissions: BTreeMap::new(),
             wait_check,
-            sweep_ns: next_turn_ns(connection, now_ns, locks.sweep_interval()),
+            sweep_ns: next_turn_ns(connection, now_ns, locks.table().sweep_interval()),
             swept_ns: now_ns,
             hold_until_ns: 0,
             attach_ns: None,
@@ -125,10 +125,10 @@ impl Exchange {
         }
         let is_sweep_due = now_ns >= self.next_sweep_ns(locks);
         if is_sweep_due {
-            (self.swept_ns, self.sweep_ns) = (now_ns, next_turn_ns(connection, now_ns, locks.sweep_interval()));
+            (self.swept_ns, self.sweep_ns) = (now_ns, next_turn_ns(connection, now_ns, locks.table().sweep_interval()));
         }
-        if is_sweep_due || locks.is_sweeping() {
-            locks.sweep();
+        if is_sweep_due || locks.table().is_sweeping() {
+            locks.table().sweep();
         }
         if self.attach_ns.take_if(|attach_ns| now_ns >= *attach_ns).is_some() {
             connection.attach(self.session);
@@ -186,16 +186,18 @@ impl Exchange {
         if now_ns >= self.hold_until_ns && self.wait_check.asks() {
             return Some((CallKey::Waits, ClerkEffect::ListWaits(session)));
         }
-        if self.submissions.len() < SUBMISSIONS_IN_FLIGHT
-            && now_ns >= self.hold_until_ns
-            && let Some(batch) = locks.outbox().take()
-        {
-            let submission = Submission { session, floor: batch.floor, requests: batch.requests.clone() };
-            self.submissions.insert(batch.id, (now_ns, batch.requests));
-            return Some((CallKey::Submission(batch.id), ClerkEffect::Submit { batch: batch.id, submission }));
+        if let Some((batch, submission)) = self.next_submission(locks, now_ns) {
+            return Some((CallKey::Submission(batch), ClerkEffect::Submit { batch, submission }));
         }
         self.close_ns.take_if(|close_ns| now_ns >= *close_ns && locks.stage() == Stage::Leaving)?;
         Some((CallKey::Close, ClerkEffect::Close(session, locks.close_message())))
+    }
+
+    pub(crate) fn next_submission(&mut self, locks: &impl SharedSession, now_ns: u64) -> Option<(BatchId, Submission)> {
+        let may_send = self.submissions.len() < SUBMISSIONS_IN_FLIGHT && now_ns >= self.hold_until_ns;
+        let Batch { id, floor, requests } = may_send.then(|| locks.outbox().take())??;
+        self.submissions.insert(id, (now_ns, requests.clone()));
+        Some((id, Submission { session: self.session, floor, requests }))
     }
 
     /// The answer to a submission. After a refusal, its requests go back to the outbox.
@@ -317,7 +319,7 @@ impl Exchange {
     }
 
     fn next_sweep_ns(&self, locks: &impl SharedSession) -> u64 {
-        match locks.is_full() {
+        match locks.table().is_full() {
             true => self.sweep_ns.min(self.swept_ns.saturating_add(nanoseconds(SWEEP_FULL))),
             false => self.sweep_ns,
         }

@@ -10,7 +10,7 @@ use lock_protocol::{NOTICES_MAX, Notice, Outcome, Renewed, Request};
 use crate::core::cache::reuse::Caching;
 use crate::core::clock::Clocks;
 use crate::core::session::LeaseChange;
-use crate::core::shared_session::SharedSession;
+use crate::core::shared_session::{LockTable, PermitEvents, SharedSession};
 use crate::mutant::{self, Mutant};
 
 /// How far a session's end has come.
@@ -72,8 +72,8 @@ pub(crate) fn on_time(locks: &impl SharedSession, now: Clocks) {
     if locks.promise_end_ns().is_some_and(|end_ns| end_ns <= now.boot_ns) {
         locks.settle_all();
     }
-    if locks.cooling_ns().is_some_and(|cooling_ns| cooling_ns <= now.boot_ns) {
-        locks.cool(now.boot_ns);
+    if locks.table().cooling_ns().is_some_and(|cooling_ns| cooling_ns <= now.boot_ns) {
+        locks.table().cool(now.boot_ns);
     }
 }
 
@@ -92,8 +92,8 @@ pub(crate) fn on_renewed(locks: &impl SharedSession, now: Clocks, renewed: Renew
     let is_news = on_notices(locks, others);
     // Only a complete list shows that a revoke has ended.
     let asked_ns = sent_ns.filter(|_| !renewed.more).unwrap_or(0);
-    for name in locks.take_revoked() {
-        locks.step(&name, false, |lock, step| lock.end_revoke_before(asked_ns, step));
+    for name in locks.table().take_revoked() {
+        locks.table().step(&name, false, |lock, step| lock.end_revoke_before(asked_ns, step));
     }
     is_news
 }
@@ -113,7 +113,7 @@ fn on_lease_change(locks: &impl SharedSession, change: LeaseChange) {
 /// Ends all guards and waiters, but keeps each lock while it has a guard (C5).
 pub(crate) fn interrupt(locks: &impl SharedSession) {
     let term = locks.end_guards();
-    locks.step_all(|lock, step| lock.interrupt(term, step));
+    locks.table().step_all(|lock, step| lock.interrupt(term, step));
     locks.on_locks_closed();
 }
 
@@ -121,14 +121,14 @@ pub(crate) fn interrupt(locks: &impl SharedSession) {
 /// locks that were used.
 pub(crate) fn begin_close(locks: &impl SharedSession, flushes: bool) {
     let term = locks.end_guards();
-    locks.step_all(|lock, step| lock.close(term, flushes, step));
+    locks.table().step_all(|lock, step| lock.close(term, flushes, step));
     locks.on_locks_closed();
 }
 
 /// The session has ended: guards and waiters end, and nothing more is flushed.
 pub(crate) fn end(locks: &impl SharedSession, stage: Stage) {
     let term = locks.end_term();
-    locks.step_all(|lock, step| lock.close(term, false, step));
+    locks.table().step_all(|lock, step| lock.close(term, false, step));
     if stage == Stage::Lost {
         locks.tell(SessionEvent::Lost);
     }
@@ -141,20 +141,20 @@ pub(crate) fn on_notices(locks: &impl SharedSession, notices: Vec<Notice>) -> bo
         match notice {
             // A grant that the client does not know must be released, too (L12).
             Notice::Revoke { name, token, target } => {
-                let revoked = locks.step(&name, true, |lock, step| lock.on_revoke(token, target, step));
+                let revoked = locks.table().step(&name, true, |lock, step| lock.on_revoke(token, target, step));
                 is_news |= revoked.unwrap_or(false);
             }
             // The client must confirm this even if it does not know the grant. Only revokes count
             // as news.
             Notice::Forced { name, token } => {
                 let valid_until_ns = locks.session().deadline_ns();
-                locks.step(&name, true, |lock, step| lock.on_forced(token, valid_until_ns, step));
+                locks.table().step(&name, true, |lock, step| lock.on_forced(token, valid_until_ns, step));
             }
             Notice::Recover(dead) => locks.recover(dead),
-            Notice::PermitGranted { acquire, token, slot } => locks.on_permit_granted(acquire, token, slot),
-            Notice::PermitForced { acquire, .. } => locks.on_permit_forced(acquire),
+            Notice::PermitGranted { acquire, token, slot } => locks.permits().on_granted(acquire, token, slot),
+            Notice::PermitForced { acquire, .. } => locks.permits().on_forced(acquire),
             Notice::Granted { name, acquire, token, others_waiting } => {
-                locks.step(&name, false, |lock, step| lock.on_granted(acquire, token, others_waiting, step));
+                locks.table().step(&name, false, |lock, step| lock.on_granted(acquire, token, others_waiting, step));
             }
         }
     }
@@ -168,11 +168,11 @@ pub(crate) fn on_outcomes(locks: &impl SharedSession, requests: Vec<Request>, ou
             return locks.end(Stage::Lost);
         }
         if request.command.is_for_permit() {
-            locks.on_permit_outcome(request, outcome);
+            locks.permits().on_outcome(request, outcome);
             continue;
         }
         for name in request.command.names() {
-            locks.step(name, false, |lock, step| lock.on_outcome(request.number, outcome.clone(), step));
+            locks.table().step(name, false, |lock, step| lock.on_outcome(request.number, outcome.clone(), step));
         }
     }
 }

@@ -13,7 +13,11 @@ use crate::core::session::Session;
 use crate::core::session_events::{SessionEvent, Stage};
 
 /// The state of a session that its users, its hooks and the clerk share.
-pub(crate) trait SharedSession: LockTable + Eviction + LeaseTerms + PermitEvents + Ending {
+pub(crate) trait SharedSession {
+    fn table(&self) -> &impl LockTable;
+
+    fn permits(&self) -> &impl PermitEvents;
+
     /// The lease.
     fn session(&self) -> impl DerefMut<Target = Session>;
 
@@ -31,6 +35,42 @@ pub(crate) trait SharedSession: LockTable + Eviction + LeaseTerms + PermitEvents
 
     /// Tells the program about an event that the locks already know.
     fn tell(&self, event: SessionEvent);
+
+    /// The lease is in force again: lets every lock serve its users and continue postponed work.
+    /// One call handles only some of the locks. [`LockTable::settle_more`] handles the others.
+    fn settle_all(&self);
+
+    /// Earliest boot time at which a lock's promise to its stale users ends, ns.
+    fn promise_end_ns(&self) -> Option<u64>;
+
+    /// Ends the lease and all guards, and returns the new lease term. Guards of earlier lease terms
+    /// stay invalid.
+    fn end_term(&self) -> u64;
+
+    /// Ends all guards, and returns the new lease term. The lease stays in force for the hooks that
+    /// flush.
+    fn end_guards(&self) -> u64;
+
+    /// To be called after [`SharedSession::end_guards`], when every lock is closed.
+    fn on_locks_closed(&self);
+
+    /// If the session is live, extends the validity of the current guards to the session's
+    /// deadline.
+    fn extend(&self);
+
+    /// How far the end of the session has come.
+    fn stage(&self) -> Stage;
+
+    /// Message that ends the session at the server, see [`ClerkEffect::Close`].
+    ///
+    /// [`ClerkEffect::Close`]: crate::core::clerk::ClerkEffect::Close
+    fn close_message(&self) -> Option<SessionEnd>;
+
+    /// The server did not end the session.
+    fn on_close_refused(&self, refusal: Refusal);
+
+    /// Ends the session on this side, with its guards and waiters. The clerk stops renewing it.
+    fn end(&self, stage: Stage);
 }
 
 /// The locks of a session.
@@ -50,22 +90,12 @@ pub(crate) trait LockTable {
     /// As [`LockTable::step`], for every lock that the client knows.
     fn step_all(&self, decide: impl FnMut(&mut CachedLock<Self::Waiter>, &mut Step<'_, Self::Waiter>));
 
-    /// The lease is in force again: lets every lock serve its users and continue postponed work.
-    /// One call handles only some of the locks. [`LockTable::settle_more`] handles the others.
-    fn settle_all(&self);
-
     /// The locks for which [`CachedLock::is_revoked_under_readers`] was true after a step, since the last call.
     fn take_revoked(&self) -> BTreeSet<LockName>;
 
-    /// Continues [`LockTable::settle_all`] if there are locks left.
+    /// Continues [`SharedSession::settle_all`] if there are locks left.
     fn settle_more(&self);
 
-    /// Earliest boot time at which a lock's promise to its stale users ends, ns.
-    fn promise_end_ns(&self) -> Option<u64>;
-}
-
-/// The release of cached locks that no other client has asked for.
-pub(crate) trait Eviction {
     /// Earliest boot time at which a hot lock may have become cold, ns.
     fn cooling_ns(&self) -> Option<u64>;
 
@@ -89,49 +119,14 @@ pub(crate) trait Eviction {
     fn is_full(&self) -> bool;
 }
 
-/// The lease as guards and permits see it.
-pub(crate) trait LeaseTerms {
-    /// Ends the lease and all guards, and returns the new lease term. Guards of earlier lease terms
-    /// stay invalid.
-    fn end_term(&self) -> u64;
-
-    /// Ends all guards, and returns the new lease term. The lease stays in force for the hooks that
-    /// flush.
-    fn end_guards(&self) -> u64;
-
-    /// To be called after [`LeaseTerms::end_guards`], when every lock is closed.
-    fn on_locks_closed(&self);
-
-    /// If the session is live, extends the validity of the current guards to the session's
-    /// deadline.
-    fn extend(&self);
-}
-
 /// What the server says about the permits of a session.
 pub(crate) trait PermitEvents {
     /// The answer to a request for a permit.
-    fn on_permit_outcome(&self, request: Request, outcome: Outcome);
+    fn on_outcome(&self, request: Request, outcome: Outcome);
 
     /// A queued permit was granted.
-    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32);
+    fn on_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32);
 
     /// An operator took a permit by force.
-    fn on_permit_forced(&self, acquire: RequestNumber);
-}
-
-/// The end of a session.
-pub(crate) trait Ending {
-    /// How far the end of the session has come.
-    fn stage(&self) -> Stage;
-
-    /// Message that ends the session at the server, see [`ClerkEffect::Close`].
-    ///
-    /// [`ClerkEffect::Close`]: crate::core::clerk::ClerkEffect::Close
-    fn close_message(&self) -> Option<SessionEnd>;
-
-    /// The server did not end the session.
-    fn on_close_refused(&self, refusal: Refusal);
-
-    /// Ends the session on this side.
-    fn end(&self, stage: Stage);
+    fn on_forced(&self, acquire: RequestNumber);
 }

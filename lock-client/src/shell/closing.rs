@@ -7,102 +7,21 @@
 
 use std::sync::Arc;
 
-use futures::future::select;
 use lock_protocol::{Refusal, SessionEnd};
-use tokio::sync::watch;
 
 use crate::core::cache::CachedLock;
 use crate::core::session_events::{self, Stage};
-use crate::core::shared_session::{Ending, LockTable};
+use crate::core::shared_session::{LockTable, SharedSession};
 use crate::error::{AcquireError, CloseError, QueryError};
-use crate::shell::drop_wait::DropWait;
 use crate::shell::locks::local_lock::Reply;
-use crate::shell::shared::Shared;
-use crate::shell::sync::Mutex;
-use crate::shell::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-
-/// How far the end of the session has come.
-#[derive(Debug)]
-pub(crate) struct Closing {
-    /// Number of the [`Stage`].
-    pub(super) stage: AtomicU8,
-    pub(super) leaving: Mutex<Leaving>,
-    /// Becomes true when the session has ended and its locks know that.
-    pub(super) over: watch::Sender<bool>,
-    /// The program has ended the session as if it had expired.
-    is_abandoned: AtomicBool,
-    pub(crate) drop_wait: DropWait,
-}
-
-impl Closing {
-    pub(super) fn new() -> Self {
-        let (stage, leaving) = (AtomicU8::new(Stage::Open as u8), Mutex::new(Leaving::default()));
-        Closing {
-            stage,
-            leaving,
-            over: watch::Sender::new(false),
-            is_abandoned: AtomicBool::new(false),
-            drop_wait: DropWait::new(),
-        }
-    }
-}
-
-/// How the client asks the server to end the session.
-#[derive(Debug, Default)]
-pub(crate) struct Leaving {
-    pub(super) message: Option<SessionEnd>,
-    /// The last answer of a server that did not end the session.
-    pub(super) refusal: Option<Refusal>,
-}
+use crate::shell::parts::{Leaving, SessionParts};
+use crate::shell::sync::until;
 
 fn has_stale_users(cache: &CachedLock<Reply>) -> bool {
     cache.stale_until_ns().is_some() || cache.is_kept_for_block()
 }
 
-impl Shared {
-    /// Why no lock can be acquired. `None` while the session is in use.
-    pub(crate) fn ending(&self) -> Option<AcquireError> {
-        match self.stage() {
-            Stage::Open => None,
-            Stage::Lost => Some(AcquireError::SessionLost),
-            Stage::Closing | Stage::Leaving | Stage::Closed => Some(AcquireError::Closed),
-        }
-    }
-
-    /// Whether the session has ended.
-    pub(crate) fn is_over(&self) -> bool {
-        self.stage().is_over()
-    }
-
-    /// Ends the session on this side, with its guards and waiters. The clerk stops renewing it.
-    pub(crate) fn end(&self, stage: Stage) {
-        // A session ends once. A later loss does not change how it ended.
-        let end = |before: u8| (before < Stage::Closed as u8).then(|| Stage::of(before).ended_as(stage) as u8);
-        let Ok(before) = self.closing.stage.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end) else { return };
-        // First, because the rest takes time in proportion to the cache.
-        self.closing.drop_wait.end();
-        let stage = Stage::of(before).ended_as(stage);
-        self.end_locks(|locks| session_events::end(locks, stage));
-        self.recoverer.end();
-        self.releaser.end();
-        self.closing.over.send_replace(true);
-        self.signals.work.notify_one();
-    }
-
-    /// Ends the locks with `end`, and then stops the running hooks. The notification must come
-    /// last: a hook's task that checks its lock before the lock has ended would not check again.
-    fn end_locks(&self, end: impl FnOnce(&Shared)) {
-        end(self);
-        self.wake_permits();
-        self.lease.changed.notify_waiters();
-    }
-
-    /// Waits until the session has ended.
-    pub(crate) async fn ended(&self) {
-        // The channel cannot close before, because `self` has its sender.
-        drop(self.closing.over.subscribe().wait_for(|over| *over).await.map(|over| *over));
-    }
-
+impl SessionParts {
     /// Flushes everything, then ends the session at the server.
     pub(crate) async fn close(&self) -> Result<(), CloseError> {
         if let Stage::Closed = self.flush_all().await? {
@@ -113,9 +32,9 @@ impl Shared {
 
     /// Ends guards and waiters, but keeps each lock while it has a guard (C5).
     pub(crate) fn interrupt(&self) {
-        if self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst) == Stage::Open as u8 {
+        if self.shared.advance(Stage::Closing) == Stage::Open {
             session_events::interrupt(self);
-            self.wake_permits();
+            self.permits.wake_all();
         }
     }
 
@@ -123,17 +42,18 @@ impl Shared {
     /// ends only on this side, so that its lease and its lock delay apply (C5).
     pub(crate) async fn close_unused(&self) -> Result<(), CloseError> {
         self.interrupt();
-        let is_in_use = self.has_permit_users() || self.table.locals().iter().any(|local| local.look(has_stale_users));
-        if self.is_over() || !is_in_use {
+        let is_in_use =
+            self.permits.has_users() || self.locks.table.locals().iter().any(|local| local.look(has_stale_users));
+        if self.shared.is_over() || !is_in_use {
             return self.close().await;
         }
-        self.step_all(CachedLock::uncache);
+        self.locks.step_all(CachedLock::uncache);
         let released = async {
             self.until_no_lock(|cache| !cache.is_wanted() && !cache.is_unknown()).await;
-            self.until_permits_released().await;
+            self.permits.until_all_released().await;
         };
-        let waited = self.lease_length();
-        let is_released = self.within(waited, released).await.is_some();
+        let waited = self.shared.lease_length();
+        let is_released = self.shared.within(waited, released).await.is_some();
         if !is_released {
             self.check_flushed()?;
         }
@@ -152,23 +72,15 @@ impl Shared {
 
     /// Ends the session on this side only.
     pub(crate) fn abandon(&self) {
-        self.note_abandoned();
+        self.shared.note_abandoned();
         self.end(Stage::Closed);
-    }
-
-    fn note_abandoned(&self) {
-        self.closing.is_abandoned.fetch_or(self.stage() == Stage::Open, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.closing.is_abandoned.load(Ordering::SeqCst)
     }
 
     /// Ends guards and waiters, flushes nothing, and lets the server end the session as if its
     /// lease had expired.
     pub(crate) async fn abandon_now(&self) -> Result<(), CloseError> {
-        self.note_abandoned();
-        self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
+        self.shared.note_abandoned();
+        self.shared.advance(Stage::Closing);
         match self.stage() {
             Stage::Closed => return Ok(()),
             Stage::Lost => return Err(CloseError::SessionLost),
@@ -176,19 +88,19 @@ impl Shared {
         }
         self.end_locks(|locks| session_events::begin_close(locks, false));
         self.until_no_lock(has_stale_users).await;
-        self.until_permits_unused().await;
+        self.permits.until_unused().await;
         self.leave_server(Some(SessionEnd::Abandoned)).await
     }
 
     /// Lets the clerk ask the primary to end the session, then ends it on this side.
     async fn leave_server(&self, message: Option<SessionEnd>) -> Result<(), CloseError> {
-        *self.closing.leaving.lock() = Leaving { message, refusal: None };
-        self.closing.stage.fetch_max(Stage::Leaving as u8, Ordering::SeqCst);
-        self.signals.work.notify_one();
-        let lease = self.lease_length();
-        let is_ended = self.within(lease, self.ended()).await.is_some();
-        let is_lost = self.ending() == Some(AcquireError::SessionLost);
-        let refusal = self.closing.leaving.lock().refusal.take();
+        *self.leaving.lock() = Leaving { message, refusal: None };
+        self.shared.advance(Stage::Leaving);
+        self.shared.wake_clerk();
+        let lease = self.shared.lease_length();
+        let is_ended = self.shared.within(lease, self.shared.ended()).await.is_some();
+        let is_lost = self.shared.ending() == Some(AcquireError::SessionLost);
+        let refusal = self.leaving.lock().refusal.take();
         self.end(Stage::Closed);
         match refusal {
             _ if is_lost => Err(CloseError::SessionLost),
@@ -205,19 +117,19 @@ impl Shared {
     /// Ends guards and waiters, and waits until everything is flushed. Returns the stage of the
     /// session, which is `Closed` if it has ended already.
     pub(crate) async fn flush_all(&self) -> Result<Stage, CloseError> {
-        self.closing.stage.fetch_max(Stage::Closing as u8, Ordering::SeqCst);
+        self.shared.advance(Stage::Closing);
         match self.stage() {
             Stage::Closed => return Ok(Stage::Closed),
             Stage::Lost => return Err(CloseError::SessionLost),
             Stage::Open | Stage::Closing | Stage::Leaving => {}
         }
-        session_events::begin_close(self, self.releaser.has_revoke_hook());
-        self.wake_permits();
+        session_events::begin_close(self, self.locks.context.has_revoke_hook());
+        self.permits.wake_all();
         // This takes at most one lease, because the guards are invalid and get no new promise.
         self.until_no_lock(has_stale_users).await;
-        self.until_permits_unused().await;
-        let lease = self.lease_length();
-        if self.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
+        self.permits.until_unused().await;
+        let lease = self.shared.lease_length();
+        if self.shared.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
             self.check_flushed()?;
         }
         Ok(self.stage())
@@ -227,25 +139,16 @@ impl Shared {
     async fn until_no_lock(&self, is_busy: fn(&CachedLock<Reply>) -> bool) {
         // An unanswered downgrade can lead to another flush later, so the outer loop checks all locks
         // again.
-        while self.table.locals().iter().any(|local| local.look(is_busy)) {
-            for local in self.table.locals() {
-                while local.look(is_busy) {
-                    let mut stepped = std::pin::pin!(Arc::clone(&self.signals.stepped).notified_owned());
-                    stepped.as_mut().enable();
-                    if self.is_over() {
-                        return;
-                    }
-                    if local.look(is_busy) {
-                        stepped.await;
-                    }
-                }
+        while !self.shared.is_over() && self.locks.table.locals().iter().any(|local| local.look(is_busy)) {
+            for local in self.locks.table.locals() {
+                until(&self.locks.context.stepped, || self.shared.is_over() || !local.look(is_busy)).await;
             }
         }
     }
 
     /// Returns an error if the revoke hook of a lock has not succeeded yet.
     fn check_flushed(&self) -> Result<(), CloseError> {
-        let mut flushing = self.table.locals().into_iter().filter(|local| local.look(CachedLock::is_flushing));
+        let mut flushing = self.locks.table.locals().into_iter().filter(|local| local.look(CachedLock::is_flushing));
         match flushing.next() {
             Some(first) => Err(CloseError::Unflushed { count: 1 + flushing.count(), first: first.name().to_string() }),
             None => Ok(()),
@@ -256,7 +159,7 @@ impl Shared {
     pub(crate) async fn close_when_unused(&self) {
         self.unused().await;
         // Without a hook there is nothing to flush, and the program may be about to exit.
-        let closed = if self.releaser.has_revoke_hook() { self.close().await } else { self.end_flushed().await };
+        let closed = if self.locks.context.has_revoke_hook() { self.close().await } else { self.end_flushed().await };
         if let Err(error) = closed {
             tracing::warn!(%error, "the session of a dropped client was not closed in order");
             self.end(Stage::Closed);
@@ -266,45 +169,19 @@ impl Shared {
     /// Waits until no local user has a lock or waits for one. The client has no handles, so a lock
     /// that is not in use stays unused. It is enough to check each lock once.
     pub(crate) async fn unused(&self) {
-        let look = self.lease_length() / 10;
-        for local in self.table.locals() {
+        let look = self.shared.lease_length() / 10;
+        for local in self.locks.table.locals() {
             while local.look(|cache| cache.is_wanted()) {
-                let mut changed = std::pin::pin!(Arc::clone(&self.lease.changed).notified_owned());
-                changed.as_mut().enable();
-                self.closing.drop_wait.in_use(&local);
-                if self.is_over() {
+                let changed = self.shared.lease.changed.notified();
+                let used = Arc::clone(&local);
+                self.locks.context.drop_wait.in_use(move || used.look(CachedLock::is_wanted));
+                if self.shared.is_over() {
                     return;
                 }
                 if local.look(|cache| cache.is_wanted()) {
-                    let look = std::pin::pin!(self.sleep(look));
-                    select(changed, look).await;
+                    self.shared.within(look, changed).await;
                 }
             }
         }
-    }
-
-    /// A local user of a client without handles has dropped its guard or stopped waiting.
-    #[cold]
-    pub(crate) fn on_unused_lock(&self) {
-        self.lease.changed.notify_waiters();
-        self.closing.drop_wait.wait();
-    }
-}
-
-impl Ending for Shared {
-    fn stage(&self) -> Stage {
-        Stage::of(self.closing.stage.load(Ordering::SeqCst))
-    }
-
-    fn close_message(&self) -> Option<SessionEnd> {
-        self.closing.leaving.lock().message
-    }
-
-    fn on_close_refused(&self, refusal: Refusal) {
-        self.closing.leaving.lock().refusal = Some(refusal);
-    }
-
-    fn end(&self, stage: Stage) {
-        self.end(stage);
     }
 }

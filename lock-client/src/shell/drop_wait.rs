@@ -11,10 +11,9 @@
 
 use std::cell::Cell as ThreadCell;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::sync::unpoisoned;
 
 /// Longest wait of one drop. A server confirms the end within about a millisecond, and later if the
@@ -27,29 +26,26 @@ pub fn set_drop_wait(limit: Duration) {
     WAIT_MAX_MS.store(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
 }
 
-#[derive(Debug)]
+#[derive(Default)]
 enum Progress {
     /// The client has handles.
+    #[default]
     NotBegun,
     /// The clerk's thread looks for locks in use, or asks the server to end the session.
     Ending,
-    /// A local user has this lock.
-    InUse(Arc<LocalLock>),
+    /// A local user has a lock, as long as this function returns true.
+    InUse(Box<dyn Fn() -> bool + Send>),
     Ended,
 }
 
 /// How far the end of a client without handles has come.
-#[derive(Debug)]
+#[derive(Default)]
 pub(crate) struct DropWait {
     progress: Mutex<Progress>,
     changed: Condvar,
 }
 
 impl DropWait {
-    pub(crate) fn new() -> Self {
-        DropWait { progress: Mutex::new(Progress::NotBegun), changed: Condvar::new() }
-    }
-
     /// The last handle is being dropped.
     pub(crate) fn begin(&self) {
         let mut progress = unpoisoned(self.progress.lock());
@@ -58,11 +54,11 @@ impl DropWait {
         }
     }
 
-    /// The end waits for the local user of this lock.
-    pub(crate) fn in_use(&self, local: &Arc<LocalLock>) {
+    /// The end waits for the local user of a lock.
+    pub(crate) fn in_use(&self, is_used: impl Fn() -> bool + Send + 'static) {
         let mut progress = unpoisoned(self.progress.lock());
         if matches!(*progress, Progress::Ending | Progress::InUse(_)) {
-            *progress = Progress::InUse(Arc::clone(local));
+            *progress = Progress::InUse(Box::new(is_used));
             self.changed.notify_all();
         }
     }
@@ -83,7 +79,7 @@ impl DropWait {
         loop {
             match &*progress {
                 Progress::NotBegun | Progress::Ended => return,
-                Progress::InUse(local) if local.look(|cache| cache.is_wanted()) => return,
+                Progress::InUse(is_used) if is_used() => return,
                 Progress::Ending | Progress::InUse(_) => {}
             }
             let Some(left) = deadline.checked_duration_since(Instant::now()) else { return };

@@ -16,13 +16,12 @@
 //! before that, the guards become valid again. This is harmless, because the lease did not run out
 //! in boot time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::fork::Origin;
 use crate::shell::clock::{Clock, Clocks};
-use crate::shell::sync::Notify;
 use crate::shell::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use crate::shell::sync::{Notify, until};
 
 /// Interval at which a task that waits for a change of the lease reads the clocks.
 pub(crate) const LOOK: Duration = Duration::from_millis(500);
@@ -54,7 +53,7 @@ pub(crate) struct Lease {
     orphaned: AtomicBool,
     /// Notified when a lease term ends, when the lease is in force again, and when a grant ends by
     /// force or with its session. If the client is orphaned, also notified when a guard is dropped.
-    pub(crate) changed: Arc<Notify>,
+    pub(crate) changed: Notify,
 }
 
 impl Lease {
@@ -158,21 +157,13 @@ impl Lease {
 
     /// Waits until the condition holds. It is checked after each notification of `changed`.
     pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
-        loop {
-            let mut changed = std::pin::pin!(Arc::clone(&self.changed).notified_owned());
-            changed.as_mut().enable();
-            if holds() {
-                return;
-            }
-            changed.await;
-        }
+        until(&self.changed, holds).await;
     }
 
     /// Waits until the lease is not in force.
     pub(crate) async fn over(&self) {
         loop {
-            let mut changed = std::pin::pin!(Arc::clone(&self.changed).notified_owned());
-            changed.as_mut().enable();
+            let changed = self.changed.notified();
             let left = self.left();
             if left.is_zero() {
                 return;

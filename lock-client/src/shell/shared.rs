@@ -1,79 +1,53 @@
-//! The state of a session that its handles, guards, hooks and clerk share.
-//!
-//! Each job has a file with its part of the state and its methods of [`Shared`]: `connection/calls.rs`
-//! asks the primary, `closing.rs` ends the session, and `locks/maintenance.rs` serves the clerk.
+//! What all parts of a session need: its lease, its stage, and the way to the primary. It knows none of them.
 
-use std::ops::DerefMut;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{DeadSession, FencingToken, Opened, RequestNumber, SessionId};
+use lock_protocol::{FencingToken, Opened, Refusal, SessionId};
+use tarpc::client::RpcError;
 use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
 
 use crate::core::outbox::Outbox;
-use crate::core::recovery::Recoveries;
 use crate::core::session::Session;
-use crate::core::session_events::{CacheLimits, SessionEvent};
-use crate::core::shared_session::{LeaseTerms, LockTable, SharedSession};
-use crate::error::AcquireError;
+use crate::core::session_events::Stage;
+use crate::error::{AcquireError, QueryError};
 use crate::shell::clock::Clock;
-use crate::shell::closing::Closing;
-use crate::shell::connection::calls::Calls;
+use crate::shell::connection::calls::{CallError, Calls, QUERY_TIMEOUT};
 use crate::shell::connection::cluster::ClusterIdentity;
-use crate::shell::connection::inbox::{Inbox, WorkSignal};
-use crate::shell::hooks::recoverer::Recoverer;
-use crate::shell::hooks::releaser::Releaser;
+use crate::shell::connection::line::Service;
+use crate::shell::inbox::Inbox;
 use crate::shell::lease::Lease;
-use crate::shell::locks::caching::CachePolicy;
-use crate::shell::locks::maintenance::Maintenance;
-use crate::shell::locks::sets::Sets;
-use crate::shell::locks::table::{NameHasher, Table};
-use crate::shell::permits::PermitTable;
-use crate::shell::sync::atomic::{AtomicUsize, Ordering};
+use crate::shell::state::SessionState;
+use crate::shell::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use crate::shell::sync::{Mutex, Notify};
 
-/// Most local users of a client that wait at the same time. The server has the same limit for a
-/// session.
-pub(crate) const WAITERS_MAX: usize = 65_536;
-
-/// The shared state of one session.
+/// The state of one session, without its locks, permits and hooks.
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// What the server answered to the open. A forked process can read it without a mutex.
     opened: Opened,
     pub(crate) lease: Arc<Lease>,
-    pub(crate) table: Table,
-    pub(crate) outbox: Mutex<Outbox>,
-    pub(crate) sets: Sets,
-    pub(crate) permits: PermitTable,
     pub(crate) session: Mutex<Session>,
-    pub(crate) releaser: Releaser,
-    pub(crate) recoverer: Recoverer,
-    pub(crate) signals: Signals,
+    pub(crate) outbox: Mutex<Outbox>,
+    /// Notified when a release was written to the socket.
+    pub(crate) written: Notify,
     pub(crate) calls: Arc<Calls>,
-    pub(crate) closing: Closing,
-    pub(super) maintenance: Maintenance,
-    pub(super) cache_policy: CachePolicy,
-    /// Number of local users that wait for a lock.
-    waiters: AtomicUsize,
+    pub(super) inbox: Arc<Inbox>,
+    is_in_inbox: Arc<AtomicBool>,
+    /// Earliest boot time at which a promise to stale users ends, ns. `u64::MAX` if there is none.
+    pub(super) promise_end_ns: AtomicU64,
+    /// Number of the [`Stage`].
+    stage: AtomicU8,
+    /// The program has ended the session as if it had expired.
+    is_abandoned: AtomicBool,
+    /// Becomes true when the session has ended and its locks know that.
+    pub(super) over: watch::Sender<bool>,
     /// The clerk's runtime. Its timers also work for callers without a runtime.
     pub(crate) handle: Handle,
     /// Learns the tokens of this session. A simulated session has none.
     pub(crate) identity: OnceLock<ClusterIdentity>,
-    me: Weak<Shared>,
-}
-
-/// Wake-ups between the threads of a client.
-#[derive(Debug)]
-pub(crate) struct Signals {
-    /// Wakes the clerk: the outbox may have requests.
-    pub(crate) work: WorkSignal,
-    /// Notified after each step of a lock. The step may have ended a flush, or shown that the lock
-    /// is in use.
-    pub(crate) stepped: Arc<Notify>,
-    /// Notified when a release was written to the socket.
-    pub(crate) written: Arc<Notify>,
 }
 
 /// What all sessions of one clerk share.
@@ -85,52 +59,101 @@ pub(crate) struct ClerkContext {
 }
 
 impl ClerkContext {
-    pub(crate) fn new(handle: Handle) -> Self {
-        ClerkContext { inbox: Inbox::new(), calls: Arc::new(Calls::new()), handle }
+    pub(crate) fn new(handle: Handle, inbox: Inbox) -> Self {
+        ClerkContext { inbox: Arc::new(inbox), calls: Arc::new(Calls::new()), handle }
     }
 }
 
 impl Shared {
-    pub(crate) fn new(
-        session: Session,
-        releaser: Releaser,
-        recoverer: Recoverer,
-        limits: CacheLimits,
-        context: &ClerkContext,
-        clock: Clock,
-    ) -> Arc<Self> {
-        let hasher = NameHasher::new(clock.is_simulated());
+    pub(crate) fn new(session: Session, context: &ClerkContext, clock: Clock) -> Arc<Self> {
         let lease = Arc::new(Lease::new(clock));
         lease.extend(session.deadline_ns(), session.lead_max_ns());
-        let signals = Signals {
-            work: WorkSignal::new(session.id(), Arc::clone(&context.inbox)),
-            stepped: Arc::default(),
-            written: Arc::default(),
-        };
-        Arc::new_cyclic(|me| Shared {
+        Arc::new(Shared {
             opened: session.as_opened(),
-            table: Table::new(Arc::clone(&lease), hasher),
             lease,
-            outbox: Mutex::new(Outbox::new()),
-            sets: Sets::default(),
-            permits: PermitTable::new(),
             session: Mutex::new(session),
-            releaser,
-            recoverer,
-            signals,
+            outbox: Mutex::default(),
+            written: Notify::default(),
             calls: Arc::clone(&context.calls),
-            closing: Closing::new(),
-            maintenance: Maintenance::new(limits),
-            cache_policy: CachePolicy::new(limits.caching),
-            waiters: AtomicUsize::new(0),
+            inbox: Arc::clone(&context.inbox),
+            is_in_inbox: Arc::default(),
+            promise_end_ns: AtomicU64::new(u64::MAX),
+            stage: AtomicU8::new(Stage::Open as u8),
+            is_abandoned: AtomicBool::new(false),
+            over: watch::Sender::new(false),
             handle: context.handle.clone(),
             identity: OnceLock::new(),
-            me: Weak::clone(me),
         })
     }
 
-    pub(crate) fn weak(&self) -> &Weak<Shared> {
-        &self.me
+    /// Sends what the outbox has, on this thread if the connection is free. The caller holds no mutex.
+    pub(crate) fn send(&self) {
+        if !self.inbox.try_send(self.session_id()) || self.outbox.lock().has_unsent() {
+            self.wake_clerk();
+        }
+    }
+
+    pub(crate) fn wake_clerk(&self) {
+        self.inbox.add(self.session_id(), &self.is_in_inbox);
+    }
+
+    /// A lock or permit has stale users until this boot time, ns. The clerk lets it settle then.
+    pub(crate) fn on_stale(&self, until_ns: u64) {
+        if self.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
+            self.wake_clerk();
+        }
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        Stage::of(self.stage.load(Ordering::SeqCst))
+    }
+
+    /// Goes on to a later stage, and returns the one before. A session ends once, so a later loss changes nothing.
+    pub(super) fn advance(&self, stage: Stage) -> Stage {
+        let next =
+            |before: u8| (!Stage::of(before).is_over()).then(|| before.max(Stage::of(before).ended_as(stage) as u8));
+        Stage::of(self.stage.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next).unwrap_or_else(|before| before))
+    }
+
+    pub(super) fn note_abandoned(&self) {
+        self.is_abandoned.fetch_or(self.stage() == Stage::Open, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::SeqCst)
+    }
+
+    /// Why no lock can be acquired. `None` while the session is in use.
+    pub(crate) fn ending(&self) -> Option<AcquireError> {
+        match self.stage() {
+            Stage::Open => None,
+            Stage::Lost => Some(AcquireError::SessionLost),
+            Stage::Closing | Stage::Leaving | Stage::Closed => Some(AcquireError::Closed),
+        }
+    }
+
+    /// Whether the session has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.stage().is_over()
+    }
+
+    /// Waits until the session has ended.
+    pub(crate) async fn ended(&self) {
+        // The channel cannot close before, because `self` has its sender.
+        drop(self.over.subscribe().wait_for(|over| *over).await.map(|over| *over));
+    }
+
+    pub(crate) fn state(&self) -> SessionState {
+        // The lease comes first, because the end of a session sets the stage before it ends the lease.
+        let is_suspended = self.lease.left().is_zero();
+        match self.stage() {
+            _ if self.lease.origin.is_forked() => SessionState::Lost,
+            Stage::Lost => SessionState::Lost,
+            Stage::Closed => SessionState::Closed,
+            _ if is_suspended => SessionState::Suspended,
+            _ if self.calls.is_disconnected() => SessionState::Disconnected,
+            Stage::Open | Stage::Closing | Stage::Leaving => SessionState::Connected,
+        }
     }
 
     /// A user is about to get this token.
@@ -157,20 +180,6 @@ impl Shared {
         self.lease.origin.confine(forked, future)
     }
 
-    /// Counts a new waiter. Returns an error if there are [`WAITERS_MAX`] already.
-    pub(crate) fn enter(&self) -> Result<(), AcquireError> {
-        if self.waiters.fetch_add(1, Ordering::Relaxed) < WAITERS_MAX {
-            return Ok(());
-        }
-        self.leave();
-        Err(AcquireError::Limit(format!("{WAITERS_MAX} users of this client wait already")))
-    }
-
-    /// A waiter stopped waiting.
-    pub(crate) fn leave(&self) {
-        self.waiters.fetch_sub(1, Ordering::Relaxed);
-    }
-
     /// A timer that works under any executor.
     pub(crate) fn sleep(&self, duration: Duration) -> tokio::time::Sleep {
         let _context = self.handle.enter();
@@ -186,70 +195,47 @@ impl Shared {
             Either::Right(_) => None,
         }
     }
-}
 
-impl SharedSession for Shared {
-    fn session(&self) -> impl DerefMut<Target = Session> {
-        self.session.lock()
+    /// [`Shared::call_revision`] with the limits of a query.
+    pub(crate) async fn ask<R, Fut>(&self, revision: u32, ask: impl Fn(Service) -> Fut) -> Result<R, CallError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        self.call_revision(revision, &self.calls.questions, QUERY_TIMEOUT, ask).await
     }
 
-    fn outbox(&self) -> impl DerefMut<Target = Outbox> {
-        self.outbox.lock()
-    }
-
-    fn on_written(&self, release: RequestNumber) {
-        self.outbox.lock().on_written(release);
-        self.signals.written.notify_waiters();
-    }
-
-    fn recoveries(&self) -> impl DerefMut<Target = Recoveries> {
-        self.recoverer.core.lock()
-    }
-
-    fn recover(&self, dead: DeadSession) {
-        let mut recoveries = self.recoverer.core.lock();
-        // Read while the mutex is held, so that no hook starts after `Recoverer::end`.
-        if !self.is_over() {
-            recoveries.on_notice(self.lease.clock.boot_ns(), dead);
-        }
-        drop(recoveries);
-        // The clerk starts the hook and reports to the server.
-        self.signals.work.notify_one();
-    }
-
-    fn tell(&self, event: SessionEvent) {
-        match event {
-            SessionEvent::Suspended => tracing::warn!("the lease ran out before it was renewed: guards are invalid"),
-            SessionEvent::Resumed => {}
-            SessionEvent::Lost => tracing::error!("the session is lost, and its locks with it"),
-        }
-        self.releaser.tell(event);
-    }
-}
-
-impl LeaseTerms for Shared {
-    fn end_term(&self) -> u64 {
-        match self.is_over() {
-            true => self.lease.end(),
-            false => self.lease.end_term(),
-        }
-    }
-
-    fn end_guards(&self) -> u64 {
-        self.lease.end_guards()
-    }
-
-    fn on_locks_closed(&self) {
-        self.lease.on_locks_closed();
-    }
-
-    fn extend(&self) {
-        let has_lapsed = {
-            let session = self.session.lock();
-            session.is_live() && self.lease.extend(session.deadline_ns(), session.lead_max_ns())
+    /// Asks the primary until it answers or the time is over. If the primary changes, the new one
+    /// is asked.
+    ///
+    /// Only servers with at least this [`wire::REVISION`] know the call. An older server is not asked, and
+    /// the result is [`CallError::UnknownCall`]. Each call takes one of `permits`.
+    pub(crate) async fn call_revision<R, Fut>(
+        &self,
+        revision: u32,
+        permits: &Semaphore,
+        limit: Duration,
+        ask: impl Fn(Service) -> Fut,
+    ) -> Result<R, CallError>
+    where
+        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
+    {
+        let last = Mutex::new(None);
+        let asking = Box::pin(self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last));
+        let limited = async {
+            let limit = self.timeout(limit);
+            let ended = std::pin::pin!(self.ended());
+            // The end comes first, because the connection may still serve other sessions.
+            match self.within(limit, select(ended, asking)).await {
+                Some(Either::Right((answer, _))) => answer,
+                Some(Either::Left(_)) => Err(QueryError::Closed.into()),
+                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }.into()),
+            }
         };
-        if has_lapsed {
-            self.settle_all();
-        }
+        self.confine(QueryError::Closed.into(), limited).await
+    }
+
+    /// See [`Session::timeout`].
+    pub(crate) fn timeout(&self, least: Duration) -> Duration {
+        self.session.lock().timeout(least)
     }
 }

@@ -21,15 +21,17 @@ use crate::core::clock::Clocks;
 use crate::core::recovery::RecoveryEffect;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
-use crate::core::shared_session::Ending;
+use crate::core::shared_session::SharedSession;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::clock::Clock;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
-use crate::shell::hooks::releaser::{Flush, Job, Releaser};
+use crate::shell::hooks::releaser::{Job, Releaser};
+use crate::shell::inbox::Inbox;
 use crate::shell::locks::acquire::{Acquire, Wanted};
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::local_lock::Reply;
+use crate::shell::locks::local_lock::{Flush, Reply};
 use crate::shell::locks::sets;
+use crate::shell::parts::SessionParts;
 use crate::shell::permits::held::{HeldPermit, acquire_permit};
 use crate::shell::shared::{ClerkContext, Shared};
 use wire::route::Route;
@@ -44,21 +46,23 @@ thread_local! {
 
 /// A client on one thread.
 pub struct SimulatedClient {
-    shared: Arc<Shared>,
+    parts: Arc<SessionParts>,
     context: ClerkContext,
-    clerk: Clerk<Shared>,
+    clerk: Clerk<SessionParts>,
     jobs: UnboundedReceiver<Job>,
     cache_mode: CacheMode,
+    /// Whether the clerk has had an event since the last [`SimulatedClient::act`].
+    has_event: bool,
 }
 
 /// A further session on the connection of a [`SimulatedClient`]. It has no hooks.
 #[derive(Debug)]
-pub struct Companion(Arc<Shared>);
+pub struct Companion(Arc<SessionParts>);
 
 impl Companion {
     /// The session's id.
     pub fn id(&self) -> SessionId {
-        self.0.session_id()
+        self.0.shared.session_id()
     }
 
     /// How far the end of the session has come.
@@ -68,7 +72,7 @@ impl Companion {
 
     /// How long the lease is in force from the time that the client was last given.
     pub fn lease_left(&self) -> Duration {
-        self.0.lease.left()
+        self.0.shared.lease.left()
     }
 
     /// As [`crate::LockClient::acquire`].
@@ -83,13 +87,13 @@ impl Companion {
 }
 
 async fn acquire_owned(
-    shared: Arc<Shared>,
+    parts: Arc<SessionParts>,
     name: LockName,
     mode: Mode,
     cache_mode: CacheMode,
 ) -> Result<LockGuard, AcquireError> {
-    let wanted = Wanted::new(&shared, shared.table.local(name.as_str(), shared.weak())?);
-    Acquire { shared: &shared, local: wanted.local(), mode, cache_mode }.unlimited().await
+    let wanted = Wanted::new(&parts.locks, parts.locks.table.local(name.as_str())?);
+    Acquire { locks: &parts.locks, local: wanted.local(), mode, cache_mode }.unlimited().await
 }
 
 /// What the owner of a simulated client has to do.
@@ -135,7 +139,7 @@ impl HookCall {
     /// The hook succeeded, or was stopped because it is moot.
     pub fn end(self, client: &SimulatedClient, now: Clocks) {
         client.set_clocks(now);
-        self.0.local.on_flushed(&client.shared, self.0.token);
+        self.0.end();
     }
 }
 
@@ -152,18 +156,20 @@ impl SimulatedClient {
         group: Option<RecoveryGroup>,
     ) -> Self {
         let (releaser, work) = Releaser::new(Duration::MAX);
-        if flushes {
-            // The owner runs the hook, see `ClientEffect::Flush`.
-            releaser.on_revoke(Arc::new(|_| async { Ok(()) }.boxed()));
-        }
-        // The owner also runs this hook, see `ClientEffect::Recover`.
+        // The owner runs this hook, see `ClientEffect::Recover`.
         let hook = group.map(|group| RecoveryHook { group, hook: Arc::new(|_| async { Ok(()) }.boxed()) });
         let recoverer = Recoverer::new(hook, RECOVERY_LIMIT);
-        let context = ClerkContext::new(RUNTIME.with(|runtime| runtime.handle().clone()));
-        let shared = Shared::new(session, releaser, recoverer, limits, &context, Clock::simulated(now));
+        let context = ClerkContext::new(RUNTIME.with(|runtime| runtime.handle().clone()), Inbox::default());
+        let parts =
+            SessionParts::new(Shared::new(session, &context, Clock::simulated(now)), releaser, recoverer, limits);
+        if flushes {
+            // The owner runs the hook, see `ClientEffect::Flush`.
+            parts.releaser.on_revoke(&parts.locks.context, Arc::new(|_| async { Ok(()) }.boxed()));
+        }
         let mut clerk = Clerk::new(now, endpoint, route);
-        clerk.add(Arc::clone(&shared), nonce);
-        SimulatedClient { shared, context, clerk, jobs: work.into_queue(), cache_mode: CacheMode::Explicit }
+        clerk.add(Arc::clone(&parts), nonce);
+        let jobs = work.into_queue();
+        SimulatedClient { parts, context, clerk, jobs, cache_mode: CacheMode::Explicit, has_event: false }
     }
 
     /// Sets the cache mode of later acquires, like [`crate::LockClient::with_cache_mode`].
@@ -174,19 +180,25 @@ impl SimulatedClient {
     /// Serves another session on the same connection, with the same clocks.
     pub fn add_companion(&mut self, (session, nonce): (Session, u128), limits: CacheLimits) -> Companion {
         let (releaser, recoverer) = (Releaser::on_demand(Duration::MAX), Recoverer::new(None, RECOVERY_LIMIT));
-        let shared = Shared::new(session, releaser, recoverer, limits, &self.context, self.shared.lease.clock.clone());
-        self.clerk.add(Arc::clone(&shared), nonce);
-        Companion(shared)
+        let parts = SessionParts::new(
+            Shared::new(session, &self.context, self.parts.shared.lease.clock.clone()),
+            releaser,
+            recoverer,
+            limits,
+        );
+        self.clerk.add(Arc::clone(&parts), nonce);
+        Companion(parts)
     }
 
     /// Sets the clocks. Do this before you poll a future or use a guard.
     pub fn set_clocks(&self, now: Clocks) {
-        self.shared.lease.clock.set(now);
+        self.parts.shared.lease.clock.set(now);
     }
 
     /// Something happened to the connections.
     pub fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
         self.set_clocks(now);
+        self.has_event = true;
         self.clerk.on_event(now, event);
     }
 
@@ -197,17 +209,26 @@ impl SimulatedClient {
 
     /// The hook for a dead session has ended.
     pub fn on_recovery_hook_ended(&self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
-        self.shared.recoverer.core.lock().on_hook_ended(dead, token, is_recovered);
-        self.shared.signals.work.notify_one();
+        self.parts.recoverer.core.lock().on_hook_ended(dead, token, is_recovered);
+        self.parts.shared.wake_clerk();
     }
 
     /// What has to be done. Call it after every other call and after polling a future, until there
     /// is nothing left, and at [`SimulatedClient::next_ns`].
     pub fn act(&mut self, now: Clocks) -> Vec<ClientEffect> {
         self.set_clocks(now);
-        self.context.inbox.take(|session| self.clerk.on_work(session));
-        let mut effects: Vec<_> = self.clerk.act(now, |_| {}).into_iter().map(ClientEffect::Clerk).collect();
-        let recoveries = self.shared.recoverer.core.lock().take_effects();
+        let (mut sessions, mut effects) = (Vec::new(), Vec::new());
+        self.context.inbox.take(|session| sessions.push(session));
+        for session in sessions {
+            // Without an event, the work comes from a user, which takes the short path.
+            let sent = (!self.has_event).then(|| self.clerk.submit_now(now.boot_ns, session)).flatten();
+            effects
+                .extend(sent.map(|(batch, submission)| ClientEffect::Clerk(ClerkEffect::Submit { batch, submission })));
+            self.clerk.on_work(session);
+        }
+        self.has_event = false;
+        effects.extend(self.clerk.act(now, |_| {}).into_iter().map(ClientEffect::Clerk));
+        let recoveries = self.parts.recoverer.core.lock().take_effects();
         effects.extend(recoveries.into_iter().map(ClientEffect::Recover));
         while let Ok(job) = self.jobs.try_recv() {
             match job {
@@ -227,16 +248,16 @@ impl SimulatedClient {
 
     /// As [`crate::LockClient::acquire`].
     pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
-        acquire_owned(Arc::clone(&self.shared), name.clone(), mode, self.cache_mode).boxed()
+        acquire_owned(Arc::clone(&self.parts), name.clone(), mode, self.cache_mode).boxed()
     }
 
     /// As [`crate::LockClient::acquire_all`].
     pub fn acquire_all(&self, set: &LockSet) -> BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>> {
-        let (shared, set, cache_mode) = (Arc::clone(&self.shared), set.clone(), self.cache_mode);
+        let (parts, set, cache_mode) = (Arc::clone(&self.parts), set.clone(), self.cache_mode);
         let acquire = async move {
-            let locks = set.iter().map(|(name, mode)| Ok((shared.table.local(name.as_str(), shared.weak())?, mode)));
+            let locks = set.iter().map(|(name, mode)| Ok((parts.locks.table.local(name.as_str())?, mode)));
             let locks = locks.collect::<Result<_, AcquireError>>()?;
-            sets::acquire_all(&shared, locks, cache_mode).await
+            sets::acquire_all(&parts.locks, locks, cache_mode).await
         };
         acquire.boxed()
     }
@@ -248,40 +269,40 @@ impl SimulatedClient {
         size: PermitSize,
         wait: bool,
     ) -> BoxFuture<'static, Result<Option<HeldPermit>, AcquireError>> {
-        let (shared, name) = (Arc::clone(&self.shared), name.clone());
-        async move { acquire_permit(&shared, &name, size, wait, &Default::default()).await }.boxed()
+        let (parts, name) = (Arc::clone(&self.parts), name.clone());
+        async move { acquire_permit(&parts.permits, &name, size, wait, &Default::default()).await }.boxed()
     }
 
     /// As [`crate::LockClient::close`], without a limit for the time that the hooks or the server
     /// take.
     pub fn close(&self) -> BoxFuture<'static, Result<(), CloseError>> {
-        let shared = Arc::clone(&self.shared);
-        async move { shared.close().await }.boxed()
+        let parts = Arc::clone(&self.parts);
+        async move { parts.close().await }.boxed()
     }
 
     /// As [`crate::LockClient::abandon_now`], without a limit for the time that the server takes.
     pub fn abandon_now(&self) -> BoxFuture<'static, Result<(), CloseError>> {
-        let shared = Arc::clone(&self.shared);
-        async move { shared.abandon_now().await }.boxed()
+        let parts = Arc::clone(&self.parts);
+        async move { parts.abandon_now().await }.boxed()
     }
 
     /// As [`crate::LockClient::abandon`].
     pub fn abandon(&self, now: Clocks) {
         self.set_clocks(now);
-        self.shared.end(Stage::Closed);
+        self.parts.end(Stage::Closed);
     }
 
     /// How long this guard is valid from now on. In contrast to
     /// [`LockGuard::valid_for`], the answer does not depend on earlier answers and promises nothing.
     pub fn valid_for(&self, name: &LockName, guard: GuardKey, now: Clocks) -> Duration {
         self.set_clocks(now);
-        self.shared.table.find(name.as_str()).map_or(Duration::ZERO, |lock| lock.valid_for(guard))
+        self.parts.locks.table.find(name.as_str()).map_or(Duration::ZERO, |lock| lock.valid_for(guard))
     }
 
     /// How long the lease is in force from now on.
     pub fn lease_left(&self, now: Clocks) -> Duration {
         self.set_clocks(now);
-        self.shared.lease.left()
+        self.parts.shared.lease.left()
     }
 
     /// What identifies the guard.
@@ -291,33 +312,33 @@ impl SimulatedClient {
 
     /// The session's id.
     pub fn id(&self) -> SessionId {
-        self.shared.session_id()
+        self.parts.shared.session_id()
     }
 
     /// How far the end of the session has come.
     pub fn stage(&self) -> Stage {
-        self.shared.stage()
+        self.parts.stage()
     }
 
     /// How many locks the client knows.
     pub fn lock_count(&self) -> usize {
-        self.shared.table.len()
+        self.parts.locks.table.len()
     }
 
     /// Looks at a lock. `None` if the client does not know it.
     pub fn look<R>(&self, name: &LockName, at: impl FnOnce(&CachedLock<Reply>) -> R) -> Option<R> {
-        self.shared.table.find(name.as_str()).map(|lock| lock.look(at))
+        self.parts.locks.table.find(name.as_str()).map(|lock| lock.look(at))
     }
 }
 
 impl fmt::Debug for SimulatedClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let locks: Vec<String> =
-            self.shared.table.locals().iter().map(|lock| lock.look(|lock| format!("{lock:?}"))).collect();
+            self.parts.locks.table.locals().iter().map(|lock| lock.look(|lock| format!("{lock:?}"))).collect();
         f.debug_struct("SimulatedClient")
             .field("stage", &self.stage())
-            .field("session", &self.shared.session)
-            .field("outbox", &self.shared.outbox)
+            .field("session", &self.parts.shared.session)
+            .field("outbox", &self.parts.shared.outbox)
             .field("clerk", &self.clerk)
             .field("locks", &locks)
             .finish_non_exhaustive()

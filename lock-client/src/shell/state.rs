@@ -1,15 +1,10 @@
 //! The state of a session, for health checks and logs (C9).
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use lock_protocol::SessionId;
-
-use crate::core::session_events::Stage;
-use crate::core::shared_session::Ending;
-use crate::shell::shared::Shared;
 
 /// The state of a session; see [`crate::LockClient::state`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,24 +47,12 @@ pub struct StateChange {
     pub message: String,
 }
 
-impl Shared {
-    pub(crate) fn state(&self) -> SessionState {
-        // The lease comes first, because the end of a session sets the stage before it ends the lease.
-        let is_suspended = self.lease.left().is_zero();
-        match self.stage() {
-            _ if self.lease.origin.is_forked() => SessionState::Lost,
-            Stage::Lost => SessionState::Lost,
-            Stage::Closed => SessionState::Closed,
-            _ if is_suspended => SessionState::Suspended,
-            _ if self.calls.is_disconnected() => SessionState::Disconnected,
-            Stage::Open | Stage::Closing | Stage::Leaving => SessionState::Connected,
-        }
-    }
-}
-
 /// The program's function for changes of the state.
 #[derive(Clone)]
-pub(crate) struct Observer(pub(crate) Arc<dyn Fn(&StateChange) + Send + Sync>);
+pub(crate) struct Observer {
+    call: Arc<dyn Fn(&StateChange) + Send + Sync>,
+    reported: Option<SessionState>,
+}
 
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,39 +60,13 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// The sessions of one clerk that have an observer.
-#[derive(Debug, Default)]
-pub(crate) struct Observers(BTreeMap<SessionId, Observed>);
-
-#[derive(Debug)]
-struct Observed {
-    shared: Arc<Shared>,
-    observer: Observer,
-    reported: Option<SessionState>,
-}
-
-impl Observers {
-    pub(crate) fn add(&mut self, shared: Arc<Shared>, observer: Observer) {
-        self.0.insert(shared.session_id(), Observed { shared, observer, reported: None });
+impl Observer {
+    pub(crate) fn new(call: impl Fn(&StateChange) + Send + Sync + 'static) -> Self {
+        Observer { call: Arc::new(call), reported: None }
     }
 
-    /// Reports the state of a session if it has changed. `connection` describes the connection.
-    pub(crate) fn check(&mut self, session: SessionId, connection: impl Fn() -> String) {
-        if self.0.get_mut(&session).is_some_and(|observed| !observed.check(&connection)) {
-            self.0.remove(&session);
-        }
-    }
-
-    /// Like [`Observers::check`], for all sessions.
-    pub(crate) fn check_all(&mut self, connection: impl Fn() -> String) {
-        self.0.retain(|_, observed| observed.check(&connection));
-    }
-}
-
-impl Observed {
-    /// Returns false if the session has ended.
-    fn check(&mut self, connection: &impl Fn() -> String) -> bool {
-        let (session, state) = (self.shared.session_id(), self.shared.state());
+    /// Reports the state if it has changed. `connection` describes the connection.
+    pub(crate) fn check(&mut self, session: SessionId, state: SessionState, connection: impl Fn() -> String) {
         let before = self.reported.replace(state);
         if before != Some(state) {
             let change = match state {
@@ -124,10 +81,9 @@ impl Observed {
                 SessionState::Closed => format!("session {session} {change}"),
                 _ => format!("session {session} {change} ({})", connection()),
             };
-            if catch_unwind(AssertUnwindSafe(|| (self.observer.0)(&StateChange { session, state, message }))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| (self.call)(&StateChange { session, state, message }))).is_err() {
                 tracing::error!(%state, "the function for changes of the state panicked");
             }
         }
-        !matches!(state, SessionState::Lost | SessionState::Closed)
     }
 }

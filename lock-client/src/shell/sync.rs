@@ -44,3 +44,15 @@ impl<T> Mutex<T> {
 pub(crate) fn unpoisoned<T>(locked: Result<T, PoisonError<T>>) -> T {
     locked.unwrap_or_else(PoisonError::into_inner)
 }
+
+/// Waits until the condition holds. It is checked again after each `notify_waiters`.
+pub(crate) async fn until(changed: &Notify, mut holds: impl FnMut() -> bool) {
+    loop {
+        // It gets all notifications from here on, even before its first poll.
+        let notified = changed.notified();
+        if holds() {
+            return;
+        }
+        notified.await;
+    }
+}

@@ -4,7 +4,6 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::core::session_events::Stage;
-use crate::core::shared_session::Ending;
 use crate::shell::lease::Lease;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};

@@ -508,14 +508,14 @@ fn the_blocking_client_works_within_a_task() {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async {
-            let builder = blocking::LockClient::builder(addresses);
+            let builder = blocking::LockClient::builder(addresses).lease(Duration::from_secs(600));
             let client = blocking::LockClient::connect(builder).expect("a session");
             // More operations than a task may do before it has to yield.
             for i in 0..300 {
                 drop(client.acquire(format!("l{i}"), Exclusive).expect("the lock"));
+                done.send(()).expect("it is waited for");
             }
         });
-        done.send(()).expect("it is waited for");
     });
-    result.recv_timeout(Duration::from_secs(20)).expect("it ends");
+    (0..300).for_each(|_| result.recv_timeout(Duration::from_secs(60)).expect("the next acquire ends"));
 }

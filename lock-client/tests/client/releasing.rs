@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
@@ -49,6 +50,31 @@ async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<Lock
     }
     hang(cluster);
     (client, guards)
+}
+
+/// Stops the thread that wakes it, until the test has also passed the barrier twice.
+struct Stop(std::sync::Barrier);
+
+impl Wake for Stop {
+    fn wake(self: Arc<Self>) {
+        self.0.wait();
+        self.0.wait();
+    }
+}
+
+#[tokio::test]
+async fn c2_a_user_writes_its_release_while_the_thread_that_woke_it_stands_still() {
+    let cluster = Cluster::start(1);
+    let (client, other) = (connect(&cluster).await, connect(&cluster).await);
+    let (guard, wanted) = (take(&client, "l").await, take(&other, "wanted").await);
+    let (stop, mut waiting) = (Arc::new(Stop(std::sync::Barrier::new(2))), client.acquire("wanted", Exclusive).boxed());
+    assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&stop)))).is_pending());
+    wanted.release();
+    stop.0.wait();
+    assert!(guard.finish_uncached().is_done());
+    until("the release", || cluster.control.holders("l") == 0).await;
+    stop.0.wait();
+    assert!(waiting.await.expect("the lock").is_valid());
 }
 
 #[tokio::test]

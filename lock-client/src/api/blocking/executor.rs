@@ -1,4 +1,4 @@
-//! Runs a future on the calling thread. The functions are internal, and public only for the crate `plumeria`.
+//! Runs a future on the calling thread. The functions are internal, and public only for the libraries.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -11,6 +11,11 @@ impl Wake for Unpark {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
+}
+
+/// A waker that unparks the calling thread.
+pub fn thread_waker() -> Waker {
+    Waker::from(Arc::new(Unpark(std::thread::current())))
 }
 
 /// Blocks the thread until the future is ready.
@@ -27,7 +32,7 @@ pub fn block_until<F: Future>(deadline: Option<Instant>, future: F) -> Option<F:
     if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         return Some(output);
     }
-    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+    let waker = thread_waker();
     let mut context = Context::from_waker(&waker);
     loop {
         // An unpark before the park makes the park return at once.

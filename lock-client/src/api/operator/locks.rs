@@ -10,6 +10,7 @@ use crate::api::client::LOCKS_MAX;
 use crate::error::QueryError;
 use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 
 impl Operator {
     /// Returns the locks with this prefix that have holders or waiters, by name, at most
@@ -62,7 +63,7 @@ impl Operator {
     ) -> Result<(Vec<WatchedLock>, bool), QueryError> {
         let page_limit = u32::try_from(limit.min(PAGE_MAX_ENTRIES)).unwrap_or(u32::MAX);
         let read = ReadLocks { prefix: prefix.to_owned(), after: after.clone(), limit: page_limit, watch: false };
-        let ask = |service: lock_protocol::LockServiceClient| {
+        let ask = |service: Service| {
             let read = read.clone();
             async move { service.read_locks(context(), read).await }
         };
@@ -105,7 +106,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn force_release(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        let ask = |service: lock_protocol::LockServiceClient| {
+        let ask = |service: Service| {
             let force = force.clone();
             async move { service.force_release(context(), force).await }
         };
@@ -120,7 +121,7 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn force_kept(&self, name: impl AsRef<str>, token: FencingToken) -> Result<Vec<ForcedGrant>, QueryError> {
         let name = LockName::new(name)?;
-        let ask = |service: lock_protocol::LockServiceClient| {
+        let ask = |service: Service| {
             let name = name.clone();
             async move { service.force_kept(context(), name, token).await }
         };
@@ -132,7 +133,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn query(&self, query: Query) -> Result<QueryAnswer, QueryError> {
-        let ask = |service: lock_protocol::LockServiceClient| {
+        let ask = |service: Service| {
             let query = query.clone();
             async move { service.query(context(), query).await }
         };

@@ -1,14 +1,14 @@
 //! Functions for operators: jobs and their marks.
 
 use lock_protocol::{
-    DeletedMarks, Job, Listed, Listing, LockName, LockServiceClient, Mark, PERMIT_REVISION, Page, RunOutcome,
-    TEAM_REVISION,
+    DeletedMarks, Job, Listed, Listing, LockName, Mark, PERMIT_REVISION, Page, RunOutcome, TEAM_REVISION,
 };
 
 use super::listings::collect;
 use super::{Operator, another_answer};
 use crate::error::QueryError;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 
 impl Operator {
     /// Returns the jobs with this prefix and their latest runs, by name. Servers of older versions know
@@ -25,7 +25,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn jobs_page(&self, prefix: &str, after: Option<LockName>) -> Result<Page<Job>, QueryError> {
-        let ask = |service: LockServiceClient| {
+        let ask = |service: Service| {
             let (prefix, after) = (prefix.to_owned(), after.clone());
             async move { service.jobs(context(), prefix, after).await }
         };

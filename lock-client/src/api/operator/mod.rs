@@ -10,13 +10,14 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::{LockServiceClient, Refusal};
+use lock_protocol::Refusal;
 use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
 
 use crate::api::client::LockClient;
 use crate::error::QueryError;
 use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
+use crate::shell::connection::line::Service;
 use crate::shell::connection::sessionless::Sessionless;
 
 /// Lists and watches the state of a cluster, and ends locks and sessions by force. It follows the
@@ -56,11 +57,7 @@ impl Operator {
     }
 
     /// Asks the primary, if it has at least this [`wire::REVISION`]. The call must be safe to repeat.
-    pub(super) async fn call<R, Fut>(
-        &self,
-        revision: u32,
-        ask: impl Fn(LockServiceClient) -> Fut,
-    ) -> Result<R, QueryError>
+    pub(super) async fn call<R, Fut>(&self, revision: u32, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError>
     where
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
     {
@@ -73,7 +70,7 @@ impl Operator {
         revision: u32,
         permits: &Semaphore,
         limit: Duration,
-        ask: impl Fn(LockServiceClient) -> Fut,
+        ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError>
     where
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,

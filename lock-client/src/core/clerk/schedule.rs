@@ -22,7 +22,7 @@ pub(super) struct Entry<L> {
     /// Exists while the session may send requests.
     pub(super) exchange: Option<Exchange>,
     /// Boot time of the session in the schedule, ns.
-    wake_ns: Option<u64>,
+    pub(super) wake_ns: Option<u64>,
     is_ready: bool,
 }
 

@@ -3,14 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{Either, select};
-use lock_protocol::{LockServiceClient, Refusal};
+use lock_protocol::Refusal;
 use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 
 use crate::error::QueryError;
 use crate::shell::connection::dial::Server;
-use crate::shell::shared::Shared;
+use crate::shell::connection::line::Service;
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::AtomicU64;
 
@@ -67,12 +66,12 @@ impl Calls {
     }
 
     /// Asks each primary until one answers or refuses for good. `last` gets the reason of each other
-    /// failure. See [`Shared::call_revision`].
+    /// failure. See `Shared::call_revision`.
     pub(crate) async fn repeat<R, Fut>(
         &self,
         revision: u32,
         permits: &Semaphore,
-        ask: impl Fn(LockServiceClient) -> Fut,
+        ask: impl Fn(Service) -> Fut,
         sleep: impl Fn(Duration) -> tokio::time::Sleep,
         last: &Mutex<Option<String>>,
     ) -> Result<R, CallError>
@@ -133,42 +132,5 @@ impl From<CallError> for QueryError {
             CallError::UnknownCall => QueryError::unsupported(),
             CallError::Query(error) => error,
         }
-    }
-}
-
-impl Shared {
-    /// Asks the primary until it answers or the time is over. If the primary changes, the new one
-    /// is asked.
-    ///
-    /// Only servers with at least this [`wire::REVISION`] know the call. An older server is not asked, and
-    /// the result is [`CallError::UnknownCall`]. Each call takes one of `permits`.
-    pub(crate) async fn call_revision<R, Fut>(
-        &self,
-        revision: u32,
-        permits: &Semaphore,
-        limit: Duration,
-        ask: impl Fn(LockServiceClient) -> Fut,
-    ) -> Result<R, CallError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
-        let last = Mutex::new(None);
-        let asking = Box::pin(self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last));
-        let limited = async {
-            let limit = self.timeout(limit);
-            let ended = std::pin::pin!(self.ended());
-            // The end comes first, because the connection may still serve other sessions.
-            match self.within(limit, select(ended, asking)).await {
-                Some(Either::Right((answer, _))) => answer,
-                Some(Either::Left(_)) => Err(QueryError::Closed.into()),
-                None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }.into()),
-            }
-        };
-        self.confine(QueryError::Closed.into(), limited).await
-    }
-
-    /// See [`Session::timeout`].
-    pub(crate) fn timeout(&self, least: Duration) -> Duration {
-        self.session.lock().timeout(least)
     }
 }

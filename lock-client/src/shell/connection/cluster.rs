@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use lock_protocol::{LockServiceClient, SessionId, ViewSummary};
+use lock_protocol::{SessionId, ViewSummary};
 use wire::route::{Route, Tried};
 use wire::{DialError, Endpoint, Greetings, Tls};
 
 use crate::core::cluster::{Fingerprint, replacement};
-use crate::shell::connection::dial::{Ends, SLOW_DIAL_TIMEOUT, dial_service, resume_service};
+use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
@@ -110,10 +110,10 @@ impl Cluster {
         endpoint: &Endpoint,
         timeout: Duration,
         greetings: Option<&Greetings>,
-    ) -> Result<(LockServiceClient, Ends), DialError> {
+    ) -> Result<Connected, DialError> {
         let greetings = greetings.filter(|_| !self.may_be_shared(endpoint));
-        let (service, ends) = resume_service(endpoint, self.tls.as_ref(), timeout, greetings).await?;
-        if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(ends.cluster))
+        let connected = dial_service(endpoint, self.tls.as_ref(), timeout, greetings).await?;
+        if let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(connected.cluster))
             && own != other
             && !self.identity.has_lease()
             && Box::pin(self.replacement(own)).await == Some(other)
@@ -121,13 +121,15 @@ impl Cluster {
             && self.identity.replace(Some(own), other)
         {
             self.identity.members().into_iter().for_each(|mut members| members.clear());
-            let moved =
-                format!("the client has moved to cluster {:032x}, which has replaced its former one", ends.cluster);
+            let moved = format!(
+                "the client has moved to cluster {:032x}, which has replaced its former one",
+                connected.cluster
+            );
             tracing::warn!(%endpoint, "{moved}");
             *unpoisoned(self.moved.lock()) = Some(moved);
         }
-        self.check(ends.cluster).map_err(DialError::Refused)?;
-        Ok((service, ends))
+        self.check(connected.cluster).map_err(DialError::Refused)?;
+        Ok(connected)
     }
 
     /// Whether the address may lead to another member each time, like that of a load balancer.
@@ -206,8 +208,8 @@ impl Cluster {
     async fn ids(&self, endpoints: Vec<&Endpoint>) -> Vec<Option<Fingerprint>> {
         let mut dials = Vec::new();
         for endpoint in endpoints {
-            dials.push(dial_service(endpoint, self.tls.as_ref(), SLOW_DIAL_TIMEOUT));
+            dials.push(dial_service(endpoint, self.tls.as_ref(), SLOW_DIAL_TIMEOUT, None));
         }
-        join_all(dials).await.into_iter().map(|dialled| Fingerprint::of(dialled.ok()?.1.cluster)).collect()
+        join_all(dials).await.into_iter().map(|dialled| Fingerprint::of(dialled.ok()?.cluster)).collect()
     }
 }

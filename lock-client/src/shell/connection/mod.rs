@@ -2,33 +2,32 @@
 //! [`core::clerk::Clerk`](crate::core::clerk::Clerk), and turns their results into events.
 
 pub(crate) mod calls;
-pub(crate) mod clerk;
 pub(crate) mod cluster;
 pub(crate) mod dial;
-pub(crate) mod inbox;
+pub(crate) mod line;
 mod other_member;
 mod released_member;
 pub(crate) mod search;
 pub(crate) mod sessionless;
-mod written;
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use futures::future::{BoxFuture, FutureExt, TryFutureExt, pending};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_protocol::{ATTACH_REVISION, LockServiceClient, SessionEnd, SessionId, SessionProof, WAITS_REVISION};
+use lock_protocol::{ATTACH_REVISION, SessionId, SessionProof, WAITS_REVISION};
 use tarpc::client::RpcError;
-use tokio::sync::mpsc::UnboundedReceiver;
 use wire::{DialError, Endpoint, Greetings};
 
 use crate::core::clerk::{ClerkEffect, ClerkEvent, Failure, Pause};
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Ends, Server, broke, context, pause_for};
+use crate::shell::connection::dial::{Connected, broke, context, pause_for};
+use crate::shell::connection::line::{Line, Service};
 use crate::shell::connection::other_member::OtherMember;
 use crate::shell::connection::released_member::{Callbacks, Dialled};
-use crate::shell::connection::written::Releases;
 
 /// Longest wait for a welcome on one connection, unless half of the lease is shorter.
 const WELCOME_MAX: Duration = Duration::from_secs(10);
@@ -36,7 +35,7 @@ const WELCOME_MAX: Duration = Duration::from_secs(10);
 /// Result of a call or a dial.
 enum Done {
     Event(ClerkEvent),
-    Connected(LockServiceClient, Ends),
+    Connected(Connected),
     Callbacks(Dialled),
 }
 
@@ -48,9 +47,8 @@ pub(crate) struct Connection {
     cluster_id: u128,
     /// The last server that the clerk has left, and why.
     departure: String,
-    written: Option<UnboundedReceiver<Releases>>,
     program: Arc<Calls>,
-    server: Option<Server>,
+    server: Option<Connected>,
     calls: FuturesUnordered<BoxFuture<'static, Done>>,
     /// Exists if the server has an earlier version.
     callbacks: Option<Callbacks>,
@@ -61,18 +59,13 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// An open connection. `program` gets the server while that is the primary.
-    pub(crate) fn new(
-        (endpoint, service, ends): (Endpoint, LockServiceClient, Ends),
-        cluster: Arc<Cluster>,
-        program: Arc<Calls>,
-    ) -> Self {
+    pub(crate) fn new(connected: Connected, cluster: Arc<Cluster>, program: Arc<Calls>) -> Self {
         let (calls, other) = (FuturesUnordered::new(), OtherMember::default());
         let mut connection = Connection {
-            endpoint,
+            endpoint: connected.server.endpoint.clone(),
             cluster,
-            cluster_id: ends.cluster,
+            cluster_id: connected.cluster,
             departure: String::new(),
-            written: None,
             program,
             server: None,
             calls,
@@ -80,26 +73,21 @@ impl Connection {
             other,
             greetings: Greetings::default(),
         };
-        connection.on_connected(service, ends);
+        connection.on_connected(connected);
         connection
     }
 
     /// Waits for the next event. The caller may drop this future and wait again.
     pub(crate) async fn event(&mut self) -> ClerkEvent {
-        let callback = async {
-            match &mut self.callbacks {
-                Some(callbacks) => callbacks.event().await,
-                None => pending().await,
-            }
-        };
-        let written = async { self.written.as_mut()?.recv().await };
+        let callback = async { self.callbacks.as_mut()?.events.recv().await };
+        let line = poll_fn(|context| self.server.as_ref().map_or(Poll::Pending, |it| it.line.poll_event(context)));
         let done = tokio::select! {
-            biased;
-            Some(releases) = written => return ClerkEvent::Written(releases),
-            event = callback => return event,
-            Some(done) = self.calls.next() => done,
-            view = self.other.view() => return ClerkEvent::OtherView(view),
-        };
+                    biased;
+        Some(event) = callback => return event,
+                    Some(done) = self.calls.next() => done,
+                    view = self.other.view() => return ClerkEvent::OtherView(view),
+        event = line => return event,
+                };
         match done {
             Done::Event(event) => {
                 match &event {
@@ -109,9 +97,9 @@ impl Connection {
                 }
                 event
             }
-            Done::Connected(service, ends) => {
-                let is_same = std::mem::replace(&mut self.cluster_id, ends.cluster) == ends.cluster;
-                self.on_connected(service, ends);
+            Done::Connected(connected) => {
+                let is_same = std::mem::replace(&mut self.cluster_id, connected.cluster) == connected.cluster;
+                self.on_connected(connected);
                 if is_same { ClerkEvent::Connected } else { ClerkEvent::Replaced }
             }
             Done::Callbacks(dialled) => {
@@ -134,7 +122,11 @@ impl Connection {
 
     /// Revision of the server, or 0 without a server.
     pub(crate) fn revision(&self) -> u32 {
-        self.server.as_ref().map_or(0, |server| server.revision)
+        self.server.as_ref().map_or(0, |connected| connected.server.revision)
+    }
+
+    pub(crate) fn line(&self) -> Option<&Line> {
+        self.server.as_ref().map(|connected| &connected.line)
     }
 
     /// Takes the shortest lease of the sessions.
@@ -166,15 +158,16 @@ impl Connection {
             ClerkEffect::Attach(proofs) => self.attach(proofs),
             ClerkEffect::Serve => {
                 self.greetings.clear();
-                self.program.set_server(self.server.clone());
+                self.program.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
                 if self.callbacks.is_none() {
                     self.fetch_notices();
                 }
             }
-            ClerkEffect::Submit { batch, submission } => self.call(async move |service| {
-                let session = submission.session;
-                Ok(ClerkEvent::Submitted { session, batch, answer: service.submit(context(), submission).await? })
-            }),
+            ClerkEffect::Submit { batch, submission } => {
+                if let Some(line) = self.line() {
+                    line.submit(batch, submission);
+                }
+            }
             ClerkEffect::Renew(keep_alives) if self.callbacks.is_some() => {
                 let (member, program) = ((self.endpoint.clone(), Arc::clone(&self.cluster)), Arc::clone(&self.program));
                 self.run(|service| released_member::renew(service, member, program, keep_alives).map_ok(Done::Event));
@@ -191,7 +184,13 @@ impl Connection {
             ClerkEffect::Report(report) => self.call(async move |service| {
                 Ok(ClerkEvent::Reported { report, answer: service.report_recovery(context(), report).await? })
             }),
-            ClerkEffect::Close(session, end) => self.call(|service| close(service, session, end)),
+            ClerkEffect::Close(session, end) => self.call(async move |service| {
+                let answer = match end {
+                    Some(end) => service.end(context(), session, end).await?,
+                    None => service.close(context(), session).await?,
+                };
+                Ok(ClerkEvent::Closed(session, answer))
+            }),
             ClerkEffect::AskMembers => self.call(async |service| {
                 let status = service.status(context()).await?;
                 Ok(ClerkEvent::Members(status.view.map(|view| (status.id, view))))
@@ -206,14 +205,10 @@ impl Connection {
         }
     }
 
-    fn on_connected(&mut self, service: LockServiceClient, mut ends: Ends) {
-        self.written = ends.written.take();
-        self.callbacks = (ends.revision < ATTACH_REVISION).then(Callbacks::new);
-        self.server = Some(Server { endpoint: self.endpoint.clone(), service, revision: ends.revision });
-        self.run(async move |_| {
-            ends.ended().await;
-            Err("the connection broke".to_owned())
-        });
+    fn on_connected(&mut self, mut connected: Connected) {
+        connected.reader = None;
+        self.callbacks = (connected.server.revision < ATTACH_REVISION).then(Callbacks::new);
+        self.server = Some(connected);
     }
 
     fn attach(&mut self, proofs: Vec<SessionProof>) {
@@ -229,7 +224,7 @@ impl Connection {
         self.call(async |service| service.fetch_notices(context()).await.map(ClerkEvent::Notices));
     }
 
-    fn call<Fut>(&self, call: impl FnOnce(LockServiceClient) -> Fut)
+    fn call<Fut>(&self, call: impl FnOnce(Service) -> Fut)
     where
         Fut: Future<Output = Result<ClerkEvent, RpcError>> + Send + 'static,
     {
@@ -237,13 +232,13 @@ impl Connection {
     }
 
     /// An error of the work is the reason why the connection has ended.
-    fn run<Fut>(&self, work: impl FnOnce(LockServiceClient) -> Fut)
+    fn run<Fut>(&self, work: impl FnOnce(Service) -> Fut)
     where
         Fut: Future<Output = Result<Done, String>> + Send + 'static,
     {
-        if let Some(Server { service, .. }) = &self.server {
+        if let Some(Connected { server, .. }) = &self.server {
             let ended = |answer| Done::Event(ClerkEvent::Disconnected(Failure::broken(answer)));
-            self.calls.push(work(service.clone()).unwrap_or_else(ended).boxed());
+            self.calls.push(work(server.service.clone()).unwrap_or_else(ended).boxed());
         }
     }
 }
@@ -257,30 +252,18 @@ async fn dial(
     timeout: Duration,
 ) -> Done {
     let began = Instant::now();
-    if let Some((service, ends)) = other.connection_to(&endpoint, pause.most).await
-        && cluster.check(ends.cluster).is_ok()
+    if let Some(connected) = other.connection_to(&endpoint, pause.most).await
+        && cluster.check(connected.cluster).is_ok()
     {
-        return Done::Connected(service, ends);
+        return Done::Connected(connected);
     }
     let waited = began.elapsed();
     pause_for(Pause { least: pause.least.saturating_sub(waited), most: pause.most.saturating_sub(waited) }).await;
     match cluster.dial(&endpoint, timeout, Some(&greetings)).await {
-        Ok((service, ends)) => Done::Connected(service, ends),
+        Ok(connected) => Done::Connected(connected),
         Err(error) => {
             let is_timeout = matches!(error, DialError::Timeout(_));
             Done::Event(ClerkEvent::Disconnected(Failure { answer: error.to_string(), is_timeout }))
         }
     }
-}
-
-async fn close(
-    service: LockServiceClient,
-    session: SessionId,
-    end: Option<SessionEnd>,
-) -> Result<ClerkEvent, RpcError> {
-    let answer = match end {
-        Some(end) => service.end(context(), session, end).await?,
-        None => service.close(context(), session).await?,
-    };
-    Ok(ClerkEvent::Closed(session, answer))
 }

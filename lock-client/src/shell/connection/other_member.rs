@@ -4,30 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, pending};
-use lock_protocol::{LockServiceClient, ViewSummary};
+use lock_protocol::ViewSummary;
 use tokio::time::timeout;
 use wire::{Endpoint, Greetings};
 
 use crate::core::clerk::Pause;
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Ends, context, pause_for};
-
-/// An open connection to a member.
-struct Connection {
-    endpoint: Endpoint,
-    service: LockServiceClient,
-    ends: Ends,
-}
+use crate::shell::connection::dial::{Connected, context, pause_for};
 
 /// The view of a member, and the connection for the next question. `None` if the member could not
 /// be asked.
-type MemberAnswer = Option<(Connection, Option<ViewSummary>)>;
+type MemberAnswer = Option<(Connected, Option<ViewSummary>)>;
 
 /// The member that the client asks. Its drop closes the connection.
 #[derive(Default)]
 pub(crate) struct OtherMember {
     /// The connection on which the last question was answered.
-    connection: Option<Connection>,
+    connection: Option<Connected>,
     /// The member that is being asked, and its answer.
     question: Option<(Endpoint, BoxFuture<'static, MemberAnswer>)>,
 }
@@ -42,26 +35,27 @@ impl OtherMember {
         pause: Pause,
         limit: Duration,
     ) {
-        let open = self.connection.take().filter(|connection| connection.endpoint == endpoint);
+        let open = self.connection.take().filter(|connection| connection.server.endpoint == endpoint);
         let member = endpoint.clone();
         let question = async move {
             pause_for(pause).await;
-            ask(open, endpoint, cluster, greetings, limit).await
+            let connection = match open {
+                Some(connection) => connection,
+                None => cluster.dial(&endpoint, limit, Some(&greetings)).await.ok()?,
+            };
+            let status = timeout(limit, connection.server.service.status(context())).await.ok()?.ok()?;
+            Some((connection, status.view))
         };
         self.question = Some((member, question.boxed()));
     }
 
     /// The connection on which this member has answered. A question to it that is under way gets up
     /// to `limit` to finish, because a new dial would queue at a busy member again.
-    pub(crate) async fn connection_to(
-        mut self,
-        member: &Endpoint,
-        limit: Duration,
-    ) -> Option<(LockServiceClient, Ends)> {
+    pub(crate) async fn connection_to(mut self, member: &Endpoint, limit: Duration) -> Option<Connected> {
         if !limit.is_zero() && self.question.as_ref().is_some_and(|(asked, _)| asked == member) {
             drop(timeout(limit, self.view()).await);
         }
-        self.connection.filter(|open| open.endpoint == *member).map(|open| (open.service, open.ends))
+        self.connection.filter(|open| open.server.endpoint == *member)
     }
 
     /// Waits for the view. `None` if the member could not be asked in time or knows no view. The
@@ -74,24 +68,6 @@ impl OtherMember {
         self.connection = Some(connection);
         view
     }
-}
-
-async fn ask(
-    open: Option<Connection>,
-    endpoint: Endpoint,
-    cluster: Arc<Cluster>,
-    greetings: Greetings,
-    limit: Duration,
-) -> MemberAnswer {
-    let connection = match open {
-        Some(connection) => connection,
-        None => {
-            let (service, ends) = cluster.dial(&endpoint, limit, Some(&greetings)).await.ok()?;
-            Connection { endpoint, service, ends }
-        }
-    };
-    let status = timeout(limit, connection.service.status(context())).await.ok()?.ok()?;
-    Some((connection, status.view))
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::{pending, try_join_all};
+use futures::future::try_join_all;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use lock_protocol::{
-    KeepAlive, Load, LockCallback, LockServiceClient, Notice, Refusal, Renewed, RenewedSessions, RequestNumber,
-    SessionId, SessionNotices, SessionProof,
+    KeepAlive, Load, LockCallback, Notice, Refusal, Renewed, RenewedSessions, RequestNumber, SessionId, SessionNotices,
+    SessionProof,
 };
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -20,6 +20,7 @@ use crate::core::clerk::{ClerkEvent, Failure};
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Task, broke, context};
+use crate::shell::connection::line::Service;
 
 /// Most callback connections that are dialled at the same time.
 const DIALS_AT_ONCE: usize = 32;
@@ -36,7 +37,8 @@ pub(crate) type Dialled = Result<Vec<(SessionId, Option<Connection>)>, Refusal>;
 pub(crate) struct Callbacks {
     open: BTreeMap<SessionId, Task>,
     sender: mpsc::Sender<ClerkEvent>,
-    events: mpsc::Receiver<ClerkEvent>,
+    /// Notices, and the end of a connection.
+    pub(super) events: mpsc::Receiver<ClerkEvent>,
 }
 
 impl Callbacks {
@@ -60,19 +62,11 @@ impl Callbacks {
         };
         dialled.into_iter().map(serve).collect()
     }
-
-    /// Waits for notices, or for the end of a connection. The caller may drop this future.
-    pub(crate) async fn event(&mut self) -> ClerkEvent {
-        match self.events.recv().await {
-            Some(event) => event,
-            None => pending().await,
-        }
-    }
 }
 
 /// Dials a callback connection for each session.
 pub(crate) async fn dial_callbacks(
-    service: LockServiceClient,
+    service: Service,
     (endpoint, tls): (Endpoint, Option<Tls>),
     proofs: Vec<SessionProof>,
 ) -> Result<Dialled, String> {
@@ -102,15 +96,15 @@ pub(crate) async fn dial_callbacks(
 /// Sends each keep-alive in a call of its own. All must reach the same tick, so a large number
 /// gets further connections.
 pub(crate) async fn renew(
-    service: LockServiceClient,
+    service: Service,
     (endpoint, cluster): (Endpoint, Arc<Cluster>),
     calls: Arc<Calls>,
     keep_alives: Vec<KeepAlive>,
 ) -> Result<ClerkEvent, String> {
     let on_own_connection = async |keep_alives: &[KeepAlive]| {
         let dialled = cluster.dial(&endpoint, DIAL_TIMEOUT_MAX, None).await;
-        let (service, _ends) = dialled.map_err(|error| error.to_string())?;
-        keep_alive_each(&service, keep_alives).await
+        let connected = dialled.map_err(|error| error.to_string())?;
+        keep_alive_each(&connected.server.service, keep_alives).await
     };
     let answers = match calls.keep_alives.try_acquire_many(u32::try_from(keep_alives.len()).unwrap_or(u32::MAX)) {
         Ok(_permits) => keep_alive_each(&service, &keep_alives).await?,
@@ -122,7 +116,7 @@ pub(crate) async fn renew(
 }
 
 async fn keep_alive_each(
-    service: &LockServiceClient,
+    service: &Service,
     keep_alives: &[KeepAlive],
 ) -> Result<Vec<(SessionId, Result<Renewed, Refusal>)>, String> {
     let mut calls = Vec::new();

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_protocol::{ATTACH_REVISION, LockServiceClient, OpenWith, SessionOptions};
+use lock_protocol::{ATTACH_REVISION, OpenWith, SessionOptions};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wire::route::{Route, Tried};
@@ -22,7 +22,10 @@ use crate::core::session::Session;
 use crate::error::ConnectError;
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{DIAL_TIMEOUT_MAX, Ends, SLOW_DIAL_TIMEOUT, Server, broke, context, pause_for};
+use crate::shell::connection::dial::{
+    Connected, DIAL_TIMEOUT_MAX, SLOW_DIAL_TIMEOUT, Server, broke, context, pause_for,
+};
+use crate::shell::connection::line::Service;
 
 /// Time after which the client also dials the next server. The timeout of a dial doubles each time
 /// that it expires, up to [`DIAL_TIMEOUT_MAX`]. Together they limit the dials that run at the same time.
@@ -51,7 +54,7 @@ pub(crate) struct Search {
 pub(crate) type OpenedSession = (Session, u128);
 
 /// A server, the result of its dial, and the time that the dial took.
-type Dialled = (Endpoint, Result<(LockServiceClient, Ends), DialError>, Duration);
+type Dialled = (Endpoint, Result<Connected, DialError>, Duration);
 
 impl Search {
     /// Returns the session, and the connection on which it was opened.
@@ -59,10 +62,11 @@ impl Search {
         mut self,
         route: &mut Route,
         cluster: &Arc<Cluster>,
-    ) -> Result<(OpenedSession, (Endpoint, LockServiceClient, Ends)), ConnectError> {
+    ) -> Result<(OpenedSession, Connected), ConnectError> {
         let (mut dials, mut open_timeout) = (Dials::new(self.started, self.limit), OPEN_TIMEOUT);
         loop {
-            let Candidate { endpoint, service, ends, dial_time, left } = dials.next(route, cluster).await?;
+            let Candidate { connected, dial_time, left } = dials.next(route, cluster).await?;
+            let Server { endpoint, service, .. } = connected.server.clone();
             let step = timeout(open_timeout.saturating_add(dial_time).min(left), self.open(&service)).await;
             if step.is_err() {
                 open_timeout = open_timeout.saturating_mul(2);
@@ -70,13 +74,13 @@ impl Search {
             match step.unwrap_or_else(|_| OpenStep::Again { answer: UNANSWERED.to_owned(), hint: None }) {
                 OpenStep::Opened(session, nonce) => {
                     // Another session of this client may have found another cluster first.
-                    if let Err(answer) = cluster.on_opened(ends.cluster, session.deadline_ns()) {
+                    if let Err(answer) = cluster.on_opened(connected.cluster, session.deadline_ns()) {
                         route.on_failure(&endpoint, answer, None);
                         continue;
                     }
                     route.on_success();
                     route.on_dialled(dial_time);
-                    return Ok(((session, nonce), (endpoint, service, ends)));
+                    return Ok(((session, nonce), connected));
                 }
                 OpenStep::Refused(answer) => return Err(ConnectError::Refused(Tried { endpoint, answer })),
                 OpenStep::Again { answer, hint } => route.on_failure(&endpoint, answer, hint.as_deref()),
@@ -113,7 +117,7 @@ impl Search {
     }
 
     /// If there are no options, uses the message that servers of every version know.
-    async fn open(&mut self, service: &LockServiceClient) -> OpenStep {
+    async fn open(&mut self, service: &Service) -> OpenStep {
         let open = self.opening.transmit(Clocks::now(), rand::random());
         let answer = match self.options == SessionOptions::default() {
             true => service.open(context(), open).await,
@@ -136,9 +140,7 @@ pub(crate) struct Dials {
 
 /// A connected server that may be the primary.
 pub(crate) struct Candidate {
-    pub(crate) endpoint: Endpoint,
-    pub(crate) service: LockServiceClient,
-    pub(crate) ends: Ends,
+    pub(crate) connected: Connected,
     pub(crate) dial_time: Duration,
     /// Longest time for which the search may wait for its answer.
     pub(crate) left: Duration,
@@ -171,7 +173,7 @@ impl Dials {
                 continue;
             };
             match dialled {
-                Ok((service, ends)) => return Ok(Candidate { endpoint, service, ends, dial_time, left }),
+                Ok(connected) => return Ok(Candidate { connected, dial_time, left }),
                 Err(error) => {
                     if let DialError::Timeout(expired) = error {
                         self.timeout = (2 * expired).clamp(self.timeout, DIAL_TIMEOUT_MAX);

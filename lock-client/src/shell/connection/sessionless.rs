@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_protocol::{LockName, LockServiceClient, Query, Refusal, Role};
+use lock_protocol::{LockName, Query, Refusal, Role};
 use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout, timeout_at};
@@ -16,7 +16,8 @@ use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
 use crate::shell::connection::calls::{CallError, Calls};
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Server, Task, broke, context};
+use crate::shell::connection::dial::{Connected, Task, broke, context};
+use crate::shell::connection::line::Service;
 use crate::shell::connection::search::{Candidate, Dials};
 use crate::shell::platform::boot_ns;
 use crate::shell::sync::Mutex;
@@ -77,7 +78,7 @@ impl Sessionless {
         revision: u32,
         permits: &Semaphore,
         limit: Duration,
-        ask: impl Fn(LockServiceClient) -> Fut,
+        ask: impl Fn(Service) -> Fut,
     ) -> Result<R, CallError>
     where
         Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
@@ -119,22 +120,22 @@ impl Prober {
     }
 
     /// Passes each primary to the calls, until its connection ends or a probe fails.
-    async fn follow(self: Arc<Self>, mut route: Route, mut primary: Candidate) {
+    async fn follow(self: Arc<Self>, mut route: Route, mut primary: Connected) {
         loop {
-            let Candidate { endpoint, service, ends, .. } = primary;
-            let (server, cluster) = (Server { endpoint, service, revision: ends.revision }, ends.cluster);
+            let (server, reader) = (primary.server.clone(), primary.reader.take());
             tracing::debug!(endpoint = %server.endpoint, "found the primary");
-            self.calls.set_server(Some(server.clone()));
+            self.calls.set_server(Some(server));
             let probes = async {
                 sleep(PROBE_PAUSE).await;
-                while self.probe(&mut route, &server, cluster, self.timeout()).await {
+                while self.probe(&mut route, &primary, self.timeout()).await {
                     sleep(PROBE_PAUSE).await;
                 }
             };
             tokio::select! {
-                () = probes => {}
-                () = ends.ended() => {}
+                            () = probes => {}
+                            _ = async { (&mut reader?.0).await.ok() } => {}
             }
+            drop(primary);
             self.calls.set_server(None);
             primary = loop {
                 if let Ok(found) = self.search(&mut route, SEARCH_MAX).await {
@@ -144,26 +145,24 @@ impl Prober {
         }
     }
 
-    async fn search(&self, route: &mut Route, limit: Duration) -> Result<Candidate, ConnectError> {
+    async fn search(&self, route: &mut Route, limit: Duration) -> Result<Connected, ConnectError> {
         let (mut dials, mut patience) = (Dials::new(Instant::now(), limit), self.timeout());
         loop {
-            let candidate = dials.next(route, &self.cluster).await?;
-            let Candidate { endpoint, service, ends, dial_time, left } = &candidate;
-            let server = Server { endpoint: endpoint.clone(), service: service.clone(), revision: ends.revision };
+            let Candidate { connected, dial_time, left } = dials.next(route, &self.cluster).await?;
             let began = Instant::now();
-            if self.probe(route, &server, ends.cluster, (patience + *dial_time).min(*left)).await {
-                return Ok(candidate);
+            if self.probe(route, &connected, (patience + dial_time).min(left)).await {
+                return Ok(connected);
             }
             patience = patience.max(2 * began.elapsed());
         }
     }
 
     /// Returns whether the server is the primary, and reports its answer to `route`.
-    async fn probe(&self, route: &mut Route, server: &Server, cluster: u128, limit: Duration) -> bool {
+    async fn probe(&self, route: &mut Route, Connected { server, cluster, .. }: &Connected, limit: Duration) -> bool {
         let (began, endpoint) = (Instant::now(), &server.endpoint);
         let (answer, hint) = match timeout(limit, self.ask(route, &server.service)).await {
             // The client moves to another cluster only after a silence, as a session does after its lease.
-            Ok(Ok(Ok(()))) => match self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE)) {
+            Ok(Ok(Ok(()))) => match self.cluster.on_opened(*cluster, boot_ns() + nanoseconds(SILENCE)) {
                 Ok(()) => {
                     route.on_success();
                     self.last.send_replace(Answered { at: Instant::now(), took: began.elapsed() });
@@ -185,7 +184,7 @@ impl Prober {
         false
     }
 
-    async fn ask(&self, route: &mut Route, service: &LockServiceClient) -> Result<Result<(), Refusal>, RpcError> {
+    async fn ask(&self, route: &mut Route, service: &Service) -> Result<Result<(), Refusal>, RpcError> {
         let query = self.query.lock().clone();
         let answer = async {
             let Some(query) = query else { return Ok(Err(Refusal::Denied(String::new()))) };

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -65,7 +65,7 @@ impl Recoverer {
     }
 
     /// Starts and stops hooks as the core decides.
-    pub(crate) fn carry_out(&self, shared: &Weak<Shared>) {
+    pub(crate) fn carry_out(self: &Arc<Self>, shared: &Arc<Shared>) {
         // The mutex stays locked, so that effects of several threads happen in the core's order.
         let mut core = self.core.lock();
         for effect in core.take_effects() {
@@ -84,18 +84,18 @@ impl Recoverer {
         self.running.lock().clear();
     }
 
-    fn start(&self, core: &mut Recoveries, dead: DeadSession, shared: &Weak<Shared>) {
+    fn start(self: &Arc<Self>, core: &mut Recoveries, dead: DeadSession, shared: &Arc<Shared>) {
         let (session, token) = (dead.session, dead.token);
         let (stop, stopped) = oneshot::channel();
         let Some(hook) = self.hook.clone() else { return core.on_hook_ended(session, token, false) };
         self.running.lock().insert((session, token), stop);
         tracing::info!(%session, %token, group = %dead.group, "recovering a dead session");
-        let of_thread = Weak::clone(shared);
+        let (this, shared) = (Arc::downgrade(self), Arc::downgrade(shared));
         let work = move || {
             let ended = run(&hook, dead, stopped);
-            if let (Some(shared), Some(ended)) = (of_thread.upgrade(), ended) {
-                shared.recoverer.ended(&mut shared.recoverer.core.lock(), session, token, &ended);
-                shared.signals.work.notify_one();
+            if let (Some(this), Some(shared), Some(ended)) = (this.upgrade(), shared.upgrade(), ended) {
+                this.ended(&mut this.core.lock(), session, token, &ended);
+                shared.wake_clerk();
             }
         };
         if let Err(error) = std::thread::Builder::new().name("plumeria-recovery".to_owned()).spawn(work) {

@@ -15,7 +15,7 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -27,7 +27,7 @@ use crate::core::session_events::SessionEvent;
 use crate::error::FlushError;
 use crate::shell::background::Background;
 use crate::shell::lease::LOOK;
-use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::local_lock::{Flush, LocalLock, LockContext};
 use crate::shell::shared::Shared;
 use crate::shell::sync::unpoisoned;
 
@@ -70,37 +70,10 @@ type Hook = Arc<dyn Fn() + Send + Sync>;
 #[derive(Default)]
 struct Hooks {
     revoke: Option<RevokeHook>,
-    suspend: Option<Hook>,
-    resume: Option<Hook>,
-    lost: Option<Hook>,
+    /// By [`SessionEvent`].
+    events: [Option<Hook>; 3],
     /// The session has ended. No hook is called or stored.
     ended: bool,
-}
-
-/// A lock that needs its revoke hook.
-#[derive(Debug)]
-pub(crate) struct Flush {
-    pub(crate) local: Arc<LocalLock>,
-    pub(crate) from: Mode,
-    pub(crate) to: Option<Mode>,
-    pub(crate) token: FencingToken,
-}
-
-impl Flush {
-    /// Whether the grant was ended by force or with its session. Then its hook must not run.
-    pub(crate) fn is_moot(&self) -> bool {
-        !self.local.look(|cache| cache.is_to_flush(self.token))
-    }
-
-    /// Resolves when the hook must not run.
-    pub(crate) async fn moot(&self) {
-        self.local.lease().until(|| self.is_moot()).await;
-    }
-
-    fn revocation(&self) -> Revocation {
-        let local = Arc::clone(&self.local);
-        Revocation { name: local.name().clone(), from: self.from, to: self.to, token: self.token, local }
-    }
 }
 
 /// Work for the releaser's thread.
@@ -131,14 +104,13 @@ impl Releaser {
         let Some(work) = unpoisoned(self.unstarted.lock()).take() else { return };
         // A failed start drops its closure, so the work must outlive that.
         let work = Arc::new(Mutex::new(Some(work)));
-        let run = |work: Arc<Mutex<Option<Work>>>, shared: Weak<Shared>| async move {
+        let run = |work: Arc<Mutex<Option<Work>>>| async move {
             let work = unpoisoned(work.lock()).take();
-            OptionFuture::from(work.map(|work| work.run(shared))).await;
+            OptionFuture::from(work.map(|work| work.run())).await;
         };
-        let on_thread = run(Arc::clone(&work), shared.weak().clone());
-        if let Err(error) = spawn(on_thread) {
+        if let Err(error) = spawn(run(Arc::clone(&work))) {
             tracing::error!(%error, "the thread for hooks cannot be started: a hook that blocks delays the lease's renewal");
-            drop(shared.handle.spawn(run(work, shared.weak().clone())));
+            drop(shared.handle.spawn(run(work)));
         }
     }
 
@@ -149,38 +121,20 @@ impl Releaser {
         (Releaser { hooks: Arc::clone(&hooks), jobs, unstarted: Mutex::new(None) }, Work { hooks, queue, flush_limit })
     }
 
-    pub(crate) fn on_revoke(&self, hook: RevokeHook) {
+    pub(crate) fn on_revoke(&self, locks: &LockContext, hook: RevokeHook) {
         let mut hooks = unpoisoned(self.hooks.write());
         if !hooks.ended {
             hooks.revoke = Some(hook);
+            let jobs = self.jobs.clone();
+            locks.revoke_hook.get_or_init(|| Box::new(move |flush| drop(jobs.send(Job::Flush(flush)))));
         }
     }
 
     pub(crate) fn on_event(&self, event: SessionEvent, hook: Hook) {
         let mut hooks = unpoisoned(self.hooks.write());
-        if hooks.ended {
-            return;
+        if !hooks.ended {
+            hooks.events[event as usize] = Some(hook);
         }
-        *match event {
-            SessionEvent::Suspended => &mut hooks.suspend,
-            SessionEvent::Resumed => &mut hooks.resume,
-            SessionEvent::Lost => &mut hooks.lost,
-        } = Some(hook);
-    }
-
-    pub(crate) fn has_revoke_hook(&self) -> bool {
-        unpoisoned(self.hooks.read()).revoke.is_some()
-    }
-
-    /// Calls the revoke hook on the releaser's thread. Returns the job if there is no hook.
-    pub(crate) fn flush(&self, flush: Flush) -> Result<(), Flush> {
-        if !self.has_revoke_hook() {
-            return Err(flush);
-        }
-        self.jobs.send(Job::Flush(flush)).map_err(|returned| match returned.0 {
-            Job::Flush(flush) => flush,
-            Job::Tell(_) | Job::End => unreachable!("a channel returns what was sent"),
-        })
     }
 
     pub(crate) fn tell(&self, event: SessionEvent) {
@@ -200,12 +154,6 @@ impl Releaser {
     }
 }
 
-impl std::fmt::Debug for Releaser {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Releaser").finish_non_exhaustive()
-    }
-}
-
 /// The work of the releaser's thread.
 pub(crate) struct Work {
     hooks: Arc<RwLock<Hooks>>,
@@ -219,16 +167,14 @@ impl Work {
         self.queue
     }
 
-    async fn run(mut self, shared: Weak<Shared>) {
+    async fn run(mut self) {
         let permits = Arc::new(Semaphore::new(FLUSHES_AT_ONCE));
         while let Some(job) = self.queue.recv().await {
             match job {
                 Job::Tell(event) => self.call(event),
                 Job::End => self.remove_hooks(),
                 Job::Flush(job) => {
-                    let hooks = Arc::clone(&self.hooks);
-                    let (permits, shared) = (Arc::clone(&permits), Weak::clone(&shared));
-                    drop(tokio::spawn(flush(job, hooks, permits, shared, self.flush_limit)));
+                    drop(tokio::spawn(flush(job, Arc::clone(&self.hooks), Arc::clone(&permits), self.flush_limit)));
                 }
             }
         }
@@ -243,14 +189,7 @@ impl Work {
     }
 
     fn call(&self, event: SessionEvent) {
-        let hook = {
-            let hooks = unpoisoned(self.hooks.read());
-            match event {
-                SessionEvent::Suspended => hooks.suspend.clone(),
-                SessionEvent::Resumed => hooks.resume.clone(),
-                SessionEvent::Lost => hooks.lost.clone(),
-            }
-        };
+        let hook = unpoisoned(self.hooks.read()).events[event as usize].clone();
         if let Some(hook) = hook
             && std::panic::catch_unwind(AssertUnwindSafe(|| hook())).is_err()
         {
@@ -267,22 +206,9 @@ fn spawn(work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
 }
 
 /// Calls the hook until it has succeeded or must not run.
-async fn flush(
-    flush: Flush,
-    hooks: Arc<RwLock<Hooks>>,
-    permits: Arc<Semaphore>,
-    shared: Weak<Shared>,
-    limit: Duration,
-) {
-    {
-        let moot = std::pin::pin!(flush.moot());
-        let flushed = std::pin::pin!(until_flushed(&flush, &hooks, &permits, limit));
-        select(moot, flushed).await;
-    }
-    // The hook for this grant has ended, so the server may grant the lock to another client.
-    if let Some(shared) = shared.upgrade() {
-        flush.local.on_flushed(&shared, flush.token);
-    }
+async fn flush(flush: Flush, hooks: Arc<RwLock<Hooks>>, permits: Arc<Semaphore>, limit: Duration) {
+    select(std::pin::pin!(flush.moot()), std::pin::pin!(until_flushed(&flush, &hooks, &permits, limit))).await;
+    flush.end();
 }
 
 async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore, limit: Duration) {
@@ -291,8 +217,7 @@ async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore
     loop {
         // The wait for the permit can be long, so the lease is checked after it.
         let permit = permits.acquire().await;
-        let mut changed = std::pin::pin!(Arc::clone(&lease.changed).notified_owned());
-        changed.as_mut().enable();
+        let changed = lease.changed.notified();
         if lease.left().is_zero() {
             drop(permit);
             drop(tokio::time::timeout(LOOK, changed).await);
@@ -315,7 +240,8 @@ async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore
 
 async fn attempt(flush: &Flush, hooks: &RwLock<Hooks>, limit: Duration) -> Result<(), FlushError> {
     let Some(hook) = unpoisoned(hooks.read()).revoke.clone() else { return Ok(()) };
-    let revocation = flush.revocation();
+    let Flush { ref local, from, to, token } = *flush;
+    let revocation = Revocation { name: local.name().clone(), from, to, token, local: Arc::clone(local) };
     let call = AssertUnwindSafe(async move { hook(revocation).await }).catch_unwind();
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(result)) => result,

@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 use futures::future::{Either, select};
 use lock_protocol::Mode;
 
-use crate::core::cache::WaiterId;
 use crate::core::cache::uses::CacheMode;
 use crate::core::session::nanoseconds;
 use crate::error::{AcquireError, IN_USE};
-use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::local_lock::{LocalLock, Reply};
+use crate::shell::locks::guard::{LockGuard, Waiting};
+use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::maintenance::Locks;
 use crate::shell::shared::Shared;
+use crate::shell::sync::until;
 
 /// How long [`crate::LockClient::try_acquire`] waits after the server reported that the lock is in
 /// use. A lock that is only cached by another client arrives within this time. The round trip to
@@ -35,32 +36,15 @@ const ANSWER_CHECK: Duration = Duration::from_millis(1);
 /// The reason of a timeout without an answer and without a known outage.
 const NO_REPORT: &str = "no primary reported whether it is in use";
 
-/// Leaves the queue when the future is dropped. If the lock was granted at the same moment, the
-/// guard is inside the channel, and its drop frees the lock.
-struct Waiting<'a> {
-    shared: &'a Shared,
-    local: &'a Arc<LocalLock>,
-    waiter: Option<WaiterId>,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        if let Some(waiter) = self.waiter {
-            self.local.leave(waiter);
-        }
-        self.shared.leave();
-    }
-}
-
 /// Removes a lock from the table when an acquire ends without it (C7).
 pub(crate) struct Wanted<'a> {
-    shared: &'a Shared,
+    locks: &'a Locks,
     local: Option<Arc<LocalLock>>,
 }
 
 impl<'a> Wanted<'a> {
-    pub(crate) fn new(shared: &'a Shared, local: Arc<LocalLock>) -> Self {
-        Wanted { shared, local: Some(local) }
+    pub(crate) fn new(locks: &'a Locks, local: Arc<LocalLock>) -> Self {
+        Wanted { locks, local: Some(local) }
     }
 
     pub(crate) fn local(&self) -> &Arc<LocalLock> {
@@ -72,7 +56,7 @@ impl Drop for Wanted<'_> {
     fn drop(&mut self) {
         // The table has one reference. A guard or another user would have a third.
         if let Some(local) = self.local.take_if(|local| Arc::strong_count(local) == 2 && !local.is_inherited()) {
-            self.shared.table.remove_unknown(local);
+            self.locks.table.remove_unknown(local);
         }
     }
 }
@@ -80,7 +64,7 @@ impl Drop for Wanted<'_> {
 /// The acquire of one lock by one user.
 #[derive(Clone, Copy)]
 pub(crate) struct Acquire<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) locks: &'a Locks,
     pub(crate) local: &'a Arc<LocalLock>,
     pub(crate) mode: Mode,
     pub(crate) cache_mode: CacheMode,
@@ -91,7 +75,7 @@ impl Acquire<'_> {
     pub(crate) async fn unlimited(self) -> Result<LockGuard, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(guard),
-            None => self.shared.confine(AcquireError::SessionLost, self.wait()).await,
+            None => self.locks.shared.confine(AcquireError::SessionLost, self.wait()).await,
         }
     }
 
@@ -99,7 +83,7 @@ impl Acquire<'_> {
     pub(crate) async fn within(self, timeout: Duration) -> Result<LockGuard, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(guard),
-            None => with_timeout(self.shared, &self.as_set(), timeout, self.wait()).await,
+            None => with_timeout(&self.locks.shared, &self.as_set(), timeout, self.wait()).await,
         }
     }
 
@@ -107,18 +91,18 @@ impl Acquire<'_> {
     pub(crate) async fn attempt(self) -> Result<Option<LockGuard>, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(Some(guard)),
-            None => attempt(self.shared, &self.as_set(), self.wait()).await,
+            None => attempt(self.locks, &self.as_set(), self.wait()).await,
         }
     }
 
     /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock.
     pub(crate) async fn attempt_fast(self) -> Result<Option<LockGuard>, AcquireError> {
-        if has_local_user(self.shared, &self.as_set()) { Ok(None) } else { self.attempt().await }
+        if has_local_user(&self.locks.shared, &self.as_set()) { Ok(None) } else { self.attempt().await }
     }
 
     #[inline]
     fn cached(self) -> Option<LockGuard> {
-        self.local.start(self.mode, self.cache_mode)
+        LockGuard::cached(self.local, self.mode, self.cache_mode)
     }
 
     fn as_set(self) -> [(Arc<LocalLock>, Mode); 1] {
@@ -126,14 +110,17 @@ impl Acquire<'_> {
     }
 
     async fn wait(self) -> Result<LockGuard, AcquireError> {
-        let Acquire { shared, local, mode, cache_mode } = self;
-        let (reply, answer) = Reply::channel(cache_mode);
-        shared.enter()?;
-        let mut waiting = Waiting { shared, local, waiter: None };
-        waiting.waiter = Some(local.wait(mode, reply)?);
-        let answer = answer.await;
-        waiting.waiter = None;
-        answer.unwrap_or(Err(AcquireError::Closed))
+        let Acquire { locks, local, mode, cache_mode } = self;
+        let (_counted, (reply, waiting)) = (locks.count_waiters(1)?, Waiting::prepare(local, cache_mode));
+        // The stage is read while the mutex is held, see `closing.rs`.
+        let waiter = local.step(|cache, step| {
+            locks.shared.ending().map_or(Ok(()), Err)?;
+            cache.on_user(cache_mode);
+            Ok(cache.wait(mode, reply, step))
+        });
+        waiting(waiter.unwrap_or(Err(AcquireError::Closed))?)
+            .await
+            .map_err(|error| error.unwrap_or(AcquireError::Closed))
     }
 }
 
@@ -183,20 +170,21 @@ pub(crate) async fn timed<T>(
 
 /// Runs an acquire of these locks as a try. Returns `None` if one of them is in use.
 pub(crate) async fn attempt<T>(
-    shared: &Shared,
+    locks: &Locks,
     locals: &LocalLocks,
     acquire: impl Future<Output = Result<T, AcquireError>>,
 ) -> Result<Option<T>, AcquireError> {
+    let shared = &*locks.shared;
     let tried = async {
         let (asked, report_wait) = (Instant::now(), shared.timeout(REPORT_WAIT_MAX));
         let reports = async {
-            if !is_reported_in_use(shared, locals, report_wait).await {
+            if !is_reported_in_use(locks, locals, report_wait).await {
                 return false;
             }
             let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
             shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
             // The user may have stopped meanwhile, so that the lock depends on another answer.
-            is_reported_in_use(shared, locals, report_wait.saturating_sub(asked.elapsed()).max(round_trip_max)).await
+            is_reported_in_use(locks, locals, report_wait.saturating_sub(asked.elapsed()).max(round_trip_max)).await
         };
         match select(pin!(acquire), pin!(reports)).await {
             Either::Left((acquired, _)) => acquired.map(Some),
@@ -221,19 +209,9 @@ fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
 }
 
 /// Waits at most `limit` until one of the locks is known to be in use or to have earlier waiters.
-async fn is_reported_in_use(shared: &Shared, locals: &LocalLocks, limit: Duration) -> bool {
-    let since_ns = shared.lease.clock.boot_ns();
-    let reported = async {
-        loop {
-            let mut stepped = pin!(Arc::clone(&shared.signals.stepped).notified_owned());
-            stepped.as_mut().enable();
-            if was_in_use(locals, since_ns) {
-                return;
-            }
-            stepped.await;
-        }
-    };
-    shared.within(limit, reported).await.is_some()
+async fn is_reported_in_use(locks: &Locks, locals: &LocalLocks, limit: Duration) -> bool {
+    let since_ns = locks.shared.lease.clock.boot_ns();
+    locks.shared.within(limit, until(&locks.context.stepped, || was_in_use(locals, since_ns))).await.is_some()
 }
 
 /// The cause of a timeout. `is_in_use` says that the server or a local user has reported that.

@@ -3,39 +3,13 @@
 //! A block changes the list and then reads the lease term. The core reads the list after the term has
 //! ended. So either the core sees the change, or the block sees the end of its term.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
-use lock_protocol::{FencingToken, LockName, Mode};
+use lock_protocol::{LockName, Mode};
 
 use crate::core::cache::{CachedLock, GuardKey};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
-use crate::shell::sync::unpoisoned;
-
-/// No other mutex is taken while this one is held.
-#[derive(Debug, Default)]
-pub(super) struct Blocks(Mutex<List>);
-
-#[derive(Debug, Default)]
-struct List {
-    /// The guards of the running blocks, oldest first.
-    running: Vec<GuardKey>,
-    /// Number of [`Pass`] values.
-    passes: u32,
-}
-
-impl Blocks {
-    fn list(&self) -> MutexGuard<'_, List> {
-        unpoisoned(self.0.lock())
-    }
-
-    /// Greatest token that a block of an earlier lease term keeps, or 0.
-    pub(super) fn kept_before(&self, term: u64) -> FencingToken {
-        let list = self.list();
-        let lost = list.running.iter().filter(|key| key.term < term && list.passes == 0);
-        lost.map(|key| key.token).max().unwrap_or(FencingToken(0))
-    }
-}
 
 /// Identifies one lock of one session, while a block runs under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +26,7 @@ pub struct RunningBlock {
 impl RunningBlock {
     /// Records that a block runs under this guard.
     pub fn begin(guard: &LockGuard) -> Self {
-        let (key, mut list) = (guard.key(), guard.local.blocks.list());
+        let (key, mut list) = (guard.key(), guard.local.uses.lock());
         list.running.push(key);
         let follows_lost_block = list.running[0].term < key.term;
         RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_lost_block }
@@ -79,13 +53,13 @@ impl Drop for RunningBlock {
         if self.lock.0.is_inherited() {
             return;
         }
-        let mut list = self.lock.0.blocks.list();
+        let mut list = self.lock.0.uses.lock();
         if let Some(at) = list.running.iter().rposition(|key| *key == self.key) {
             list.running.remove(at);
         }
         drop(list);
         if self.is_lost() {
-            self.lock.settle();
+            self.lock.0.step(CachedLock::settle);
             self.lock.0.lease().changed.notify_waiters();
         }
     }
@@ -112,12 +86,12 @@ impl BlockedLock {
 
     /// Whether any block still runs.
     pub fn has_blocks(&self) -> bool {
-        !self.0.blocks.list().running.is_empty()
+        !self.0.uses.lock().running.is_empty()
     }
 
     /// Whether the guard of a block is invalid. That can be so before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
-        let oldest = self.0.blocks.list().running.first().copied();
+        let oldest = self.0.uses.lock().running.first().copied();
         oldest.is_some_and(|key| self.0.valid_for(key).is_zero())
     }
 
@@ -125,7 +99,7 @@ impl BlockedLock {
     pub fn excludes(&self, mode: Mode) -> bool {
         let term = self.0.lease().term();
         let conflicts = |key: &&GuardKey| key.term < term && (mode == Mode::Exclusive || key.mode == Mode::Exclusive);
-        let token = self.0.blocks.list().running.iter().filter(conflicts).map(|key| key.token).max();
+        let token = self.0.uses.lock().running.iter().filter(conflicts).map(|key| key.token).max();
         token.is_some_and(|token| !self.0.is_forced(token))
     }
 
@@ -136,15 +110,9 @@ impl BlockedLock {
 
     /// Lets the session release the grant of a lost block, until the result is dropped.
     pub fn pass(self) -> Pass {
-        self.0.blocks.list().passes += 1;
-        self.settle();
+        self.0.uses.lock().passes += 1;
+        self.0.step(CachedLock::settle);
         Pass(self)
-    }
-
-    fn settle(&self) {
-        if let Some(shared) = self.0.shared() {
-            self.0.step(&shared, CachedLock::settle);
-        }
     }
 }
 
@@ -152,11 +120,24 @@ impl BlockedLock {
 #[derive(Debug)]
 pub struct Pass(BlockedLock);
 
+impl Pass {
+    /// The name of the lock, if the session now releases it under a lost block. Each grant is reported once.
+    pub fn take_report(&self) -> Option<&LockName> {
+        let Pass(BlockedLock(local)) = self;
+        let ((term, _), mut list) = (local.lease().live_term()?, local.uses.lock());
+        let lost = list.running.iter().filter(|key| key.term < term).map(|key| key.token).max()?;
+        (list.passed < Some(lost) && !local.is_forced(lost)).then(|| {
+            list.passed = Some(lost);
+            local.name()
+        })
+    }
+}
+
 impl Drop for Pass {
     fn drop(&mut self) {
         let Pass(BlockedLock(local)) = self;
         if !local.is_inherited() {
-            local.blocks.list().passes -= 1;
+            local.uses.lock().passes -= 1;
         }
     }
 }

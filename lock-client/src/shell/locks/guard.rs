@@ -1,16 +1,20 @@
 //! The use of a lock by one local user.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use lock_protocol::{FencingToken, LockName, LockServiceClient, LockValue, Mode, Publish, Published, RequestNumber};
+use lock_protocol::{FencingToken, LockName, LockValue, Mode, Publish, Published, RequestNumber};
+use tokio::sync::oneshot;
 
 use crate::core::cache::uses::CacheMode;
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
 use crate::error::{AcquireError, PublishError, QueryError};
-use crate::shell::connection::calls::{QUERY_TIMEOUT, WATCH_REVISION};
+use crate::shell::connection::calls::WATCH_REVISION;
 use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
@@ -33,8 +37,15 @@ pub struct LockGuard {
 }
 
 impl LockGuard {
-    pub(crate) fn new(local: Arc<LocalLock>, key: GuardKey, cache_mode: CacheMode) -> Self {
-        LockGuard { local, key, cache_mode, validity: Validity::new(), counts: true }
+    #[inline]
+    fn new(local: &Arc<LocalLock>, key: GuardKey, cache_mode: CacheMode) -> Self {
+        LockGuard { local: Arc::clone(local), key, cache_mode, validity: Validity::new(), counts: true }
+    }
+
+    /// A guard, if the lock is cached and free.
+    #[inline]
+    pub(crate) fn cached(local: &Arc<LocalLock>, mode: Mode, cache_mode: CacheMode) -> Option<Self> {
+        local.start(mode, cache_mode).map(|key| LockGuard::new(local, key, cache_mode))
     }
 
     /// Fencing token of the grant. A later grant of this lock has a greater token. Local users of
@@ -142,15 +153,11 @@ impl LockGuard {
         let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
         let (session, name, token) = (shared.session_id(), self.name().clone(), self.key.token);
         let publish = Publish { session, name, token, number, value };
-        let ask = |service: LockServiceClient| {
+        let ask = |service: Service| {
             let publish = publish.clone();
             async move { service.publish(context(), publish).await }
         };
-        match shared
-            .call_revision(WATCH_REVISION, &shared.calls.questions, QUERY_TIMEOUT, ask)
-            .await
-            .map_err(QueryError::from)?
-        {
+        match shared.ask(WATCH_REVISION, ask).await.map_err(QueryError::from)? {
             Published::Done => Ok(()),
             Published::NotHeld => Err(PublishError::NotHeld),
             Published::LimitReached { limit } => Err(PublishError::Limit(limit)),
@@ -160,14 +167,15 @@ impl LockGuard {
     /// Lets the session release the grant after its last use (L27). Returns the session, or `None` if
     /// the guard is invalid.
     pub(crate) fn stop_caching(&self) -> Option<Arc<Shared>> {
-        self.local.shared().filter(|_| self.is_valid()).inspect(|_| self.local.on_published(self.key))
+        self.local.shared().filter(|_| self.is_valid()).inspect(|_| self.local.lock().on_published(self.key.token))
     }
 
     /// Makes an exclusive guard shared. Its token stays the same. Other users of this process can
     /// then share the lock at once. Users of other clients can share it after the hook of
     /// [`crate::LockClient::on_revoke`] has run.
     pub fn downgrade(&mut self) {
-        self.key = self.local.downgrade(self.key);
+        let key = self.local.step(|cache, step| cache.downgrade(self.key, step));
+        self.key = key.unwrap_or(GuardKey { mode: Mode::Shared, ..self.key });
     }
 
     /// Makes a shared guard exclusive, if the lock has no other users or waiters. It never waits
@@ -188,8 +196,10 @@ impl LockGuard {
         if self.mode() == Mode::Exclusive {
             return Ok(self);
         }
-        let (reply, answer) = Reply::channel(self.cache_mode);
-        let waiter = match self.local.upgrade(self.key, reply) {
+        let ((reply, waiting), shared) = (Waiting::prepare(&self.local, self.cache_mode), self.local.shared());
+        let is_open = || shared.is_some_and(|shared| shared.ending().is_none());
+        let upgrade = self.local.step(|cache, step| is_open().then(|| cache.upgrade(self.key, reply, step)));
+        let waiter = match upgrade.flatten().unwrap_or(Upgrade::Refused) {
             Upgrade::Done(key) => {
                 self.key = key;
                 return Ok(self);
@@ -198,13 +208,10 @@ impl LockGuard {
             Upgrade::Waits(waiter) => waiter,
         };
         self.counts = false;
-        let mut upgrading = Upgrading { local: Arc::clone(&self.local), waiter: Some(waiter) };
-        let answer = answer.await;
-        upgrading.waiter = None;
-        match answer.unwrap_or(Err(AcquireError::Closed)) {
+        match waiting(waiter).await {
             Ok(guard) if guard.mode() == Mode::Exclusive => Ok(guard),
             Ok(guard) => Err(UpgradeError::NotAlone(guard)),
-            Err(error) => Err(UpgradeError::Ended(error)),
+            Err(error) => Err(UpgradeError::Ended(error.unwrap_or(AcquireError::Closed))),
         }
     }
 
@@ -230,18 +237,46 @@ pub enum UpgradeError {
     Ended(AcquireError),
 }
 
-/// Releases the lock when the future of an upgrade is dropped. If the upgrade was answered at the
-/// same moment, the guard is inside the channel, and its drop frees the lock.
-struct Upgrading {
+/// A place in the local queue of a lock. The error is `None` if the waiter's set has dissolved.
+pub(super) struct Waiting {
     local: Arc<LocalLock>,
+    cache_mode: CacheMode,
+    /// `None` when the waiter has its guard.
     waiter: Option<WaiterId>,
+    answer: oneshot::Receiver<Result<GuardKey, AcquireError>>,
 }
 
-impl Drop for Upgrading {
+impl Waiting {
+    /// Returns the reply for the core, and a function that makes the wait from the core's id of the waiter.
+    pub(super) fn prepare(
+        local: &Arc<LocalLock>,
+        cache_mode: CacheMode,
+    ) -> (Reply, impl FnOnce(WaiterId) -> Self + use<>) {
+        let ((sender, answer), local) = (oneshot::channel(), Arc::clone(local));
+        (Reply { sender, cache_mode }, move |waiter| Waiting { local, cache_mode, waiter: Some(waiter), answer })
+    }
+}
+
+impl Future for Waiting {
+    type Output = Result<LockGuard, Option<AcquireError>>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let key = ready!(Pin::new(&mut self.answer).poll(context)).map_err(|_| None)??;
+        self.waiter = None;
+        Poll::Ready(Ok(LockGuard::new(&self.local, key, self.cache_mode)))
+    }
+}
+
+/// Leaves the queue, and frees a lock that was granted at the same moment.
+impl Drop for Waiting {
     fn drop(&mut self) {
-        if let Some(waiter) = self.waiter {
-            self.local.leave(waiter);
+        let Some(waiter) = self.waiter else { return };
+        self.answer.close();
+        if let Ok(Ok(key)) = self.answer.try_recv() {
+            self.local.end(key, self.cache_mode);
         }
+        self.local.step(|cache, step| cache.leave(waiter, step));
+        self.local.after_use();
     }
 }
 

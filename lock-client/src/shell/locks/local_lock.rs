@@ -8,49 +8,103 @@
 //!
 //! Mutexes are taken in this order: locks by name, then the outbox.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{self, AtomicBool};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use lock_protocol::{FencingToken, LockName, Mode};
+use lock_protocol::{Command, FencingToken, LockName, LockSet, Mode};
 use tokio::sync::oneshot;
 
-use crate::core::cache::uses::CacheMode;
-use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, Step, Upgrade, WaiterId};
+use crate::core::cache::uses::{CacheMode, HOT_IDLE_NS};
+use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, SetId, Step};
 use crate::core::outbox::Outbox;
 use crate::error::AcquireError;
-use crate::shell::hooks::releaser::Flush;
+use crate::shell::drop_wait::DropWait;
+use crate::shell::inbox::after_turn;
 use crate::shell::lease::Lease;
-use crate::shell::locks::blocks::Blocks;
-use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::caching::{CachePolicy, Ended};
 use crate::shell::locks::loan::Loan;
-use crate::shell::locks::receipt::LatestGrant;
-use crate::shell::locks::sets;
+use crate::shell::locks::uses::Uses;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
-use crate::shell::sync::{Mutex, MutexGuard};
+use crate::shell::sync::{Mutex, MutexGuard, Notify};
 use crate::shell::validity;
 
-/// Answers a waiter. The guard is inside the channel: if the waiter has gone, the guard is dropped
-/// and frees the lock.
-#[derive(Debug)]
-pub struct Reply {
-    sender: oneshot::Sender<Result<LockGuard, AcquireError>>,
-    cache_mode: CacheMode,
+/// What the locks of one session share.
+pub(crate) struct LockContext {
+    pub(super) shared: Arc<Shared>,
+    pub(super) policy: CachePolicy,
+    /// The sets that users wait for.
+    pub(super) sets: Mutex<BTreeMap<SetId, Cells>>,
+    /// The next renewal checks whether the revokes of these locks are still due.
+    pub(super) revoked: Mutex<BTreeSet<LockName>>,
+    /// Notified after each step. It may have ended a flush, or shown that a lock is in use.
+    pub(crate) stepped: Notify,
+    /// Passes a lock to the program's revoke hook.
+    pub(crate) revoke_hook: OnceLock<Box<dyn Fn(Flush) + Send + Sync>>,
+    pub(super) has_recovery_hook: bool,
+    pub(crate) drop_wait: DropWait,
 }
 
-impl Reply {
-    /// The channel of a waiter whose guard gets this cache mode.
-    pub(crate) fn channel(cache_mode: CacheMode) -> (Self, oneshot::Receiver<Result<LockGuard, AcquireError>>) {
-        let (sender, receiver) = oneshot::channel();
-        (Reply { sender, cache_mode }, receiver)
+/// The locks of a set, by name.
+pub(crate) type Cells = Arc<[(Arc<LocalLock>, Mode)]>;
+
+impl LockContext {
+    pub(crate) fn has_revoke_hook(&self) -> bool {
+        self.revoke_hook.get().is_some()
     }
 
-    /// If the waiter has gone, this drops the answer, and so frees the lock.
-    fn send(self, answer: Result<LockGuard, AcquireError>) {
-        drop(self.sender.send(answer));
+    /// The set is first in the queue of one of its locks. If it is first in the queues of all its
+    /// locks, this requests the set.
+    fn on_ready(&self, id: SetId) {
+        let Some(locals) = self.sets.lock().get(&id).cloned() else { return };
+        {
+            let mut caches: Vec<_> = locals.iter().map(|(local, _)| local.lock()).collect();
+            if !caches.iter().all(|cache| cache.is_gathered(id)) {
+                return;
+            }
+            let locks = locals.iter().map(|(local, mode)| (local.name().clone(), *mode));
+            let set = LockSet::new(locks).expect("the locals were made from a set");
+            let number = self.shared.outbox.lock().send(Command::AcquireAll { set });
+            caches.iter_mut().for_each(|cache| cache.asked(id, number));
+        }
+        self.shared.send();
     }
+}
+
+/// A lock that needs its revoke hook.
+#[derive(Debug)]
+pub(crate) struct Flush {
+    pub(crate) local: Arc<LocalLock>,
+    pub(crate) from: Mode,
+    pub(crate) to: Option<Mode>,
+    pub(crate) token: FencingToken,
+}
+
+impl Flush {
+    /// Whether the grant was ended by force or with its session. Then its hook must not run.
+    pub(crate) fn is_moot(&self) -> bool {
+        !self.local.look(|cache| cache.is_to_flush(self.token))
+    }
+
+    /// Resolves when the hook must not run.
+    pub(crate) async fn moot(&self) {
+        self.local.lease().until(|| self.is_moot()).await;
+    }
+
+    /// The hook has ended, so the server may grant the lock to another client.
+    pub(crate) fn end(self) {
+        self.local.step(|cache, step| cache.on_flushed(self.token, step));
+    }
+}
+
+/// Answers a waiter.
+#[derive(Debug)]
+pub struct Reply {
+    pub(super) sender: oneshot::Sender<Result<GuardKey, AcquireError>>,
+    pub(super) cache_mode: CacheMode,
 }
 
 /// The result of a step, to be carried out when no mutex is held.
@@ -68,8 +122,8 @@ pub(crate) struct Decided {
 pub(crate) struct LocalLock {
     name: LockName,
     lease: Arc<Lease>,
-    /// Weak, because the client owns its locks.
-    shared: Weak<Shared>,
+    /// Weak, so that a guard keeps no descriptor of a closed client open.
+    context: Weak<LockContext>,
     /// A copy of [`CachedLock::forced`] for the guards.
     forced: AtomicU64,
     /// Only a hint, so it needs no scheduling point in the thread tests.
@@ -80,18 +134,17 @@ pub(crate) struct LocalLock {
     /// so the loan or the mutex orders it before the next use.
     read: atomic::AtomicU64,
     loan: Loan,
-    pub(super) blocks: Blocks,
-    pub(super) latest_grant: LatestGrant,
+    pub(super) uses: Uses,
     cache: Mutex<CachedLock<Reply>>,
 }
 
 impl LocalLock {
-    pub(crate) fn new(name: LockName, lease: Arc<Lease>, shared: Weak<Shared>) -> Self {
+    pub(crate) fn new(name: LockName, lease: Arc<Lease>, context: Weak<LockContext>) -> Self {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
         let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
         let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (loan, blocks, latest_grant) = Default::default();
-        LocalLock { name, lease, shared, forced, is_pinned, is_hot, read, loan, blocks, latest_grant, cache }
+        let (loan, uses) = Default::default();
+        LocalLock { name, lease, context, forced, is_pinned, is_hot, read, loan, uses, cache }
     }
 
     pub(crate) fn name(&self) -> &LockName {
@@ -141,9 +194,9 @@ impl LocalLock {
         token.0 <= self.read.load(Ordering::Relaxed)
     }
 
-    /// A guard, if the lock is cached and free.
+    /// Begins a use, if the lock is cached and free.
     #[inline]
-    pub(crate) fn start(self: &Arc<Self>, mode: Mode, cache_mode: CacheMode) -> Option<LockGuard> {
+    pub(super) fn start(self: &Arc<Self>, mode: Mode, cache_mode: CacheMode) -> Option<GuardKey> {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
         let key = GuardKey { token, mode, term };
@@ -152,7 +205,7 @@ impl LocalLock {
             self.end(key, cache_mode);
             return None;
         }
-        Some(LockGuard::new(Arc::clone(self), key, cache_mode))
+        Some(key)
     }
 
     fn start_in_core(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
@@ -160,9 +213,9 @@ impl LocalLock {
         let (token, trial) = (cache.start_cached(mode, term, now_ns), cache.take_trial_result());
         drop(cache);
         if let Some(is_won) = trial
-            && let Some(shared) = self.shared()
+            && let Some(context) = self.context()
         {
-            shared.cache_policy.on_trial_ended(is_won);
+            context.policy.on_trial_ended(is_won);
         }
         token
     }
@@ -195,7 +248,8 @@ impl LocalLock {
             CacheMode::Explicit => {}
             CacheMode::Hot if !self.is_token_read(guard.token) => {}
             CacheMode::Hot | CacheMode::Never => {
-                self.end_uncached(guard);
+                self.step(|cache, step| cache.end_uncached(guard.term, guard.token, step));
+                self.after_use();
                 return true;
             }
         }
@@ -214,102 +268,58 @@ impl LocalLock {
         let done = cache.end_cached(guard.term, guard.token);
         if done
             && cache.is_undecided(guard)
-            && let Some(shared) = self.shared()
+            && let Some(context) = self.context()
         {
-            if shared.keeps(self, &mut cache, guard.token, cache_mode) {
-                cache.begin_trial(guard.token);
-                self.is_hot.store(cache_mode == CacheMode::Hot, Ordering::Relaxed);
+            let (name, token, now_ns) = (&self.name, guard.token, self.lease.clock.boot_ns());
+            let ended = Ended { name, token, cache_mode, is_pinned: self.is_pinned(), now_ns };
+            if context.policy.keeps(&mut cache, ended, context.has_recovery_hook || context.has_revoke_hook()) {
+                cache.begin_trial(token);
+                let is_hot = cache_mode == CacheMode::Hot;
+                self.is_hot.store(is_hot, Ordering::Relaxed);
                 drop(cache);
-                if cache_mode == CacheMode::Hot {
-                    shared.on_hot(&self.name, guard.token);
+                // The clerk releases a hot lock when it has become cold.
+                if is_hot && context.policy.plan_check(now_ns.saturating_add(HOT_IDLE_NS), name.clone(), token) {
+                    context.shared.wake_clerk();
                 }
                 return;
             }
-            let (_, decided) = self.decide(&mut cache, &mut shared.outbox.lock(), CachedLock::give_up);
+            let (_, decided) = self.decide(&mut cache, &mut context.shared.outbox.lock(), CachedLock::give_up);
             drop(cache);
-            return self.after(&shared, decided);
+            return self.after(&context, decided);
         }
         if let Some(grant) = cache.lendable() {
             self.loan.lend(grant);
         }
         drop(cache);
-        if !done && let Some(shared) = self.shared() {
-            self.step(&shared, CachedLock::settle);
+        if !done {
+            self.step(CachedLock::settle);
         }
-    }
-
-    /// Ends a use like [`LocalLock::end`], but does not keep the lock cached.
-    fn end_uncached(self: &Arc<Self>, guard: GuardKey) {
-        if let Some(shared) = self.shared() {
-            self.step(&shared, |cache, step| cache.end_uncached(guard.term, guard.token, step));
-        }
-        self.after_use();
-    }
-
-    /// The program publishes a value with this grant, so the client releases the grant after its
-    /// last use (L27).
-    pub(crate) fn on_published(&self, guard: GuardKey) {
-        self.lock().on_published(guard.token);
     }
 
     /// The session's state. `None` if it was dropped or belongs to another process.
     pub(crate) fn shared(&self) -> Option<Arc<Shared>> {
-        if self.is_inherited() { None } else { self.shared.upgrade() }
+        self.context().map(|context| Arc::clone(&context.shared))
+    }
+
+    fn context(&self) -> Option<Arc<LockContext>> {
+        if self.is_inherited() { None } else { self.context.upgrade() }
     }
 
     /// To be called when a local user has stopped. If the client has no handles, its session may
     /// end now.
     #[inline]
-    fn after_use(&self) {
+    pub(super) fn after_use(&self) {
         if self.lease.is_orphaned()
-            && let Some(shared) = self.shared()
+            && let Some(context) = self.context()
         {
-            shared.on_unused_lock();
+            self.lease.changed.notify_waiters();
+            context.drop_wait.wait();
         }
     }
 
-    /// Turns an exclusive guard into a shared one.
-    pub(crate) fn downgrade(self: &Arc<Self>, guard: GuardKey) -> GuardKey {
-        match self.shared() {
-            Some(shared) => self.step(&shared, |cache, step| cache.downgrade(guard, step)),
-            None => GuardKey { mode: Mode::Shared, ..guard },
-        }
-    }
-
-    /// Turns a shared guard into an exclusive one. If the server must be asked, `reply` gets the
-    /// guard.
-    pub(crate) fn upgrade(self: &Arc<Self>, guard: GuardKey, reply: Reply) -> Upgrade {
-        let Some(shared) = self.shared() else { return Upgrade::Refused };
-        self.step(&shared, |cache, step| match shared.ending() {
-            Some(_) => Upgrade::Refused,
-            None => cache.upgrade(guard, reply, step),
-        })
-    }
-
-    /// Adds a waiter, which is answered through `reply`.
-    pub(crate) fn wait(self: &Arc<Self>, mode: Mode, reply: Reply) -> Result<WaiterId, AcquireError> {
-        let Some(shared) = self.shared() else { return Err(AcquireError::Closed) };
-        // The stage is read while the mutex is held. The end of a session sets the stage first and
-        // then visits every lock, so it finds this waiter, or the waiter sees the stage.
-        self.step(&shared, |cache, step| match shared.ending() {
-            Some(error) => Err(error),
-            None => {
-                cache.on_user(reply.cache_mode);
-                Ok(cache.wait(mode, reply, step))
-            }
-        })
-    }
-
-    /// Removes a waiter that has not been answered.
-    pub(crate) fn leave(self: &Arc<Self>, waiter: WaiterId) {
-        if let Some(shared) = self.shared() {
-            self.step(&shared, |cache, step| cache.leave(waiter, step));
-        }
-        self.after_use();
-    }
-
-    pub(crate) fn on_flushed(self: &Arc<Self>, shared: &Shared, token: FencingToken) {
-        self.step(shared, |cache, step| cache.on_flushed(token, step));
+    /// See [`CachedLock::end_grant`].
+    pub(crate) fn end_grant(self: &Arc<Self>, token: FencingToken, is_last: impl Fn() -> bool) -> bool {
+        self.step(|cache, step| cache.end_grant(token, &is_last, step)).unwrap_or_else(is_last)
     }
 
     /// Reads the core.
@@ -317,18 +327,18 @@ impl LocalLock {
         at(&self.lock())
     }
 
-    /// Lets the core decide, and carries out its effects.
+    /// Lets the core decide, and carries out its effects. Returns `None` if [`LocalLock::shared`] does.
     pub(crate) fn step<R>(
         self: &Arc<Self>,
-        shared: &Shared,
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
-    ) -> R {
+    ) -> Option<R> {
+        let context = self.context()?;
         let (result, done) = {
             let mut cache = self.lock();
-            self.decide(&mut cache, &mut shared.outbox.lock(), decide)
+            self.decide(&mut cache, &mut context.shared.outbox.lock(), decide)
         };
-        self.after(shared, done);
-        result
+        self.after(&context, done);
+        Some(result)
     }
 
     /// Lets the core decide. The caller holds both mutexes, and calls [`LocalLock::after`] when it
@@ -356,28 +366,28 @@ impl LocalLock {
     }
 
     /// Carries out a decision. The caller holds no mutex.
-    pub(crate) fn after(self: &Arc<Self>, shared: &Shared, done: Decided) {
+    pub(crate) fn after(self: &Arc<Self>, context: &LockContext, done: Decided) {
         if done.unsent {
-            shared.signals.work.notify_one();
+            context.shared.send();
         }
         if done.forced {
             self.lease.changed.notify_waiters();
         }
         if done.revoked {
-            shared.on_revoked(&self.name);
+            context.revoked.lock().insert(self.name.clone());
         }
         if let Some(until_ns) = done.stale_until_ns {
-            shared.on_stale(until_ns);
+            context.shared.on_stale(until_ns);
         }
         if let Some(is_won) = done.trial {
-            shared.cache_policy.on_trial_ended(is_won);
+            context.policy.on_trial_ended(is_won);
         }
-        shared.signals.stepped.notify_waiters();
+        context.stepped.notify_waiters();
         if !done.wanted && self.lease.is_orphaned() {
             self.lease.changed.notify_waiters();
         }
         for effect in done.effects {
-            self.carry_out(shared, effect);
+            self.carry_out(context, effect);
         }
     }
 
@@ -399,39 +409,39 @@ impl LocalLock {
         }
         // No block is lost in the first term.
         if term > 0 {
-            cache.set_lost_block(self.blocks.kept_before(term));
+            cache.set_lost_block(self.uses.kept_before(term));
         }
         cache
     }
 
-    fn carry_out(self: &Arc<Self>, shared: &Shared, effect: Effect<Reply>) {
+    fn carry_out(self: &Arc<Self>, context: &LockContext, effect: Effect<Reply>) {
+        let refuse = |waiter: Reply, error| drop(waiter.sender.send(Err(error)));
         match effect {
             Effect::Serve { waiter, guard } => {
-                shared.on_token(guard.token);
-                let guard = LockGuard::new(Arc::clone(self), guard, waiter.cache_mode);
-                waiter.send(Ok(guard));
+                context.shared.on_token(guard.token);
+                let local = Arc::clone(self);
+                after_turn(move || {
+                    // If the waiter has gone, its use ends here.
+                    if waiter.sender.send(Ok(guard)).is_err() {
+                        local.end(guard, waiter.cache_mode);
+                    }
+                });
             }
-            Effect::Refuse { waiter, refusal } => waiter.send(Err(refusal.into())),
-            Effect::Ready { set } => sets::on_ready(shared, set),
+            Effect::Refuse { waiter, refusal: AcquireRefusal::Limit(why) } => refuse(waiter, AcquireError::Limit(why)),
+            Effect::Refuse { waiter, refusal: AcquireRefusal::Denied(why) } => {
+                refuse(waiter, AcquireError::Denied(why))
+            }
+            Effect::Ready { set } => context.on_ready(set),
             // The waiter notices that the channel is closed.
             Effect::Dissolve { waiter } => drop(waiter),
-            Effect::End { waiter } => waiter.send(Err(shared.ending().unwrap_or(AcquireError::Closed))),
+            Effect::End { waiter } => refuse(waiter, context.shared.ending().unwrap_or(AcquireError::Closed)),
             Effect::Flush { from, to, token } => {
                 let flush = Flush { local: Arc::clone(self), from, to, token };
-                if let Err(flush) = shared.releaser.flush(flush) {
-                    // The program has no revoke hook.
-                    self.on_flushed(shared, flush.token);
+                match context.revoke_hook.get() {
+                    Some(hook) => hook(flush),
+                    None => flush.end(),
                 }
             }
-        }
-    }
-}
-
-impl From<AcquireRefusal> for AcquireError {
-    fn from(refusal: AcquireRefusal) -> Self {
-        match refusal {
-            AcquireRefusal::Limit(limit) => AcquireError::Limit(limit),
-            AcquireRefusal::Denied(reason) => AcquireError::Denied(reason),
         }
     }
 }

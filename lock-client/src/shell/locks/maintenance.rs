@@ -1,19 +1,20 @@
-//! What the clerk does to the locks of its session: it passes events to them, and does their
-//! periodic work in small parts.
+//! All locks of a session. The clerk passes events to them, and does their periodic work in small parts.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::LockName;
 
 use crate::core::cache::{CachedLock, Step};
 use crate::core::session_events::CacheLimits;
-use crate::core::shared_session::{Eviction, LockTable};
-use crate::shell::locks::local_lock::Reply;
+use crate::core::shared_session::LockTable;
+use crate::error::AcquireError;
+use crate::shell::locks::caching::CachePolicy;
+use crate::shell::locks::local_lock::{LockContext, Reply};
+use crate::shell::locks::table::Table;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use crate::shell::sync::unpoisoned;
 
 /// After this many locks, the clerk looks at the lease before it settles others.
 const SETTLED_AT_ONCE: usize = 4096;
@@ -23,10 +24,19 @@ const SWEEP_MIN: Duration = Duration::from_millis(5);
 const SWEEP_MAX: Duration = Duration::from_secs(60);
 /// Limit on idle time while the cluster is near its limit of lock entries, ns.
 const CROWDED_IDLE_NS: u64 = 1_000_000_000;
+/// Most hot locks that the clerk checks before it looks at the lease again.
+const CHECKS_AT_ONCE: usize = 1024;
+/// Most local users of a client that wait at the same time. The server has the same limit for a session.
+const WAITERS_MAX: usize = 65_536;
 
-/// The periodic work on the locks that is due or under way.
-#[derive(Debug)]
-pub(crate) struct Maintenance {
+/// The locks of one session.
+pub(crate) struct Locks {
+    pub(super) shared: Arc<Shared>,
+    pub(crate) context: Arc<LockContext>,
+    pub(crate) table: Table,
+    /// Number of local users that wait for a lock.
+    waiters: AtomicUsize,
+    pub(super) next_set: AtomicU64,
     limits: CacheLimits,
     /// Whether the last sweep ended at its limit and should continue.
     is_sweeping: AtomicBool,
@@ -34,41 +44,51 @@ pub(crate) struct Maintenance {
     is_crowded: AtomicBool,
     /// Next shard of the table whose locks have to settle after a renewal of the lease.
     next_shard: AtomicUsize,
-    /// Earliest boot time at which a lock's promise to its stale users ends, ns. `u64::MAX` if there is
-    /// none. [`LockTable::settle_all`] computes it again.
-    promise_end_ns: AtomicU64,
-    /// See [`LockTable::take_revoked`].
-    revoked: Mutex<BTreeSet<LockName>>,
 }
 
-impl Maintenance {
-    pub(crate) fn new(limits: CacheLimits) -> Self {
-        Maintenance {
-            limits,
-            is_sweeping: AtomicBool::new(false),
-            is_crowded: AtomicBool::new(false),
-            next_shard: AtomicUsize::new(usize::MAX),
-            promise_end_ns: AtomicU64::new(u64::MAX),
-            revoked: Mutex::default(),
-        }
+impl Locks {
+    pub(crate) fn new(shared: &Arc<Shared>, limits: CacheLimits, has_recovery_hook: bool) -> Self {
+        let (sets, revoked, stepped, revoke_hook, drop_wait) = Default::default();
+        let (own, policy) = (Arc::clone(shared), CachePolicy::new(limits.caching));
+        let context = Arc::new(LockContext {
+            shared: own,
+            policy,
+            sets,
+            revoked,
+            stepped,
+            revoke_hook,
+            has_recovery_hook,
+            drop_wait,
+        });
+        let table = Table::new(Arc::clone(&shared.lease), Arc::downgrade(&context));
+        let (waiters, next_set, is_sweeping, is_crowded) = Default::default();
+        let (shared, next_shard) = (Arc::clone(shared), AtomicUsize::new(usize::MAX));
+        Locks { shared, context, table, waiters, next_set, limits, is_sweeping, is_crowded, next_shard }
+    }
+
+    /// Counts waiters until the result is dropped. Returns an error if they exceed [`WAITERS_MAX`].
+    pub(super) fn count_waiters(&self, count: usize) -> Result<Counted<'_>, AcquireError> {
+        let (before, counted) = (self.waiters.fetch_add(count, Ordering::Relaxed), Counted(self, count));
+        let limit = || AcquireError::Limit(format!("{WAITERS_MAX} users of this client wait already"));
+        (before + count <= WAITERS_MAX).then_some(counted).ok_or_else(limit)
+    }
+
+    /// Lets the first locks settle. [`LockTable::settle_more`] handles the others.
+    pub(crate) fn settle_all(&self) {
+        self.next_shard.store(0, Ordering::Relaxed);
+        self.settle_more();
     }
 }
 
-impl Shared {
-    /// The next renewal checks whether the revoke of this lock is still due.
-    pub(crate) fn on_revoked(&self, name: &LockName) {
-        unpoisoned(self.maintenance.revoked.lock()).insert(name.clone());
-    }
+pub(super) struct Counted<'a>(&'a Locks, usize);
 
-    /// A lock has stale users until this boot time, ns. The clerk lets it settle then.
-    pub(crate) fn on_stale(&self, until_ns: u64) {
-        if self.maintenance.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
-            self.signals.work.notify_one();
-        }
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.fetch_sub(self.1, Ordering::Relaxed);
     }
 }
 
-impl LockTable for Shared {
+impl LockTable for Locks {
     type Waiter = Reply;
 
     fn step<R>(
@@ -78,91 +98,86 @@ impl LockTable for Shared {
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
     ) -> Option<R> {
         // `LockName` has checked the name, so the table returns no error.
-        let made = || self.table.local(name.as_str(), self.weak()).ok();
+        let made = || self.table.local(name.as_str()).ok();
         let local = self.table.find(name.as_str()).or_else(|| make.then(made).flatten())?;
-        let result = local.step(self, decide);
+        let result = local.step(decide);
         self.table.remove_unknown(local);
-        Some(result)
+        result
     }
 
     fn step_all(&self, mut decide: impl FnMut(&mut CachedLock<Reply>, &mut Step<'_, Reply>)) {
         for local in self.table.locals() {
-            local.step(self, &mut decide);
+            local.step(&mut decide);
         }
     }
 
-    fn settle_all(&self) {
-        self.maintenance.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
-        self.maintenance.next_shard.store(0, Ordering::Relaxed);
-        self.settle_more();
-        self.wake_permits();
-    }
-
     fn take_revoked(&self) -> BTreeSet<LockName> {
-        std::mem::take(&mut *unpoisoned(self.maintenance.revoked.lock()))
+        std::mem::take(&mut *self.context.revoked.lock())
     }
 
     fn settle_more(&self) {
         let mut settled = 0;
-        while let Some(locals) = self.table.shard_cells(self.maintenance.next_shard.load(Ordering::Relaxed)) {
-            self.maintenance.next_shard.fetch_add(1, Ordering::Relaxed);
+        while let Some(locals) = self.table.shard_cells(self.next_shard.load(Ordering::Relaxed)) {
+            self.next_shard.fetch_add(1, Ordering::Relaxed);
             settled += locals.len();
             for local in locals {
-                local.step(self, CachedLock::settle);
+                local.step(CachedLock::settle);
             }
             if settled >= SETTLED_AT_ONCE {
-                return self.signals.work.notify_one();
+                return self.shared.wake_clerk();
             }
         }
     }
 
-    fn promise_end_ns(&self) -> Option<u64> {
-        Some(self.maintenance.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
-    }
-}
-
-impl Eviction for Shared {
     fn cooling_ns(&self) -> Option<u64> {
-        self.cache_policy.next_check_ns()
+        self.context.policy.next_check_ns()
     }
 
     fn cool(&self, now_ns: u64) {
-        self.check_hot_locks(now_ns);
+        let policy = &self.context.policy;
+        for (name, token) in std::iter::from_fn(|| policy.take_due_check(now_ns)).take(CHECKS_AT_ONCE) {
+            if let Some(local) = self.table.find(name.as_str())
+                && let Some(Some(check_ns)) =
+                    local.step(|cache, step| local.is_hot().then(|| cache.cool(token, step))?)
+            {
+                policy.plan_check(check_ns, name, token);
+            }
+        }
     }
 
     fn sweep(&self) {
-        let mut limits = self.maintenance.limits;
-        if self.maintenance.is_crowded.load(Ordering::Relaxed) {
+        let mut limits = self.limits;
+        if self.is_crowded.load(Ordering::Relaxed) {
             limits.idle_ns = limits.idle_ns.min(CROWDED_IDLE_NS);
         }
-        let overdue = self.table.overdue(self.lease.clock.boot_ns(), limits);
+        let overdue = self.table.overdue(self.shared.lease.clock.boot_ns(), limits);
         let mut evicted = false;
         for local in &overdue.locals {
-            evicted |= local.step(self, |cache, step| cache.evict(step));
+            evicted |= local.step(|cache, step| cache.evict(step)) == Some(true);
         }
         // Without a valid lease the client evicts no lock, and sweeps again at the next interval.
         let is_sweeping = overdue.is_cut() && evicted;
-        self.maintenance.is_sweeping.store(is_sweeping, Ordering::Relaxed);
-        self.maintenance.is_crowded.fetch_and(is_sweeping, Ordering::Relaxed);
+        self.is_sweeping.store(is_sweeping, Ordering::Relaxed);
+        self.is_crowded.fetch_and(is_sweeping, Ordering::Relaxed);
         if is_sweeping {
-            self.signals.work.notify_one();
+            self.shared.wake_clerk();
         }
     }
 
     fn sweep_interval(&self) -> Duration {
-        (Duration::from_nanos(self.maintenance.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
+        (Duration::from_nanos(self.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
     }
 
     fn on_crowded(&self) {
-        self.maintenance.is_crowded.store(true, Ordering::Relaxed);
-        self.maintenance.is_sweeping.store(true, Ordering::Relaxed);
+        self.is_crowded.store(true, Ordering::Relaxed);
+        self.is_sweeping.store(true, Ordering::Relaxed);
     }
 
     fn is_sweeping(&self) -> bool {
-        self.maintenance.is_sweeping.load(Ordering::Relaxed)
+        self.is_sweeping.load(Ordering::Relaxed)
     }
 
     fn is_full(&self) -> bool {
-        self.table.len() > self.maintenance.limits.locks
+        self.table.len() > self.limits.locks
     }
 }

@@ -14,3 +14,4 @@ pub(crate) mod maintenance;
 pub(crate) mod receipt;
 pub(crate) mod sets;
 pub(crate) mod table;
+mod uses;

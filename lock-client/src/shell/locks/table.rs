@@ -19,8 +19,7 @@ use lock_protocol::{LockName, NameError};
 
 use crate::core::session_events::CacheLimits;
 use crate::shell::lease::Lease;
-use crate::shell::locks::local_lock::LocalLock;
-use crate::shell::shared::Shared;
+use crate::shell::locks::local_lock::{LocalLock, LockContext};
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicUsize, Ordering};
 
@@ -38,17 +37,11 @@ const FUTILE_LOOKS_MAX: usize = 1024;
 
 /// Hash function for lock names.
 #[derive(Clone, Debug)]
-pub(crate) enum NameHasher {
+enum NameHasher {
     /// Random keys. An attacker who chooses lock names cannot make them collide.
     Random(RandomState),
     /// Constant keys. Every run of a simulation visits the locks in the same order.
     Fixed,
-}
-
-impl NameHasher {
-    pub(crate) fn new(is_fixed: bool) -> Self {
-        if is_fixed { NameHasher::Fixed } else { NameHasher::Random(RandomState::new()) }
-    }
 }
 
 impl BuildHasher for NameHasher {
@@ -77,6 +70,7 @@ pub(crate) struct Table {
     /// Number of locks in all shards.
     count: AtomicUsize,
     lease: Arc<Lease>,
+    context: Weak<LockContext>,
 }
 
 #[derive(Debug)]
@@ -123,21 +117,23 @@ impl Overdue {
 }
 
 impl Table {
-    pub(crate) fn new(lease: Arc<Lease>, hasher: NameHasher) -> Self {
+    pub(crate) fn new(lease: Arc<Lease>, context: Weak<LockContext>) -> Self {
+        let hasher =
+            if lease.clock.is_simulated() { NameHasher::Fixed } else { NameHasher::Random(RandomState::new()) };
         let shard = || Shard { locals: HashTable::new(), by_use: BTreeSet::new() };
         let shards = (0..SHARDS).map(|_| Mutex::new(shard())).collect();
-        Table { hasher, shards, count: AtomicUsize::new(0), lease }
+        Table { hasher, shards, count: AtomicUsize::new(0), lease, context }
     }
 
     /// Returns the lock with this name, and adds it if the table does not contain it.
-    pub(crate) fn local(&self, name: &str, shared: &Weak<Shared>) -> Result<Arc<LocalLock>, NameError> {
+    pub(crate) fn local(&self, name: &str) -> Result<Arc<LocalLock>, NameError> {
         let hash = self.hasher.hash_one(name);
         let mut shard = self.shard(hash).lock();
         if let Some(entry) = shard.locals.find(hash, is_named(hash, name)) {
             return Ok(Arc::clone(&entry.local));
         }
         let name = LockName::new(name)?;
-        let local = Arc::new(LocalLock::new(name.clone(), Arc::clone(&self.lease), Weak::clone(shared)));
+        let local = Arc::new(LocalLock::new(name.clone(), Arc::clone(&self.lease), Weak::clone(&self.context)));
         let used_ns = self.lease.clock.boot_ns();
         shard.by_use.insert((used_ns, name));
         shard.locals.insert_unique(hash, Entry { local: Arc::clone(&local), hash, used_ns }, |entry| entry.hash);
@@ -289,7 +285,7 @@ mod tests {
     fn with_table(test: impl Fn(&Table, &[Arc<LocalLock>]) + Send + Sync + 'static) {
         let run = move || {
             let clock = Clock::simulated(Clocks { boot_ns: 0, real_ns: 0 });
-            let table = Table::new(Arc::new(Lease::new(clock)), NameHasher::Fixed);
+            let table = Table::new(Arc::new(Lease::new(clock)), Weak::new());
             let mut outbox = Outbox::new();
             let locals: Vec<_> = (1..=LOCKS).map(|lock| use_once(&table, lock, &mut outbox)).collect();
             test(&table, &locals);
@@ -300,8 +296,8 @@ mod tests {
     fn use_once(table: &Table, lock: u64, outbox: &mut Outbox) -> Arc<LocalLock> {
         let now_ns = lock * MS;
         table.lease.clock.set(Clocks { boot_ns: now_ns, real_ns: now_ns });
-        let local = table.local(&format!("l{lock}"), &Weak::new()).expect("a name");
-        let (reply, _answer) = crate::shell::locks::local_lock::Reply::channel(crate::CacheMode::Explicit);
+        let local = table.local(&format!("l{lock}")).expect("a name");
+        let (reply, _answer) = crate::shell::locks::guard::Waiting::prepare(&local, crate::CacheMode::Explicit);
         let mut effects = Vec::new();
         let mut cache = local.lock();
         cache.wait(Mode::Exclusive, reply, &mut Step { now_ns, live: true, outbox, effects: &mut effects });

@@ -9,34 +9,34 @@ use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber};
 
 use crate::core::permits::{PermitState, Release};
 use crate::error::AcquireError;
-use crate::shell::shared::Shared;
+use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
 use crate::shell::validity::{self, Loss, Validity};
 
 /// An acquire that the client knows. Its drop releases the permit.
 #[derive(Debug)]
 struct PermitRequest {
-    shared: Arc<Shared>,
+    table: Arc<PermitTable>,
     acquire: RequestNumber,
 }
 
 impl PermitRequest {
     /// Does nothing the second time.
     fn end(&self) -> Option<Release> {
-        let shared = &self.shared;
+        let (table, shared) = (&self.table, &self.table.shared);
         if shared.lease.origin.is_forked() {
             return None;
         }
-        let release = shared.permits.core.lock().end(self.acquire, &mut shared.outbox.lock())?;
-        shared.signals.work.notify_one();
+        let release = table.core.lock().end(self.acquire, &mut shared.outbox.lock())?;
+        shared.send();
         if shared.ending().is_some() {
-            shared.permits.changed.notify_waiters();
+            table.changed.notify_waiters();
         }
         Some(release)
     }
 
     fn is(&self, state: &PermitState) -> bool {
-        !self.shared.lease.origin.is_forked() && self.shared.permits.core.lock().state(self.acquire) == Some(state)
+        !self.table.shared.lease.origin.is_forked() && self.table.core.lock().state(self.acquire) == Some(state)
     }
 
     /// Waits for the answer. A grant is returned only while the lease is in force, with the lease
@@ -44,9 +44,9 @@ impl PermitRequest {
     /// new term.
     async fn answer(&self) -> Result<(PermitState, u64), AcquireError> {
         poll_fn(|context| {
-            let mut permits = self.shared.permits.core.lock();
-            let term = self.shared.lease.live_term().map(|(term, _)| term);
-            if let Some(error) = self.shared.ending() {
+            let mut permits = self.table.core.lock();
+            let term = self.table.shared.lease.live_term().map(|(term, _)| term);
+            if let Some(error) = self.table.shared.ending() {
                 return Poll::Ready(Err(error));
             }
             match (permits.state(self.acquire), term) {
@@ -74,33 +74,34 @@ pub(crate) struct Asked(Mutex<Option<RequestNumber>>);
 
 impl Asked {
     /// Whether the server has queued the request.
-    pub(crate) fn is_queued(&self, shared: &Shared) -> bool {
+    pub(crate) fn is_queued(&self, table: &PermitTable) -> bool {
         let acquire = *self.0.lock();
-        acquire.is_some_and(|acquire| shared.permits.core.lock().state(acquire) == Some(&PermitState::Queued))
+        acquire.is_some_and(|acquire| table.core.lock().state(acquire) == Some(&PermitState::Queued))
     }
 }
 
 /// Acquires a permit. Returns `None` if it would have to wait and `wait` is false.
 pub(crate) async fn acquire_permit(
-    shared: &Arc<Shared>,
+    table: &Arc<PermitTable>,
     name: &LockName,
     size: PermitSize,
     wait: bool,
     asked: &Asked,
 ) -> Result<Option<HeldPermit>, AcquireError> {
+    let shared = &table.shared;
     // Repeats only if an operator takes the permit before its user has it.
     loop {
         // A try must not overtake a release, or it would find the semaphore full.
-        let release = if wait { None } else { shared.permits.core.lock().last_release(name) };
+        let release = if wait { None } else { table.core.lock().last_release(name) };
         if let Some(release) = release {
-            shared.until_released(&release).await;
+            table.until_released(&release).await;
         }
         if let Some(error) = shared.ending() {
             return Err(error);
         }
-        let acquire = shared.permits.core.lock().acquire(name, size, wait, &mut shared.outbox.lock());
-        let request = PermitRequest { shared: Arc::clone(shared), acquire };
-        shared.signals.work.notify_one();
+        let acquire = table.core.lock().acquire(name, size, wait, &mut shared.outbox.lock());
+        let request = PermitRequest { table: Arc::clone(table), acquire };
+        shared.send();
         *asked.0.lock() = Some(acquire);
         match request.answer().await? {
             (PermitState::Granted { token, slot }, term) => {
@@ -139,16 +140,16 @@ impl HeldPermit {
 
     /// As [`crate::Permit::loss`].
     pub fn loss(&self) -> Option<Loss> {
-        let shared = &self.request.shared;
+        let shared = &self.request.table.shared;
         (!self.is_valid()).then(|| Loss::of(&shared.lease, Some(shared), || self.request.is(&PermitState::Forced)))
     }
 
     /// How long the permit is valid from now on, whatever earlier calls have returned. If `promises` is
     /// true, the client keeps the session for that time.
     pub fn left(&self, promises: bool) -> Duration {
-        let PermitRequest { shared, acquire } = &self.request;
-        validity::time_left(&shared.lease, Some(self.term), |until_ns| {
-            let mut permits = shared.permits.core.lock();
+        let PermitRequest { table, acquire } = &self.request;
+        validity::time_left(&table.shared.lease, Some(self.term), |until_ns| {
+            let mut permits = table.core.lock();
             let is_granted = matches!(permits.state(*acquire), Some(PermitState::Granted { .. }));
             if is_granted && promises {
                 permits.promise(*acquire, until_ns);

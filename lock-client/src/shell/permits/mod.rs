@@ -12,74 +12,73 @@ use lock_protocol::{FencingToken, Outcome, Request, RequestNumber};
 
 use crate::core::permits::{PermitState, Permits, Release};
 use crate::core::shared_session::PermitEvents;
+use crate::shell::inbox::after_turn;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::AtomicBool;
-use crate::shell::sync::{Mutex, Notify};
+use crate::shell::sync::{Mutex, Notify, until};
 
 /// What the permits of one session share.
 #[derive(Debug)]
 pub(crate) struct PermitTable {
+    shared: Arc<Shared>,
     core: Mutex<Permits<Waker>>,
     /// Whether a server has confirmed that all members know permits (L36).
     pub(crate) is_enabled: AtomicBool,
     /// Notified when a user drops a permit, when a release is answered, and by
-    /// [`Shared::wake_permits`].
-    changed: Arc<Notify>,
+    /// [`PermitTable::wake_all`].
+    changed: Notify,
+}
+
+impl PermitEvents for PermitTable {
+    fn on_outcome(&self, request: Request, outcome: Outcome) {
+        if let Outcome::PermitGranted { token, .. } = outcome {
+            self.shared.on_token(token);
+        }
+        let is_release = outcome == Outcome::Cancelled;
+        let waker = self.core.lock().on_outcome(request, outcome, &mut self.shared.outbox.lock());
+        waker.into_iter().for_each(|waker| after_turn(|| waker.wake()));
+        if is_release {
+            self.changed.notify_waiters();
+        }
+    }
+
+    fn on_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
+        self.shared.on_token(token);
+        let waker =
+            self.core.lock().on_answer(acquire, PermitState::Granted { token, slot }, &mut self.shared.outbox.lock());
+        waker.into_iter().for_each(|waker| after_turn(|| waker.wake()));
+    }
+
+    fn on_forced(&self, acquire: RequestNumber) {
+        let Some(waker) = self.core.lock().on_forced(acquire, &mut self.shared.outbox.lock()) else { return };
+        waker.into_iter().for_each(Waker::wake);
+        self.shared.lease.changed.notify_waiters();
+    }
 }
 
 impl PermitTable {
-    pub(crate) fn new() -> Self {
-        PermitTable {
-            core: Mutex::new(Permits::default()),
-            is_enabled: AtomicBool::new(false),
-            changed: Arc::default(),
-        }
-    }
-}
-
-impl PermitEvents for Shared {
-    fn on_permit_outcome(&self, request: Request, outcome: Outcome) {
-        if let Outcome::PermitGranted { token, .. } = outcome {
-            self.on_token(token);
-        }
-        let is_release = outcome == Outcome::Cancelled;
-        let waker = self.permits.core.lock().on_outcome(request, outcome, &mut self.outbox.lock());
-        waker.into_iter().for_each(Waker::wake);
-        if is_release {
-            self.permits.changed.notify_waiters();
-        }
+    pub(crate) fn new(shared: &Arc<Shared>) -> Arc<Self> {
+        let (core, is_enabled, changed) = Default::default();
+        Arc::new(PermitTable { shared: Arc::clone(shared), core, is_enabled, changed })
     }
 
-    fn on_permit_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32) {
-        self.on_token(token);
-        let waker =
-            self.permits.core.lock().on_answer(acquire, PermitState::Granted { token, slot }, &mut self.outbox.lock());
-        waker.into_iter().for_each(Waker::wake);
-    }
-
-    fn on_permit_forced(&self, acquire: RequestNumber) {
-        let Some(waker) = self.permits.core.lock().on_forced(acquire, &mut self.outbox.lock()) else { return };
-        waker.into_iter().for_each(Waker::wake);
-        self.lease.changed.notify_waiters();
-    }
-}
-
-impl Shared {
     /// The lease is in force again, a promise has ended, or the session ends.
-    pub(super) fn wake_permits(&self) {
-        let wakers = self.permits.core.lock().wake_all();
+    pub(super) fn wake_all(&self) {
+        let wakers = self.core.lock().wake_all();
         wakers.into_iter().for_each(Waker::wake);
-        self.permits.changed.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Waits until no user relies on a permit (L28). The permits must be invalid, so that they get
     /// no new promise.
-    pub(super) async fn until_permits_unused(&self) {
+    pub(super) async fn until_unused(&self) {
         let mut from = RequestNumber(0);
         self.until_permits(|permits| {
-            let Some((acquire, until_ns)) = permits.next_promise(from, self.lease.clock.boot_ns()) else { return true };
+            let Some((acquire, until_ns)) = permits.next_promise(from, self.shared.lease.clock.boot_ns()) else {
+                return true;
+            };
             from = acquire;
-            self.on_stale(until_ns);
+            self.shared.on_stale(until_ns);
             false
         })
         .await;
@@ -92,26 +91,22 @@ impl Shared {
     }
 
     /// Whether a user has a permit, valid or not.
-    pub(super) fn has_permit_users(&self) -> bool {
-        self.permits.core.lock().has_users()
+    pub(super) fn has_users(&self) -> bool {
+        self.core.lock().has_users()
     }
 
     /// Waits until the server has answered all releases, or the session has ended.
-    pub(super) async fn until_permits_released(&self) {
+    pub(super) async fn until_all_released(&self) {
         self.until_permits(|permits| !permits.is_releasing()).await;
     }
 
     async fn until_permits(&self, mut holds: impl FnMut(&Permits<Waker>) -> bool) -> bool {
-        loop {
-            let mut changed = std::pin::pin!(Arc::clone(&self.permits.changed).notified_owned());
-            changed.as_mut().enable();
-            if holds(&self.permits.core.lock()) {
-                return true;
-            }
-            if self.is_over() {
-                return false;
-            }
-            changed.await;
-        }
+        let mut is_met = false;
+        let is_done = || {
+            is_met = holds(&self.core.lock());
+            is_met || self.shared.is_over()
+        };
+        until(&self.changed, is_done).await;
+        is_met
     }
 }

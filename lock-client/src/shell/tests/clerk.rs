@@ -12,7 +12,7 @@ use super::users::Bench;
 use super::{LEASE_MS, name};
 use crate::core::cache::tests::interleavings::{Notice as Told, Server};
 use crate::core::session_events::{Stage, on_notices, on_outcomes, on_renewed, on_time};
-use crate::core::shared_session::Eviction;
+use crate::core::shared_session::{LockTable, SharedSession};
 use crate::shell::clock::Clocks;
 
 /// Numbers of the two clients in the model of the server.
@@ -47,7 +47,7 @@ impl Clerk {
                 if self.bench.users_left() == 0 && self.at_rest() {
                     return;
                 }
-                let inbox = &self.bench.shared.signals.work.inbox;
+                let inbox = &self.bench.shared.inbox;
                 inbox.changed.notified().await;
                 inbox.take(drop);
             }
@@ -63,7 +63,7 @@ impl Clerk {
             10 => self.other_releases(),
             11 => self.run_out(),
             12 => self.renew(),
-            13 => self.bench.shared.sweep(),
+            13 => self.bench.parts.locks.sweep(),
             14 => self.force(),
             _ if self.bench.server_ends() => self.server_ends(),
             _ => self.bench.shared.outbox.lock().queued.repeat_if(|_| true),
@@ -122,7 +122,7 @@ impl Clerk {
             shared.outbox.lock().queued.repeat_if(|_| true);
         } else {
             shared.outbox.lock().on_answered(batch.id);
-            on_outcomes(&*shared, batch.requests, outcomes);
+            on_outcomes(&*self.bench.parts, batch.requests, outcomes);
         }
         true
     }
@@ -154,7 +154,7 @@ impl Clerk {
             Notice::Forced { token, .. } => Some(*token),
             _ => None,
         }));
-        on_notices(&*self.bench.shared, ours);
+        on_notices(&*self.bench.parts, ours);
     }
 
     fn other_acquires(&mut self) {
@@ -172,7 +172,7 @@ impl Clerk {
     /// The lease runs out, and a timer notices it.
     fn run_out(&mut self) {
         self.advance(LEASE_MS);
-        on_time(&*self.bench.shared, self.now());
+        on_time(&*self.bench.parts, self.now());
         self.bench.oracle.on_term_end(self.bench.shared.lease.term());
         self.suspended = true;
     }
@@ -185,7 +185,11 @@ impl Clerk {
         }
         let floor = shared.outbox.lock().floor();
         let keep_alive = shared.session.lock().keep_alive(self.now(), floor);
-        on_renewed(&**shared, self.now(), Renewed { stamp: keep_alive.stamp, notices: Vec::new(), more: false });
+        on_renewed(
+            &*self.bench.parts,
+            self.now(),
+            Renewed { stamp: keep_alive.stamp, notices: Vec::new(), more: false },
+        );
         self.suspended = false;
     }
 
@@ -213,11 +217,11 @@ impl Clerk {
     /// The server ends the session after the lease has run out at the client.
     fn server_ends(&mut self) {
         self.advance(LEASE_MS);
-        if let Some(local) = self.bench.shared.table.find("l") {
+        if let Some(local) = self.bench.parts.locks.table.find("l") {
             self.bench.oracle.check_all_dead(&local);
         }
         self.server(|server| server.end(OURS));
-        self.bench.shared.end(Stage::Lost);
+        self.bench.parts.end(Stage::Lost);
     }
 
     fn advance(&self, ms: u64) {

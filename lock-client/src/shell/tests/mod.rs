@@ -30,9 +30,12 @@ use test_size::short_or_long;
 use crate::core::cache::reuse::Caching;
 use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, Stage, on_notices};
+use crate::core::shared_session::SharedSession;
 use crate::error::AcquireError;
 use crate::shell::clock::{Clock, Clocks};
+use crate::shell::hooks::recoverer::Recoverer;
 use crate::shell::hooks::releaser::Releaser;
+use crate::shell::parts::SessionParts;
 use crate::shell::shared::ClerkContext;
 use crate::shell::shared::Shared;
 use crate::shell::simulated::RUNTIME;
@@ -55,17 +58,14 @@ fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
     let opened = Opened { session: SessionId(7), lease_ms: LEASE_MS };
     let session = Session::opened(opened, now).expect("a lease that the protocol allows");
     let (releaser, work) = Releaser::new(Duration::from_secs(10));
+    let context = ClerkContext::new(RUNTIME.with(|runtime| runtime.handle().clone()), Default::default());
+    let (shared, recoverer) =
+        (Shared::new(session, &context, Clock::simulated(now)), Recoverer::new(None, Duration::ZERO));
+    let limits = CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always };
+    let parts = SessionParts::new(shared, releaser, recoverer, limits);
     // `users::release` acts as the hook.
-    releaser.on_revoke(Arc::new(|_| Box::pin(async { Ok(()) })));
-    let shared = Shared::new(
-        session,
-        releaser,
-        crate::shell::hooks::recoverer::Recoverer::new(None, Duration::ZERO),
-        CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always },
-        &ClerkContext::new(RUNTIME.with(|handle| handle.handle().clone())),
-        Clock::simulated(now),
-    );
-    (Arc::new(Bench::new(shared, Arc::new(Oracle::default()))), work)
+    parts.releaser.on_revoke(&parts.locks.context, Arc::new(|_| Box::pin(async { Ok(()) })));
+    (Arc::new(Bench::new(parts, Arc::new(Oracle::default()))), work)
 }
 
 /// One schedule with users, clerk, releaser and `ender`.
@@ -138,8 +138,8 @@ fn a_close_flushes_everything_and_tells_every_waiter() {
     check(|| {
         run(2, 8, |bench| {
             shuttle::future::block_on(async {
-                bench.shared.flush_all().await.expect("every hook succeeds");
-                bench.shared.end(Stage::Closed);
+                bench.parts.flush_all().await.expect("every hook succeeds");
+                bench.parts.end(Stage::Closed);
             });
             bench.wake_clerk();
         });
@@ -152,7 +152,7 @@ fn an_abandoned_session_tells_every_waiter_and_stops_every_hook() {
         run(2, 8, |bench| {
             bench.let_hooks_hang();
             shuttle::future::block_on(yields(30));
-            bench.shared.end(Stage::Closed);
+            bench.parts.end(Stage::Closed);
             bench.wake_clerk();
         });
     });
@@ -163,8 +163,8 @@ fn a_session_that_was_closed_is_not_lost_afterwards() {
     shuttle::check_random(
         || {
             let (bench, _work) = bench();
-            bench.shared.end(Stage::Closed);
-            bench.shared.end(Stage::Lost);
+            bench.parts.end(Stage::Closed);
+            bench.parts.end(Stage::Lost);
             assert_eq!(bench.shared.ending(), Some(AcquireError::Closed));
         },
         1,
@@ -176,12 +176,12 @@ fn a_recovery_that_is_assigned_after_the_end_of_the_session_does_not_start() {
     shuttle::check_random(
         || {
             let (bench, _work) = bench();
-            bench.shared.end(Stage::Closed);
+            bench.parts.end(Stage::Closed);
             let group = GroupName::new("volume-7").expect("a name");
             let (session, token, identity) = (SessionId(3), RecoveryToken(20), ClientIdentity::default());
             let dead = DeadSession { session, token, group, identity };
-            on_notices(&*bench.shared, vec![Notice::Recover(dead)]);
-            assert_eq!(bench.shared.recoverer.core.lock().take_effects(), []);
+            on_notices(&*bench.parts, vec![Notice::Recover(dead)]);
+            assert_eq!(bench.parts.recoverer.core.lock().take_effects(), []);
         },
         1,
     );
@@ -198,10 +198,10 @@ fn a_session_without_handles_closes_when_no_user_has_or_wants_a_lock() {
         run(2, 6, |bench| {
             bench.shared.lease.set_orphaned();
             shuttle::future::block_on(async {
-                bench.shared.unused().await;
-                bench.shared.flush_all().await.expect("every hook succeeds");
+                bench.parts.unused().await;
+                bench.parts.flush_all().await.expect("every hook succeeds");
             });
-            bench.shared.end(Stage::Closed);
+            bench.parts.end(Stage::Closed);
             bench.wake_clerk();
         });
     });
@@ -215,13 +215,13 @@ fn concurrent_look_ups_and_a_removal_find_the_same_lock() {
             .map(|_| {
                 let bench = Arc::clone(&bench);
                 thread::spawn(move || {
-                    let local = bench.shared.table.local("l", bench.shared.weak()).expect("a name");
-                    bench.shared.table.find("l").is_some_and(|found| Arc::ptr_eq(&found, &local))
+                    let local = bench.parts.locks.table.local("l").expect("a name");
+                    bench.parts.locks.table.find("l").is_some_and(|found| Arc::ptr_eq(&found, &local))
                 })
             })
             .collect();
-        if let Some(local) = bench.shared.table.find("l") {
-            bench.shared.table.remove_unknown(local);
+        if let Some(local) = bench.parts.locks.table.find("l") {
+            bench.parts.locks.table.remove_unknown(local);
         }
         for look in looks {
             assert!(look.join().expect("the schedule has failed"), "another local took the name while one was held");

@@ -16,7 +16,9 @@ use crate::shell::hooks::releaser::{Job, Work};
 use crate::shell::locks::acquire::Acquire;
 use crate::shell::locks::guard::{LockGuard, UpgradeError};
 use crate::shell::locks::local_lock::LocalLock;
+use crate::shell::locks::maintenance::Locks;
 use crate::shell::locks::sets;
+use crate::shell::parts::SessionParts;
 use crate::shell::shared::Shared;
 use lock_protocol::{FencingToken, Mode};
 
@@ -27,6 +29,7 @@ const ACQUIRES: usize = 2;
 /// the checker does not switch threads there.
 pub(super) struct Bench {
     pub(super) shared: Arc<Shared>,
+    pub(super) parts: Arc<SessionParts>,
     pub(super) oracle: Arc<Oracle>,
     pub(super) server: Mutex<Server>,
     users: AtomicUsize,
@@ -40,11 +43,12 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    pub(super) fn new(shared: Arc<Shared>, oracle: Arc<Oracle>) -> Self {
+    pub(super) fn new(parts: Arc<SessionParts>, oracle: Arc<Oracle>) -> Self {
         let zero = || AtomicUsize::new(0);
         let (users, server_ends) = (zero(), zero());
         Bench {
-            shared,
+            shared: Arc::clone(&parts.shared),
+            parts,
             oracle,
             server: Mutex::default(),
             users,
@@ -78,7 +82,7 @@ impl Bench {
     }
 
     pub(super) fn wake_clerk(&self) {
-        self.shared.signals.work.notify_one();
+        self.shared.wake_clerk();
     }
 
     /// Lets the clerk end the session at the server.
@@ -121,11 +125,11 @@ pub(super) fn user(bench: &Arc<Bench>) {
 }
 
 async fn use_lock(bench: &Bench, mode: Mode) {
-    let shared = &bench.shared;
-    let Ok(local) = shared.table.local("l", shared.weak()) else { panic!("it is a name") };
+    let locks = &bench.parts.locks;
+    let Ok(local) = locks.table.local("l") else { panic!("it is a name") };
     let patience = if thread_rng().gen_range(0..3) == 0 { thread_rng().gen_range(0..6) } else { usize::MAX };
     let result = {
-        let waiting = std::pin::pin!(one_or_all(shared, &local, mode));
+        let waiting = std::pin::pin!(one_or_all(locks, &local, mode));
         if patience == usize::MAX {
             waiting.await
         } else {
@@ -153,13 +157,13 @@ async fn use_lock(bench: &Bench, mode: Mode) {
 }
 
 /// Acquires the lock alone or as a set of one.
-async fn one_or_all(shared: &Shared, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
+async fn one_or_all(locks: &Locks, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
     let modes = [CacheMode::Explicit, CacheMode::Explicit, CacheMode::Hot, CacheMode::Never];
     let cache_mode = modes[thread_rng().gen_range(0..modes.len())];
     if thread_rng().gen_range(0..3) > 0 {
-        return Acquire { shared, local, mode, cache_mode }.unlimited().await;
+        return Acquire { locks, local, mode, cache_mode }.unlimited().await;
     }
-    let guards = sets::acquire_all(shared, Arc::new([(Arc::clone(local), mode)]), cache_mode).await?;
+    let guards = sets::acquire_all(locks, Arc::new([(Arc::clone(local), mode)]), cache_mode).await?;
     Ok(guards.into_iter().next().expect("one for each"))
 }
 
@@ -212,8 +216,7 @@ pub(super) fn release(bench: &Arc<Bench>, work: Work) {
             let Job::Flush(flush) = job else { continue };
             let lease = flush.local.lease();
             loop {
-                let mut changed = std::pin::pin!(Arc::clone(&lease.changed).notified_owned());
-                changed.as_mut().enable();
+                let changed = lease.changed.notified();
                 if bench.shared.is_over() || lease.live_term().is_some() {
                     break;
                 }
@@ -230,7 +233,7 @@ pub(super) fn release(bench: &Arc<Bench>, work: Work) {
                 }
                 bench.oracle.end_flush();
             }
-            flush.local.on_flushed(&bench.shared, flush.token);
+            flush.end();
         }
     });
 }

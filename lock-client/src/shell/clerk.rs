@@ -1,0 +1,292 @@
+//! The clerk's thread: it opens the sessions of one connection, and serves them as
+//! [`core::clerk::Clerk`](crate::core::clerk::Clerk) decides.
+//!
+//! It is one task on a runtime of its own. So the client works under any executor or none, and no
+//! task of the program can keep a lease from being renewed. The thread ends with its last session.
+//!
+//! While the connection is free, a user writes its own request ([`ShortPath`]). It holds the clerk's mutex for one
+//! write that cannot block, and never waits for that mutex. All answers arrive on the clerk's thread.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use lock_protocol::SessionId;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, Sleep};
+use wire::route::Route;
+
+use crate::core::clerk::{Clerk, ClerkEvent};
+use crate::core::clock::Clocks;
+use crate::core::session::{Session, nanoseconds};
+use crate::error::ConnectError;
+use crate::fork::Origin;
+use crate::shell::background::Background;
+use crate::shell::connection::Connection;
+use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::line::Line;
+use crate::shell::connection::search::{OpenedSession, Search};
+use crate::shell::drop_wait::mark_clerk;
+use crate::shell::inbox::{Inbox, ShortPath, in_turn};
+use crate::shell::parts::SessionParts;
+use crate::shell::shared::ClerkContext;
+use crate::shell::state::Observer;
+use crate::shell::sync::unpoisoned;
+
+/// Makes the state of a session that was opened, and passes the result to the program.
+pub(crate) type Start =
+    Box<dyn FnOnce(Result<(Session, &ClerkContext, Arc<Background>), ConnectError>) -> Started + Send>;
+type Started = Option<Served>;
+
+/// A session to serve.
+pub(crate) struct Served {
+    pub(crate) parts: Arc<SessionParts>,
+    pub(crate) observer: Option<Observer>,
+    pub(crate) in_use: InUse,
+}
+
+/// The clerk drops this when it has let go of a session. If that was its last one, it has closed its
+/// sockets and dropped its runtime before (C9).
+pub(crate) type InUse = watch::Sender<()>;
+
+/// The request for a session. The clerk drops it without an answer if its thread ends first.
+pub(crate) struct Join {
+    pub(crate) search: Search,
+    pub(crate) start: Start,
+}
+
+/// The way to a cluster that several clients can share. It has a thread and a connection while it
+/// has sessions.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) origin: Origin,
+    /// The thread that runs the clerk. Without it, the clerk has one of its own.
+    thread: Option<ClerkThread>,
+    /// The queue needs no limit, because a caller waits for each request.
+    joins: Mutex<Option<mpsc::UnboundedSender<Join>>>,
+}
+
+/// A thread for the clerks of many connections. With it, a benchmark can stand in for thousands of
+/// client hosts. It runs until the process ends.
+#[derive(Clone, Debug)]
+pub struct ClerkThread(Arc<Background>);
+
+impl ClerkThread {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// The system refuses a thread or a runtime.
+    pub fn start() -> io::Result<Self> {
+        spawn(|_| std::future::pending::<()>()).map(ClerkThread)
+    }
+}
+
+/// The thread drops the result of the work after its reference to the runtime.
+fn spawn<F>(work: impl FnOnce(Arc<Background>) -> F + Send + 'static) -> io::Result<Arc<Background>>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let runtime = Arc::new(Background::new()?);
+    let own = Arc::clone(&runtime);
+    let run = move || {
+        // Its own thread wakes a task without a system call, unlike the future of `block_on`.
+        let result = own.runtime().block_on(own.runtime().spawn(work(Arc::clone(&own))));
+        drop((own, result));
+    };
+    std::thread::Builder::new().name("plumeria-clerk".to_owned()).spawn(run)?;
+    Ok(runtime)
+}
+
+impl Link {
+    pub(crate) fn new(cluster: Arc<Cluster>, thread: Option<ClerkThread>) -> io::Result<Self> {
+        Ok(Link { cluster, origin: Origin::current()?, thread, joins: Mutex::new(None) })
+    }
+
+    /// This link, or a new one to the same cluster if a fork has copied this one.
+    pub(crate) fn in_this_process(self: &Arc<Self>) -> io::Result<Arc<Self>> {
+        match self.origin.is_forked() {
+            true => Link::new(self.cluster.copy(), None).map(Arc::new),
+            false => Ok(Arc::clone(self)),
+        }
+    }
+
+    /// Passes the request to the clerk's thread. Returns whether it has started that thread.
+    pub(crate) fn join(self: &Arc<Self>, join: Join) -> Result<bool, ConnectError> {
+        let mut joins = unpoisoned(self.joins.lock());
+        let join = match &*joins {
+            Some(sender) => match sender.send(join) {
+                Ok(()) => return Ok(false),
+                Err(returned) => returned.0,
+            },
+            None => join,
+        };
+        let (sender, later) = mpsc::unbounded_channel();
+        self.start(join, later)?;
+        *joins = Some(sender);
+        Ok(true)
+    }
+
+    /// Drops the requests that have arrived, and refuses later ones. Without the lock, a request that is
+    /// sent at the same moment could stay in the channel, and its caller would wait for ever.
+    fn refuse(&self, mut joins: mpsc::UnboundedReceiver<Join>) {
+        let no_sends = unpoisoned(self.joins.lock());
+        joins.close();
+        drop(no_sends);
+    }
+
+    /// Starts a thread for this session. It also serves the requests of `later`.
+    fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
+        let route = self.cluster.route().ok_or(ConnectError::NoEndpoint)?;
+        let link = Arc::clone(self);
+        let work = move |runtime| run(route, link, runtime, first, later);
+        match &self.thread {
+            Some(ClerkThread(runtime)) => drop(runtime.runtime().spawn(work(Arc::clone(runtime)))),
+            None => drop(spawn(work)?),
+        }
+        Ok(())
+    }
+}
+
+/// Serves sessions until the last one has ended.
+async fn run(
+    mut route: Route,
+    link: Arc<Link>,
+    runtime: Arc<Background>,
+    Join { search, start }: Join,
+    mut joins: mpsc::UnboundedReceiver<Join>,
+) -> Vec<InUse> {
+    mark_clerk();
+    // Boxed, so that a connection does not keep the memory of the search.
+    let (opened, found) = match Box::pin(search.run(&mut route, &link.cluster)).await {
+        Ok(found) => found,
+        Err(error) => {
+            link.refuse(joins);
+            return start(Err(error)).map(|served| served.in_use).into_iter().collect();
+        }
+    };
+    let core = Clerk::new(Clocks::now(), found.server.endpoint.clone(), route);
+    let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
+    let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));
+    let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
+    let timer = Box::pin(tokio::time::sleep(Duration::ZERO));
+    let mut task = ClerkTask { state, context, connection, timer, runtime, served: BTreeMap::new() };
+    task.begin(start, Ok(opened));
+    let (mut opens, mut event) = (FuturesUnordered::new(), None);
+    loop {
+        let ended = in_turn(|| task.turn(event.take(), &link.cluster));
+        if task.served.is_empty() && opens.is_empty() {
+            link.refuse(joins);
+            // The runtime must run once more to close all sockets. Handles can keep it for a long time.
+            drop(task);
+            tokio::task::yield_now().await;
+            return ended;
+        }
+        drop(ended);
+        tokio::select! {
+            biased;
+            next = task.connection.event() => event = Some(next),
+            Some((opened, join)) = opens.next() => match (opened, join) {
+                (Some(opened), Join { start, .. }) => task.begin(start, opened),
+                // The session needs a connection of its own. After an error, the caller asks again.
+                (None, join) => drop(link.start(join, mpsc::unbounded_channel().1)),
+            },
+            Some(mut join) = joins.recv() => {
+                let calls = Arc::clone(&task.context.calls);
+                opens.push(async move { (join.search.run_on(&calls).await, join) });
+            }
+            () = task.context.inbox.changed.notified() => {}
+            () = &mut task.timer => {}
+        }
+    }
+}
+
+/// What the clerk shares with the users that send. Its mutex comes before all others of the client.
+struct ClerkState {
+    core: Clerk<SessionParts>,
+    line: Option<Line>,
+    /// Boot time at which the clerk's timer ends, ns.
+    timer_ns: u64,
+}
+
+impl ShortPath for Mutex<ClerkState> {
+    fn try_send(&self, session: SessionId) -> bool {
+        let (Ok(mut state), now) = (self.try_lock(), Clocks::now()) else { return false };
+        let ClerkState { core, line: Some(line), timer_ns } = &mut *state else { return false };
+        let Some((batch, submission)) = core.submit_now(now.boot_ns, session) else { return false };
+        line.submit(batch, submission);
+        let Some(written) = line.write() else { return false };
+        core.on_event(now, written);
+        // The clerk must wake in time to notice a server that does not answer.
+        core.next_ns().is_none_or(|next_ns| next_ns >= *timer_ns)
+    }
+}
+
+/// What only the clerk's thread uses.
+struct ClerkTask {
+    state: Arc<Mutex<ClerkState>>,
+    context: ClerkContext,
+    connection: Connection,
+    timer: Pin<Box<Sleep>>,
+    served: BTreeMap<SessionId, Served>,
+    runtime: Arc<Background>,
+}
+
+impl ClerkTask {
+    fn begin(&mut self, start: Start, opened: Result<OpenedSession, ConnectError>) {
+        let nonce = opened.as_ref().map_or(0, |(_, nonce)| *nonce);
+        if let Some(served) = start(opened.map(|(session, _)| (session, &self.context, Arc::clone(&self.runtime)))) {
+            unpoisoned(self.state.lock()).core.add(Arc::clone(&served.parts), nonce);
+            self.served.insert(served.parts.shared.session_id(), served);
+        }
+    }
+
+    /// Takes in the event, does what is due, and returns the sessions that have ended.
+    fn turn(&mut self, event: Option<ClerkEvent>, cluster: &Cluster) -> Vec<InUse> {
+        let ClerkTask { state, context, connection, timer, served, .. } = self;
+        let ClerkState { core, line, timer_ns } = &mut *unpoisoned(state.lock());
+        event.into_iter().for_each(|event| core.on_event(Clocks::now(), event));
+        core.revision = connection.revision();
+        connection.set_lease(core.lease());
+        context.inbox.take(|session| core.on_work(session));
+        let (now, was_disconnected, mut ended) = (Clocks::now(), context.calls.is_disconnected(), Vec::new());
+        let visited = |SessionParts { shared, recoverer, .. }: &SessionParts| {
+            let (session, is_over) = (shared.session_id(), shared.is_over());
+            cluster.on_lease(shared.session.lock().deadline_ns());
+            served.get_mut(&session).into_iter().for_each(|served| served.report(connection));
+            if is_over {
+                connection.forget(session);
+                ended.extend(served.remove(&session).map(|served| served.in_use));
+            } else {
+                recoverer.carry_out(shared);
+            }
+        };
+        core.act(now, visited).into_iter().for_each(|effect| connection.carry_out(effect));
+        if context.calls.is_disconnected() != was_disconnected {
+            served.values_mut().for_each(|served| served.report(connection));
+        }
+        *line = connection.line().cloned();
+        // At most a tenth of the lease, because tokio's clock stops while the machine is suspended. At least
+        // 1 ms, so that the loop does not spin.
+        let left = Duration::from_nanos(core.next_ns().unwrap_or(u64::MAX).saturating_sub(now.boot_ns));
+        let left = left.min(core.lease() / 10).max(Duration::from_millis(1));
+        // A timer that ends too early costs one turn. Moving it for each request costs more.
+        let next = Instant::now() + left;
+        if timer.is_elapsed() || next < timer.deadline() {
+            timer.as_mut().reset(next);
+            *timer_ns = now.boot_ns.saturating_add(nanoseconds(left));
+        }
+        ended
+    }
+}
+
+impl Served {
+    fn report(&mut self, connection: &Connection) {
+        if let (Some(observer), shared) = (&mut self.observer, &self.parts.shared) {
+            observer.check(shared.session_id(), shared.state(), || connection.describe());
+        }
+    }
+}

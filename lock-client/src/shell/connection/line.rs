@@ -1,0 +1,178 @@
+//! The socket to one server, and the calls on it that have no answer.
+//!
+//! It takes the place of tarpc's client channel, which lets only its own task write. Here, any thread can
+//! write. One task, the *reader*, polls [`Line::poll_event`], and also writes what other threads have left.
+//!
+//! The write buffer needs no limit, because the clerk and [`Calls`](super::calls::Calls) limit their calls.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use futures::{SinkExt, StreamExt};
+use lock_protocol::{Command, LockServiceClient, LockServiceRequest, LockServiceResponse};
+use lock_protocol::{RequestNumber, SessionId, Submission};
+use tarpc::client::RpcError;
+use tarpc::client::stub::Stub;
+use tarpc::context::Context as CallContext;
+use tarpc::{ClientMessage, Request, Response, ServerError};
+use tokio::sync::oneshot;
+
+use crate::core::clerk::{ClerkEvent, Failure};
+use crate::core::outbox::BatchId;
+use crate::shell::sync::unpoisoned;
+
+/// Deadline that the server gets. It must never expire: each call has its own timeout.
+pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(3600);
+
+/// The calls of the lock service on a line.
+pub(crate) type Service = LockServiceClient<Line>;
+
+/// Clones share the socket. No waker of the program runs while the mutex is held.
+#[derive(Clone)]
+pub(crate) struct Line(Arc<Mutex<Option<Open>>>);
+
+struct Open {
+    transport: wire::Transport<Response<LockServiceResponse>, ClientMessage<LockServiceRequest>>,
+    reader: Waker,
+    /// Submissions belong to no trace, because they carry the requests of many users.
+    untraced: CallContext,
+    next_id: u64,
+    calls: BTreeMap<u64, Caller>,
+    /// The releases in the write buffer (C2).
+    unwritten: Vec<(SessionId, RequestNumber)>,
+}
+
+enum Caller {
+    Clerk(SessionId, BatchId),
+    Future(oneshot::Sender<Result<LockServiceResponse, ServerError>>),
+}
+
+impl Line {
+    pub(super) fn new(connection: wire::Connection) -> Self {
+        let (transport, reader) = (wire::transport(connection), Waker::noop().clone());
+        let mut untraced = CallContext::current();
+        untraced.trace_context = Default::default();
+        let open = Open { transport, reader, untraced, next_id: 0, calls: BTreeMap::new(), unwritten: Vec::new() };
+        Line(Arc::new(Mutex::new(Some(open))))
+    }
+
+    /// Adds a submission to the write buffer. Its answer is an event.
+    pub(crate) fn submit(&self, batch: BatchId, submission: Submission) {
+        self.with_open(|open| {
+            let (session, requests) = (submission.session, submission.requests.iter());
+            let releases =
+                requests.filter(|it| matches!(it.command, Command::Release { .. } | Command::ReleasePermit { .. }));
+            open.unwritten.extend(releases.map(|release| (session, release.number)));
+            open.untraced.deadline = Instant::now() + CALL_DEADLINE;
+            // Only a frame that is too large fails, and the outbox limits each batch.
+            drop(open.start(open.untraced, LockServiceRequest::Submit { submission }, Caller::Clerk(session, batch)));
+        });
+    }
+
+    /// Writes the buffer without blocking. Returns `None` if the reader must be woken for the rest.
+    pub(crate) fn write(&self) -> Option<ClerkEvent> {
+        self.with_open(|open| open.write().ok()?.then(|| ClerkEvent::Written(std::mem::take(&mut open.unwritten))))?
+    }
+
+    /// Writes and reads. The last event is [`ClerkEvent::Disconnected`].
+    pub(super) fn poll_event(&self, context: &Context<'_>) -> Poll<ClerkEvent> {
+        self.poll_open(context).map(|event| {
+            event.unwrap_or_else(|error| {
+                tracing::debug!(%error, "the connection to the server broke");
+                self.close();
+                ClerkEvent::Disconnected(Failure::broken("the connection broke"))
+            })
+        })
+    }
+
+    fn poll_open(&self, context: &Context<'_>) -> Poll<io::Result<ClerkEvent>> {
+        let mut line = unpoisoned(self.0.lock());
+        let open = line.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        open.reader.clone_from(context.waker());
+        if open.write()? && !open.unwritten.is_empty() {
+            return Poll::Ready(Ok(ClerkEvent::Written(std::mem::take(&mut open.unwritten))));
+        }
+        let read = ready!(open.transport.poll_next_unpin(&mut Context::from_waker(&open.reader)));
+        let Response { request_id, message } = read.ok_or(io::ErrorKind::UnexpectedEof)??;
+        let caller = open.calls.remove(&request_id);
+        drop(line);
+        match (caller, message) {
+            (Some(Caller::Clerk(session, batch)), Ok(LockServiceResponse::Submit(answer))) => {
+                return Poll::Ready(Ok(ClerkEvent::Submitted { session, batch, answer }));
+            }
+            (Some(Caller::Clerk(..)), other) => return Poll::Ready(Err(io::Error::other(format!("{other:?}")))),
+            (Some(Caller::Future(future)), message) => drop(future.send(message)),
+            (None, _) => {}
+        }
+        // The future may be the reader's own. It gets its turn first, so that answers keep their order.
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Closes the socket. All calls fail.
+    pub(super) fn close(&self) {
+        let open = unpoisoned(self.0.lock()).take();
+        drop(open);
+    }
+
+    fn with_open<T>(&self, use_it: impl FnOnce(&mut Open) -> T) -> Option<T> {
+        unpoisoned(self.0.lock()).as_mut().map(use_it)
+    }
+}
+
+impl Open {
+    fn start(&mut self, context: CallContext, message: LockServiceRequest, caller: Caller) -> io::Result<u64> {
+        let id = self.next_id;
+        self.next_id += 1;
+        self.transport.start_send_unpin(ClientMessage::Request(Request { context, id, message }))?;
+        self.calls.insert(id, caller);
+        Ok(id)
+    }
+
+    /// Returns whether the buffer is empty. If not, the socket wakes the reader when it has room.
+    fn write(&mut self) -> io::Result<bool> {
+        Ok(self.transport.poll_flush_unpin(&mut Context::from_waker(&self.reader))?.is_ready())
+    }
+}
+
+impl Stub for Line {
+    type Req = LockServiceRequest;
+    type Resp = LockServiceResponse;
+
+    async fn call(&self, context: CallContext, request: Self::Req) -> Result<Self::Resp, RpcError> {
+        let (future, answer) = oneshot::channel();
+        let started = self
+            .with_open(|open| open.start(context, request, Caller::Future(future)).map(|id| (id, open.reader.clone())));
+        let (id, reader) = started.ok_or(RpcError::Shutdown)?.map_err(|error| RpcError::Send(error.into()))?;
+        let _call = Call { line: self, id };
+        reader.wake();
+        Ok(answer.await.map_err(|_| RpcError::Shutdown)??)
+    }
+}
+
+/// Its drop cancels a call without an answer. The server reads that before any later call (C7).
+struct Call<'a> {
+    line: &'a Line,
+    id: u64,
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let _caller = self.line.with_open(|open| {
+            open.calls.remove(&self.id).inspect(|_| {
+                let cancel = ClientMessage::Cancel { trace_context: Default::default(), request_id: self.id };
+                drop(open.transport.start_send_unpin(cancel));
+                open.reader.wake_by_ref();
+            })
+        });
+    }
+}
+
+impl fmt::Debug for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Line")
+    }
+}

@@ -1,0 +1,75 @@
+//! How the users of a session and its clerk wake each other.
+
+use std::cell::RefCell;
+use std::sync::{Arc, Weak};
+
+use lock_protocol::SessionId;
+
+use crate::shell::sync::atomic::{AtomicBool, Ordering};
+use crate::shell::sync::{Mutex, Notify};
+
+/// The part of a clerk that other threads can run.
+pub(crate) trait ShortPath: Send + Sync {
+    /// Writes the next requests of the session without waiting. Returns false if the clerk's thread is needed.
+    fn try_send(&self, session: SessionId) -> bool;
+}
+
+/// The sessions of one clerk that have work.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    /// Each session with its flag for [`Inbox::add`].
+    listed: Mutex<Vec<(SessionId, Arc<AtomicBool>)>>,
+    pub(crate) changed: Notify,
+    short_path: Option<Weak<dyn ShortPath>>,
+}
+
+impl Inbox {
+    pub(crate) fn new(short_path: Weak<impl ShortPath + 'static>) -> Self {
+        Inbox { short_path: Some(short_path), ..Inbox::default() }
+    }
+
+    /// See [`ShortPath::try_send`].
+    pub(crate) fn try_send(&self, session: SessionId) -> bool {
+        self.short_path.as_ref().and_then(Weak::upgrade).is_some_and(|path| path.try_send(session))
+    }
+
+    /// Wakes the clerk. The flag keeps the session from being listed twice.
+    pub(crate) fn add(&self, session: SessionId, is_listed: &Arc<AtomicBool>) {
+        if !is_listed.swap(true, Ordering::SeqCst) {
+            self.listed.lock().push((session, Arc::clone(is_listed)));
+            self.changed.notify_one();
+        }
+    }
+
+    /// Empties the list. The clerk must look at the sessions after this call.
+    pub(crate) fn take(&self, mut each: impl FnMut(SessionId)) {
+        for (session, is_listed) in self.listed.lock().drain(..) {
+            is_listed.swap(false, Ordering::SeqCst);
+            each(session);
+        }
+    }
+}
+
+type WakeUp = Box<dyn FnOnce()>;
+
+thread_local! {
+    /// Exists during a turn of the clerk.
+    static WAKE_UPS: RefCell<Option<Vec<WakeUp>>> = const { RefCell::new(None) };
+}
+
+/// Runs one turn of the clerk, and then the wake-ups of [`after_turn`].
+pub(crate) fn in_turn<T>(turn: impl FnOnce() -> T) -> T {
+    WAKE_UPS.set(Some(Vec::new()));
+    let result = turn();
+    WAKE_UPS.take().into_iter().flatten().for_each(|wake| wake());
+    result
+}
+
+/// Wakes a user, but not during a turn of the clerk. The user often gets the clerk's CPU at once, and would
+/// find the short path locked.
+pub(crate) fn after_turn(wake: impl FnOnce() + 'static) {
+    match WAKE_UPS.try_with(|later| later.borrow().is_some()) {
+        Ok(true) => WAKE_UPS.with_borrow_mut(|later| later.get_or_insert_default().push(Box::new(wake))),
+        _ => wake(),
+    }
+}

@@ -1,0 +1,38 @@
+//! What a lock records of its uses for the libraries: see [`blocks`](super::blocks) and [`receipt`](super::receipt).
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use lock_protocol::FencingToken;
+
+use crate::core::cache::GuardKey;
+use crate::shell::sync::unpoisoned;
+
+/// No other mutex is taken while this one is held.
+#[derive(Debug, Default)]
+pub(super) struct Uses(Mutex<List>);
+
+#[derive(Debug, Default)]
+pub(super) struct List {
+    /// The guards of the running blocks, oldest first.
+    pub(super) running: Vec<GuardKey>,
+    /// Number of acquires that may pass a lost block.
+    pub(super) passes: u32,
+    /// Greatest token of a lost block that such an acquire has passed.
+    pub(super) passed: Option<FencingToken>,
+    /// The grant of the latest receipt, and the number of its uses.
+    pub(super) latest: Option<(FencingToken, Arc<AtomicU64>)>,
+}
+
+impl Uses {
+    pub(super) fn lock(&self) -> MutexGuard<'_, List> {
+        unpoisoned(self.0.lock())
+    }
+
+    /// Greatest token that a block of an earlier lease term keeps, or 0.
+    pub(super) fn kept_before(&self, term: u64) -> FencingToken {
+        let list = self.lock();
+        let lost = list.running.iter().filter(|key| key.term < term && list.passes == 0);
+        lost.map(|key| key.token).max().unwrap_or(FencingToken(0))
+    }
+}
