@@ -7,14 +7,16 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use lock_client::LockClient;
 
-use crate::applications::{Names, under_load};
+use crate::applications::{Names, in_turns, under_load};
 use crate::cluster::Cluster;
-use crate::systems::{Caching, Permits, Plumeria};
+use crate::systems::{Caching, Permits, Plumeria, Releasing};
 use crate::workload::{hand_overs, latency, runtime, throughput};
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Workload {
     Latency,
+    /// An acquire alone, and right after the release of another lock.
+    AfterRelease,
     Throughput,
     HandOvers,
     EachNameOnce,
@@ -45,6 +47,11 @@ impl Alone {
         let application = |names| under_load::<LockClient>(&endpoints, names, time);
         match self.workload {
             Workload::Latency => println!("{:.0?}", runtime.block_on(latency::<Caching>(&endpoints, time))?),
+            Workload::AfterRelease => {
+                let alone = runtime.block_on(in_turns::<Caching>(&endpoints, Names::Once, time))?.p50_ms;
+                let after = runtime.block_on(in_turns::<Releasing>(&endpoints, Names::Once, time))?.p50_ms;
+                println!("{alone:.3} ms alone, {after:.3} ms after a release: {:.2} times", after / alone);
+            }
             Workload::Throughput => println!("{:.0} /s", throughput::<Caching>(&endpoints, time)?),
             Workload::HandOvers => println!("{:.0} /s", hand_overs::<Caching>(&endpoints, time)?),
             Workload::EachNameOnce => println!("{:.3?}", application(Names::Once)?),

@@ -126,7 +126,7 @@ pub(crate) fn under_load<L: Locker>(endpoints: &[String], names: Names, time: Du
 
 /// One acquire at a time. If the names move, a random client makes it, and the clients first have as long to
 /// adapt as in `adaptation.rs`.
-async fn in_turns<L: Locker>(endpoints: &[String], names: Names, time: Duration) -> Result<Measured> {
+pub(crate) async fn in_turns<L: Locker>(endpoints: &[String], names: Names, time: Duration) -> Result<Measured> {
     let (stem, count) = (new_name(), if names == Names::Once { 1 } else { CLIENTS });
     let clients = try_join_all((0..count).map(|_| L::connect(endpoints))).await?;
     let from = Instant::now() + if names == Names::Once { time / 10 } else { time * 3 / 2 };

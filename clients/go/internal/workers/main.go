@@ -20,8 +20,8 @@ import (
 const names = 2000
 
 func main() {
-	if len(os.Args) != 4 {
-		log.Fatal("usage: workers SYSTEM ENDPOINTS CONNECTIONS")
+	if len(os.Args) != 5 || os.Args[4] != "names" {
+		log.Fatal("usage: workers SYSTEM ENDPOINTS CONNECTIONS names")
 	}
 	system, endpoints := os.Args[1], strings.Split(os.Args[2], ",")
 	connections, err := strconv.Atoi(os.Args[3])
@@ -57,18 +57,16 @@ func onPlumeria(endpoints []string) func(string) {
 	}
 }
 
-// onValkey sends the same commands as bench/comparison/src/systems/valkey.rs.
+// onValkey sends the same commands as bench/comparison/src/workers/rust.rs.
 func onValkey(endpoint string, isReplicated bool) func(string) {
 	socket, err := net.Dial("tcp", endpoint)
 	check(err)
 	reader := bufio.NewReader(socket)
-	// call returns the last line of an answer that has this number of lines.
-	call := func(lines int, words ...string) (last string) {
-		request := fmt.Appendf(nil, "*%d\r\n", len(words))
-		for _, word := range words {
-			request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(word), word)
+	// call writes commands, and returns the last of this number of lines that it reads.
+	call := func(commands string, lines int) (last string) {
+		if commands != "" {
+			_, err = socket.Write([]byte(commands))
 		}
-		_, err := socket.Write(request)
 		for check(err); lines > 0; lines-- {
 			last, err = reader.ReadString('\n')
 			if check(err); last[0] == '-' {
@@ -77,15 +75,21 @@ func onValkey(endpoint string, isReplicated bool) func(string) {
 		}
 		return strings.TrimSpace(last)
 	}
+	wait, waitLines, unread := "", 0, 0
+	if isReplicated {
+		wait, waitLines = "WAITAOF 1 1 10\r\n", 3
+	}
 	return func(name string) {
-		value := strconv.Itoa(rand.Int())
-		for call(1, "SET", name, value, "NX", "PX", "60000") != "+OK" {
+		lock, set, replicas := name+" "+strconv.Itoa(rand.Int()), "", ""
+		for ; set != "+OK"; unread = 0 {
+			set = call("SET "+lock+" NX PX 60000\r\n"+wait, unread+1)
+			replicas = call("", waitLines)
 		}
-		for isReplicated && call(3, "WAITAOF", "1", "1", "10") == ":0" {
+		for replicas == ":0" {
+			replicas = call(wait, waitLines)
 		}
-		if call(1, "DELIFEQ", name, value) != ":1" {
-			log.Fatalf("Valkey lost the lock %s", name)
-		}
+		call("DELIFEQ "+lock+"\r\n", 0)
+		unread = 1
 	}
 }
 
