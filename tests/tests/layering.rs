@@ -229,6 +229,45 @@ fn no_folder_uses_one_above_it() {
     }
 }
 
+/// The other modules of its crate that each file of a folder names. `prefix` is the folder's module path.
+fn imports(folder: &str, prefix: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut paths: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (location, line) in code_lines(folder) {
+        let file = location.rsplit_once(folder).and_then(|(_, file)| file.split_once(".rs:")).expect("a source").0;
+        let module = format!("{prefix}{}", file.trim_end_matches("/mod").replace('/', "::"));
+        let parent = module.rsplit_once("::").expect("a parent").0;
+        let line = line.replace("use super::", &format!("use {parent}::"));
+        let words = line.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
+        paths.entry(module).or_default().extend(words.filter(|word| word.starts_with(prefix)).map(str::to_owned));
+    }
+    let module_of =
+        |path: &String| paths.keys().rfind(|module| format!("{path}::").starts_with(&format!("{module}::")));
+    let others =
+        |module: &String| paths[module].iter().filter_map(module_of).filter(|it| *it != module).cloned().collect();
+    paths.keys().map(|module| (module.clone(), others(module))).collect()
+}
+
+/// The modules that are in a cycle, or that import one.
+fn in_cycles(mut imports: BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    while let Some(leaf) = imports.keys().find(|it| imports[*it].iter().all(|used| !imports.contains_key(used))) {
+        imports.remove(&leaf.clone());
+    }
+    imports.into_keys().collect()
+}
+
+#[test]
+fn the_files_of_the_clients_form_no_import_cycle() {
+    for (folder, prefix, low, high) in [
+        ("lock-client/src/shell", "crate::shell", "shared", "clerk"),
+        ("clients/python/src", "crate", "holds", "release"),
+    ] {
+        let mut imports = imports(folder, prefix);
+        assert_eq!(in_cycles(imports.clone()), [""; 0], "{imports:#?}");
+        imports.entry(format!("{prefix}::{low}")).or_default().insert(format!("{prefix}::{high}"));
+        assert!(!in_cycles(imports).is_empty(), "the check misses a cycle in {folder}");
+    }
+}
+
 #[test]
 fn the_check_finds_a_forbidden_dependency() {
     let manifest = "[package]\nname = \"rsm\"\n\n[dependencies]\nserde.workspace = true\nlock-server = { path = \"x\" }\n\n\

@@ -14,9 +14,9 @@ use pyo3::prelude::*;
 
 use crate::errors::{Closed, Deadlock, about, exception, warn};
 use crate::held::Held;
-use crate::holds::{Caller, Hold};
+use crate::holds::{Caller, Hold, Kind};
 use crate::operation::Operation;
-use crate::request::{Kind, Request};
+use crate::request::Request;
 use crate::site::{Site, Stack, references};
 
 /// The classes of `plumeria._once`. Times are in seconds.
@@ -150,13 +150,13 @@ fn descends_from(py: Python<'_>, task: Caller) -> PyResult<bool> {
 /// Warns if one of the locks has a hold that the program cannot end, because only holds refer to its lock object.
 fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
     let (request, py) = (this.get(), this.py());
-    let is_bare = |hold: &&Hold| hold.block.is_none() && matches!(hold.request.get().kind, Kind::Locks);
+    let is_bare = |hold: &&Hold| hold.block.is_none() && matches!(hold.kind, Kind::Locks);
     for name in request.names() {
         let oldest = request.holds().of(name).iter().find(is_bare).map(|hold| hold.clone_ref(py));
         let Some(hold) = oldest.filter(|hold| !hold.request.is(this) && hold.lock().is_valid()) else { continue };
         // Each name has a hold. The new list has one reference, which stands for that of the copy above.
         let alone = pyo3::types::PyList::empty(py);
-        if references(hold.request.bind(py))? == references(&alone)? + hold.request.get().names().count() {
+        if references(hold.request.bind(py))? == references(&alone)? + Request::of(py, &hold).names().count() {
             let remedy = "it stays held until the client is closed; use a with statement";
             warn(
                 py,
@@ -176,7 +176,7 @@ fn add(
     caller: Caller,
     block: Option<Site>,
 ) -> PyResult<()> {
-    let hold = Hold { caller, block, held, unused, request: this.clone().unbind() };
+    let hold = Hold { caller, block, held, unused, request: this.clone().into_any().unbind(), kind: this.get().kind };
     let may_begin = hold.block.is_none() || hold.lock().begin_block();
     this.get().holds().add(hold);
     if may_begin { Ok(()) } else { Err(about(this.get().name(), Closed::new_err("the client is closed"))) }
@@ -190,9 +190,8 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     let is_own = |hold: &&Hold| hold.caller == caller && !hold.lock().is_inherited();
     let own = request.holds().of(name).iter().rfind(is_own).map(|hold| hold.clone_ref(py));
     // A plain lock has no owner: its block may have moved on to another thread.
-    let is_owned = |hold: &Hold| {
-        matches!(hold.request.get().kind, Kind::Reentrant) || hold.is_used_by(py, caller, &Stack::current(py))
-    };
+    let is_owned =
+        |hold: &Hold| matches!(hold.kind, Kind::Reentrant) || hold.is_used_by(py, caller, &Stack::current(py));
     let Some(hold) = own.filter(is_owned) else { return Ok(None) };
     if !hold.lock().is_valid() {
         return Err(exception(hold.lock().loss()));
@@ -214,14 +213,14 @@ fn check_no_deadlock(this: &Bound<'_, Request>) -> PyResult<()> {
         let stack = Stack::current(py);
         let may_stay = |hold: &&Hold| {
             hold.block.as_ref().is_some_and(|site| stack.contains(site))
-                && hold.request.get().request.max_hold.is_none()
+                && Request::of(py, hold).request.max_hold.is_none()
                 && hold.lock().is_valid()
         };
         let mut enclosing: Vec<_> =
             request.holds().of(name).iter().filter(may_stay).map(|hold| hold.clone_ref(py)).collect();
         enclosing.retain(|hold| hold.ends_in_its_frame(py));
         let cause = if let Kind::Permit(size) = request.kind {
-            let used: u64 = enclosing.iter().map(|hold| weight(hold.request.get().kind)).sum();
+            let used: u64 = enclosing.iter().map(|hold| weight(hold.kind)).sum();
             let limit = size.limit();
             (used + weight(request.kind) > u64::from(limit))
                 .then(|| format!("because its enclosing with blocks use {used} of {limit}"))

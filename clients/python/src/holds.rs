@@ -4,15 +4,23 @@
 //! that object, and a hold is recognised through every object with the same name.
 
 use hashbrown::HashMap;
-use lock_client::LockName;
+use lock_client::{LockName, PermitSize};
 use pyo3::prelude::*;
 
 use crate::held::Held;
-use crate::request::Request;
 use crate::site::{Site, Stack};
 
 /// Id of a thread, greenlet or asyncio task.
 pub(crate) type Caller = u64;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    /// One lock or a set.
+    Locks,
+    Reentrant,
+    /// A permit of the semaphore whose name is the only one of the request.
+    Permit(PermitSize),
+}
 
 /// One successful acquire of one lock.
 pub(crate) struct Hold {
@@ -26,7 +34,8 @@ pub(crate) struct Hold {
     /// For a nested hold, the object that the acquire brought and that stayed empty.
     pub(crate) unused: Option<Py<Held>>,
     /// The lock object. It refers to the client, so a client with holds is never collected.
-    pub(crate) request: Py<Request>,
+    pub(crate) request: Py<PyAny>,
+    pub(crate) kind: Kind,
 }
 
 impl Hold {
@@ -43,6 +52,7 @@ impl Hold {
     pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
         Hold {
             caller: self.caller,
+            kind: self.kind,
             block: self.block.as_ref().map(|site| site.clone_ref(py)),
             held: self.held.clone_ref(py),
             unused: self.unused.as_ref().map(|unused| unused.clone_ref(py)),

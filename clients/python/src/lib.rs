@@ -16,6 +16,7 @@ mod errors;
 mod events;
 mod held;
 mod holds;
+mod lock_objects;
 mod operation;
 mod release;
 mod request;
@@ -32,8 +33,9 @@ mod _native {
         client::Client,
         doorbell::Doorbell,
         held::Held,
+        lock_objects::{LockRequest, PermitRequest, ReentrantRequest, SetRequest},
         operation::Operation,
-        request::{LockRequest, PermitRequest, ReentrantRequest, Request, SetRequest},
+        request::Request,
         revocation::{Revocation, Revocations},
         watch::Watch,
     };

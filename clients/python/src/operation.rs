@@ -1,13 +1,13 @@
 //! A future that Python polls.
 
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::{Context, Poll, Waker};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use lock_binding::v2::{Error, Mutex, ProcessLocal};
+use lock_client::blocking::thread_waker;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -55,21 +55,13 @@ impl Operation {
     }
 
     fn poll_for(&self, limit: Duration, park: impl Fn(Duration) -> PyResult<()>) -> PyResult<Option<Conversion>> {
-        let (deadline, waker) = (Instant::now() + limit, Arc::new(Unpark(thread::current())).into());
+        let (deadline, waker) = (Instant::now() + limit, thread_waker());
         loop {
             match (self.poll_with(&waker)?, deadline.checked_duration_since(Instant::now())) {
                 (None, Some(left)) => park(left)?,
                 (finished, _) => return Ok(finished),
             }
         }
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
     }
 }
 

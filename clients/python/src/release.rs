@@ -13,9 +13,9 @@ use pyo3::prelude::*;
 
 use crate::errors::{LockLost, NotHeld, about, exception};
 use crate::held::Held;
-use crate::holds::{Caller, Hold};
+use crate::holds::{Caller, Hold, Kind};
 use crate::operation::Operation;
-use crate::request::{Kind, Request};
+use crate::request::Request;
 
 /// What is left of a release: the wait until it has left the process (C2), and its error.
 #[derive(Default)]
@@ -214,9 +214,8 @@ pub(crate) fn shown(this: &Bound<'_, Request>, caller: Caller) -> Option<Py<Held
 /// The caller's newest hold through this object. A reentrant lock also takes one through another object.
 fn own(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usize> {
     holds.iter().rposition(|hold| hold.caller == caller && hold.request.is(this)).or_else(|| {
-        let is_reentrant = |request: &Request| matches!(request.kind, Kind::Reentrant);
-        let is_own = |hold: &Hold| hold.caller == caller && is_reentrant(hold.request.get());
-        holds.iter().rposition(is_own).filter(|_| is_reentrant(this.get()))
+        let is_own = |hold: &Hold| hold.caller == caller && matches!(hold.kind, Kind::Reentrant);
+        holds.iter().rposition(is_own).filter(|_| matches!(this.get().kind, Kind::Reentrant))
     })
 }
 

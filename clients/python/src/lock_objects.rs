@@ -1,0 +1,180 @@
+//! The bases of the lock classes, as Python calls them. [`crate::acquire`] and [`crate::release`] do the work.
+
+use lock_binding::v2::{self as binding, duration};
+use lock_client::{LockName, PermitSize};
+use pyo3::prelude::*;
+
+use crate::acquire::{self, Periods};
+use crate::client::Client;
+use crate::errors::{exception, invalid};
+use crate::held::Held;
+use crate::holds::{Caller, Kind};
+use crate::operation::Operation;
+use crate::release::{self, Released};
+use crate::request::{Request, Terms};
+use crate::site::{Site, calling_frame};
+
+#[pyclass(frozen, subclass, extends = Request, module = "plumeria._native")]
+pub(crate) struct LockRequest;
+
+#[pymethods]
+impl LockRequest {
+    #[new]
+    fn new(client: Py<Client>, name: &str, shared: bool, terms: Terms) -> PyResult<PyClassInitializer<Self>> {
+        let lock = binding::Request::lock(name, shared).map_err(exception)?;
+        Ok(Request::base(client, vec![lock], Kind::Locks, terms)?.add_subclass(LockRequest))
+    }
+}
+
+#[pyclass(frozen, subclass, extends = LockRequest, module = "plumeria._native")]
+pub(crate) struct ReentrantRequest;
+
+#[pymethods]
+impl ReentrantRequest {
+    #[new]
+    fn new(client: Py<Client>, name: &str, shared: bool, terms: Terms) -> PyResult<PyClassInitializer<Self>> {
+        let lock = binding::Request::lock(name, shared).map_err(exception)?;
+        Ok(Request::base(client, vec![lock], Kind::Reentrant, terms)?.add_subclass(LockRequest).add_subclass(Self))
+    }
+}
+
+#[pyclass(frozen, subclass, extends = Request, module = "plumeria._native")]
+pub(crate) struct SetRequest;
+
+#[pymethods]
+impl SetRequest {
+    /// Each name comes with whether its lock is shared.
+    #[new]
+    fn new(client: Py<Client>, names: Vec<(String, bool)>, terms: Terms) -> PyResult<PyClassInitializer<Self>> {
+        let locks = binding::Request::set(&names).map_err(exception)?;
+        Ok(Request::base(client, locks, Kind::Locks, terms)?.add_subclass(SetRequest))
+    }
+}
+
+#[pyclass(frozen, subclass, extends = Request, module = "plumeria._native")]
+pub(crate) struct PermitRequest;
+
+#[pymethods]
+impl PermitRequest {
+    #[new]
+    fn new(
+        client: Py<Client>,
+        name: &str,
+        limit: i128,
+        weight: i128,
+        terms: Terms,
+    ) -> PyResult<PyClassInitializer<Self>> {
+        let count = |what: &str, value: i128| {
+            u32::try_from(value).map_err(|_| invalid(format!("the {what} must be from 1 to {}, not {value}", u32::MAX)))
+        };
+        let size = PermitSize::new(count("limit", limit)?, count("weight", weight)?).map_err(invalid)?;
+        let name = binding::Request::lock(name, true).map_err(exception)?;
+        Ok(Request::base(client, vec![name], Kind::Permit(size), terms)?.add_subclass(PermitRequest))
+    }
+}
+
+/// In these methods, `frame` is the frame that enters a block, or `None` for `acquire`. `empty` has
+/// new objects, which the acquire fills.
+#[pymethods]
+impl Request {
+    /// The names, each once and in order.
+    #[getter]
+    fn _names(&self) -> Vec<&str> {
+        self.names().map(LockName::as_str).collect()
+    }
+
+    /// Acquires a single lock without waiting, if it is cached and free or its owner may reenter.
+    /// Returns `empty` or the owner's earlier object, or `None`.
+    #[pyo3(signature = (empty, caller, frame, /))]
+    fn _take(
+        this: &Bound<'_, Self>,
+        empty: Py<Held>,
+        caller: Caller,
+        frame: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Option<Py<Held>>> {
+        acquire::take(this, empty, caller, frame.map(Site::of_caller).transpose()?)
+    }
+
+    /// Starts an acquire. A timeout of 0 is a try.
+    fn _begin(
+        this: &Bound<'_, Self>,
+        empty: Vec<Py<Held>>,
+        timeout_s: Option<f64>,
+        caller: Caller,
+        frame: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Operation> {
+        let timeout = timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
+        acquire::begin(this, empty, timeout, caller, frame.map(Site::of_caller).transpose()?)
+    }
+
+    /// Asks for the turn of the job with this name. The result is the status and the client of another run.
+    /// The calling frame must end the run.
+    fn _begin_once(
+        this: &Bound<'_, Self>,
+        empty: Py<Held>,
+        periods: Periods,
+        retry: bool,
+        caller: Caller,
+    ) -> PyResult<Operation> {
+        acquire::begin_once(this, empty, &periods, retry, caller, calling_frame(this.py()).map(Site::of_library))
+    }
+
+    /// Ends the holds that an acquire has made with `empty`, if any. An exception has ended that acquire.
+    fn _undo(&self, empty: Vec<Py<Held>>) {
+        release::undo(self, &empty);
+    }
+
+    /// Ends the hold of a run, if it has begun. `error` is the exception that ends the job.
+    fn _undo_run(&self, run: Py<Held>, error: &Bound<'_, PyAny>) -> Released {
+        if run.get().filled().is_none() {
+            return Released::default();
+        }
+        release::of_objects(self, &[run]).after(Some(error))
+    }
+
+    /// Ends the hold of one permit or run.
+    fn _release_held(&self, held: Py<Held>) -> Released {
+        release::of_objects(self, &[held])
+    }
+
+    /// Ends the holds that a call of `release` means, and waits until that has left the process.
+    fn _release(this: &Bound<'_, Self>, caller: Caller) -> PyResult<()> {
+        release::of_call(this, caller).wait(this.py())
+    }
+
+    /// Like `_release`, without the wait.
+    fn _release_soon(this: &Bound<'_, Self>, caller: Caller) -> PyResult<()> {
+        release::of_call(this, caller).check(this.py())
+    }
+
+    /// Ends the holds of the block whose `__aexit__` calls. `error` is the exception that ends the block.
+    fn _leave(this: &Bound<'_, Self>, caller: Caller, error: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Released>> {
+        let frame = || calling_frame(this.py())?.getattr("f_back").ok();
+        release::of_block(this, frame, || Some(caller)).after(error).unless_done()
+    }
+
+    /// `__exit__` for threads. It is native, so no signal handler can raise before the release.
+    #[pyo3(signature = (_kind, error, _traceback, /))]
+    fn _exit(
+        this: &Bound<'_, Self>,
+        _kind: &Bound<'_, PyAny>,
+        error: Option<&Bound<'_, PyAny>>,
+        _traceback: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let py = this.py();
+        // gevent and eventlet replace this function, so each call looks it up.
+        let caller = || this.get().client.get().threading.call_method0(py, "get_ident").ok()?.extract(py).ok();
+        release::of_block(this, || calling_frame(py), caller).after(error).wait(py)
+    }
+
+    /// The object that a release by `caller` would end, unless several could be meant.
+    fn _held(this: &Bound<'_, Self>, caller: Caller) -> Option<Py<Held>> {
+        release::shown(this, caller)
+    }
+
+    /// Whether any thread or task holds a valid lock through this object.
+    fn _is_locked(this: &Bound<'_, Self>) -> bool {
+        let mut holds = this.get().holds();
+        this.get().names().any(|name| holds.of(name).iter().any(|hold| hold.request.is(this) && hold.lock().is_valid()))
+    }
+}
