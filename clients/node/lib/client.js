@@ -26,7 +26,7 @@ const { watch } = require('./watch.js');
 /** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
 const REQUESTS_PER_TURN = 1024;
 /** The values of `native.Purpose`. */
-const [GUARD, BLOCK, NESTED_BLOCK] = /** @type {const} */ ([0, 1, 2]);
+const [GUARD, BLOCK, NESTED_BLOCK, MAYBE_NESTED_BLOCK] = /** @type {const} */ ([0, 1, 2, 3]);
 
 const { callback: CALLBACK, count, date, flag, logger, mode, object, signal, text, texts, textOrTexts, time } = RULES;
 const CONNECT = {
@@ -163,11 +163,12 @@ class Client {
   }
 
   /**
-   * The purpose of a new callback, while other callbacks have lost these locks and still run.
+   * The purpose of a new callback, while other callbacks have lost these locks and still run. A timer or a
+   * `Promise.race` hides the callers, so a request is never certainly outside those callbacks.
    * @param {string[]} names
    */
   async #purposeBeside(names) {
-    return (await this.#callbacks.enclose(names)) ? NESTED_BLOCK : BLOCK;
+    return (await this.#callbacks.enclose(names)) ? NESTED_BLOCK : MAYBE_NESTED_BLOCK;
   }
 
   /**

@@ -19,6 +19,7 @@ class InvalidArgumentError extends PlumeriaError {
 
 class LimitReachedError extends PlumeriaError {
   code = 'ERR_PLUMERIA_LIMIT_REACHED';
+  unavailable = false;
 }
 
 class LockLostError extends PlumeriaError {
@@ -36,11 +37,12 @@ class UnavailableError extends PlumeriaError {
   code = 'ERR_PLUMERIA_UNAVAILABLE';
 
   /**
-   * A wait that ends during an outage gives an error of both classes.
+   * A wait that ends during an outage gives an error of two classes. So does a limit that keeps the primary busy.
    * @param {unknown} value
    */
   static [Symbol.hasInstance](value) {
-    if (this === UnavailableError && value instanceof LockTimeoutError) return value.unavailable;
+    const mayBeBoth = value instanceof LockTimeoutError || value instanceof LimitReachedError;
+    if (this === UnavailableError && mayBeBoth) return value.unavailable;
     return Function.prototype[Symbol.hasInstance].call(this, value);
   }
 }
@@ -71,7 +73,7 @@ function typed(call) {
     const [kind, detail] = String(code).split('/');
     const Class = CLASSES.get(kind);
     if (!Class) throw error;
-    const details = detail && (kind === 'timeout' ? { unavailable: true } : { reason: detail });
+    const details = detail && (detail === 'unavailable' ? { unavailable: true } : { reason: detail });
     throw Object.assign(new Class(message), details);
   }
 }

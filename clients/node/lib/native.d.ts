@@ -7,8 +7,8 @@ declare const result: unique symbol;
 /** Key of a call that can wait, for `Operations`. */
 export type Operation<T> = number & { [result]?: T };
 
-/** A bare guard, a callback, or a callback that a lost callback of the same lock awaits. */
-export type Purpose = 0 | 1 | 2;
+/** A bare guard, a callback, a callback that a lost one of the same lock awaits, or one that it may await. */
+export type Purpose = 0 | 1 | 2 | 3;
 
 export class Operations {
   constructor(wake: (operation: number) => void);

@@ -3,13 +3,13 @@
 use std::cell::RefCell;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::task::{Context, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::Context;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
 use lock_binding::v2::{self, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
+use lock_client::blocking::thread_waker;
 use lock_client::{LockName, PermitSize};
 use napi_derive::napi;
 
@@ -286,7 +286,7 @@ impl Client {
     pub fn exit(&self) {
         let is_finished = self.held.is_empty() && !self.has_revoke_hook;
         let mut ending = pin!(self.client.end_session(is_finished));
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let waker = thread_waker();
         let deadline = Instant::now() + CONFIRM_MAX;
         while ending.poll_unpin(&mut Context::from_waker(&waker)).is_pending()
             && let Some(left) = deadline.checked_duration_since(Instant::now())
@@ -322,7 +322,11 @@ impl Drop for Client {
 
 /// `lib/native.d.ts` has the numbers.
 fn purpose_of(number: u32) -> Purpose {
-    if number == 0 { Purpose::Guard } else { Purpose::block(number == 2) }
+    match number {
+        0 => Purpose::Guard,
+        3 => Purpose::MaybeNestedBlock,
+        _ => Purpose::block(number == 2),
+    }
 }
 
 fn check(held: &Held) -> Result<(), Error> {
@@ -331,12 +335,4 @@ fn check(held: &Held) -> Result<(), Error> {
 
 fn released() -> Error {
     Error::new(ErrorKind::Lost, "the lock was released")
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
 }

@@ -2,7 +2,7 @@
 
 use lock_binding::v2::{Error, ErrorKind};
 
-/// The kind of an error. After a slash follows the cause of a loss, or `unavailable` for a timeout during an outage.
+/// The kind of an error. After a slash follows the cause of a loss, or `unavailable` if the error is that, too.
 pub(crate) type Code = String;
 
 pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
@@ -12,6 +12,7 @@ pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
         ErrorKind::Timeout => "timeout",
         ErrorKind::Unavailable => "unavailable",
         ErrorKind::Denied => "denied",
+        ErrorKind::Limit if error.is_unavailable() => "limit/unavailable",
         ErrorKind::Limit => "limit",
         ErrorKind::Lost => "lost",
         ErrorKind::Closed => "closed",

@@ -167,6 +167,22 @@ test('a lost session is logged and noticed once, even if the logger fails', asyn
   await assert.rejects(cluster.loseLocks(lock), InvalidArgumentError);
 });
 
+test('a lost callback that awaits a request behind a timer or a race goes on after a lease', async ({ open, name }) => {
+  const locks = await open({ lease: 2000, logger: { info() {}, warn() {} } });
+  /** @type {number[]} */
+  const tokens = [];
+  // A slow host can end this short lease, too.
+  const again = () => locks.request(name, { mode: 'shared' }, (lock) => tokens.push(lock.token)).catch(assertLost);
+  const assertLost = (/** @type {unknown} */ error) => assert.ok(error instanceof LockLostError);
+  const outer = locks.request(name, async (lock) => {
+    tokens.push(lock.token);
+    await cluster.loseLocks(locks);
+    await Promise.all([Promise.race([again()]), new Promise((resolve) => setTimeout(() => resolve(again())))]);
+  });
+  await assert.rejects(outer, LockLostError);
+  assert.deepEqual(tokens.map((token) => token > tokens[0]), [false, true, true]);
+});
+
 test('a loss names its cause', async ({ locks, name }) => {
   const [forced, overdue] = [await locks.acquire(name), await locks.acquire(`${name}/overdue`, { maxHold: 10 })];
   const [released, closed] = [await locks.acquire(`${name}/released`), await locks.acquire(`${name}/closed`)];

@@ -40,6 +40,10 @@ class LimitReached(PlumeriaError):
     """A limit of the cluster or of the client is reached."""
 
 
+class UnavailableLimit(LimitReached, Unavailable):
+    """A limit kept the primary busy until the timeout. Catch one of its bases."""
+
+
 class Closed(PlumeriaError):
     """The client is closed."""
 

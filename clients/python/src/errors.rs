@@ -14,6 +14,7 @@ import_exception!(plumeria.errors, LockTimeout);
 import_exception!(plumeria.errors, NotHeld);
 import_exception!(plumeria.errors, PlumeriaError);
 import_exception!(plumeria.errors, Unavailable);
+import_exception!(plumeria.errors, UnavailableLimit);
 import_exception!(plumeria.errors, UnavailableTimeout);
 
 /// Making an exception can start the garbage collector, so call this without a mutex.
@@ -24,6 +25,7 @@ pub(crate) fn exception(error: Error) -> PyErr {
         ErrorKind::Timeout => LockTimeout::new_err,
         ErrorKind::Unavailable => Unavailable::new_err,
         ErrorKind::Denied => Denied::new_err,
+        ErrorKind::Limit if error.is_unavailable() => UnavailableLimit::new_err,
         ErrorKind::Limit => LimitReached::new_err,
         ErrorKind::Lost => LockLost::new_err,
         ErrorKind::Closed => Closed::new_err,

@@ -1,9 +1,10 @@
 //! Acquiring locks and permits, in as many sessions as it takes.
 
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use lock_client::cores::end_grant;
+use lock_client::cores::{after_losses, end_grant};
 use lock_client::{FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, WatchedLock};
 
 use super::guard::Guard;
@@ -36,20 +37,25 @@ impl Sessions {
         wait: Wait,
         started: Instant,
     ) -> Result<Vec<Held>, Error> {
+        let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
             if purpose == Purpose::MaybeNestedBlock {
-                let admitted = self.after_lost_blocks(&request.locks, wait, started);
+                let admitted = self.after_lost_blocks(&request.locks, wait, started, warning);
                 if self.timer()?.within(session.client.lease(), admitted).await.transpose()?.is_none() {
                     let message = "a block stops waiting for a lost block that still runs, because it may be nested";
                     self.reporter.report(EventKind::Blocked, request.named(Error::new(ErrorKind::Other, message)));
                 }
             }
-            let _passes = (purpose != Purpose::Block).then(|| session.pass(&request.locks));
             loop {
-                if purpose == Purpose::Block {
-                    self.after_lost_blocks(&request.locks, wait, started).await?;
-                }
-                let guards = locks(session.caching(request.cache), &request.locks, wait, started).await?;
+                let acquire = pin!(locks(session.caching(request.cache), &request.locks, wait, started));
+                let guards = if purpose == Purpose::Block {
+                    self.after_lost_blocks(&request.locks, wait, started, warning).await?;
+                    // A block that is ahead in the queue can lose the lock during this wait.
+                    let warn = || drop(self.warn_if_excluded(&request.locks, warning));
+                    after_losses(&session.client, warn, acquire).await?
+                } else {
+                    self.passing(&session, &request.locks, acquire).await?
+                };
                 let guards = guards.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is in use"))?;
                 let held = guards.into_iter().map(|guard| self.hold(Guard::Lock(guard), &session, request.max_hold));
                 let held = held.collect::<Result<Vec<_>, _>>()?;

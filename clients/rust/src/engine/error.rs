@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use lock_client::{AcquireError, CloseError, ConnectError, LockName, OnceError, PublishError, QueryError};
 
+/// Members report most limits as the text of a general refusal. Each such text has one of these phrases.
+const LIMITS: [&str; 5] =
+    ["is limited to ", "the quota ", "has reached its limit", "busy: at most ", "busy: clients watch "];
+
 /// What the caller can do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -83,7 +87,7 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     name: Option<LockName>,
-    /// Whether a timeout has ended a wait that got no answer.
+    /// Whether an error of another kind is also [`ErrorKind::Unavailable`].
     is_outage: bool,
     loss: Option<Loss>,
 }
@@ -109,7 +113,8 @@ impl Error {
         self.kind == ErrorKind::Timeout
     }
 
-    /// Whether a request got no answer. A wait that ends during an outage is both this and a timeout.
+    /// Whether a request got no answer. A wait that ends during an outage is both this and a timeout. A
+    /// [limit](ErrorKind::Limit) that kept the primary busy until the timeout is also unavailable.
     pub fn is_unavailable(&self) -> bool {
         self.kind == ErrorKind::Unavailable || self.is_outage
     }
@@ -167,6 +172,12 @@ impl Error {
         Error { message: format!("'{first}'{others}: {self}"), name: Some(first.clone()), ..self }
     }
 
+    /// Changes the kind of a refusal that names a limit.
+    fn or_limit(self) -> Self {
+        let is_limit = self.kind != ErrorKind::Invalid && LIMITS.iter().any(|phrase| self.message.contains(phrase));
+        if is_limit { Error { kind: ErrorKind::Limit, is_outage: self.is_unavailable(), ..self } } else { self }
+    }
+
     pub(crate) fn with_message(self, message: impl fmt::Display) -> Self {
         Error { message: message.to_string(), ..self }
     }
@@ -188,7 +199,7 @@ impl From<ConnectError> for Error {
             ConnectError::Refused(_) => ErrorKind::Denied,
             ConnectError::Thread(_) | ConnectError::ThreadEnded => ErrorKind::Other,
         };
-        Error::new(kind, error)
+        Error::new(kind, error).or_limit()
     }
 }
 
@@ -211,11 +222,11 @@ impl From<QueryError> for Error {
         let kind = match error {
             QueryError::NoPrimary { .. } => ErrorKind::Unavailable,
             QueryError::Refused(_) => ErrorKind::Other,
-            QueryError::Denied(_) => ErrorKind::Denied,
+            QueryError::Denied(_) => return Error::new(ErrorKind::Denied, error),
             QueryError::Name(_) => ErrorKind::Invalid,
             QueryError::Closed => ErrorKind::Closed,
         };
-        Error::new(kind, error)
+        Error::new(kind, error).or_limit()
     }
 }
 

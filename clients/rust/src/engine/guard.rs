@@ -1,7 +1,5 @@
 //! The guards of the Rust client that a [`super::Held`] can stand for.
 
-use std::ops::Deref;
-use std::sync::Arc;
 use std::time::Duration;
 
 use lock_client::{LockGuard, Permit, Releasing, Run, RunOutcome};
@@ -63,44 +61,14 @@ impl Guard {
             Guard::Lock(_) | Guard::Permit(_) => Err(Error::invalid("only the run of a job has a period")),
         }
     }
-}
-
-/// A guard that moves to the heap only when a future needs it. Most uses of a cached lock have no future.
-pub(crate) enum Owned {
-    Alone(Guard),
-    Lent(Arc<Guard>),
-}
-
-impl Owned {
-    pub(crate) fn into_shared(self) -> Arc<Guard> {
-        match self {
-            Owned::Alone(guard) => Arc::new(guard),
-            Owned::Lent(guard) => guard,
-        }
-    }
 
     /// Frees the lock. It stays cached only if `may_cache` is set. Permits and runs are never cached.
     pub(crate) fn finish(self, may_cache: bool) -> Releasing {
-        let guard = match self {
-            Owned::Alone(guard) => Some(guard),
-            Owned::Lent(guard) => Arc::into_inner(guard),
-        };
-        guard.map_or_else(Releasing::default, |guard| match guard {
+        match self {
             Guard::Lock(guard) if may_cache => guard.finish(),
             Guard::Lock(guard) => guard.finish_uncached(),
             Guard::Permit(permit) => permit.finish(),
             Guard::Run(run) => run.finish(),
-        })
-    }
-}
-
-impl Deref for Owned {
-    type Target = Guard;
-
-    fn deref(&self) -> &Guard {
-        match self {
-            Owned::Alone(guard) => guard,
-            Owned::Lent(guard) => guard,
         }
     }
 }

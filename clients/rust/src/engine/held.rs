@@ -11,7 +11,7 @@ use lock_client::cores::{LockId, Receipt, RunningBlock};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
 use super::blocks::Blocks;
-use super::guard::{Guard, Owned};
+use super::guard::Guard;
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
 
@@ -28,8 +28,13 @@ pub struct Held {
 }
 
 struct State {
-    /// After the release, why the lock is invalid.
-    using: Result<Using, Loss>,
+    /// After the release, why the lock is invalid. Only `calls` share the guard.
+    guard: Result<Arc<Guard>, Loss>,
+    blocks: Arc<Blocks>,
+    /// Whether `blocks` counts this use.
+    is_block: bool,
+    /// Keeps the lock of a block after the end of its lease (C11).
+    running: Option<RunningBlock>,
     /// Exists until the first read, if the use needs a token of its own (C3).
     receipt: Option<Receipt>,
     /// The first read of the token came after a later use of the same grant.
@@ -38,28 +43,8 @@ struct State {
     releasing: Releasing,
     /// Running calls on the guard. The release drops their futures (B2).
     calls: Vec<Weak<Mutex<Call>>>,
-    /// Keeps the thread of the maximum hold alive.
-    timer: Option<Arc<Timer>>,
-    /// The task that releases the lock after the maximum hold.
-    expiry: Option<tokio::task::AbortHandle>,
-}
-
-struct Using {
-    /// Only `calls` borrow it.
-    guard: Owned,
-    blocks: Arc<Blocks>,
-    /// Whether `blocks` counts this use.
-    is_block: bool,
-    /// Keeps the lock of a block after the end of its lease (C11).
-    running: Option<RunningBlock>,
-}
-
-impl Using {
-    /// Returns `None` for a permit, which stays taken in any case.
-    fn keep_for_block(&mut self) -> Option<&RunningBlock> {
-        let guard = self.guard.lock()?;
-        Some(self.running.get_or_insert_with(|| RunningBlock::begin(guard)))
-    }
+    /// The task that releases the lock after the maximum hold, and its thread.
+    expiry: Option<(tokio::task::AbortHandle, Arc<Timer>)>,
 }
 
 struct Call {
@@ -77,16 +62,9 @@ impl Held {
             Guard::Run(run) => of_lock(run.guard(), Some(run.period())),
         };
         let receipt = guard.lock().and_then(Receipt::take);
-        let using = Ok(Using { guard: Owned::Alone(guard), blocks, is_block: false, running: None });
-        let state = State {
-            using,
-            receipt,
-            is_read_late: false,
-            releasing: Releasing::default(),
-            calls: Vec::new(),
-            timer: None,
-            expiry: None,
-        };
+        let (is_block, running, is_read_late, releasing, calls, expiry) = Default::default();
+        let guard = Ok(Arc::new(guard));
+        let state = State { guard, blocks, is_block, running, receipt, is_read_late, releasing, calls, expiry };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
         Held { name, token: token.0, mode, slot, period, deadline: None, state }
     }
@@ -103,8 +81,7 @@ impl Held {
                 state.lock().release(Loss::MaxHold);
             }
         });
-        let mut state = state.lock();
-        (state.timer, state.expiry) = (Some(timer), Some(expiry));
+        state.lock().expiry = Some((expiry, timer));
     }
 
     /// Name of the lock or semaphore.
@@ -117,8 +94,8 @@ impl Held {
     pub fn token(&self) -> u64 {
         let Some(mut state) = self.state.get().map(|state| state.lock()) else { return self.token };
         let receipt = state.receipt.take();
-        match &state.using {
-            Ok(using) => _ = using.guard.lock().map(LockGuard::token),
+        match &state.guard {
+            Ok(guard) => _ = guard.lock().map(LockGuard::token),
             Err(_) => state.is_read_late |= receipt.is_some_and(|receipt| !receipt.claim()),
         }
         if state.is_read_late { 0 } else { self.token }
@@ -160,21 +137,22 @@ impl Held {
     }
 
     fn cause_in(&self, state: &State) -> Option<Loss> {
-        match &state.using {
+        match &state.guard {
             Err(loss) => Some(*loss),
             Ok(_) if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) => Some(Loss::MaxHold),
-            Ok(using) => using.guard.loss().map(Loss::from),
+            Ok(guard) => guard.loss().map(Loss::from),
         }
     }
 
     /// Returns `None` after the release, and in a forked child.
-    fn with_using<T>(&self, use_it: impl FnOnce(&mut Using) -> T) -> Option<T> {
-        self.state.get()?.lock().using.as_mut().ok().map(use_it)
+    fn while_held<T>(&self, use_it: impl FnOnce(&mut State) -> T) -> Option<T> {
+        Some(&mut *self.state.get()?.lock()).filter(|state| state.guard.is_ok()).map(use_it)
     }
 
     /// See [`LockGuard::valid_for`].
     pub fn valid_for(&self) -> Duration {
-        let left = self.with_using(|using| using.guard.valid_for()).unwrap_or_default();
+        let left =
+            self.state.get().and_then(|state| Some(state.lock().guard.as_ref().ok()?.valid_for())).unwrap_or_default();
         self.deadline.map_or(left, |deadline| left.min(deadline.saturating_duration_since(Instant::now())))
     }
 
@@ -190,29 +168,26 @@ impl Held {
     /// Lets a close wait until this use is released, or until [`Held::end_block`] (C5). Returns false if
     /// a close has begun. The block must not run then.
     pub fn begin_block(&self) -> bool {
-        let begin = |using: &mut Using| {
-            using.keep_for_block();
-            std::mem::replace(&mut using.is_block, true) || using.blocks.begin()
+        let begin = |state: &mut State| {
+            state.keep_for_block();
+            std::mem::replace(&mut state.is_block, true) || state.blocks.begin()
         };
-        self.with_using(begin).unwrap_or(true)
+        self.while_held(begin).unwrap_or(true)
     }
 
     /// Keeps the lock until the release, even if the lease ends (C11). Returns the result of `check`.
     pub(super) fn keep_for_block(&self, check: impl FnOnce(&RunningBlock) -> bool) -> bool {
-        self.with_using(|using| using.keep_for_block().is_none_or(check)).unwrap_or(true)
+        self.while_held(|state| state.keep_for_block().is_none_or(check)).unwrap_or(true)
     }
 
     /// `None` unless a block runs under this lock.
     pub(crate) fn lock_id(&self) -> Option<LockId> {
-        self.with_using(|using| using.running.as_ref().map(RunningBlock::lock_id))?
+        self.while_held(|state| state.running.as_ref().map(RunningBlock::lock_id))?
     }
 
     /// Makes the use a bare guard again.
     pub fn end_block(&self) {
-        self.with_using(|using| {
-            using.running = None;
-            std::mem::take(&mut using.is_block).then(|| using.blocks.end())
-        });
+        self.while_held(State::end_block);
     }
 
     /// Frees the lock. It does not wait until the release has left the process.
@@ -266,7 +241,7 @@ impl Held {
 
     /// Resolves when the lock is invalid or released.
     pub fn lost(&self) -> impl Future<Output = ()> + use<> {
-        let timer = self.state.get().and_then(|state| state.lock().timer.clone());
+        let timer = self.state.get().and_then(|state| Some(Arc::clone(&state.lock().expiry.as_ref()?.1)));
         let limit = timer.zip(self.deadline);
         let lost = self.call(|guard| {
             let lost = async move {
@@ -293,7 +268,7 @@ impl Held {
             let mut state = state.lock();
             call.lock().future = match self.cause_in(&state) {
                 Some(loss) => Err(loss),
-                None => state.lend().map(start),
+                None => state.guard.clone().map(start),
             };
             state.calls.retain(|call| call.strong_count() > 0);
             state.calls.push(Arc::downgrade(&call));
@@ -311,16 +286,17 @@ impl Held {
 }
 
 impl State {
-    fn lend(&mut self) -> Result<Arc<Guard>, Loss> {
-        let (guard, using) = match std::mem::replace(&mut self.using, Err(Loss::Released)) {
-            Ok(using) => {
-                let guard = using.guard.into_shared();
-                (Ok(Arc::clone(&guard)), Ok(Using { guard: Owned::Lent(guard), ..using }))
-            }
-            Err(loss) => (Err(loss), Err(loss)),
-        };
-        self.using = using;
-        guard
+    /// Returns `None` for a permit, which stays taken in any case.
+    fn keep_for_block(&mut self) -> Option<&RunningBlock> {
+        let guard = self.guard.as_ref().ok()?.lock()?;
+        Some(self.running.get_or_insert_with(|| RunningBlock::begin(guard)))
+    }
+
+    fn end_block(&mut self) {
+        self.running = None;
+        if std::mem::take(&mut self.is_block) {
+            self.blocks.end();
+        }
     }
 
     /// Forgets a finished write, which would keep the descriptors of a closed client open.
@@ -334,22 +310,20 @@ impl State {
 
     /// Ends the use, unless it has ended.
     fn release(&mut self, loss: Loss) {
-        let loss = self.using.as_ref().err().copied().unwrap_or(loss);
-        let Ok(using) = std::mem::replace(&mut self.using, Err(loss)) else { return };
+        let loss = self.guard.as_ref().err().copied().unwrap_or(loss);
+        let Ok(guard) = std::mem::replace(&mut self.guard, Err(loss)) else { return };
         for call in self.calls.drain(..).filter_map(|call| call.upgrade()) {
             let mut call = call.lock();
             call.future = Err(loss);
             call.waker.wake_by_ref();
         }
-        if let Some(expiry) = self.expiry.take() {
+        if let Some((expiry, _)) = &self.expiry {
             expiry.abort();
         }
-        drop(using.running);
+        self.running = None;
         // After a loss, the next user needs a greater token than the one that may still write.
-        self.releasing = using.guard.finish(loss == Loss::Released);
-        if using.is_block {
-            using.blocks.end();
-        }
+        self.releasing = Arc::into_inner(guard).map(|guard| guard.finish(loss == Loss::Released)).unwrap_or_default();
+        self.end_block();
     }
 }
 

@@ -3,15 +3,17 @@
 //! A new block looks for lost blocks before its request, and again after its grant. It holds nothing while it
 //! waits for them, so the acquires that may pass a lost block can overtake it.
 
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use lock_client::cores::{BlockedLock, Pass, RunningBlock, blocked_lock, blocked_locks};
+use lock_client::cores::{BlockedLock, Pass, RunningBlock, after_losses, blocked_lock, blocked_locks};
 use lock_client::{LockName, Mode};
 
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
 
 const IN_USE: &str = "it is in use by a block of this client that has lost the lock and still runs";
+const GOES_BACK: &str = "a new acquire makes the lock go back, although a block that has lost it still runs";
 
 /// What a lock is acquired for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,13 +64,6 @@ impl FormerLocks {
     }
 }
 
-impl Session {
-    /// The session keeps none of these locks for a lost block, until the result is dropped.
-    pub(super) fn pass(&self, locks: &[(LockName, Mode)]) -> Vec<Pass> {
-        locks.iter().filter_map(|(name, _)| blocked_lock(&self.client, name.as_str())).map(BlockedLock::pass).collect()
-    }
-}
-
 impl Sessions {
     /// The locks with this name, of any session, under which blocks run.
     pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = BlockedLock> + use<> {
@@ -92,16 +87,41 @@ impl Sessions {
         locks.iter().find_map(|(name, mode)| Some((self.blocked(name).find(|lock| lock.excludes(*mode))?, *mode)))
     }
 
+    /// Runs an acquire that passes lost blocks. Meanwhile, the session keeps none of these locks for such a block.
+    pub(super) async fn passing<T>(
+        &self,
+        session: &Session,
+        locks: &[(LockName, Mode)],
+        acquire: impl Future<Output = T>,
+    ) -> T {
+        let blocked = locks.iter().filter_map(|(name, _)| blocked_lock(&session.client, name.as_str()));
+        let passes: Vec<_> = blocked.map(BlockedLock::pass).collect();
+        let warn = || passes.iter().filter_map(Pass::take_report).for_each(|name| self.warn(name, GOES_BACK));
+        if passes.is_empty() { acquire.await } else { after_losses(&session.client, warn, acquire).await }
+    }
+
+    /// Like [`Sessions::excluding`], and logs the first such lock of a block.
+    pub(super) fn warn_if_excluded(&self, locks: &[(LockName, Mode)], warning: &Once) -> Option<(BlockedLock, Mode)> {
+        self.excluding(locks).inspect(|(lock, _)| warning.call_once(|| self.warn(lock.name(), IN_USE)))
+    }
+
+    fn warn(&self, name: &LockName, message: &str) {
+        // A close makes all guards invalid, too.
+        if self.check_not_closed().is_ok() {
+            self.reporter.report(EventKind::Blocked, format_args!("'{name}': {message}"));
+        }
+    }
+
     /// Waits until no lost block conflicts with these locks.
     pub(super) async fn after_lost_blocks(
         &self,
         locks: &[(LockName, Mode)],
         wait: Wait,
         started: Instant,
+        warning: &Once,
     ) -> Result<(), Error> {
-        while let Some((lock, mode)) = self.excluding(locks) {
+        while let Some((lock, mode)) = self.warn_if_excluded(locks, warning) {
             self.check_not_closed()?;
-            self.reporter.report(EventKind::Blocked, format_args!("'{}': {IN_USE}", lock.name()));
             let admitted = self.unless_closed(lock.admits(mode));
             match wait {
                 Wait::Try => return Err(Error::new(ErrorKind::Timeout, IN_USE)),

@@ -41,13 +41,13 @@ impl Sessions {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let may_pass = matches!(purpose, Purpose::Guard | Purpose::NestedBlock);
         let attempt = |session: Arc<Session>| async move {
-            let lock = [(job.name.clone(), Mode::Exclusive)];
-            let _passes = may_pass.then(|| session.pass(&lock));
-            if !may_pass && self.after_lost_blocks(&lock, Wait::Try, Instant::now()).await.is_err() {
+            let (lock, warning) = ([(job.name.clone(), Mode::Exclusive)], std::sync::Once::new());
+            if !may_pass && self.after_lost_blocks(&lock, Wait::Try, Instant::now(), &warning).await.is_err() {
                 return self.check_not_closed().map(|()| (session, Ok(Once::Active(None))));
             }
             let request = RunRequest::new(job.period, retry).reporting_end();
-            let once = match session.caching(Some(false)).run_once_with(job.name.as_str(), request).await {
+            let once = Box::pin(session.caching(Some(false)).run_once_with(job.name.as_str(), request));
+            let once = match self.passing(&session, if may_pass { &lock } else { &[] }, once).await {
                 Err(OnceError::Acquire(error)) => return Err(Wait::Try.error(error)),
                 once => once,
             };

@@ -63,7 +63,7 @@ pub enum EventKind {
     Abandoned,
     /// The client is closed. This is the last event.
     Closed,
-    /// A block cannot begin, because another block of the client has lost the same lock and still runs.
+    /// An acquire waits for a block of the client that has lost the same lock and still runs, or passes that block.
     Blocked,
 }
 
