@@ -68,7 +68,8 @@ def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatc
     certs.append("--name=my_cluster")
     monkeypatch.setenv("LOCK_TLS_CLUSTER", "my_cluster")
     subprocess.run(certs, check=True, capture_output=True)
-    rule = '[[rule]]\nclient = "me"\nprefix = "mine/"\nmay = ["acquire"]\n'
+    rule = '[[rule]]\nclient = "me"\nprefix = "mine/"\nmay = ["acquire", "list"]\n'
+    rule += "quota = { sessions = 1, watches = 0, marks = 0 }\n"
     (tmp_path / "rules.toml").write_text(rule)
     with socket.create_server(("127.0.0.1", 0)) as free:
         endpoint = f"127.0.0.1:{free.getsockname()[1]}"
@@ -89,6 +90,15 @@ def test_a_member_with_tls_serves_only_what_its_rules_allow(tmp_path, monkeypatc
                 assert held.valid
             with pytest.raises(PermissionError, match="yours/a"):
                 client.lock("yours/a").acquire()
+            monkeypatch.chdir(tmp_path)
+            second = plumeria.Client(endpoint, connect_timeout=PATIENCE, **files)
+            for beyond_quota in (
+                lambda: second.lock("mine/a").acquire(blocking=False),
+                lambda: next(iter(client.watch("mine/a"))),
+                lambda: client.run_once("mine/job", print, period=3600),
+            ):
+                with pytest.raises(plumeria.LimitReached, match="quota"):
+                    beyond_quota()
         monkeypatch.delenv("LOCK_TLS_CA")
         with pytest.raises(plumeria.Unavailable, match="TLS"):
             plumeria.Client(endpoint, connect_timeout=2).connect()

@@ -4,10 +4,11 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use lock_protocol::{BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
-use wire::{Endpoint, Tls};
+use wire::Tls;
 
+use crate::api::members::dial_member;
 use crate::error::QueryError;
-use crate::shell::connection::dial::{SLOW_DIAL_TIMEOUT, context, dial_service};
+use crate::shell::connection::dial::context;
 
 /// Longest wait for the member to collect its state. It does so in small parts and serves clients
 /// in between.
@@ -41,11 +42,8 @@ pub async fn fetch_backup<W: Write>(
     tls: Option<&Tls>,
     place: impl FnOnce() -> io::Result<W>,
 ) -> Result<(BackupHeader, W), BackupFailure> {
-    let endpoint: Endpoint =
-        endpoint.parse().map_err(|error: wire::EndpointError| QueryError::Refused(error.to_string()))?;
     let failed = |why: String| QueryError::Refused(format!("{endpoint}: {why}"));
-    let connected =
-        dial_service(&endpoint, tls, SLOW_DIAL_TIMEOUT, None).await.map_err(|error| failed(error.to_string()))?;
+    let connected = dial_member(endpoint, tls).await?;
     let service = &connected.server.service;
     let ask = async |request, limit| match tokio::time::timeout(limit, service.backup(context(), request)).await {
         Ok(Ok(answer)) => answer.map_err(BackupFailure::from),

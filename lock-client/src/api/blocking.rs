@@ -21,10 +21,7 @@ mod semaphores;
 use std::borrow::Borrow;
 use std::time::Duration;
 
-use lock_protocol::{
-    FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, MemberStatus, Mode, Query, QueryAnswer,
-    RetainedLocks, SessionId, WatchedLock,
-};
+use lock_protocol::{LockName, MemberStatus, Mode, SessionId};
 
 use crate::api::connect::Builder;
 use crate::core::cache::uses::CacheMode;
@@ -229,40 +226,6 @@ impl LockClient {
         self.client.is_inherited()
     }
 
-    /// See [`crate::LockClient::locks`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn locks(&self, prefix: &str) -> Result<Vec<LockEntry>, QueryError> {
-        block_on(self.client.locks(prefix))
-    }
-
-    /// See [`crate::LockClient::locks_page`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn locks_page(
-        &self,
-        prefix: &str,
-        after: Option<LockName>,
-        limit: usize,
-    ) -> Result<(Vec<LockEntry>, bool), QueryError> {
-        block_on(self.client.locks_page(prefix, after, limit))
-    }
-
-    /// See [`crate::LockClient::values_page`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn values_page(
-        &self,
-        prefix: &str,
-        after: Option<LockName>,
-        limit: usize,
-    ) -> Result<(Vec<WatchedLock>, bool), QueryError> {
-        block_on(self.client.values_page(prefix, after, limit))
-    }
-
     /// Watches all locks whose names begin with `prefix`; see [`crate::LockClient::watch`].
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
         Watch { watch: self.client.watch(prefix) }
@@ -274,46 +237,6 @@ impl LockClient {
     /// The name is not a valid lock name.
     pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
         self.client.watch_exact(name).map(|watch| Watch { watch })
-    }
-
-    /// See [`crate::LockClient::kept_page`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn kept_page(&self, after: Option<SessionId>) -> Result<(Vec<RetainedLocks>, bool), QueryError> {
-        block_on(self.client.kept_page(after))
-    }
-
-    /// See [`crate::LockClient::query`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn query(&self, query: Query) -> Result<QueryAnswer, QueryError> {
-        block_on(self.client.query(query))
-    }
-
-    /// See [`crate::LockClient::inspect`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn inspect(&self, name: impl AsRef<str>) -> Result<LockEntry, QueryError> {
-        block_on(self.client.inspect(name))
-    }
-
-    /// See [`crate::LockClient::force_release`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn force_release(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        block_on(self.client.force_release(force))
-    }
-
-    /// See [`crate::LockClient::force_kept`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn force_kept(&self, name: impl AsRef<str>, token: FencingToken) -> Result<Vec<ForcedGrant>, QueryError> {
-        block_on(self.client.force_kept(name, token))
     }
 
     /// See [`crate::LockClient::member_status`].

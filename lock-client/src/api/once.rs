@@ -198,10 +198,8 @@ impl Run {
     pub async fn end(&self, outcome: RunOutcome) -> Result<(), OnceError> {
         let shared = self.guard.exclusive_session()?;
         let (session, number, ended_ms) = (shared.session_id(), self.number, ms_since_1970(SystemTime::now()));
-        let ask = |service: Service| {
-            let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
-            async move { service.end_run(context(), end).await }
-        };
+        let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
+        let ask = async |service: Service| service.end_run(context(), end.clone()).await;
         let is_stored = match shared.ask(TEAM_REVISION, ask).await {
             Err(CallError::UnknownCall) => false,
             answer => answer.map_err(QueryError::from)?,

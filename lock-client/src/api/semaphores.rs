@@ -162,10 +162,7 @@ impl Semaphore {
     /// connection whenever the client sent it the request, and the session would be lost.
     async fn enable(&self) -> Result<(), PermitError> {
         let shared = self.client.shared();
-        let ask = |service: Service| {
-            let name = self.name.clone();
-            async move { service.enable_permits(context(), name).await }
-        };
+        let ask = async |service: Service| service.enable_permits(context(), self.name.clone()).await;
         loop {
             let answer = shared.ask(PERMIT_REVISION, ask).await;
             match answer.map_err(QueryError::from) {

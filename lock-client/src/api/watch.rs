@@ -149,17 +149,11 @@ impl Asks for Watching {
     async fn ask(&mut self, operator: &Operator, timeout: Duration) -> Result<(), QueryError> {
         match self.question() {
             WatchQuestion::Read(read) => {
-                let ask = |service: Service| {
-                    let read = read.clone();
-                    async move { service.read_locks(context(), read).await }
-                };
+                let ask = async |service: Service| service.read_locks(context(), read.clone()).await;
                 self.on_page(operator.call_within(WATCH_REVISION, &operator.calls().questions, timeout, ask).await?);
             }
             WatchQuestion::Fetch(fetch) => {
-                let ask = |service: Service| {
-                    let fetch = in_turn(operator, &fetch);
-                    async move { service.fetch_changes(context(), fetch).await }
-                };
+                let ask = async |service: Service| service.fetch_changes(context(), in_turn(operator, &fetch)).await;
                 self.on_changes(operator.call_within(WATCH_REVISION, &operator.calls().fetches, timeout, ask).await?);
             }
         }
@@ -178,10 +172,7 @@ impl Asks for PermitWatching {
         match self.question() {
             Question::Read(after) => {
                 let listing = Listing::Permits { prefix: self.prefix.clone(), after, watch: true };
-                let ask = |service: Service| {
-                    let listing = listing.clone();
-                    async move { service.list(context(), listing).await }
-                };
+                let ask = async |service: Service| service.list(context(), listing.clone()).await;
                 let page = operator.call_within(PERMIT_REVISION, &operator.calls().questions, timeout, ask).await?;
                 let Listed::Permits { op, permits, more, position: position @ Some(_) } = page else {
                     return Err(another_answer());
@@ -189,10 +180,8 @@ impl Asks for PermitWatching {
                 self.on_page(op, permits, more, position);
             }
             Question::Fetch(fetch) => {
-                let ask = |service: Service| {
-                    let fetch = in_turn(operator, &fetch);
-                    async move { service.fetch_permit_changes(context(), fetch).await }
-                };
+                let ask =
+                    async |service: Service| service.fetch_permit_changes(context(), in_turn(operator, &fetch)).await;
                 match operator.call_within(PERMIT_REVISION, &operator.calls().fetches, timeout, ask).await? {
                     PermitChanges::Next { events, position } => self.on_changes(events, position),
                     PermitChanges::Lost => self.read_again(),

@@ -4,8 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use lock_protocol::{FencingToken, Opened, Refusal, SessionId};
-use tarpc::client::RpcError;
+use lock_protocol::{FencingToken, Opened, SessionId};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
@@ -16,7 +15,7 @@ use crate::error::{AcquireError, QueryError};
 use crate::shell::clock::Clock;
 use crate::shell::connection::calls::{CallError, Calls, QUERY_TIMEOUT};
 use crate::shell::connection::cluster::ClusterIdentity;
-use crate::shell::connection::line::Service;
+use crate::shell::connection::line::{Answer, Service};
 use crate::shell::inbox::Inbox;
 use crate::shell::lease::Lease;
 use crate::shell::state::SessionState;
@@ -197,10 +196,11 @@ impl Shared {
     }
 
     /// [`Shared::call_revision`] with the limits of a query.
-    pub(crate) async fn ask<R, Fut>(&self, revision: u32, ask: impl Fn(Service) -> Fut) -> Result<R, CallError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
+    pub(crate) async fn ask<R, Fut: Answer<R>>(
+        &self,
+        revision: u32,
+        ask: impl Fn(Service) -> Fut,
+    ) -> Result<R, CallError> {
         self.call_revision(revision, &self.calls.questions, QUERY_TIMEOUT, ask).await
     }
 
@@ -209,16 +209,13 @@ impl Shared {
     ///
     /// Only servers with at least this [`wire::REVISION`] know the call. An older server is not asked, and
     /// the result is [`CallError::UnknownCall`]. Each call takes one of `permits`.
-    pub(crate) async fn call_revision<R, Fut>(
+    pub(crate) async fn call_revision<R, Fut: Answer<R>>(
         &self,
         revision: u32,
         permits: &Semaphore,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, CallError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
+    ) -> Result<R, CallError> {
         let last = Mutex::new(None);
         let asking = Box::pin(self.calls.repeat(revision, permits, ask, |pause| self.sleep(pause), &last));
         let limited = async {

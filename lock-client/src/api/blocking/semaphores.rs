@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use lock_protocol::{ForceRelease, ForcedGrant, Job, Listed, Listing, LockName, Mark, Period, SessionEntry};
+use lock_protocol::{Job, LockName, Period};
 
 use super::{LockClient, block_on};
 use crate::api::once::{Once, OnceError, Retry, Run, RunRequest};
 use crate::api::semaphores::{Permit, PermitError};
-use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
-use crate::core::wait_graph::{Deadlock, WaitGraph};
+use crate::core::permit_watch::SemaphoreEvent;
 use crate::error::QueryError;
 
 impl LockClient {
@@ -42,78 +41,6 @@ impl LockClient {
     /// See [`QueryError`].
     pub fn latest_run(&self, name: impl AsRef<str>) -> Result<Option<Job>, QueryError> {
         block_on(self.client.latest_run(name))
-    }
-
-    /// See [`crate::LockClient::semaphores`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn semaphores(&self, prefix: &str) -> Result<Vec<SemaphoreEntry>, QueryError> {
-        block_on(self.client.semaphores(prefix))
-    }
-
-    /// See [`crate::LockClient::inspect_semaphore`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<SemaphoreEntry, QueryError> {
-        block_on(self.client.inspect_semaphore(name))
-    }
-
-    /// See [`crate::LockClient::force_permit`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        block_on(self.client.force_permit(force))
-    }
-
-    /// See [`crate::LockClient::marks`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn marks(&self, prefix: &str) -> Result<Vec<Mark>, QueryError> {
-        block_on(self.client.marks(prefix))
-    }
-
-    /// See [`crate::LockClient::delete_mark`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn delete_mark(&self, name: impl AsRef<str>) -> Result<Option<Mark>, QueryError> {
-        block_on(self.client.delete_mark(name))
-    }
-
-    /// See [`crate::LockClient::sessions`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn sessions(&self) -> Result<Vec<SessionEntry>, QueryError> {
-        block_on(self.client.sessions())
-    }
-
-    /// See [`crate::LockClient::wait_graph`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn wait_graph(&self, prefix: &str) -> Result<WaitGraph, QueryError> {
-        block_on(self.client.wait_graph(prefix))
-    }
-
-    /// See [`crate::LockClient::deadlocks`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn deadlocks(&self, prefix: &str) -> Result<Vec<Deadlock>, QueryError> {
-        block_on(self.client.deadlocks(prefix))
-    }
-
-    /// See [`crate::LockClient::list`].
-    ///
-    /// # Errors
-    /// See [`QueryError`].
-    pub fn list(&self, listing: Listing) -> Result<Listed, QueryError> {
-        block_on(self.client.list(listing))
     }
 
     /// See [`crate::LockClient::watch_semaphores`].

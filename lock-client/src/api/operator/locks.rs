@@ -63,10 +63,7 @@ impl Operator {
     ) -> Result<(Vec<WatchedLock>, bool), QueryError> {
         let page_limit = u32::try_from(limit.min(PAGE_MAX_ENTRIES)).unwrap_or(u32::MAX);
         let read = ReadLocks { prefix: prefix.to_owned(), after: after.clone(), limit: page_limit, watch: false };
-        let ask = |service: Service| {
-            let read = read.clone();
-            async move { service.read_locks(context(), read).await }
-        };
+        let ask = async |service: Service| service.read_locks(context(), read.clone()).await;
         match self.call(WATCH_REVISION, ask).await {
             Ok(page) => Ok((page.locks, page.more)),
             Err(error) if error.is_unsupported() => {
@@ -106,10 +103,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn force_release(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        let ask = |service: Service| {
-            let force = force.clone();
-            async move { service.force_release(context(), force).await }
-        };
+        let ask = async |service: Service| service.force_release(context(), force.clone()).await;
         self.call(0, ask).await
     }
 
@@ -121,10 +115,7 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn force_kept(&self, name: impl AsRef<str>, token: FencingToken) -> Result<Vec<ForcedGrant>, QueryError> {
         let name = LockName::new(name)?;
-        let ask = |service: Service| {
-            let name = name.clone();
-            async move { service.force_kept(context(), name, token).await }
-        };
+        let ask = async |service: Service| service.force_kept(context(), name.clone(), token).await;
         self.call(0, ask).await
     }
 
@@ -133,10 +124,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn query(&self, query: Query) -> Result<QueryAnswer, QueryError> {
-        let ask = |service: Service| {
-            let query = query.clone();
-            async move { service.query(context(), query).await }
-        };
+        let ask = async |service: Service| service.query(context(), query.clone()).await;
         self.call(0, ask).await
     }
 }

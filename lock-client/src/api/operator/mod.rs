@@ -10,14 +10,12 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_protocol::Refusal;
-use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
 
 use crate::api::client::LockClient;
 use crate::error::QueryError;
 use crate::shell::connection::calls::{Calls, QUERY_TIMEOUT};
-use crate::shell::connection::line::Service;
+use crate::shell::connection::line::{Answer, Service};
 use crate::shell::connection::sessionless::Sessionless;
 
 /// Lists and watches the state of a cluster, and ends locks and sessions by force. It follows the
@@ -57,24 +55,22 @@ impl Operator {
     }
 
     /// Asks the primary, if it has at least this [`wire::REVISION`]. The call must be safe to repeat.
-    pub(super) async fn call<R, Fut>(&self, revision: u32, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
+    pub(super) async fn call<R, Fut: Answer<R>>(
+        &self,
+        revision: u32,
+        ask: impl Fn(Service) -> Fut,
+    ) -> Result<R, QueryError> {
         self.call_within(revision, &self.calls().questions, QUERY_TIMEOUT, ask).await
     }
 
     /// Like [`Operator::call`], with another timeout. The call takes one of `permits`.
-    pub(super) async fn call_within<R, Fut>(
+    pub(super) async fn call_within<R, Fut: Answer<R>>(
         &self,
         revision: u32,
         permits: &Semaphore,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, QueryError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
+    ) -> Result<R, QueryError> {
         Ok(match &self.0 {
             Via::Session(client) => client.shared().call_revision(revision, permits, limit, ask).await?,
             Via::Sessionless(connection) => connection.call_revision(revision, permits, limit, ask).await?,

@@ -4,12 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lock_protocol::Refusal;
-use tarpc::client::RpcError;
 use tokio::sync::{Semaphore, watch};
 
 use crate::error::QueryError;
 use crate::shell::connection::dial::Server;
-use crate::shell::connection::line::Service;
+use crate::shell::connection::line::{Answer, Service};
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::AtomicU64;
 
@@ -67,17 +66,14 @@ impl Calls {
 
     /// Asks each primary until one answers or refuses for good. `last` gets the reason of each other
     /// failure. See `Shared::call_revision`.
-    pub(crate) async fn repeat<R, Fut>(
+    pub(crate) async fn repeat<R, Fut: Answer<R>>(
         &self,
         revision: u32,
         permits: &Semaphore,
         ask: impl Fn(Service) -> Fut,
         sleep: impl Fn(Duration) -> tokio::time::Sleep,
         last: &Mutex<Option<String>>,
-    ) -> Result<R, CallError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
+    ) -> Result<R, CallError> {
         let mut server = self.server.subscribe();
         loop {
             let current = server.wait_for(Option::is_some).await.map(|current| current.clone());

@@ -13,7 +13,7 @@ use std::{fmt, io};
 
 use futures::{SinkExt, StreamExt};
 use lock_protocol::{Command, LockServiceClient, LockServiceRequest, LockServiceResponse};
-use lock_protocol::{RequestNumber, SessionId, Submission};
+use lock_protocol::{Refusal, RequestNumber, SessionId, Submission};
 use tarpc::client::RpcError;
 use tarpc::client::stub::Stub;
 use tarpc::context::Context as CallContext;
@@ -29,6 +29,11 @@ pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// The calls of the lock service on a line.
 pub(crate) type Service = LockServiceClient<Line>;
+
+/// The future of a call that the server can refuse.
+pub(crate) trait Answer<R>: Future<Output = Result<Result<R, Refusal>, RpcError>> {}
+
+impl<R, F: Future<Output = Result<Result<R, Refusal>, RpcError>>> Answer<R> for F {}
 
 /// Clones share the socket. No waker of the program runs while the mutex is held.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use crate::error::{ConnectError, QueryError};
 use crate::shell::connection::calls::{CallError, Calls};
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, Task, broke, context};
-use crate::shell::connection::line::Service;
+use crate::shell::connection::line::{Answer, Service};
 use crate::shell::connection::search::{Candidate, Dials};
 use crate::shell::platform::boot_ns;
 use crate::shell::sync::Mutex;
@@ -73,16 +73,13 @@ impl Sessionless {
     }
 
     /// Like `Shared::call_revision`. The time to notice a primary that hangs is added to `limit`.
-    pub(crate) async fn call_revision<R, Fut>(
+    pub(crate) async fn call_revision<R, Fut: Answer<R>>(
         &self,
         revision: u32,
         permits: &Semaphore,
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
-    ) -> Result<R, CallError>
-    where
-        Fut: Future<Output = Result<Result<R, Refusal>, RpcError>>,
-    {
+    ) -> Result<R, CallError> {
         let (last, waited) = (Mutex::new(None), limit + self.prober.timeout());
         let answer = timeout(waited, Box::pin(self.calls().repeat(revision, permits, ask, sleep, &last))).await;
         answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }.into()))

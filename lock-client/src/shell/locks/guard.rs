@@ -153,10 +153,7 @@ impl LockGuard {
         let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
         let (session, name, token) = (shared.session_id(), self.name().clone(), self.key.token);
         let publish = Publish { session, name, token, number, value };
-        let ask = |service: Service| {
-            let publish = publish.clone();
-            async move { service.publish(context(), publish).await }
-        };
+        let ask = async |service: Service| service.publish(context(), publish.clone()).await;
         match shared.ask(WATCH_REVISION, ask).await.map_err(QueryError::from)? {
             Published::Done => Ok(()),
             Published::NotHeld => Err(PublishError::NotHeld),
