@@ -275,6 +275,9 @@ class Client {
   /** For testing.js, which a bundler or a test framework can load as a separate copy of this package. */
   async [Symbol.for('plumeria.loseLocks')]() {
     await wait(() => this.#client.loseLocks());
+    // The first poll can finish the call. The signals abort in the I/O phase, which lies between any two turns.
+    await nextTurn();
+    await nextTurn();
     this.#events.report();
   }
 
