@@ -11,6 +11,8 @@ const { PlumeriaError } = require('./lib/errors.js');
 
 /** Returns the server of the package `plumeria-server`, or else the name to search in `PATH`. */
 function findServer() {
+  // The package has programs only for Linux.
+  if (process.platform !== 'linux') return 'lock-server';
   // Not every package manager lets this package see the other packages of the program.
   for (const folder of [__dirname, process.cwd()]) {
     try {

@@ -1,13 +1,48 @@
 // Loads the native module. native.d.ts declares it.
 'use strict';
 
-try {
-  // @ts-expect-error: The build adds this file.
-  module.exports = require('../plumeria.node');
-} catch (cause) {
-  throw new Error(
-    `plumeria: the native module does not load on ${process.platform} ${process.arch}. ` +
-      'It needs Linux with glibc. A bundler must copy the file plumeria.node, or treat the package as external.',
-    { cause },
-  );
+/** Returns the suffix of the package that has the native module for this process. */
+function platform() {
+  const name = `${process.platform}-${process.arch}`;
+  if (process.platform !== 'linux') return name;
+  // The file is quicker than a diagnostic report, which can wait for a name server.
+  try {
+    const libraries = require('node:fs').readFileSync('/proc/self/maps', 'latin1');
+    return /\/ld-musl-|-musl\/libc\.so/.test(libraries) ? `${name}-musl` : `${name}-gnu`;
+  } catch {
+    return Object(process.report.getReport()).header.glibcVersionRuntime ? `${name}-gnu` : `${name}-musl`;
+  }
 }
+
+// Bundlers follow only literal names, and accept a missing module only inside a `try`.
+function load() {
+  const name = platform();
+  try {
+    try {
+      // @ts-expect-error: Only a package that was built for one machine has this file.
+      return require('../plumeria.node');
+    } catch (error) {
+      if (Object(error).code === 'ERR_DLOPEN_FAILED') throw error;
+    }
+    // @ts-expect-error: An optional dependency.
+    if (name === 'linux-x64-gnu') return require('plumeria-linux-x64-gnu');
+    // @ts-expect-error: An optional dependency.
+    if (name === 'linux-x64-musl') return require('plumeria-linux-x64-musl');
+    // @ts-expect-error: An optional dependency.
+    if (name === 'linux-arm64-gnu') return require('plumeria-linux-arm64-gnu');
+    // @ts-expect-error: An optional dependency.
+    if (name === 'linux-arm64-musl') return require('plumeria-linux-arm64-musl');
+  } catch (cause) {
+    const remedy =
+      Object(cause).code === 'ERR_DLOPEN_FAILED'
+        ? 'It was built for another platform, or needs a newer C library.'
+        : `Install the optional dependency plumeria-${name}, in the version of plumeria. ` +
+          'A bundler must copy the file plumeria.node, or treat the package as external.';
+    throw new Error(`plumeria: the native module does not load on ${name}. ${remedy}`, { cause });
+  }
+  const remedy =
+    process.platform === 'win32' ? 'Use WSL or the HTTP API.' : 'Build the package with clients/node/pack in a checkout.';
+  throw new Error(`plumeria: there is no native module for ${name}, only for Linux on x64 and arm64. ${remedy}`);
+}
+
+module.exports = load();
