@@ -194,7 +194,8 @@ impl Bucket {
             upload.end(result.is_ok());
             result
         };
-        repeat(attempt).await.map_err(|error| WriteError(self.describe(&error)))
+        // Each attempt waits for its turn, so all of them together would report an outage too late.
+        repeat_within(OPERATION_TIMEOUT, attempt).await.map_err(|error| WriteError(self.describe(&error)))
     }
 
     /// Reads blocks of an extent, at most up to its end.
@@ -286,12 +287,20 @@ impl Bucket {
 /// Makes the attempts of a request. The S3 client has its own kinds of errors for the answers that are final, such
 /// as 403 and 404.
 async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
-    let (mut attempt, mut silence, deadline) = (0, SILENCE_FIRST, Instant::now() + OPERATION_TIMEOUT);
+    repeat_within(Duration::MAX, request).await
+}
+
+/// Like [`repeat`], but begins no attempt after `limit`.
+async fn repeat_within<T, F: Future<Output = object_store::Result<T>>>(
+    limit: Duration,
+    request: impl Fn() -> F,
+) -> object_store::Result<T> {
+    let (mut attempt, mut silence, first) = (0, SILENCE_FIRST, Instant::now());
     loop {
         let began = Instant::now();
         match SILENCE_MAX.scope(silence, request()).await {
             Err(error @ object_store::Error::Generic { .. })
-                if attempt + 1 < ATTEMPTS && Instant::now() < deadline && !is_full(&error.to_string()) =>
+                if attempt + 1 < ATTEMPTS && first.elapsed() < limit && !is_full(&error.to_string()) =>
             {
                 tracing::debug!("a request to the bucket is repeated: {error}");
             }
