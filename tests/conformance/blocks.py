@@ -69,10 +69,19 @@ def c11_blocks_exclude_each_other_after_their_session_has_ended(stage: Stage) ->
     client.expect(client.send("once", "a", 86_400_000), "started")
 
 
+def c11_a_block_that_waits_since_before_the_loss_is_logged(stage: Stage) -> None:
+    block = Block(stage)
+    waiter = block.client.send("enter", "a", "exclusive", -1)
+    block.lose_lease()
+    wait_until("a warning", lambda: block.client.has_logged("still runs"))
+    block.check_end_serves(block.client, waiter)
+
+
 def c11_a_bare_acquire_passes_a_lost_block_with_a_new_token(stage: Stage) -> None:
     block = Block(stage).lose_lease()
     held, token = block.client.acquire("a")
     assert token > block.token
+    wait_until("a warning", lambda: block.client.has_logged("makes the lock go back"))
     block.client.release(held)
     block.check_excludes_blocks()
 

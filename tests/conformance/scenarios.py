@@ -253,6 +253,7 @@ def c6_a_hanging_cluster_is_unavailable(stage: Stage) -> None:
 def c6_a_wait_that_ends_during_an_outage_is_both(stage: Stage) -> None:
     occupy(stage.client())
     client = stage.client()
+    client.use("other", 1)
     waiter = client.send(*WAITS["lock"](6000))
     wait_until("the client waits", lambda: stage.cluster.waiters("a"))
     stage.cluster.kill()
