@@ -130,7 +130,7 @@ impl LockGuard {
     #[inline]
     pub(crate) fn end(mut self, may_cache: bool) -> Option<(Arc<Shared>, RequestNumber)> {
         self.counts = false;
-        if !self.local.end(self.key, if may_cache { self.cache_mode } else { CacheMode::Never }) {
+        if !self.local.end(self.key, if may_cache { self.cache_mode } else { CacheMode::Never }, Shared::send) {
             return None;
         }
         let release = self.local.look(|cache| cache.releasing())?;
@@ -270,7 +270,7 @@ impl Drop for Waiting {
         let Some(waiter) = self.waiter else { return };
         self.answer.close();
         if let Ok(Ok(key)) = self.answer.try_recv() {
-            self.local.end(key, self.cache_mode);
+            self.local.end(key, self.cache_mode, Shared::send);
         }
         self.local.step(|cache, step| cache.leave(waiter, step));
         self.local.after_use();
@@ -281,7 +281,9 @@ impl Drop for LockGuard {
     #[inline]
     fn drop(&mut self) {
         if self.counts {
-            self.local.end(self.key, self.cache_mode);
+            // A drop does not wait for the write. If the user's next acquire is faster than the clerk, both
+            // requests share one message, and so one flush of the members.
+            self.local.end(self.key, self.cache_mode, Shared::wake_clerk);
         }
     }
 }

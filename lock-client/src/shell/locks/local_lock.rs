@@ -107,6 +107,9 @@ pub struct Reply {
     pub(super) cache_mode: CacheMode,
 }
 
+/// Who sends the requests of a step: [`Shared::send`] or [`Shared::wake_clerk`].
+type Sender = fn(&Shared);
+
 /// The result of a step, to be carried out when no mutex is held.
 pub(crate) struct Decided {
     effects: Vec<Effect<Reply>>,
@@ -202,7 +205,7 @@ impl LocalLock {
         let key = GuardKey { token, mode, term };
         // Such a use must not share a token that was read. Its end gives up the grant.
         if matches!(cache_mode, CacheMode::Hot | CacheMode::Never) && self.is_token_read(token) {
-            self.end(key, cache_mode);
+            self.end(key, cache_mode, Shared::send);
             return None;
         }
         Some(key)
@@ -239,7 +242,7 @@ impl LocalLock {
 
     /// A guard was dropped. Returns false if it is certain that no release follows from that.
     #[inline]
-    pub(crate) fn end(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode) -> bool {
+    pub(crate) fn end(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
         if self.is_inherited() {
             return false;
         }
@@ -248,7 +251,7 @@ impl LocalLock {
             CacheMode::Explicit => {}
             CacheMode::Hot if !self.is_token_read(guard.token) => {}
             CacheMode::Hot | CacheMode::Never => {
-                self.step(|cache, step| cache.end_uncached(guard.term, guard.token, step));
+                self.step_with(send, |cache, step| cache.end_uncached(guard.term, guard.token, step));
                 self.after_use();
                 return true;
             }
@@ -256,13 +259,13 @@ impl LocalLock {
         // The core must learn of a user whose lease term has ended (L10).
         let needs_core = guard.term < self.lease.lock_term() || !self.loan.give_back(guard);
         if needs_core {
-            self.end_in_core(guard, cache_mode);
+            self.end_in_core(guard, cache_mode, send);
         }
         self.after_use();
         needs_core
     }
 
-    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode) {
+    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) {
         let mut cache = self.lock();
         cache.on_user(cache_mode);
         let done = cache.end_cached(guard.term, guard.token);
@@ -285,7 +288,7 @@ impl LocalLock {
             }
             let (_, decided) = self.decide(&mut cache, &mut context.shared.outbox.lock(), CachedLock::give_up);
             drop(cache);
-            return self.after(&context, decided);
+            return self.after(&context, decided, send);
         }
         if let Some(grant) = cache.lendable() {
             self.loan.lend(grant);
@@ -332,12 +335,20 @@ impl LocalLock {
         self: &Arc<Self>,
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
     ) -> Option<R> {
+        self.step_with(Shared::send, decide)
+    }
+
+    fn step_with<R>(
+        self: &Arc<Self>,
+        send: Sender,
+        decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
+    ) -> Option<R> {
         let context = self.context()?;
         let (result, done) = {
             let mut cache = self.lock();
             self.decide(&mut cache, &mut context.shared.outbox.lock(), decide)
         };
-        self.after(&context, done);
+        self.after(&context, done, send);
         Some(result)
     }
 
@@ -366,9 +377,9 @@ impl LocalLock {
     }
 
     /// Carries out a decision. The caller holds no mutex.
-    pub(crate) fn after(self: &Arc<Self>, context: &LockContext, done: Decided) {
+    pub(crate) fn after(self: &Arc<Self>, context: &LockContext, done: Decided, send: Sender) {
         if done.unsent {
-            context.shared.send();
+            send(&context.shared);
         }
         if done.forced {
             self.lease.changed.notify_waiters();
@@ -387,7 +398,7 @@ impl LocalLock {
             self.lease.changed.notify_waiters();
         }
         for effect in done.effects {
-            self.carry_out(context, effect);
+            self.carry_out(context, effect, send);
         }
     }
 
@@ -414,7 +425,7 @@ impl LocalLock {
         cache
     }
 
-    fn carry_out(self: &Arc<Self>, context: &LockContext, effect: Effect<Reply>) {
+    fn carry_out(self: &Arc<Self>, context: &LockContext, effect: Effect<Reply>, send: Sender) {
         let refuse = |waiter: Reply, error| drop(waiter.sender.send(Err(error)));
         match effect {
             Effect::Serve { waiter, guard } => {
@@ -423,7 +434,7 @@ impl LocalLock {
                 after_turn(move || {
                     // If the waiter has gone, its use ends here.
                     if waiter.sender.send(Ok(guard)).is_err() {
-                        local.end(guard, waiter.cache_mode);
+                        local.end(guard, waiter.cache_mode, Shared::send);
                     }
                 });
             }
@@ -435,13 +446,10 @@ impl LocalLock {
             // The waiter notices that the channel is closed.
             Effect::Dissolve { waiter } => drop(waiter),
             Effect::End { waiter } => refuse(waiter, context.shared.ending().unwrap_or(AcquireError::Closed)),
-            Effect::Flush { from, to, token } => {
-                let flush = Flush { local: Arc::clone(self), from, to, token };
-                match context.revoke_hook.get() {
-                    Some(hook) => hook(flush),
-                    None => flush.end(),
-                }
-            }
+            Effect::Flush { from, to, token } => match context.revoke_hook.get() {
+                Some(hook) => hook(Flush { local: Arc::clone(self), from, to, token }),
+                None => _ = self.step_with(send, |cache, step| cache.on_flushed(token, step)),
+            },
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::error::AcquireError;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::{Cells, LockContext};
 use crate::shell::locks::maintenance::Locks;
+use crate::shell::shared::Shared;
 
 /// Acquires all of these locks. Returns the guards in the same order.
 pub(crate) async fn acquire_all(
@@ -80,7 +81,7 @@ impl Queueing<'_> {
             decided.push((local, done));
         }
         drop((outbox, caches));
-        decided.into_iter().for_each(|(local, done)| local.after(context, done));
+        decided.into_iter().for_each(|(local, done)| local.after(context, done, Shared::send));
         Ok(())
     }
 }
