@@ -18,7 +18,7 @@ use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::edge::features;
 use crate::shell::history::{History, Recording};
 use crate::shell::metrics::Counters;
-use crate::shell::options::creation::Creation;
+use crate::shell::options::added::AddedFlags;
 use crate::shell::outlet::Outlet;
 use crate::shell::watches::Watches;
 
@@ -27,7 +27,7 @@ use crate::shell::watches::Watches;
 pub struct LockApplication {
     machine: Machine,
     outlets: Outlets,
-    creation: Creation,
+    settings: AddedFlags,
     /// See [`StateMachine::unknown_op`].
     unknown_op: Option<u64>,
     /// Number of times that this member began to serve.
@@ -81,10 +81,10 @@ pub(crate) struct Outlets {
 
 impl LockApplication {
     /// An empty machine.
-    pub(crate) fn new(creation: Creation, outlets: Outlets) -> Self {
+    pub(crate) fn new(settings: AddedFlags, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
-        LockApplication { machine, outlets, creation, unknown_op: None, terms: 0, is_replaying: true, recording }
+        LockApplication { machine, outlets, settings, unknown_op: None, terms: 0, is_replaying: true, recording }
     }
 
     /// The lock machine.
@@ -104,7 +104,7 @@ impl LockApplication {
 
     /// The op that enables all features that this member's settings allow. `None` if the state has them.
     pub(crate) fn upgrade_op(&self, majority_time_us: u64) -> Option<AddedOp> {
-        match self.creation.wants_clock_tokens() && !self.machine.has_clock_tokens() {
+        match self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens() {
             true => Some(AddedOp::RaiseTokens { floor: majority_time_us }),
             false => (self.machine.needed_revision() < CLOCK_REVISION).then_some(AddedOp::EnableLevel7),
         }
@@ -183,7 +183,7 @@ impl StateMachine for LockApplication {
         if reply == *MALFORMED {
             self.unknown_op.get_or_insert(op);
         }
-        if !self.creation.wants_clock_tokens() && matches!(AddedOp::decode(command), Ok(AddedOp::RaiseTokens { .. })) {
+        if !self.settings.wants_clock_tokens() && matches!(AddedOp::decode(command), Ok(AddedOp::RaiseTokens { .. })) {
             tracing::warn!("the setting tokens = counter has no effect, because the cluster has clock tokens");
         }
         reply
@@ -241,7 +241,7 @@ impl Application for LockApplication {
     }
 
     fn may_bootstrap(&self) -> bool {
-        self.creation.may_bootstrap()
+        self.settings.may_bootstrap()
     }
 
     fn serving(&mut self) {

@@ -71,7 +71,7 @@ impl Server {
 
 /// Starts a lock server.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
-    let Admission { access, max_connections, network_threads, history, creation } = admission;
+    let Admission { access, max_connections, network_threads, history, added } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     let seats = Seats::new(max_connections, rsm_service::connections_max());
     let own = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
@@ -80,10 +80,10 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let (pulse_sender, pulse) = watch::channel(Pulse::default());
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
-    let counters = Arc::new(Counters::new(creation.metrics_names()));
+    let counters = Arc::new(Counters::new(added.metrics_names()));
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
-        creation,
+        added,
         Outlets {
             pulse: pulse_sender,
             revoker: revoker.clone(),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use rsm_service::{CertsFlags, ServeFlags, path};
 
-use crate::shell::options::creation::{Creation, Tokens};
+use crate::shell::options::added::{AddedFlags, Tokens};
 use crate::shell::program::restore::{RestoreFlags, ShowFlags};
 
 /// Run a member of a Plumeria cluster, a replicated lock service.
@@ -25,7 +25,7 @@ pub(crate) struct Flags {
     #[command(flatten)]
     pub(crate) serve: ServeFlags,
     #[command(flatten)]
-    pub(crate) creation: Creation,
+    pub(crate) added: AddedFlags,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,6 +1,6 @@
 //! The command line and the settings of a lock server.
 
-pub(crate) mod creation;
+pub(crate) mod added;
 pub(crate) mod flags;
 pub(crate) mod history;
 pub(crate) mod settings;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rsm_service::{MemberSettings, ServeFlags};
 
 use crate::shell::edge::access::Access;
-use crate::shell::options::creation::Creation;
+use crate::shell::options::added::AddedFlags;
 use crate::shell::options::history::HistorySettings;
 use crate::shell::program::PROGRAM;
 
@@ -20,26 +20,26 @@ pub(crate) struct Admission {
     /// Threads for clients, beside the runtime in which the server starts.
     pub(crate) network_threads: usize,
     pub(crate) history: HistorySettings,
-    pub(crate) creation: Creation,
+    pub(crate) added: AddedFlags,
 }
 
 /// Combines flags, variables and the configuration file, in this order of precedence.
 pub(crate) fn resolve(
     flags: ServeFlags,
-    creation: Creation,
+    added: AddedFlags,
     file: Option<PathBuf>,
 ) -> Result<(MemberSettings, Admission), String> {
-    let creation = creation.or_environment()?;
+    let added = added.or_environment()?;
     let admission = |flags: &ServeFlags, in_file| {
         Ok(Admission {
             access: access(flags)?,
             max_connections: flags.max_connections.map(NonZeroUsize::get),
             network_threads: network_threads(flags.network_threads)?,
             history: HistorySettings::new(flags)?,
-            creation: creation.or(in_file),
+            added: added.or(in_file),
         })
     };
-    PROGRAM.resolve_with_keys(flags, file, &Creation::KEYS, admission)
+    PROGRAM.resolve_with_keys(flags, file, &AddedFlags::KEYS, admission)
 }
 
 /// The replica limits the rate before this number of threads does. Each takes four of the file descriptors that
@@ -73,8 +73,9 @@ fn access(flags: &ServeFlags) -> Result<Option<Access>, String> {
 
 /// Describes the member that these settings start.
 pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> String {
-    let Admission { access, history, creation, .. } = admission;
-    let mut text = format!("{}bootstrap   {creation}\nhistory     {history}\n", settings.describe());
+    let Admission { access, history, added, .. } = admission;
+    let mut text =
+        format!("{}bootstrap   {}\nhistory     {history}\n", settings.describe(), added.describe_bootstrap());
     if let Some(access) = access {
         text += "access      by rules\n";
         text.extend(access.warnings().iter().map(|warning| format!("warning     access {warning}\n")));
@@ -98,7 +99,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("plumeria.toml");
         std::fs::write(&path, text).expect("written");
-        resolve(ServeFlags::default(), Creation::default(), Some(path)).map(|(settings, _)| settings)
+        resolve(ServeFlags::default(), AddedFlags::default(), Some(path)).map(|(settings, _)| settings)
     }
 
     /// Returns each key of the example with its line, whether it is set or in a comment.

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use rsm_service::{EXIT_FAULT, ServeFlags};
 
 use crate::shell::edge::access::Access;
-use crate::shell::options::creation::Creation;
+use crate::shell::options::added::AddedFlags;
 use crate::shell::options::flags::{Command, Flags};
 use crate::shell::options::settings;
 use crate::shell::program::{PROGRAM, dev, help_files, restore};
@@ -38,13 +38,13 @@ pub fn command_line_with(arguments: Vec<OsString>) -> ExitCode {
             Some(Command::Show(flags)) => restore::show(&flags),
             Some(Command::Completions { shell }) => help_files::completions(shell),
             Some(Command::Man { dir }) => help_files::man_pages(&dir),
-            None => serve(flags.serve, flags.creation, flags.config).await,
+            None => serve(flags.serve, flags.added, flags.config).await,
         }
     })
 }
 
-async fn serve(flags: ServeFlags, creation: Creation, file: Option<PathBuf>) -> ExitCode {
-    match settings::resolve(flags, creation, file) {
+async fn serve(flags: ServeFlags, added: AddedFlags, file: Option<PathBuf>) -> ExitCode {
+    match settings::resolve(flags, added, file) {
         Ok((settings, admission)) => {
             PROGRAM.serve(&settings, async || server::start(settings.clone(), admission.clone()).await).await
         }
@@ -54,7 +54,7 @@ async fn serve(flags: ServeFlags, creation: Creation, file: Option<PathBuf>) -> 
 
 /// Checks a configuration file. Variables take precedence over it, as they do when a member starts.
 fn check_config(flags: ServeFlags, file: PathBuf) -> ExitCode {
-    let description = settings::resolve(flags, Creation::default(), Some(file)).and_then(|(settings, admission)| {
+    let description = settings::resolve(flags, AddedFlags::default(), Some(file)).and_then(|(settings, admission)| {
         admission.access.iter().try_for_each(Access::check_prefixes)?;
         Ok(settings::describe(&settings, &admission))
     });

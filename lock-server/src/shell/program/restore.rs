@@ -49,7 +49,7 @@ use rsm_service::{ServeFlags, make_new_files_private, path};
 
 use crate::core::machine::{AddedOp, Machine};
 use crate::shell::backup::now_us;
-use crate::shell::options::creation::Creation;
+use crate::shell::options::added::AddedFlags;
 use crate::shell::options::settings;
 use crate::shell::program::PROGRAM;
 
@@ -84,7 +84,7 @@ pub(crate) struct RestoreFlags {
     #[command(flatten)]
     serve: ServeFlags,
     #[command(flatten)]
-    creation: Creation,
+    added: AddedFlags,
 }
 
 /// `lock-server show`.
@@ -124,8 +124,8 @@ pub(crate) fn show(flags: &ShowFlags) -> ExitCode {
 }
 
 fn restored(flags: RestoreFlags) -> Result<String, String> {
-    let RestoreFlags { file, config, old_data_dir, token_floor, max_lease, serve, creation } = flags;
-    let (settings, admission) = settings::resolve(serve, creation, config)?;
+    let RestoreFlags { file, config, old_data_dir, token_floor, max_lease, serve, added } = flags;
+    let (settings, admission) = settings::resolve(serve, added, config)?;
     make_new_files_private();
     let (bytes, at) = file.as_ref().map_or_else(
         || Ok((nothing(), "an empty state".to_owned())),
@@ -142,7 +142,7 @@ fn restored(flags: RestoreFlags) -> Result<String, String> {
     let mut machine = Machine::restored(state, op, max_lease).map_err(|problem| format!("{at}: {problem}"))?;
     // Like any new cluster, it has all features, even while a member is down.
     let op = op + 1;
-    let has_clock_tokens = admission.creation.wants_clock_tokens();
+    let has_clock_tokens = admission.added.wants_clock_tokens();
     machine.apply(
         op,
         &if has_clock_tokens { AddedOp::RaiseTokens { floor: 0 }.encode() } else { AddedOp::EnableLevel7.encode() },

@@ -1,4 +1,4 @@
-//! The settings that decide whether and how a member creates a cluster.
+//! The settings that came after [`rsm_service::ServeFlags`], which cannot grow without breaking programs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ const METRICS_NAMES: u16 = 100;
 /// These settings from one source.
 #[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct Creation {
+pub(crate) struct AddedFlags {
     /// Never create a cluster, but wait if the data directories of all members are empty. Set this
     /// after the first start [env: LOCK_SERVER_NO_BOOTSTRAP].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
@@ -39,13 +39,13 @@ pub(crate) enum Tokens {
     Counter,
 }
 
-impl Creation {
+impl AddedFlags {
     /// The keys in the configuration file.
     pub(crate) const KEYS: [&str; 3] = ["no-bootstrap", "tokens", "metrics-names"];
 
     /// Fills missing fields from variables.
-    pub(crate) fn or_environment(self) -> Result<Creation, String> {
-        Ok(Creation {
+    pub(crate) fn or_environment(self) -> Result<AddedFlags, String> {
+        Ok(AddedFlags {
             no_bootstrap: or_variable(self.no_bootstrap, "LOCK_SERVER_NO_BOOTSTRAP", input::text)?,
             tokens: or_variable(self.tokens, "LOCK_SERVER_TOKENS", input::text)?,
             metrics_names: or_variable(self.metrics_names, "LOCK_SERVER_METRICS_NAMES", input::text)?,
@@ -53,8 +53,8 @@ impl Creation {
     }
 
     /// Fills missing fields from a file.
-    pub(crate) fn or(self, file: Creation) -> Creation {
-        Creation {
+    pub(crate) fn or(self, file: AddedFlags) -> AddedFlags {
+        AddedFlags {
             no_bootstrap: self.no_bootstrap.or(file.no_bootstrap),
             tokens: self.tokens.or(file.tokens),
             metrics_names: self.metrics_names.or(file.metrics_names),
@@ -72,13 +72,12 @@ impl Creation {
     pub(crate) fn wants_clock_tokens(self) -> bool {
         self.tokens != Some(Tokens::Counter)
     }
-}
 
-impl fmt::Display for Creation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Says whether and how this member creates a cluster.
+    pub(crate) fn describe_bootstrap(self) -> String {
         match self.may_bootstrap() {
-            true => write!(f, "allowed, with {} tokens", self.tokens.unwrap_or_default()),
-            false => f.write_str("forbidden"),
+            true => format!("allowed, with {} tokens", self.tokens.unwrap_or_default()),
+            false => "forbidden".into(),
         }
     }
 }
