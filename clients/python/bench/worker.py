@@ -10,6 +10,7 @@ import random
 import sys
 import threading
 from collections.abc import Callable
+from typing import Any
 
 NAMES = 2000
 
@@ -45,7 +46,9 @@ def on_valkey(endpoint: str, is_replicated: bool) -> Callable[[str], None]:
     """The commands of the Rust worker, on a bare connection of redis-py."""
     import redis
 
-    connection = redis.ConnectionPool.from_url(f"redis://{endpoint}").get_connection()
+    pool = redis.ConnectionPool.from_url(f"redis://{endpoint}")
+    # redis-py does not annotate the methods of a connection.
+    connection: Any = pool.get_connection()
     wait, unread = [("WAITAOF", 1, 1, 10)] * is_replicated, 0
 
     def call(*commands: tuple[object, ...]) -> list[object]:
