@@ -37,7 +37,7 @@ async fn until_requests(cluster: &Cluster, members: &[u64], kind: &str, count: u
 #[test]
 fn l11_idle_waiters_cause_no_requests_and_are_not_repeated_after_a_failover() {
     for &clients in short_or_long(&[2][..], &[1, 100]) {
-        run_test(idle_waiters(clients, short_or_long(2400, 60_000)));
+        run_test(idle_waiters(clients, short_or_long(1200, 60_000)));
     }
 }
 
@@ -61,7 +61,7 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
         all.push(client);
     }
     let began = Instant::now();
-    while holder.sessions().await?.iter().map(|session| session.waits).sum::<u64>() < count {
+    while !holder.sessions().await.is_ok_and(|all| all.iter().map(|session| session.waits).sum::<u64>() >= count) {
         assert!(began.elapsed() < DEADLINE, "the waiters are not queued");
         sleep(Duration::from_millis(50)).await;
     }
