@@ -44,10 +44,27 @@ impl Skip {
         matches!(self, Skip::Done { mark: run, .. } | Skip::Active { run, .. } if run.period == period)
     }
 
+    /// `None` if the skip is final. Otherwise the holder may soon begin a run or leave, and has had at least
+    /// the returned time for that.
+    fn undecided_for(&self, once: &RunRequest) -> Option<Duration> {
+        let is_undecided = match self {
+            Skip::Held { holder: Some(holder), .. } => return Some(Duration::from_millis(holder.since_ms)),
+            Skip::Held { holder: None, .. } => true,
+            // Without `--retry-failed`, only `record_failure` begins a run that leaves the period unmarked.
+            Skip::Active { run, .. } => run.period == once.period && once.retry == Retry::Never,
+            // The holder can be a faster host that is about to replace this mark.
+            Skip::Done { mark, is_active } => !is_active && has_other_schedule(mark, once.period),
+            Skip::Nested(_) => false,
+        };
+        is_undecided.then_some(Duration::ZERO)
+    }
+
     /// The exit status. It is 0 only if another run explains the skip, or the cluster reports the missed start.
     pub(crate) fn exit(&self, period: Period) -> u8 {
         match self {
-            Skip::Done { mark, .. } if has_other_schedule(mark, period) => exit::OTHER_SCHEDULE,
+            Skip::Done { mark: run, .. } | Skip::Active { run, .. } if has_other_schedule(run, period) => {
+                exit::OTHER_SCHEDULE
+            }
             Skip::Held { is_unreported: true, .. } => exit::NOT_HAD,
             _ => exit::OK,
         }
@@ -95,21 +112,16 @@ async fn begin_in(
     mut request: LockRequest<'_>,
     waiting: &mut Waiting<'_>,
 ) -> Result<Result<(Run, Option<Mark>), Skip>, NotAcquired> {
+    // It only serves a warning, so the run goes on without it.
+    let previous = client.latest_run(request.names[0].as_str()).await.ok().flatten();
+    let previous = previous.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
     let mut first_look = None;
     let guard = loop {
         let skip = match acquire_locks(client, &request, waiting).await {
             Err(NotAcquired::InUse(_)) => why_in_use(client, &request.names[0], once.period).await?,
             guards => break guards?.remove(0),
         };
-        let holder = match &skip {
-            Skip::Held { holder, .. } => holder,
-            // Without `--retry-failed`, only `record_failure` begins a run that leaves the period unmarked.
-            Skip::Active { run, .. } if run.period == once.period && once.retry == Retry::Never => &None,
-            // The holder can be a faster host that is about to replace this mark.
-            Skip::Done { mark, is_active: false } if has_other_schedule(mark, once.period) => &None,
-            _ => return Ok(Err(skip)),
-        };
-        let held_for = Duration::from_millis(holder.as_ref().map_or(0, |holder| holder.since_ms));
+        let Some(held_for) = skip.undecided_for(once) else { return Ok(Err(skip)) };
         if held_for.max(first_look.get_or_insert_with(Instant::now).elapsed()) >= BEGIN_MAX {
             return Ok(Err(skip));
         }
@@ -117,9 +129,6 @@ async fn begin_in(
         tokio::time::sleep(BEGIN_POLL).await;
         request.limit = WaitLimit::Try;
     };
-    // It only serves a warning, so the run goes on without it.
-    let previous = client.latest_run(guard.name().as_str()).await.ok().flatten();
-    let previous = previous.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
     let begun = guard.begin_run(once).await.map_err(|error| NotAcquired::Failed(not_begun(once, error)))?;
     Ok(begun.map(|run| (run, previous)).map_err(|mark| Skip::Done { mark, is_active: false }))
 }
@@ -182,9 +191,37 @@ pub(crate) async fn record_failure(
     let mut once = once.clone();
     once.retry = Retry::AfterFailure;
     let request = LockRequest { limit: WaitLimit::Try, value: None, ..*request };
-    if let Ok((held, _)) = begin(&once, &request, common, interrupted).await? {
-        end(&once, &held, RunOutcome::Failed { status: Some(status.into()) }).await?;
-        held.release().await;
-    }
+    let held = match begin(&once, &request, common, interrupted).await? {
+        Ok((held, _)) => held,
+        Err(skip) if skip.has_run_of(once.period) => return Ok(()),
+        Err(_) => return Err(Failure::new(status, "the job's lock is in use, or another period's mark blocks it")),
+    };
+    end(&once, &held, RunOutcome::Failed { status: Some(status.into()) }).await?;
+    held.release().await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::lock_pages::examples::mark;
+
+    #[test]
+    fn a_call_looks_again_only_if_the_holder_may_soon_leave_and_fails_for_a_run_of_another_schedule() {
+        let hour = mark("job").period;
+        let part = Period::new(hour.from_ms() + 1, hour.until_ms()).expect("a period");
+        let done = |is_active| Skip::Done { mark: mark("job"), is_active };
+        let active = || Skip::Active { run: mark("job"), holder: None };
+        for (skip, period, retry, expected) in [
+            (done(false), hour, Retry::Never, (false, 0)),
+            (done(false), part, Retry::Never, (true, 78)),
+            (done(true), part, Retry::Never, (false, 78)),
+            (active(), hour, Retry::Never, (true, 0)),
+            (active(), hour, Retry::AfterFailure, (false, 0)),
+            (active(), part, Retry::AfterFailure, (false, 78)),
+        ] {
+            let looks_again = skip.undecided_for(&RunRequest::new(period, retry)).is_some();
+            assert_eq!((looks_again, skip.exit(period)), expected, "{skip:?} for {period:?}");
+        }
+    }
 }

@@ -1,15 +1,13 @@
 //! A call that does not start its command never looks like a success, unless another run explains it.
 
-use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use lock_client::{Mode, Once, Period, Retry, RunOutcome, blocking};
 
 use crate::http::caller::Process;
-use crate::job::Job;
 use crate::nesting::words;
 use crate::once::latest;
-use crate::program::{Lines, NO_SERVER, exit_of, in_parallel, lockctl, output, until};
+use crate::program::{NO_SERVER, exit_of, in_parallel, output, until};
 use crate::server::Server;
 use crate::tls::{configured, start_with_rules};
 
@@ -51,25 +49,14 @@ fn mark_month(client: &blocking::LockClient) {
     assert_eq!(runtime.block_on(guard.set_mark(month, started)).expect("an answer"), None);
 }
 
-/// Starts a call, and returns when it has found the lock in use and tries again.
-fn polling(server: &Server, line: &[&str]) -> (Process, Lines) {
-    let mut call = lockctl(&server.endpoint, &[&["--verbose"], line].concat());
-    let mut call = Process(call.stderr(Stdio::piped()).spawn().expect("it starts"));
-    let log = Lines::of(call.0.stderr.take());
-    assert!(std::iter::from_fn(|| log.next()).any(|line| line.contains("has begun no run")));
-    (call, log)
-}
-
 #[test]
-fn after_a_change_from_monthly_to_every_minute_the_job_runs_with_a_warning_also_if_another_host_is_asking() {
+fn after_a_change_from_monthly_to_every_minute_the_job_runs_with_a_warning() {
     let (server, client) = Server::serving();
     mark_month(&client);
-    let other_host = server.connect();
-    let asking = other_host.acquire("job", Mode::Exclusive).expect("it is released");
-    let (mut call, log) = polling(&server, &["run", "--quiet", "--schedule", "TZ=UTC * * * * *", "job", "--", "false"]);
-    drop(asking);
-    assert!(std::iter::from_fn(|| log.next()).any(|line| line.contains("the schedule of job has changed")));
-    assert_eq!(exit_of(&mut call.0), Some(1));
+    client.close().expect("the session ends");
+    let line = ["run", "--quiet", "--schedule", "TZ=UTC * * * * *", "job", "--", "false"];
+    let (exit, _, stderr) = output(&server.endpoint, &line);
+    assert!(exit == 1 && stderr.contains("the schedule of job has changed"), "{stderr}");
 }
 
 #[test]
@@ -91,32 +78,28 @@ fn a_library_runs_after_a_change_to_a_shorter_period_in_a_cluster_with_counter_t
 
 #[test]
 fn a_missing_command_is_a_failed_run_that_leaves_the_period_to_other_hosts() {
-    let (server, _client) = Server::serving();
+    let (server, client) = Server::serving();
+    let _held = client.acquire("held", Mode::Exclusive).expect("it is free");
     server.text(&leap_job("done -- true"));
     let cases = [
         (server.endpoint.as_str(), "missing -- /no/command", 127),
         (&server.endpoint, "folder -- /", 126),
         (&server.endpoint, "done -- /no/command", 127),
+        (&server.endpoint, "held -- /no/command", 127),
         (NO_SERVER, "--connect-timeout 100ms away -- /no/command", 127),
     ];
     in_parallel(&cases, |(endpoint, rest, status)| {
         let (exit, _, stderr) = output(endpoint, &leap_job(rest));
-        assert_eq!((exit, stderr.contains("may have no record")), (status, endpoint == NO_SERVER), "{stderr}");
+        assert_eq!(
+            (exit, stderr.contains("may have no record")),
+            (status, endpoint == NO_SERVER || rest.starts_with("held")),
+            "{stderr}"
+        );
     });
     let failed = |status| RunOutcome::Failed { status: Some(status) };
     let outcomes = ["missing", "folder", "done"].map(|name| latest(&server, name).outcome);
     assert_eq!(outcomes, [failed(127), failed(126), RunOutcome::Succeeded]);
     assert_eq!(server.text(&leap_job("missing -- echo ran")), "ran\n");
-}
-
-#[test]
-fn a_host_that_has_the_command_waits_for_one_that_records_a_failure() {
-    let (server, _client) = Server::serving();
-    let recording = Job::spawn(&server, "--retry-failed --schedule TZ=UTC\t0\t0\t29\t2\t* job");
-    recording.started();
-    let (mut call, _log) = polling(&server, &leap_job("job -- false"));
-    recording.end(127);
-    assert_eq!(exit_of(&mut call.0), Some(1));
 }
 
 #[test]

@@ -139,7 +139,8 @@ fn a_client_that_may_not_list_is_quiet_only_about_a_run_of_its_own_period() {
     let job = |schedule| ["run", "--quiet", "--retry-failed", "--time-zone=UTC", "--schedule", schedule, "job", "--"];
     let during_a_run = |schedule| {
         let other_host = ["env", "-u", "LOCKCTL_HELD", env!("CARGO_BIN_EXE_lockctl")];
-        let fail_afterwards = ["sh", "-c", "\"$@\" false && exit 9", "sh"];
+        // In the year after a leap day, the two schedules overlap, which gives the status 78.
+        let fail_afterwards = ["sh", "-c", "\"$@\" false; case $? in 0|78) exit 9; esac", "sh"];
         let line = [&job("0 0 29 2 *")[..], &fail_afterwards, &other_host, &job(schedule)].concat();
         said(&mut configured(cluster.dir.path(), &line))
     };
