@@ -117,7 +117,8 @@
 //! - **L34, end of a permit.** The client releases a permit only when its user has dropped it, and
 //!   then always, whether it was granted or not. (`lock-client/src/core/permits.rs`)
 //! - **L35, mark.** Only the exclusive holder of a lock sets its mark, and only for a period that
-//!   begins at or after the end of the stored one. (`lock-server/src/core/machine/marks.rs`)
+//!   begins at or after the end of the stored one. After a change of the schedule, it is enough that the
+//!   period begins after the stored run and its period began. (`lock-server/src/core/machine/marks.rs`)
 //! - **L36, new ops.** No op enters the log before all members know it.
 //!   (`lock-server/src/shell/edge/features.rs`)
 //! - **L37, quota.** An op that names a quota takes nothing that would bring its owner above it. No quota

@@ -99,7 +99,7 @@ impl TryFrom<UncheckedPeriod> for Period {
 pub struct Mark {
     /// Name of the job, and of the lock that its runs hold.
     pub name: LockName,
-    /// The job counts as done until the end of this period.
+    /// The job counts as done until the end of this period, unless its schedule changes.
     pub period: Period,
     /// Start of the run by the clock of its host, in ms since 1970.
     pub started_ms: u64,
@@ -116,7 +116,8 @@ pub struct Mark {
 }
 
 /// Marks a period as done, unless the name has a mark that ends after the start of the period. Only
-/// the exclusive holder of the lock with this name may do that.
+/// the exclusive holder of the lock with this name may do that. After a change of the job's schedule, a period
+/// can also replace a mark whose run and period began before it (L35).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetMark {
     /// The session that holds the lock.
