@@ -348,7 +348,7 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
           summary: "{{ $labels.instance }} has rejected its new access rules."
-          description: "It uses the earlier rules until its next start, and then serves no client. Its log names the mistake."
+          description: "A running member keeps its earlier rules. A member that starts with this file serves no client. Its log names the mistake."
 
       # Names each member that does not belong to a majority with equal files.
       - alert: PlumeriaAccessRulesDiffer

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Backend;
 use crate::sessions::Refusal;
@@ -16,6 +16,8 @@ use crate::sessions::Refusal;
 const PAUSE: Duration = Duration::from_secs(2);
 /// A request waits for a new answer if the last one is older than this.
 const AGE_MAX: Duration = Duration::from_secs(10);
+/// Longest time of that wait, so that a hung member does not delay requests.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Sorted prefixes, of which none begins with another. There is at least one.
 pub(crate) type Prefixes = Arc<[String]>;
@@ -50,7 +52,9 @@ impl Scope {
 
     pub(crate) async fn prefixes(&self) -> Prefixes {
         self.wanted.notify_one();
-        drop(self.known.subscribe().wait_for(|(_, at)| at.is_some_and(|at| at.elapsed() < AGE_MAX)).await);
+        let mut known = self.known.subscribe();
+        drop(known.wait_for(|(_, at)| at.is_some()).await);
+        drop(timeout(WAIT_MAX, known.wait_for(|(_, at)| at.is_some_and(|at| at.elapsed() < AGE_MAX))).await);
         Arc::clone(&self.known.borrow().0)
     }
 

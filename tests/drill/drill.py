@@ -56,6 +56,8 @@ def a_monthly_job_changes_to_each_minute(setting: Setting) -> None:
     setting.lockctl(AS_TEAM, "run --time-zone UTC --schedule @monthly team/report -- true")
     line = f"{EACH_MINUTE} team/report -- echo worked"
     until("the new schedule applies", lambda: setting.lockctl(AS_TEAM, line, None).startswith("worked"))
+    # A second line with the same name and the old schedule must not succeed.
+    setting.lockctl(AS_TEAM, "run --time-zone UTC --schedule @monthly team/report -- true", 78)
     fires(setting, "JobScheduleChanged", name="team/report")
 
 
@@ -150,7 +152,6 @@ def a_rolling_restart_and_a_failover_fire_no_alert(setting: Setting) -> None:
         until("it is ready", partial(get, setting.instances[member], "/readyz"))
 
     began, left = time.time(), set(MEMBERS)
-    was_stable = not setting.query("plumeria_view > 1")
     while left:
         # The worst order stops the primary each time.
         member = min(left & {setting.primary()} or left)
@@ -162,7 +163,8 @@ def a_rolling_restart_and_a_failover_fire_no_alert(setting: Setting) -> None:
     window = f"[{math.floor(time.time() - began)}s]"
     fired = setting.query(ALERTS % ',alertstate="firing"' + window)
     assert not fired, fired
-    if was_stable:
+    # The four planned failovers lead to view 5, and the alert tolerates two more.
+    if not setting.query("plumeria_view > 7"):
         assert not setting.query('ALERTS{alertname="PlumeriaPrimaryUnstable"}' + window)
     else:
         print("  PrimaryUnstable is not checked, because there were unplanned failovers")

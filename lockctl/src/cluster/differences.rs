@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use lock_client::{Level, Operator, Tls, member_about};
+use lock_protocol::Refusal;
 use tokio::time::timeout;
 
 use crate::cluster::status::Cluster;
@@ -15,18 +16,21 @@ struct Setup {
     id: u64,
     version: Option<String>,
     level: Option<Level>,
+    /// The member has files to compare, but did not report them.
+    is_silent: bool,
 }
 
 /// Compares the members that have answered.
 pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String> {
     let ask = |(id, address): (u64, String)| async move {
         // Members without TLS have no files to compare.
-        let level = async { Operator::level_at(&address.parse().ok()?, Some(tls?)).await.ok() };
+        let level = async { Some(Operator::level_at(&address.parse().ok()?, Some(tls?)).await) };
         let (about, level) =
             tokio::join!(timeout(cluster.timeout, member_about(&address, tls)), timeout(cluster.timeout, level));
         let version =
             about.ok().and_then(Result::ok).map(|about| about.map_or("0.1.1 or older".into(), |it| it.version));
-        Setup { id, version, level: level.ok().flatten() }
+        let is_silent = !matches!(level, Ok(None | Some(Ok(_) | Err(Refusal::Invalid(_) | Refusal::Denied(_)))));
+        Setup { id, version, level: level.ok().flatten().and_then(Result::ok), is_silent }
     };
     compare(&join_all(cluster.answered().into_iter().map(ask)).await)
 }
@@ -53,6 +57,9 @@ fn compare(members: &[Setup]) -> Vec<String> {
                 .push(is_rejected.then(|| format!("the {what} of member {id} are wrong: its log names the mistake")));
         }
     }
+    for Setup { id, .. } in members.iter().filter(|member| member.is_silent) {
+        warnings.push(Some(format!("member {id} did not report its access rules and certificates: try again")));
+    }
     warnings.into_iter().flatten().collect()
 }
 
@@ -63,17 +70,26 @@ mod tests {
     fn member(id: u64) -> Setup {
         let mut level = Level::default();
         (level.rules_fingerprint, level.authorities_fingerprint) = ("aa".into(), Some("bb".into()));
-        Setup { id, version: Some("0.1.4".into()), level: Some(level) }
+        Setup { id, version: Some("0.1.4".into()), level: Some(level), is_silent: false }
     }
 
     #[test]
-    fn each_difference_names_its_members_and_a_missing_answer_is_none() {
-        assert_eq!(compare(&[member(1), member(2), Setup { id: 3, version: None, level: None }]), [""; 0]);
+    fn a_member_that_could_not_be_compared_is_named() {
+        let warnings = compare(&[member(1), Setup { level: None, is_silent: true, ..member(2) }]);
+        assert_eq!(warnings, ["member 2 did not report its access rules and certificates: try again"]);
+    }
+
+    #[test]
+    fn each_difference_names_its_members() {
+        assert_eq!(
+            compare(&[member(1), member(2), Setup { id: 3, version: None, level: None, is_silent: false }]),
+            [""; 0]
+        );
         let mut level = Level::default();
         (level.rules_fingerprint, level.authorities_fingerprint) = ("none".into(), Some("cc".into()));
         let (other, older) = (Setup { level: Some(level), ..member(2) }, Some("0.1.3".into()));
         assert_eq!(
-            compare(&[member(1), other, Setup { id: 3, version: older, level: None }]),
+            compare(&[member(1), other, Setup { id: 3, version: older, level: None, is_silent: false }]),
             [
                 "the members' versions differ (0.1.3 on member 3; 0.1.4 on member 1, member 2): finish the upgrade",
                 "the members' access rules differ (aa on member 1; none on member 2): install the same file on all members",
