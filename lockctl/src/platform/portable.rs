@@ -30,6 +30,12 @@ pub(crate) fn this_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "lockctl".into())
 }
 
+/// Does nothing, because the system has no such signal. The watchdog ends a command whose `lockctl`
+/// was killed.
+pub(crate) fn kill_command_with_parent() -> io::Result<()> {
+    Ok(())
+}
+
 /// Fails unless `ps` shows the running processes.
 pub(crate) fn check_visible() -> Result<(), Failure> {
     group_runs(getpgrp()).map(drop).map_err(|error| Failure::system(format!("{PS}: {error}")))

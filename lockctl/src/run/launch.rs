@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use crate::options::arguments::{EXEC, Exec, WATCHDOG};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::CommandProcesses;
-use crate::platform::{signal_at_end_of_parent, this_program};
+use crate::platform::{kill_command_with_parent, this_program};
 use crate::process::signals;
 use crate::run::program;
 
@@ -36,7 +36,7 @@ pub(crate) fn watchdog(processes: &CommandProcesses) -> Command {
 
 /// Becomes the command. Returns only if that fails.
 pub(crate) fn become_command(options: &Exec) -> Failure {
-    if let Err(error) = signal_at_end_of_parent(Signal::KILL) {
+    if let Err(error) = kill_command_with_parent() {
         return Failure::system(format!("the kernel refuses to end the command together with lockctl: {error}"));
     }
     let has_parent = || getppid() == Pid::from_raw(options.parent);

@@ -88,8 +88,9 @@ pub(crate) struct DevFlags {
     /// authentication. The cluster then has one port, --base-port, which leads to the primary.
     #[arg(long)]
     pub(crate) insecure_listen_anywhere: bool,
-    /// Access token of the web page and the HTTP API, at least 16 characters [default: a random one].
-    #[arg(long, env = "LOCK_SERVER_WEB_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    /// Access token of the web page and the HTTP API, at least 16 characters. --exec and
+    /// --control start neither [default: a random one].
+    #[arg(long, env = "LOCK_SERVER_WEB_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = web_token)]
     pub(crate) web_token: Option<String>,
     /// Restart a member when it dies.
     #[arg(long)]
@@ -98,6 +99,11 @@ pub(crate) struct DevFlags {
     /// stdin. Each is answered with `ok` or `error TEXT`. The cluster stops at the end of stdin.
     #[arg(long, conflicts_with = "exec")]
     pub(crate) control: bool,
+}
+
+fn web_token(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.len() >= 16 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    is_valid.then(|| text.to_owned()).ok_or("use at least 16 ASCII characters, without spaces")
 }
 
 #[cfg(test)]

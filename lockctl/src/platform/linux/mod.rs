@@ -19,3 +19,8 @@ pub(crate) const OPEN_FILES: &str = "/proc/self/fd";
 pub(crate) fn this_program() -> PathBuf {
     "/proc/self/exe".into()
 }
+
+/// Makes the kernel kill this process when the thread that started it ends, also after an `exec`.
+pub(crate) fn kill_command_with_parent() -> std::io::Result<()> {
+    super::signal_at_end_of_parent(rustix::process::Signal::KILL)
+}
