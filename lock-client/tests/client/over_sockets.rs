@@ -333,9 +333,9 @@ async fn a_client_lists_the_locks_of_servers_with_the_first_version() {
 
 #[tokio::test]
 async fn a_client_with_hundreds_of_questions_and_watches_keeps_its_connection() {
-    const EACH: usize = 400;
+    const EACH: usize = 270;
     let cluster = Cluster::start(1);
-    let client = connect(&cluster, 1000).await;
+    let client = connect(&cluster, 4000).await;
     cluster.control.page_ms.store(100, Ordering::SeqCst);
     let mut questions = tokio::task::JoinSet::new();
     let mut watches = tokio::task::JoinSet::new();

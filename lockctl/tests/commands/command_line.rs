@@ -89,7 +89,7 @@ fn rust_log_selects_what_lockctl_logs_except_for_the_command_of_run() {
     let cluster = Cluster::start(1);
     let run = ["run", "a", "--", "true"];
     for (arguments, has_log) in [(&["locks"][..], true), (&run, false), (&[&["-v"][..], &run].concat(), true)] {
-        let ended = lockctl(&endpoints(&cluster), arguments).env("RUST_LOG", "tarpc=debug").output();
+        let ended = lockctl(&endpoints(&cluster), arguments).env("RUST_LOG", "lock_client=debug").output();
         let stderr = ended.expect("it runs").stderr;
         assert_eq!(!stderr.is_empty(), has_log, "{arguments:?}: {}", String::from_utf8_lossy(&stderr));
     }

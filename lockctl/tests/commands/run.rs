@@ -439,7 +439,7 @@ fn the_log_of_the_client_is_off_unless_asked_for_and_has_no_colours_in_a_file() 
     let quiet = quiet.env("RUST_LOG", "trace").output().expect("it runs");
     assert_eq!(String::from_utf8_lossy(&quiet.stderr), "trace\n", "this variable is for the command");
     let mut verbose = lockctl(&endpoints(&cluster), &["-v", "run", "l", "--", "true"]);
-    let verbose = verbose.env("RUST_LOG", "tarpc=debug").output().expect("it runs");
+    let verbose = verbose.env("RUST_LOG", "lock_client=debug").output().expect("it runs");
     let log = String::from_utf8_lossy(&verbose.stderr);
     assert!(log.contains("DEBUG") && !log.contains('\x1b'), "{log}");
     let (_, _, log) = output(&endpoints(&cluster), &["-v", "run", "l", "--", "true"]);

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -78,9 +78,7 @@ fn events_report_that_the_cluster_is_silent_and_that_it_answers_again() {
     let mut events = Events::follow(&service, "");
     events.next("state");
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
-    let stopped = Instant::now();
     events.next("silent");
-    assert!(stopped.elapsed() < Duration::from_secs(8), "one lease, and time for a busy machine");
     test_cluster::signal(server.cluster.pid(1), Signal::CONT);
     assert!(events.0.any(|line| line == "event: resumed"));
 

@@ -190,7 +190,7 @@ impl Cluster {
 
 async fn listen(control: Arc<Control>, member: usize, address: &str) -> String {
     let endpoint: Endpoint = address.parse().expect("as it is written");
-    let until = Instant::now() + Duration::from_secs(10);
+    let until = Instant::now() + crate::DEADLINE;
     let listener = loop {
         match Listener::bind(&endpoint).await {
             Ok(listener) => break listener,
@@ -258,19 +258,19 @@ fn first_welcome(cluster: u128, member: u64) -> Vec<u8> {
     [&b"PLUMERIA"[..], &version, &accepted, &cluster.to_le_bytes(), &member.to_le_bytes(), &length].concat()
 }
 
-/// Waits until the condition holds. Panics after 10 s.
+/// Waits until the condition holds. Panics after [`crate::DEADLINE`].
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + crate::DEADLINE;
     while !holds() {
-        assert!(Instant::now() < deadline, "not within 10 s: {what}");
+        assert!(Instant::now() < deadline, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-/// Returns the future's result. Panics after 10 s.
+/// Returns the future's result. Panics after [`crate::DEADLINE`].
 pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
-    match tokio::time::timeout(Duration::from_secs(10), future).await {
+    match tokio::time::timeout(crate::DEADLINE, future).await {
         Ok(output) => output,
-        Err(_) => panic!("not within 10 s: {what}"),
+        Err(_) => panic!("not in time: {what}"),
     }
 }
