@@ -17,13 +17,8 @@ function platform() {
 // Bundlers follow only literal names, and accept a missing module only inside a `try`.
 function load() {
   const name = platform();
+  let cause;
   try {
-    try {
-      // @ts-expect-error: Only a package that was built for one machine has this file.
-      return require('../plumeria.node');
-    } catch (error) {
-      if (Object(error).code === 'ERR_DLOPEN_FAILED') throw error;
-    }
     // @ts-expect-error: An optional dependency.
     if (name === 'linux-x64-gnu') return require('plumeria-linux-x64-gnu');
     // @ts-expect-error: An optional dependency.
@@ -32,17 +27,25 @@ function load() {
     if (name === 'linux-arm64-gnu') return require('plumeria-linux-arm64-gnu');
     // @ts-expect-error: An optional dependency.
     if (name === 'linux-arm64-musl') return require('plumeria-linux-arm64-musl');
-  } catch (cause) {
-    const remedy =
-      Object(cause).code === 'ERR_DLOPEN_FAILED'
-        ? 'It was built for another platform, or needs a newer C library.'
-        : `Install the optional dependency plumeria-${name}, in the version of plumeria. ` +
-          'A bundler must copy the file plumeria.node, or treat the package as external.';
-    throw new Error(`plumeria: the native module does not load on ${name}. ${remedy}`, { cause });
+  } catch (error) {
+    cause = error;
+  }
+  try {
+    // @ts-expect-error: The build adds this file, for x64 with glibc or for the machine that ran `pack`.
+    return require('../plumeria.node');
+  } catch (error) {
+    if (cause) {
+      throw new Error(
+        `plumeria: the native module does not load on ${name}. Install the optional dependency plumeria-${name}, in the ` +
+          'version of plumeria. A bundler must copy the file plumeria.node, or treat the package as external.',
+        { cause: new AggregateError([cause, error]) },
+      );
+    }
+    cause = error;
   }
   const remedy =
     process.platform === 'win32' ? 'Use WSL or the HTTP API.' : 'Build the package with clients/node/pack in a checkout.';
-  throw new Error(`plumeria: there is no native module for ${name}, only for Linux on x64 and arm64. ${remedy}`);
+  throw new Error(`plumeria: there is no native module for ${name}, only for Linux on x64 and arm64. ${remedy}`, { cause });
 }
 
 module.exports = load();
