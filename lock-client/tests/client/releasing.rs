@@ -161,3 +161,18 @@ async fn c2_there_is_no_wait_for_a_cached_lock_or_without_a_connection() {
     until("the end of the connection", || client.state() == SessionState::Disconnected).await;
     assert!(guard.finish_uncached().is_done());
 }
+
+#[tokio::test]
+async fn an_idle_clerk_notices_that_a_request_of_a_user_has_no_answer() {
+    let cluster = Cluster::start(2);
+    let client = connect(&cluster).await;
+    // The timers of the first calls end meanwhile. The next one is a minute away.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let hellos = cluster.control.hellos.load(SeqCst);
+    hang(&cluster);
+    let mut waiting = client.acquire("l", Exclusive).boxed();
+    assert!((&mut waiting).now_or_never().is_none());
+    let searches = || cluster.control.hellos.load(SeqCst) > hellos || client.state() == SessionState::Disconnected;
+    until("the search for another primary", searches).await;
+    client.abandon();
+}

@@ -82,12 +82,12 @@ impl Connection {
         let callback = async { self.callbacks.as_mut()?.events.recv().await };
         let line = poll_fn(|context| self.server.as_ref().map_or(Poll::Pending, |it| it.line.poll_event(context)));
         let done = tokio::select! {
-                    biased;
-        Some(event) = callback => return event,
-                    Some(done) = self.calls.next() => done,
-                    view = self.other.view() => return ClerkEvent::OtherView(view),
-        event = line => return event,
-                };
+            biased;
+            Some(event) = callback => return event,
+            Some(done) = self.calls.next() => done,
+            view = self.other.view() => return ClerkEvent::OtherView(view),
+            event = line => return event,
+        };
         match done {
             Done::Event(event) => {
                 match &event {

@@ -129,8 +129,8 @@ impl Prober {
                 }
             };
             tokio::select! {
-                            () = probes => {}
-                            _ = async { (&mut reader?.0).await.ok() } => {}
+                () = probes => {}
+                _ = async { (&mut reader?.0).await.ok() } => {}
             }
             drop(primary);
             self.calls.set_server(None);

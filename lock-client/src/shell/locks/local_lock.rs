@@ -22,7 +22,6 @@ use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, SetId, St
 use crate::core::outbox::Outbox;
 use crate::error::AcquireError;
 use crate::shell::drop_wait::DropWait;
-use crate::shell::inbox::after_turn;
 use crate::shell::lease::Lease;
 use crate::shell::locks::caching::{CachePolicy, Ended};
 use crate::shell::locks::loan::Loan;
@@ -430,13 +429,10 @@ impl LocalLock {
         match effect {
             Effect::Serve { waiter, guard } => {
                 context.shared.on_token(guard.token);
-                let local = Arc::clone(self);
-                after_turn(move || {
-                    // If the waiter has gone, its use ends here.
-                    if waiter.sender.send(Ok(guard)).is_err() {
-                        local.end(guard, waiter.cache_mode, Shared::send);
-                    }
-                });
+                // If the waiter has gone, its use ends here.
+                if waiter.sender.send(Ok(guard)).is_err() {
+                    self.end(guard, waiter.cache_mode, send);
+                }
             }
             Effect::Refuse { waiter, refusal: AcquireRefusal::Limit(why) } => refuse(waiter, AcquireError::Limit(why)),
             Effect::Refuse { waiter, refusal: AcquireRefusal::Denied(why) } => {

@@ -12,7 +12,6 @@ use lock_protocol::{FencingToken, Outcome, Request, RequestNumber};
 
 use crate::core::permits::{PermitState, Permits, Release};
 use crate::core::shared_session::PermitEvents;
-use crate::shell::inbox::after_turn;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::AtomicBool;
 use crate::shell::sync::{Mutex, Notify, until};
@@ -36,7 +35,7 @@ impl PermitEvents for PermitTable {
         }
         let is_release = outcome == Outcome::Cancelled;
         let waker = self.core.lock().on_outcome(request, outcome, &mut self.shared.outbox.lock());
-        waker.into_iter().for_each(|waker| after_turn(|| waker.wake()));
+        waker.into_iter().for_each(Waker::wake);
         if is_release {
             self.changed.notify_waiters();
         }
@@ -46,7 +45,7 @@ impl PermitEvents for PermitTable {
         self.shared.on_token(token);
         let waker =
             self.core.lock().on_answer(acquire, PermitState::Granted { token, slot }, &mut self.shared.outbox.lock());
-        waker.into_iter().for_each(|waker| after_turn(|| waker.wake()));
+        waker.into_iter().for_each(Waker::wake);
     }
 
     fn on_forced(&self, acquire: RequestNumber) {
