@@ -391,7 +391,8 @@ export class DeniedError extends PlumeriaError {
 
 /** A limit of the cluster or of the client is reached. */
 export class LimitReachedError extends PlumeriaError {
-  readonly code: 'ERR_PLUMERIA_LIMIT_REACHED';
+  /** It has the second code if it is an `UnavailableError`, too. */
+  readonly code: 'ERR_PLUMERIA_LIMIT_REACHED' | 'ERR_PLUMERIA_UNAVAILABLE';
 }
 
 /** The client is closed. */

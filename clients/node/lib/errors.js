@@ -74,7 +74,9 @@ function typed(call) {
     const Class = CLASSES.get(kind);
     if (!Class) throw error;
     const details = detail && (detail === 'unavailable' ? { unavailable: true } : { reason: detail });
-    throw Object.assign(new Class(message), details);
+    // Programs retry on this code.
+    const retried = code === 'limit/unavailable' && { code: 'ERR_PLUMERIA_UNAVAILABLE' };
+    throw Object.assign(new Class(message), details, retried);
   }
 }
 

@@ -30,6 +30,7 @@ from plumeria.errors import (
     NotHeld,
     PlumeriaError,
     Unavailable,
+    UnavailableLimit,
     UnavailableTimeout,
 )
 
@@ -66,6 +67,7 @@ __all__ = [
     "Run",
     "Semaphore",
     "Unavailable",
+    "UnavailableLimit",
     "UnavailableTimeout",
     "Waiter",
     "Watch",
