@@ -4,18 +4,21 @@ use lock_binding::v2::{Error, ErrorKind};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 
-import_exception!(plumeria.errors, Closed);
-import_exception!(plumeria.errors, Deadlock);
-import_exception!(plumeria.errors, Denied);
-import_exception!(plumeria.errors, InvalidArgument);
-import_exception!(plumeria.errors, LimitReached);
-import_exception!(plumeria.errors, LockLost);
-import_exception!(plumeria.errors, LockTimeout);
-import_exception!(plumeria.errors, NotHeld);
-import_exception!(plumeria.errors, PlumeriaError);
-import_exception!(plumeria.errors, Unavailable);
-import_exception!(plumeria.errors, UnavailableLimit);
-import_exception!(plumeria.errors, UnavailableTimeout);
+macro_rules! classes {
+    ($($name:ident)+) => {
+        $(import_exception!(plumeria.errors, $name);)+
+
+        /// Imports all classes. An import at their first use would panic while the interpreter exits.
+        pub(crate) fn prepare(py: Python<'_>) {
+            $(py.get_type::<$name>();)+
+        }
+    };
+}
+
+classes! {
+    Closed Deadlock Denied InvalidArgument LimitReached LockLost LockTimeout NotHeld PlumeriaError
+    Unavailable UnavailableLimit UnavailableTimeout
+}
 
 /// Making an exception can start the garbage collector, so call this without a mutex.
 pub(crate) fn exception(error: Error) -> PyErr {

@@ -190,6 +190,7 @@ def test_a_lost_rlock_cannot_be_entered_again(client, name):
 
 def test_a_set_is_acquired_completely_or_not_at_all(client, other, name):
     a, b, c = (f"{name}/{letter}" for letter in "abc")
+    client.connect()
     with other.lock(b):
         assert not client.lock_all([a, b]).acquire(timeout=0.2)
         assert not other.inspect(a).holders

@@ -2,6 +2,8 @@
 given back and has not just expired."""
 
 import signal
+import subprocess
+import sys
 
 import pytest
 from support import is_free, until
@@ -222,3 +224,19 @@ def test_after_a_lost_session_old_locks_stay_invalid_and_waits_go_on(
         with client.lock(name):
             program.process.send_signal(signal.SIGCONT)
     assert program.finish() == ["False True", "False True"]
+
+
+def test_the_first_error_of_its_kind_needs_no_import_as_during_the_exit():
+    program = """
+import sys, plumeria
+client = plumeria.Client()
+sys.modules["plumeria.errors"] = None
+try:
+    client.lock("").acquire()
+except plumeria.InvalidArgument:
+    print("raised")
+"""
+    assert (
+        subprocess.check_output([sys.executable, "-c", program], text=True)
+        == "raised\n"
+    )
