@@ -59,7 +59,8 @@ type Refusal struct {
 // IsLimit reports whether a quota or a limit on connections, sessions or watches is the cause.
 func (r *Refusal) IsLimit() bool {
 	begins := func(text string) bool { return strings.HasPrefix(r.Text, text) }
-	return r.Kind == RefusedInvalid && (begins("the quota ") || begins("the primary has reached its limit ")) ||
+	return r.Kind == RefusedInvalid && (begins("the quota ") || begins("the primary has reached its limit ") ||
+		begins("this connection has reached its limit ")) ||
 		r.Kind == RefusedBusy && (begins("at most ") || begins("the primary is limited to ") || begins("clients watch "))
 }
 

@@ -46,7 +46,9 @@ public final class Refusal extends IOException {
     /** Whether a quota or a limit on connections, sessions or watches is the cause. */
     public boolean isLimit() {
         return kind == Kind.INVALID
-                ? text.startsWith("the quota ") || text.startsWith("the primary has reached its limit ")
+                ? text.startsWith("the quota ")
+                        || text.startsWith("the primary has reached its limit ")
+                        || text.startsWith("this connection has reached its limit ")
                 : kind == Kind.BUSY
                         && (text.startsWith("at most ")
                                 || text.startsWith("the primary is limited to ")
