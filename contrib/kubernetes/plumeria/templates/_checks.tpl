@@ -51,6 +51,8 @@
 
 {{- if and (.Values.backup).schedule (not (.Values.backup).claimName) -}}
   {{- fail "backup.schedule needs backup.claimName" -}}
+{{- else if and (.Values.backup).schedule (not .Values.noBootstrap) -}}
+  {{- fail "backup.schedule needs noBootstrap, or the backups of an empty cluster could replace the real ones" -}}
 {{- end -}}
 
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
