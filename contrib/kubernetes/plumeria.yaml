@@ -253,6 +253,7 @@ spec:
                             echo "the stop waits for another member: only $others of $voters members would remain" >> /proc/1/fd/2
                         else
                             ((doubts += 1))
+                            echo "the stop finds no majority to protect (check $doubts of 5)" >> /proc/1/fd/2
                         fi
                         sleep 2
                     done

@@ -31,6 +31,7 @@ BACKUP = {"schedule": "0 * * * *", "claimName": "backups"}
 RESTORE = {"noBootstrap": True, "backup": BACKUP, "restore": {"enabled": True, "file": "a.backup"}}
 EVERYTHING = {
     "backup": BACKUP,
+    "noBootstrap": True,
     "tls": {"certManager": {**CERT_MANAGER, "clients": ["nightly", "web"]}},
     "access": {"enabled": True, "rules": [RULE]},
     "web": {"enabled": True, "tokenSecretName": "token", "service": {"enabled": True, "httpsSecretName": "https"}},
@@ -217,7 +218,6 @@ class Values(Case):
             ({"backup": {**BACKUP, "keep": 0}}, "backup.keep"),
             ({**RESTORE, "noBootstrap": False, "backup": {"claimName": "backups"}}, "needs noBootstrap"),
             ({**RESTORE, "backup": {}}, "needs backup.claimName"),
-            ({"backup": BACKUP}, "backup.schedule needs noBootstrap"),
             ({**RESTORE, "restore": {"enabled": True}}, "either restore.file or"),
             ({"restore": {"file": "a.backup"}}, "without restore.enabled"),
             ({"monitoring": {"alerts": True}}, "needs monitoring.podMonitor"),
