@@ -295,12 +295,14 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         assert_eq!(operator.marks("billing/").await, Ok(Vec::new()));
 
         assert_eq!(indexer.semaphores("index/").await.expect("allowed").len(), 1);
+        let (own, all) = (indexer.sessions().await.expect("allowed"), operator.sessions().await.expect("allowed"));
+        assert!(own.len() == 1 && all.len() > 1, "a team sees only its own sessions: {own:?} of {all:?}");
         let force = ForceRelease { name: permit.name().clone(), token: permit.token(), now: true };
         let refusals = [
             indexer.semaphores("").await.err(),
             indexer.watch_semaphores("").next().await.err(),
             indexer.marks("").await.err(),
-            indexer.sessions().await.err(),
+            indexer.owned_sessions().await.err(),
             indexer.wait_graph("").await.err(),
             indexer.force_permit(force.clone()).await.err(),
             indexer.delete_mark("index/a").await.err(),
