@@ -267,12 +267,14 @@ final class Clerk {
                 + (session == null ? settings.connectTimeout().toNanos() : 0);
     }
 
-    /** The error of a call that no primary has served. A full cluster is no outage. */
+    /** The error of a call that no primary has served. If the cluster is full, its cause names the limit. */
     PlumeriaException unavailable(String name, boolean isTimeout) {
         String failures = keeper.route.failures();
-        return keeper.route.hasMetLimit()
-                ? new LimitException(name, failures)
-                : new UnavailableException(name, failures, isTimeout);
+        UnavailableException failure = new UnavailableException(name, failures, isTimeout);
+        if (keeper.route.hasMetLimit()) {
+            failure.initCause(new LimitException(name, failures));
+        }
+        return failure;
     }
 
     ClosedException closed(String name) {

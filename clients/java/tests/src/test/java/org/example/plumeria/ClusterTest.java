@@ -150,13 +150,16 @@ class ClusterTest {
     }
 
     @Test
-    void aClusterWithoutRoomForASessionIsNoOutage() {
+    void aClusterWithoutRoomForASessionGivesTheLimitAsTheCause() {
         try (Plumeria client = cluster.builder().build()) {
             Endpoint member = client.clerk.settings.endpoints().get(0);
             client.clerk.keeper.route.onFailure(member, new Refusal(Refusal.Kind.BUSY, "at most 9 sessions"));
-            assertInstanceOf(LimitException.class, client.clerk.unavailable("a", false));
+            PlumeriaException full = client.clerk.unavailable("a", false);
+            assertInstanceOf(UnavailableException.class, full);
+            assertInstanceOf(LimitException.class, full.getCause());
             client.clerk.keeper.route.onFailure(member, new Refusal(Refusal.Kind.BUSY, "this member is overloaded"));
-            assertInstanceOf(UnavailableException.class, client.clerk.unavailable("a", false));
+            PlumeriaException busy = client.clerk.unavailable("a", false);
+            assertEquals(null, busy.getCause());
         }
     }
 
