@@ -102,7 +102,8 @@ pub(crate) struct DevFlags {
 }
 
 fn web_token(text: &str) -> Result<String, &'static str> {
-    let is_valid = text.len() >= 16 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    // An empty variable counts as unset.
+    let is_valid = (text.is_empty() || text.len() >= 16) && text.bytes().all(|byte| byte.is_ascii_graphic());
     is_valid.then(|| text.to_owned()).ok_or("use at least 16 ASCII characters, without spaces")
 }
 

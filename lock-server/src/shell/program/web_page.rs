@@ -60,7 +60,7 @@ impl WebPage {
             std::process::id()
         ));
         let token = dir.join("web-token");
-        if let Some(text) = &flags.web_token {
+        if let Some(text) = flags.web_token.as_ref().filter(|text| !text.is_empty()) {
             let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&token);
             file.and_then(|mut file| writeln!(file, "{text}"))
                 .map_err(|error| format!("{}: {error}", token.display()))?;
