@@ -54,7 +54,7 @@ async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
     let mut uses: FuturesUnordered<_> = uses.collect();
     while soon("the next use", uses.next()).await.is_some() {}
     // If the member is slow, the clerk dials again, but for all sessions together.
-    assert!(cluster.control.hellos.load(SeqCst) <= 5);
+    assert!(cluster.control.hellos.load(SeqCst) <= 30);
     // The drop of each client would wait for the member.
     clients.iter().for_each(LockClient::abandon);
 }

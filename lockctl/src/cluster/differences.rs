@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use lock_client::{Level, Operator, Tls, member_about};
-use lock_protocol::Refusal;
+use lock_client::{Level, Operator, Refusal, Tls, member_about};
 use tokio::time::timeout;
 
 use crate::cluster::status::Cluster;

@@ -302,7 +302,7 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
             indexer.semaphores("").await.err(),
             indexer.watch_semaphores("").next().await.err(),
             indexer.marks("").await.err(),
-            indexer.owned_sessions().await.err(),
+            indexer.operator().owned_sessions().await.err(),
             indexer.wait_graph("").await.err(),
             indexer.force_permit(force.clone()).await.err(),
             indexer.delete_mark("index/a").await.err(),
