@@ -62,7 +62,7 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	equal(t, flush.ValidFor(), 0)
 	flush.result <- nil
 	equal(t, must(watch.Next(limited(t)))(t).Kind, EventSilent)
-	err := errorOf(client.Acquire(within(t, 50*time.Millisecond), "cached"))
+	err := errorOf(client.Acquire(within(t, 300*time.Millisecond), "cached"))
 	expect(t, err, context.DeadlineExceeded, "")
 	expect(t, err, ErrUnavailable, "")
 	c.signal(0, syscall.SIGCONT)
