@@ -30,6 +30,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let done = match Arguments::try_parse_from(&arguments) {
         Ok(arguments) => dispatch(arguments),
+        Err(error) if is_help(error.kind()) && may_name_a_command(&arguments) => {
+            Err(Failure::usage("write '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"))
+        }
         Err(error) if is_help(error.kind()) => {
             let exit = if error.use_stderr() { exit::USAGE } else { exit::OK };
             output_result(error.print()).map(|()| exit)
@@ -49,6 +52,15 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn is_help(kind: ErrorKind) -> bool {
     use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
     matches!(kind, DisplayHelp | DisplayVersion | DisplayHelpOnMissingArgumentOrSubcommand)
+}
+
+/// Whether `run` has a second name. A later `-h` may then belong to a command, as in `lockctl run job df -h`.
+fn may_name_a_command(arguments: &[OsString]) -> bool {
+    (1..arguments.len()).any(|end| {
+        let completed = arguments[..end].iter().cloned().chain(["--".into(), "true".into()]);
+        let action = Arguments::try_parse_from(completed).map(|parsed| parsed.action);
+        matches!(action, Ok(Action::Run(run)) if run.names.len() > 1)
+    })
 }
 
 fn dispatch(arguments: Arguments) -> Result<u8, Failure> {

@@ -33,6 +33,7 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
         (&["run", "a"], "write '--' before the command"),
         (&["run", "mylock", "./job.sh"], "write '--' before the command"),
         (&["run", "mylock", "./job.sh", "--fast"], "write '--' before the command"),
+        (&["run", "--once-per", "1h", "a", "pg_dump", "-h", "db1"], "write '--' before the command"),
         (&["run", "-x", "--", "true"], "lockctl run -- -x -- COMMAND"),
         (&["run", "--", "./job.sh"], "the name of the lock is missing"),
         (&["inspect", "-x"], "lockctl inspect -- -x"),
