@@ -41,6 +41,7 @@ updates:
 
 backup:
   # backup.schedule is a cron expression in UTC, such as "0 * * * *". If it is empty, there are no backups.
+  # It needs noBootstrap, so set it once the cluster serves.
   schedule: ""
   # backup.claimName is your PersistentVolumeClaim for the files NAME/TIME.backup. The chart never deletes it.
   claimName: ""

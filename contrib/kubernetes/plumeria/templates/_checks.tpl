@@ -52,7 +52,7 @@
 {{- if and (.Values.backup).schedule (not (.Values.backup).claimName) -}}
   {{- fail "backup.schedule needs backup.claimName" -}}
 {{- else if and (.Values.backup).schedule (not .Values.noBootstrap) -}}
-  {{- fail "backup.schedule needs noBootstrap, or the backups of an empty cluster could replace the real ones" -}}
+  {{- fail "backup.schedule needs noBootstrap, or the backups of an empty cluster could replace the real ones; install without both, and set them once the cluster serves" -}}
 {{- end -}}
 
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
