@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) calls: Arc<Calls>,
     pub(super) inbox: Arc<Inbox>,
     is_in_inbox: Arc<AtomicBool>,
-    /// Earliest boot time at which a promise to stale users ends, ns. `u64::MAX` if there is none.
+    /// Earliest boot time at which a promise to stale users ends, ns. `u64::MAX` without such a promise.
     pub(super) promise_end_ns: AtomicU64,
     /// Number of the [`Stage`].
     stage: AtomicU8,
