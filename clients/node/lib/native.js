@@ -31,7 +31,7 @@ function load() {
     cause = error;
   }
   try {
-    // @ts-expect-error: The build adds this file, for x64 with glibc or for the machine that ran `pack`.
+    // @ts-expect-error: Only a build from a checkout has this file.
     return require('../plumeria.node');
   } catch (error) {
     if (cause) {
