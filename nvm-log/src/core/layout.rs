@@ -6,11 +6,12 @@
 
 use crate::{Error, Options};
 
-/// Offsets of the parts before the log buffer. No page holds two of the superblocks and flush marks, or both copies of a
-/// control record.
+/// Offsets of the parts before the log buffer. Each superblock and each flush mark has its own
+/// page, and the two copies of a control record share no page. So one damaged page never destroys
+/// both copies of a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Version of the format, in the superblock. Other offsets need another version.
+    /// Format version that the superblock stores. It identifies the layout.
     pub(crate) version: u32,
     pub(crate) superblocks: [u64; 2],
     pub(crate) flush_marks: [u64; 2],
@@ -59,7 +60,8 @@ const _: () = assert!(NARROW.has_room_for_controls() && WIDE.has_room_for_contro
 const _: () = assert!(LOG_MAX_BYTES / LINE <= u32::MAX as u64);
 
 impl Layout {
-    /// The layout of a new store. Earlier programs read only the narrow one, so a store gets it wherever it is enough.
+    /// The layout of a new store on a host with this page size. Pages of 4 KiB get the narrow
+    /// layout, because version 0.1.3 and older cannot read the wide one.
     pub(crate) fn for_pages(page_bytes: u64) -> &'static Layout {
         if page_bytes > PAGE { WIDE } else { NARROW }
     }

@@ -1,7 +1,9 @@
-//! The code that depends on the operating system. `--cfg plumeria_portable` selects the fallback for macOS on Linux, too.
+//! The code that depends on the operating system.
 //!
-//! Flushes need no code here. On macOS, `fsync` leaves data in the drive's cache, so the standard library uses
-//! `F_FULLFSYNC` for `sync_data` and `sync_all`.
+//! `--cfg plumeria_portable` selects the fallback for macOS on Linux, too.
+//!
+//! Flushes need no code here. On macOS, `fsync` leaves data in the drive's cache, so the standard
+//! library uses `F_FULLFSYNC` for `sync_data` and `sync_all`.
 
 #[cfg(all(target_os = "linux", not(plumeria_portable)))]
 pub(crate) use linux::*;
@@ -51,7 +53,7 @@ mod linux {
         domain().is_some_and(|domain| domain.trim() == "cpu_cache")
     }
 
-    /// The process that holds the lock, from the kernel's list of locks.
+    /// Id of the process that holds the `flock` on this file, from the kernel's list of locks.
     pub(crate) fn lock_holder(file: &File) -> Option<u32> {
         let found = file.metadata().ok()?;
         let (major, minor) = (major(found.dev()), minor(found.dev()));
@@ -63,7 +65,8 @@ mod linux {
     }
 }
 
-/// Every store is an ordinary file on a disk.
+/// The fallback cannot detect RAM disks or persistent memory, so it treats every store as an
+/// ordinary file on a disk.
 #[cfg(any(plumeria_portable, not(target_os = "linux")))]
 mod portable {
     use std::fs::File;

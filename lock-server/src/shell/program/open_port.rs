@@ -10,10 +10,11 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 use crate::shell::program::PROGRAM;
 
-/// Pause after a failed accept, for example at the limit on open files. Only that limit bounds the connections.
+/// Pause after a failed accept, for example when the process has reached its limit on open files.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// A port on all addresses of this host. Connections wait until [`OpenPort::forward`] is called.
+/// The number of connections is limited only by the number of files that the process may open.
 #[derive(Debug)]
 pub(crate) struct OpenPort {
     listener: TcpListener,
@@ -28,8 +29,8 @@ impl OpenPort {
         Ok(OpenPort { number: listener.local_addr()?.port(), listener })
     }
 
-    /// Forwards each connection to the socket that `choose` returns for it, until the process ends. The connection is
-    /// closed if there is no such socket.
+    /// Forwards each connection to the socket that `choose` returns for it, until the process ends.
+    /// Closes the connection if `choose` returns `None` or the socket cannot be reached.
     pub(crate) fn forward<F>(self, choose: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = Option<PathBuf>> + Send + 'static,
@@ -52,7 +53,8 @@ async fn relay(mut client: TcpStream, socket: impl Future<Output = Option<PathBu
     client.set_nodelay(true)?;
     let mut server = UnixStream::connect(socket.await.ok_or(io::ErrorKind::NotFound)?).await?;
     let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
-    // The directions end independently. A client can exit right after it has written a release, which must still arrive.
+    // An error in one direction must not stop the other. If a client sends a release and exits,
+    // writes to the client fail, but the release must still reach the member.
     tokio::join!(copy(from_client, to_server), copy(from_server, to_client));
     Ok(())
 }
