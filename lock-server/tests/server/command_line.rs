@@ -353,6 +353,23 @@ fn dev_on_a_port_in_use_gives_one_line() {
     assert!(complaint(&output).contains(&format!("port {port} is in use")), "{output:?}");
 }
 
+#[test]
+fn dev_warns_if_its_directory_was_created_with_other_flags() {
+    let dir = directory();
+    let ports = free_ports(2);
+    let stderr_with = |port: u16| {
+        let mut dev = lock_server();
+        dev.args(["dev", "--replicas=1", &format!("--base-port={port}"), "--exec=true", "--data-dir"]).arg(dir.path());
+        let output = dev.output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    assert_eq!(stderr_with(ports[0]), "");
+    let warning = stderr_with(ports[1]);
+    assert!(warning.contains(&format!("was created with '--replicas 1 --base-port {}'", ports[0])), "{warning}");
+    assert_eq!(stderr_with(ports[0]), "");
+}
+
 /// Returns whether a process has ended. Its parent may not have collected it yet.
 fn is_gone(pid: u32) -> bool {
     match std::fs::read_to_string(format!("/proc/{pid}/stat")) {

@@ -6,7 +6,7 @@
 //! container, a TCP address of the container could do that, because ports can be mapped to other numbers. So with
 //! `--insecure-listen-anywhere`, the members have Unix sockets, and this process forwards one port to the primary.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -71,6 +71,9 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     drop((ports, metrics));
     let (mut endpoints, metrics) = addresses;
     let dir = DataDir::new(&PROGRAM, "--data-dir", flags.data_dir.as_deref())?;
+    if flags.data_dir.is_some() {
+        compare_with_first_start(flags, dir.path())?;
+    }
     if open_port.is_some() {
         endpoints.extend((1..=flags.replicas).map(|id| Endpoint::Unix(dir.path().join(format!("{id}.sock")))));
     }
@@ -85,6 +88,32 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     let result = cluster.run(flags, open_port, &mut signals).await;
     cluster.processes.stop().await;
     result
+}
+
+/// Records the flags that determine the member list of a new cluster, and warns if a later start
+/// has other flags. That is not an error, because a majority of the members may still serve.
+fn compare_with_first_start(flags: &DevFlags, dir: &Path) -> Result<(), String> {
+    let current = if flags.insecure_listen_anywhere {
+        format!("--replicas {} --insecure-listen-anywhere --data-dir {}", flags.replicas, dir.display())
+    } else {
+        format!("--replicas {} --base-port {}", flags.replicas, flags.base_port)
+    };
+    let record = dir.join("first-flags");
+    if !(1..=flags.replicas).any(|id| dir.join(format!("member-{id}")).exists()) {
+        return std::fs::write(&record, current)
+            .map_err(|error| format!("{}: {error}; choose another --data-dir", record.display()));
+    }
+    // A directory of version 0.1.3 or older has no record.
+    if let Ok(first) = std::fs::read_to_string(&record)
+        && first != current
+    {
+        PROGRAM.warn(&format!(
+            "the cluster in {} was created with '{first}' and keeps its member list, so it may not serve with \
+             '{current}'; use the first flags or an empty --data-dir",
+            dir.display()
+        ));
+    }
+    Ok(())
 }
 
 impl Cluster {
