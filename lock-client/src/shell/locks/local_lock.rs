@@ -257,14 +257,13 @@ impl LocalLock {
         }
         // The core must learn of a user whose lease term has ended (L10).
         let needs_core = guard.term < self.lease.lock_term() || !self.loan.give_back(guard);
-        if needs_core {
-            self.end_in_core(guard, cache_mode, send);
-        }
+        let may_release = needs_core && self.end_in_core(guard, cache_mode, send);
         self.after_use();
-        needs_core
+        may_release
     }
 
-    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) {
+    /// Returns false if the session keeps the lock. A check for a release would then only recall the loan.
+    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
         let mut cache = self.lock();
         cache.on_user(cache_mode);
         let done = cache.end_cached(guard.term, guard.token);
@@ -283,11 +282,12 @@ impl LocalLock {
                 if is_hot && context.policy.plan_check(now_ns.saturating_add(HOT_IDLE_NS), name.clone(), token) {
                     context.shared.wake_clerk();
                 }
-                return;
+                return false;
             }
             let (_, decided) = self.decide(&mut cache, &mut context.shared.outbox.lock(), CachedLock::give_up);
             drop(cache);
-            return self.after(&context, decided, send);
+            self.after(&context, decided, send);
+            return true;
         }
         if let Some(grant) = cache.lendable() {
             self.loan.lend(grant);
@@ -296,6 +296,7 @@ impl LocalLock {
         if !done {
             self.step(CachedLock::settle);
         }
+        !done
     }
 
     /// The session's state. `None` if it was dropped or belongs to another process.
