@@ -1,8 +1,9 @@
-//! The wait until a release has left the process (C2).
+//! The wait until a release has left the process (C2), and users that act while their clerk is busy or idle.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -52,6 +53,30 @@ async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<Lock
     (client, guards)
 }
 
+/// Opens another session, whose observer drops the guard and stops the client's clerk until the sender is dropped.
+async fn stop_in_a_turn(cluster: &Cluster, client: &LockClient, guard: Option<LockGuard>) -> (LockClient, Sender<()>) {
+    let (stopped, (resume, resumed)) = (Arc::new(Flag::default()), channel());
+    let first_call = Mutex::new(Some((guard, Arc::clone(&stopped), resumed)));
+    let other = builder(cluster).share_connection(client).on_state_change(move |_| {
+        let Some((guard, stopped, resumed)) = first_call.lock().expect("no panic").take() else { return };
+        drop(guard);
+        stopped.wake();
+        resumed.recv().ok();
+    });
+    let other = soon("a session", other.connect()).await.expect("the cluster runs");
+    until("the observer", || stopped.0.load(SeqCst)).await;
+    (other, resume)
+}
+
+#[derive(Default)]
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, SeqCst);
+    }
+}
+
 /// Stops the thread that wakes it, until the test has also passed the barrier twice.
 struct Stop(std::sync::Barrier);
 
@@ -84,16 +109,7 @@ async fn c2_the_wait_outlasts_a_starved_clerk_and_needs_no_answer() {
             let cluster = Cluster::start(1);
             let client = connect(&cluster).await;
             let guard = take(&client, "l").await;
-            // The observer of another session occupies the clerk's thread.
-            let is_starved = Arc::new(AtomicBool::new(false));
-            let (starved, (resume, resumed)) = (Arc::clone(&is_starved), std::sync::mpsc::channel::<()>());
-            let resumed = std::sync::Mutex::new(resumed);
-            let other = builder(&cluster).share_connection(&client).on_state_change(move |_| {
-                starved.store(true, SeqCst);
-                resumed.lock().expect("no panic").recv().ok();
-            });
-            let other = soon("a session", other.connect()).await.expect("the cluster runs");
-            until("the observer", || is_starved.load(SeqCst)).await;
+            let (other, resume) = stop_in_a_turn(&cluster, &client, None).await;
             hang(&cluster);
 
             let began = Instant::now();
@@ -175,4 +191,22 @@ async fn an_idle_clerk_notices_that_a_request_of_a_user_has_no_answer() {
     let searches = || cluster.control.hellos.load(SeqCst) > hellos || client.state() == SessionState::Disconnected;
     until("the search for another primary", searches).await;
     client.abandon();
+}
+
+#[tokio::test]
+async fn c6_a_timeout_during_the_clerks_turn_finds_the_grant_of_that_turn() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster).await;
+    let (guard, expired) = (take(&client, "l").await, Arc::new(Flag::default()));
+    // The clerk's thread runs the timers, so this one cannot end during the first poll.
+    let (_first, resume) = stop_in_a_turn(&cluster, &client, None).await;
+    let mut waiting = client.acquire_timeout("l", Exclusive, Duration::from_millis(10)).boxed();
+    assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&expired)))).is_pending());
+    drop(resume);
+    until("the timeout", || expired.0.load(SeqCst)).await;
+
+    let (_second, resume) = stop_in_a_turn(&cluster, &client, Some(guard)).await;
+    let result = waiting.now_or_never();
+    drop(resume);
+    assert!(matches!(result, Some(Ok(_))), "{result:?}");
 }

@@ -181,3 +181,65 @@ impl fmt::Debug for Line {
         f.write_str("Line")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use lock_protocol::{FencingToken, LockName};
+    use test_cluster::fake::soon;
+    use tokio::net::UnixStream;
+
+    use super::*;
+    use crate::core::outbox::Outbox;
+
+    #[tokio::test]
+    async fn c2_the_reader_completes_the_partial_write_of_a_user_before_it_reports_the_releases() {
+        // Unlike TCP, a full local socket stays full until the other side reads.
+        let folder = tempfile::tempdir_in("/tmp").expect("a directory with a short name");
+        let path = folder.path().join("socket");
+        let listener = wire::Listener::bind(&wire::Endpoint::Unix(path.clone())).await.expect("a socket");
+        let pair = async || tokio::try_join!(UnixStream::connect(&path), listener.accept()).expect("a connection");
+        let ((mut from_line, line), (mut to_server, server)) = (pair().await, pair().await);
+        let (line, mut outbox, mut sent) = (Line::new(line), Outbox::new(), Vec::new());
+        let mut release = |count| {
+            for _ in 0..count {
+                let name = LockName::new(format!("{:0250}", sent.len())).expect("a name");
+                outbox.send(Command::Release { name, token: FencingToken(1), requeue: None });
+                let batch = outbox.take().expect("a request");
+                outbox.on_answered(batch.id);
+                sent.extend(batch.requests.clone());
+                line.submit(
+                    batch.id,
+                    Submission { session: SessionId(1), floor: batch.floor, requests: batch.requests },
+                );
+            }
+        };
+        let next_event = |line: Line| tokio::spawn(poll_fn(move |context| line.poll_event(context)));
+        // The runtime learns that the socket has room.
+        release(1);
+        soon("the first write", next_event(line.clone())).await.expect("no panic");
+        let mut reported = 1;
+        while let Some(ClerkEvent::Written(releases)) = line.write() {
+            reported += releases.len();
+            release(1000);
+        }
+        let reader = next_event(line.clone());
+        tokio::task::yield_now().await;
+        // Another user finds the rest in the buffer. The socket must still wake the reader.
+        release(1);
+        assert!(line.write().is_none() && !reader.is_finished());
+
+        tokio::spawn(async move { tokio::io::copy(&mut from_line, &mut to_server).await });
+        let mut received = wire::messages::<ClientMessage<LockServiceRequest>>(server);
+        for request in &sent {
+            let Some(Ok(ClientMessage::Request(call))) = soon("a frame", received.next()).await else {
+                panic!("no call")
+            };
+            let LockServiceRequest::Submit { submission } = call.message else { panic!("no submission") };
+            assert_eq!(submission.requests, std::slice::from_ref(request));
+        }
+        let Ok(ClerkEvent::Written(releases)) = soon("the report", reader).await else { panic!("no report") };
+        assert!(releases.iter().map(|(_, number)| number).eq(sent[reported..].iter().map(|request| &request.number)));
+    }
+}
