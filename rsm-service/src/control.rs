@@ -9,6 +9,16 @@ use rsm::{BreakPoint, Handle};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use wire::{Connection, Endpoint, Listener};
 
+/// Returns the usual timers, with the further silence that a test allows in `PLUMERIA_TEST_SILENCE_MS`.
+pub(crate) fn timing() -> rsm::Timing {
+    let more_ms = std::env::var("PLUMERIA_TEST_SILENCE_MS").map_or(0, |ms| ms.parse::<u64>().expect("a number"));
+    let mut timing = rsm::Timing::default();
+    for timer in [&mut timing.suspect, &mut timing.step_down, &mut timing.stall] {
+        *timer += 1000 * more_ms;
+    }
+    timing
+}
+
 /// Starts to listen.
 pub(crate) async fn start(endpoint: &Endpoint, handle: Handle) -> io::Result<()> {
     let listener = Listener::bind(endpoint).await?;

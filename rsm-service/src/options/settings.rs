@@ -38,6 +38,8 @@ impl ServeFlags {
             ring_bytes: log_mib << 20,
             snapshot_every_bytes: usize::try_from(log_mib << 16).unwrap_or(usize::MAX),
             tls: self.tls(id, name)?,
+            #[cfg(feature = "break-points")]
+            timing: crate::control::timing(),
             ..NodeSettings::new(MemberId(id), name, cluster.0.clone(), data_dir)
         };
         node.check().map_err(|error| error.to_string())?;

@@ -155,8 +155,13 @@ impl Cluster {
         if views.iter().any(|view| view != first) {
             return Ok(None);
         }
+        // The reports call a dead member unreachable after some seconds, although the view is the same.
+        let unreachable = || first.members.iter().filter(|it| it.role == Role::Unreachable).map(|it| it.id);
+        if unreachable().any(|id| statuses.contains_key(&id)) {
+            return Ok(None);
+        }
         let is_last = first.id == *expected.view.end();
-        let in_sync: Vec<u64> = self.listed().iter().copied().collect();
+        let in_sync: Vec<u64> = self.listed().iter().copied().filter(|id| unreachable().all(|it| it != *id)).collect();
         let (primary_fits, all_in_sync) = (expected.primary.contains(&first.primary), first.in_sync == in_sync);
         if is_last && !(primary_fits && all_in_sync) {
             // An additional view change also leads here, because the expected number then belongs
@@ -188,6 +193,19 @@ impl Cluster {
                 if view_of(&now) != view_of(then) || now.commit_op != then.commit_op {
                     return wrong(format!("member {id} went from {} to {} without a majority", line(then), line(&now)));
                 }
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until none of these members serves as primary.
+    pub(super) async fn has_no_primary_among(&self, members: &[u64]) -> Checked<()> {
+        let deadline = Instant::now() + DEADLINE;
+        let serves = |it: &MemberStatus| members.contains(&it.id) && it.serving && it.role == Role::Primary;
+        while self.answering().await?.values().any(serves) {
+            if Instant::now() > deadline {
+                return wrong(format!("a primary has served for {DEADLINE:?} without a majority"));
             }
             sleep(POLL).await;
         }

@@ -145,6 +145,7 @@ pub(super) async fn primary_is_cut_off(programs: Programs, way: Way) -> Checked<
     }
     let agreed = stage.cluster.agree_among(&[2, 3], &view(2, [2, 3])).await?;
     stage.serves().await?;
+    stage.cluster.has_no_primary_among(&[1]).await?;
     let statuses = stage.cluster.answering().await?;
     let old = &statuses[&1];
     if old.serving || old.view.as_ref().is_none_or(|view| view.id != 1) {

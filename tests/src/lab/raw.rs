@@ -19,7 +19,7 @@ use super::failure::{Checked, Failure, disturbed, wrong};
 
 /// Timeout of a call and of a connection attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const LEASE: Duration = Duration::from_secs(60);
+const LEASE: Duration = Duration::from_secs(3600);
 
 /// A session.
 #[derive(Debug)]

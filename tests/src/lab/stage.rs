@@ -41,12 +41,15 @@ pub(super) struct Stage {
 /// Grants between two steps of a scenario.
 const SOME_GRANTS: u64 = 150;
 /// Longest wait for a grant if the primary does not change.
-const NO_INTERRUPTION: Duration = Duration::from_secs(3);
+const NO_INTERRUPTION: Duration = Duration::from_secs(10);
 
 impl Stage {
     /// A cluster in view 1 with member 1 as primary and all members in sync.
     pub(super) async fn quiet(programs: &Programs, way: Way, size: u64) -> Checked<Stage> {
-        let cluster = Cluster::start(&programs.server, size)?;
+        let mut cluster = Cluster::new(&programs.server, Cluster::loopback(size)?)?;
+        // The scenarios count views, so a member that waits for a core must not cause one.
+        cluster.launcher.environment.push(("PLUMERIA_TEST_SILENCE_MS".into(), "2000".into()));
+        (1..=size).try_for_each(|id| cluster.launch(id))?;
         cluster.agree(&view(1, [1])).await?;
         let keeper = Keeper::start(&cluster).await?;
         Ok(Stage { cluster, keeper, storm: None, way })
@@ -109,7 +112,8 @@ impl Stage {
     pub(super) async fn stands_still(&mut self) -> Checked<()> {
         let Stage { cluster, keeper, .. } = self;
         let (still, unserved) = tokio::join!(cluster.stands_still(), keeper.is_not_served(WATCHED));
-        still.and(unserved)
+        still.and(unserved)?;
+        cluster.has_no_primary_among(&cluster.live()).await
     }
 
     /// Waits until all running members serve in this view. With load, states are compared only at

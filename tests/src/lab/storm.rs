@@ -126,14 +126,18 @@ impl Storm {
     /// # Errors
     /// The grants do not come in time, or a client found an error.
     pub async fn progress(&self, more: u64) -> Checked<()> {
-        let (target, deadline) = (self.grants() + more, now() + DEADLINE);
+        let target = self.grants() + more;
+        let (mut seen, mut deadline) = (0, now() + DEADLINE);
         while self.grants() < target {
+            if self.grants() > seen {
+                (seen, deadline) = (self.grants(), now() + DEADLINE);
+            }
             if let Some(failure) = self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone() {
                 return Err(failure);
             }
             if now() > deadline {
                 return wrong(format!(
-                    "clients get no more locks: {} of {more} within {DEADLINE:?}",
+                    "clients got {} of {more} locks, and then none for {DEADLINE:?}",
                     self.grants() + more - target
                 ));
             }

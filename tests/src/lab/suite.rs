@@ -17,8 +17,8 @@ use super::{beyond, load, quiet};
 
 /// Interval of the check for standstills.
 const WATCH_TICK: Duration = Duration::from_millis(10);
-/// Shortest standstill that excuses a failure. Members suspect each other after 250 ms.
-const STANDSTILL: Duration = Duration::from_millis(100);
+/// Shortest standstill that excuses a failure. The shortest lease and silence in the lab are 2 s.
+const STANDSTILL: Duration = Duration::from_millis(500);
 /// Largest number of runs of a scenario.
 const ATTEMPTS: u32 = 4;
 
