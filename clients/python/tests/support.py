@@ -12,6 +12,8 @@ import plumeria
 
 # Longest wait for something that must happen, in seconds.
 PATIENCE = 60
+# A timeout that must end with "in use". It includes the first answer of the cluster.
+BRIEF = 2
 
 
 def until(condition):
@@ -84,7 +86,7 @@ class Script:
         """Checks that the program ends without an error. Returns its last lines."""
         self.process.stdin.close()
         output, errors = self.process.stdout.read(), self.process.stderr.read()
-        assert (self.process.wait(PATIENCE), errors) == (0, "")
+        assert (self.process.wait(PATIENCE), errors) == (0, ""), errors
         return output.splitlines()
 
     def kill(self):

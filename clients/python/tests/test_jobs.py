@@ -7,7 +7,7 @@ import os
 import time
 
 import pytest
-from support import PATIENCE, force, in_thread, lockctl, until
+from support import BRIEF, PATIENCE, force, in_thread, lockctl, until
 
 import plumeria
 
@@ -39,12 +39,12 @@ def test_a_semaphore_admits_its_limit_with_a_slot_for_each_permit(client, other,
 
 
 def test_a_permit_that_does_not_fit_fails_a_try_and_a_timeout(client, name):
-    semaphore = client.semaphore(name, 3, weight=2, timeout=0.1)
+    semaphore = client.semaphore(name, 3, weight=2, timeout=BRIEF)
     with contextlib.ExitStack() as stack:
         stack.enter_context(client.lock(name))
         stack.enter_context(client.semaphore(name, 3, weight=2))
         assert not semaphore.acquire(blocking=False)
-        with pytest.raises(plumeria.LockTimeout, match="no permit.*100ms"), semaphore:
+        with pytest.raises(plumeria.LockTimeout, match="no permit.*2s"), semaphore:
             pass
         with client.semaphore(name, 3) as permit:
             assert permit.slot == 1

@@ -4,7 +4,7 @@ import threading
 import time
 
 import pytest
-from support import PATIENCE, force, in_thread, until
+from support import BRIEF, PATIENCE, force, in_thread, until
 
 import plumeria
 
@@ -34,9 +34,9 @@ def test_without_the_cache_each_use_has_a_greater_token(client, name):
 def test_a_lock_in_use_fails_a_try_and_a_timeout(client, other, name):
     with client.lock(name):
         assert not other.lock(name).acquire(blocking=False)
-        assert not other.lock(name).acquire(timeout=0.2)
-        assert not other.lock(name, timeout=0.2).acquire()
-        for timeout, cause in [(0, "in use"), (0.2, "within 200ms: others hold it")]:
+        assert not other.lock(name).acquire(timeout=BRIEF)
+        assert not other.lock(name, timeout=BRIEF).acquire()
+        for timeout, cause in [(0, "in use"), (BRIEF, "within 2s: others hold it")]:
             with pytest.raises(TimeoutError, match=f"'{name}'.*{cause}"):
                 with other.lock(name, timeout=timeout):
                     pytest.fail("two holders")
@@ -68,7 +68,7 @@ def test_threads_of_two_clients_lose_no_update(client, other, name):
 def test_a_lock_stays_held_when_its_objects_are_collected(other, name):
     assert plumeria.Client().lock(name).acquire()
     gc.collect()
-    assert not other.lock(name).acquire(timeout=0.3)
+    assert not other.lock(name).acquire(timeout=BRIEF)
 
 
 def test_an_unused_client_gives_its_locks_back_when_it_is_collected(other, name):
@@ -192,7 +192,7 @@ def test_a_set_is_acquired_completely_or_not_at_all(client, other, name):
     a, b, c = (f"{name}/{letter}" for letter in "abc")
     client.connect()
     with other.lock(b):
-        assert not client.lock_all([a, b]).acquire(timeout=0.2)
+        assert not client.lock_all([a, b]).acquire(timeout=BRIEF)
         assert not other.inspect(a).holders
     with client.lock_all([b, a], shared=[c, a]) as locks:
         assert [(key, held.shared) for key, held in locks.items()] == [

@@ -146,7 +146,10 @@ def test_a_program_ends_while_daemon_threads_wait_in_native_code(script, client,
             def ask():
                 try:
                     while True:
-                        client.lock(NAME).acquire(timeout=0.04)
+                        try:
+                            client.lock(NAME).acquire(timeout=0.04)
+                        except plumeria.LockTimeout:
+                            pass
                 except plumeria.Closed:
                     pass
 

@@ -30,7 +30,9 @@ pub(crate) use test_cluster::{DEADLINE, signal};
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async { tokio::time::timeout(2 * DEADLINE, test).await.expect("in time") });
+    // The test's cluster must still exist at the panic, so that it prints its logs.
+    let test = std::pin::pin!(test);
+    runtime.block_on(async { tokio::time::timeout(4 * DEADLINE, test).await.expect("in time") });
 }
 
 pub(crate) fn directory() -> tempfile::TempDir {

@@ -55,11 +55,18 @@ pub struct Launcher<P> {
 }
 
 impl<P: Program + Default> Launcher<P> {
-    /// Starts members on free ports and waits for a primary.
+    /// Starts members on free ports and waits until all serve.
     pub async fn start(count: usize) -> Self {
         let mut cluster = Self::stopped(count);
         (1..=count).for_each(|id| cluster.spawn(id));
         cluster.primary().await;
+        let started = Instant::now();
+        for id in 1..=count {
+            while !cluster.status(id).await.is_some_and(|status| status.serving) {
+                assert!(started.elapsed() < DEADLINE, "member {id} does not serve");
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
         cluster
     }
 

@@ -244,7 +244,7 @@ class WaitsTest {
         try {
             waitUntil(() -> blocked.get() == actions.size());
             assertInstanceOf(
-                    InUseException.class, failureOf(client.request("gate").acquireAsync(Duration.ofMillis(10))));
+                    InUseException.class, failureOf(client.request("gate").acquireAsync(Duration.ofSeconds(2))));
         } finally {
             end.complete(true);
         }
