@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 const ALLOWED: &[(&str, &[&str])] = &[
     ("test-size", &[]),
     ("library-tests", &[]),
+    ("workspace-features", &[]),
     (
         "plumeria-bench",
         &[

@@ -1,0 +1,20 @@
+//! Checks the purpose of this package, which `Cargo.toml` explains.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// The crates that the tests of these packages need, each with its features.
+fn crates(packages: &str) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--frozen", "--color=never", "--prefix=none", "--format={p} {f}"]).args(packages.split(' '));
+    let output = cargo.output().expect("Cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn the_quick_run_builds_each_crate_with_the_features_of_the_complete_run() {
+    let cores = include_str!("../run").lines().find_map(|line| line.strip_prefix("cores=")).expect("the list");
+    let other = &crates(cores.trim_matches('\'')) - &crates("--workspace --exclude=plumeria-bench");
+    assert!(other.is_empty(), "tests/features/Cargo.toml must enable further features of these crates: {other:#?}");
+}
