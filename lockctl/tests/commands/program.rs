@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::fake::Cluster;
 
 /// Limit for everything that a test waits for, on a busy machine too.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An address on which no server listens.
 pub(crate) const NO_SERVER: &str = "127.0.0.1:1";

@@ -30,8 +30,8 @@ pub(crate) const POLL: Duration = Duration::from_millis(5);
 /// Timeout for a member's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a test watches that nothing happens. It is longer than members need to suspect,
-/// propose and step down (250, 30 to 100 and 500 ms).
-pub(crate) const WATCHED: Duration = Duration::from_millis(1200);
+/// propose and step down (2.25 s, 30 to 100 ms and 2.5 s in the lab).
+pub(crate) const WATCHED: Duration = Duration::from_millis(3200);
 const PORT: u16 = 7100;
 const CONTROL_PORT: u16 = 7200;
 const METRICS_PORT: u16 = 7300;

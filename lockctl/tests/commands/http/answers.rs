@@ -37,7 +37,8 @@ fn a_lock_that_another_program_only_has_cached_is_free() {
     let (status, answer) = service.of(&session, "POST", "/v1/locks?name=a");
     // The other program has 250 ms for its release, which a busy machine can miss.
     assert!(status == 200 || (status == 409 && began.elapsed().as_millis() >= 250), "{answer}");
-    service.acquire(&session, "a");
+    let holders = || client.inspect("a").expect("an answer").holders;
+    until("the cached lock is released", || holders().iter().all(|holder| holder.session != client.session()));
 }
 
 #[test]
