@@ -7,7 +7,7 @@
 use std::io::{IsTerminal, Read, stdin, stdout};
 use std::time::Duration;
 
-use rustix::process::{Signal, getpgrp, getpid, kill_process};
+use rustix::process::{Signal, getpid, kill_process};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -16,6 +16,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::{is_reader_gone, layout, print, say};
+use crate::platform::command_processes::group_of;
 
 /// Switches to the alternate screen and hides the cursor. [`LEAVE`] undoes both.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
@@ -31,7 +32,7 @@ struct Screen {
 
 impl Screen {
     fn enter() -> Result<Self, Failure> {
-        let can_read = stdin().is_terminal() && tcgetpgrp(stdin()) == Ok(getpgrp());
+        let can_read = stdin().is_terminal() && tcgetpgrp(stdin()).is_ok_and(|group| Some(group) == group_of(getpid()));
         let modes = if can_read { tcgetattr(stdin()).ok() } else { None };
         let screen = Screen { modes };
         screen.show()?;

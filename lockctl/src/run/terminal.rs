@@ -11,7 +11,7 @@
 use std::fs::File;
 use std::io::{stdin, stdout};
 
-use rustix::process::{Pid, Signal, getpgrp, getppid, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group};
 use rustix::termios::{isatty, tcgetpgrp, tcsetpgrp};
 
 use crate::platform::command_processes::group_of;
@@ -20,7 +20,7 @@ use crate::platform::command_processes::group_of;
 /// group, as for a script, it was stopped together with them, and its user decides when they
 /// continue.
 pub(crate) fn resume_pipeline() {
-    let job = getpgrp();
+    let Some(job) = group_of(getpid()) else { return };
     if getppid().and_then(group_of) != Some(job) {
         kill_process_group(job, Signal::CONT).ok();
     }
@@ -34,9 +34,10 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// Returns `None` if no terminal controls this process.
+    /// Returns `None` if no terminal controls this process. Also returns `None` if its process group
+    /// belongs to another PID namespace, because it could not take the terminal back.
     pub(crate) fn of_this_process() -> Option<Self> {
-        Some(Terminal { device: File::open("/dev/tty").ok()?, own_group: getpgrp() })
+        Some(Terminal { device: File::open("/dev/tty").ok()?, own_group: group_of(getpid())? })
     }
 
     /// Whether no other program of a pipeline can need the terminal.
