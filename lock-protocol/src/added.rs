@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tarpc::RequestName;
 
 use crate::history::{HistoryFilter, HistoryPage, HistoryQuery};
+use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, Submission, TicketUse};
 
 /// First [`wire::REVISION`] with [`AddedCall`], and with tokens from the time of day.
 pub const CLOCK_REVISION: u32 = 7;
@@ -29,6 +30,15 @@ pub enum AddedCall {
     Upgrade,
     /// Reads this member's history. The filter applies before the query's limit.
     History(Box<(HistoryQuery, HistoryFilter)>),
+    /// Like [`crate::LockService::submit`]. The requests with the listed numbers are transfers or claims.
+    Submit(Submission, Vec<(RequestNumber, TicketUse)>),
+    /// Lists the parked locks by name, as [`crate::LockService::list`] does.
+    Parked {
+        /// Common beginning of the names.
+        prefix: String,
+        /// Last name of the previous page.
+        after: Option<LockName>,
+    },
 }
 
 /// The answer to an [`AddedCall`]. Variants are only added at the end.
@@ -39,6 +49,10 @@ pub enum AddedAnswer {
     Level(Level),
     /// To `History`.
     History(HistoryPage),
+    /// To `Submit`, in the order of the requests.
+    Outcomes(Vec<Outcome>),
+    /// To `Parked`.
+    Parked(Page<ParkedLock>),
 }
 
 /// The features that a cluster has enabled, and the files that the answering member uses.
@@ -81,6 +95,8 @@ impl<Base: RequestName> RequestName for Extended<Base, AddedCall> {
             Extended::Added(AddedCall::Level) => "LockService.level",
             Extended::Added(AddedCall::Upgrade) => "LockService.upgrade",
             Extended::Added(AddedCall::History(_)) => "LockService.history",
+            Extended::Added(AddedCall::Submit(..)) => "LockService.submit",
+            Extended::Added(AddedCall::Parked { .. }) => "LockService.parked",
         }
     }
 }

@@ -29,6 +29,8 @@
 //! A **semaphore** grants **permits** up to a limit ([`Command::AcquirePermit`]). A **mark** records
 //! that a job has run in a period ([`SetMark`]).
 //!
+//! A holder can **park** its lock for the process that gets its [`Ticket`]; see [`TicketUse`].
+//!
 //! Each grant has a [`FencingToken`]. A later grant of the same lock has a greater one, also after
 //! a failover, a restart or a restore. A resource that refuses tokens smaller than the greatest it
 //! has seen is safe from a holder that was paused beyond its lease. (Burrows, "The Chubby lock
@@ -127,6 +129,8 @@
 //!   it expires, unless the operator skips the wait. (`lock-server/src/core/machine/eviction.rs`)
 //! - **L39, outcome.** A run goes on while its grant does. Its client can report one outcome in that time.
 //!   (`lock-server/src/core/machine/runs.rs`)
+//! - **L40, transfer.** Until its deadline or a forced release, a parked lock goes only to the first claim with its
+//!   secret, and that grant has a new token. (`lock-server/src/core/machine/parking.rs`)
 //!
 //! # Limits
 //!
@@ -154,6 +158,8 @@ mod query;
 mod recovery;
 mod service;
 mod session;
+mod ticket;
+mod transfer;
 mod usage;
 mod value;
 mod waits;
@@ -190,6 +196,8 @@ pub use session::{
     ClientIdentity, KeepAlive, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, Open, OpenWith, Opened, Renewed, SessionEnd,
     SessionOptions, lease_margin, tick_interval,
 };
+pub use ticket::{Ticket, TicketError, TicketSecret};
+pub use transfer::{ParkedLock, TRANSFER_MAX, TRANSFER_REVISION, TicketUse};
 pub use usage::{
     Amounts, Evicted, IDENTITY_MAX_BYTES, IdentityUse, Nesting, OwnedSession, Page, Quota, ResourceUse, TEAM_REVISION,
     Usage,

@@ -8,11 +8,14 @@ use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
 use lock_protocol::{LockServiceRequest as Call, LockServiceResponse as Answer, *};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tarpc::{ClientMessage, Response, ServerError};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/vectors.txt");
 /// Calls that the libraries for Go and Java do not make.
 const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/operator-vectors.txt");
+const TRANSFER_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../spec/transfer-vectors.txt");
 const HEADER: &str = "\
 # Frames of the client protocol, written by lock-protocol/tests/vectors.rs.
 # Each line has a name and a whole frame in hexadecimal. The comment above it shows the message.
@@ -33,7 +36,7 @@ impl Vectors {
         writeln!(self.0, "\n# {message:?}\n{name} {:08x}{hex}", body.len()).expect("a string has room");
     }
 
-    fn call(&mut self, name: &str, message: Call) {
+    fn call<C: Debug + Serialize + DeserializeOwned>(&mut self, name: &str, message: C) {
         // tarpc sends the time until the deadline. Only for a deadline that has passed is it exact: 0 s, 0 ns.
         let mut context = tarpc::context::current();
         (context.deadline, context.trace_context) = (Instant::now(), tarpc::trace::Context::default());
@@ -41,19 +44,19 @@ impl Vectors {
         assert_eq!(body.splice(1..3, encoded(&DEADLINE)).collect::<Vec<_>>(), [0, 0]);
 
         let before = Instant::now();
-        let Ok(ClientMessage::<Call>::Request(read)) = postcard::from_bytes(&body) else { panic!("{name} is no call") };
+        let Ok(ClientMessage::<C>::Request(read)) = postcard::from_bytes(&body) else { panic!("{name} is no call") };
         assert!((before..=Instant::now()).contains(&(read.context.deadline - DEADLINE)));
         assert_eq!((read.id, encoded(&read.message)), (ID, encoded(&message)));
         self.add(&format!("call/{name}"), &message, &body);
     }
 
-    fn answer(&mut self, name: &str, message: Answer) {
+    fn answer(&mut self, name: &str, message: impl Debug + Serialize) {
         let body = encoded(&Response { request_id: ID, message: Ok(&message) });
         self.add(&format!("answer/{name}"), &message, &body);
     }
 }
 
-fn encoded(message: &impl serde::Serialize) -> Vec<u8> {
+fn encoded(message: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(message).expect("encoding to memory succeeds")
 }
 
@@ -367,10 +370,28 @@ fn records(vectors: &mut Vectors) {
     vectors.answer("history", Answer::History(Ok(page)));
 }
 
+fn transfers(vectors: &mut Vectors) {
+    let (number, secret) = (RequestNumber(5), TicketSecret(std::array::from_fn(|index| 0xf0 + index as u8)));
+    let call = |command, ticket| {
+        let submission =
+            Submission { session: SESSION, floor: RequestNumber(4), requests: vec![Request { number, command }] };
+        Extended::<Call, _>::Added(AddedCall::Submit(submission, vec![(number, ticket)]))
+    };
+    let answer = |outcome| Extended::<Answer, Result<_, Refusal>>::Added(Ok(AddedAnswer::Outcomes(vec![outcome])));
+    let release = Command::Release { name: name("a"), token: TOKEN, requeue: None };
+    vectors.call("transfer", call(release, TicketUse::Transfer { secret, within_ms: 600_000 }));
+    vectors.answer("transfer", answer(Outcome::Released { requeued: None }));
+    vectors
+        .call("claim", call(Command::Acquire { name: name("a"), mode: Mode::Exclusive }, TicketUse::Claim { secret }));
+    vectors.answer("claim", answer(Outcome::Granted { token: TOKEN, others_waiting: true }));
+    vectors.answer("claim/used", answer(Outcome::NotHeld));
+}
+
 #[test]
 fn the_published_vectors_have_the_bytes_of_the_messages() {
     check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs]);
     check(OPERATOR_FILE, &[jobs, owners, records]);
+    check(TRANSFER_FILE, &[transfers]);
 }
 
 fn check(file: &str, parts: &[fn(&mut Vectors)]) {

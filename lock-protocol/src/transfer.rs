@@ -1,0 +1,63 @@
+//! How a holder passes its lock to another process (L40).
+//!
+//! A transfer is a release with a secret, and a claim is an acquire with the same secret. So both have
+//! request numbers, and a client repeats and cancels them like other requests.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ClientIdentity, FencingToken, LockName, SessionId, TicketSecret};
+
+/// First [`wire::REVISION`] with [`crate::AddedCall::Submit`] and [`crate::AddedCall::Parked`].
+pub const TRANSFER_REVISION: u32 = 7;
+/// Longest time for which a transfer can park a lock.
+pub const TRANSFER_MAX: Duration = Duration::from_secs(3600);
+
+/// Turns a request into a transfer or a claim. Variants are only added at the end.
+///
+/// After the outcomes `Denied` and `LimitReached`, the request has had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TicketUse {
+    /// The `Release` of an exclusive grant parks the lock instead of freeing it. The outcome is `Released`,
+    /// or `NotHeld` if the grant has ended or was taken by force.
+    Transfer {
+        /// A new random secret.
+        secret: TicketSecret,
+        /// Time for the claim in ms, from 1 to [`TRANSFER_MAX`].
+        within_ms: u64,
+    },
+    /// An exclusive `Acquire` takes the parked lock ahead of the queue, and ends the session's own wait for
+    /// it. The outcome is `Granted`, or `NotHeld` if the lock is not parked with this secret. It is
+    /// `AlreadyHeld` if the session must first confirm a forced release of this lock.
+    Claim {
+        /// The secret of the transfer.
+        secret: TicketSecret,
+    },
+}
+
+/// A lock that waits for its claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ParkedLock {
+    /// Name of the lock.
+    pub name: LockName,
+    /// The parking session, which other answers show as the holder.
+    pub session: SessionId,
+    /// Fencing token of the parked grant, for a forced release.
+    pub token: FencingToken,
+    /// The client that has transferred the lock.
+    pub sender: ClientIdentity,
+    /// Time since the transfer, in ms of service time.
+    pub since_ms: u64,
+    /// Remaining time for the claim, in ms of service time.
+    pub left_ms: u64,
+}
+
+impl ParkedLock {
+    /// A lock whose parked grant has this token. The parking session has the same number.
+    pub fn new(name: LockName, token: FencingToken, sender: ClientIdentity, since_ms: u64, left_ms: u64) -> Self {
+        ParkedLock { name, session: SessionId(token.0), token, sender, since_ms, left_ms }
+    }
+}
