@@ -112,6 +112,12 @@ bug_switch::known_bugs! {
         RaiseLowers = "raise-lowers",
         /// A raise follows a clock beyond 2^52 µs.
         RaiseUnbounded = "raise-unbounded",
+        /// L40: a transfer frees the lock like a release.
+        TransferFrees = "transfer-frees",
+        /// L40: an old ticket claims a lock that was parked again.
+        ClaimIgnoresSecret = "claim-ignores-secret",
+        /// L40: a used ticket takes the lock from its present holder.
+        ClaimsTwice = "claims-twice",
     }
 }
 

@@ -84,9 +84,9 @@ impl Machine {
         self.sessions.len() > 0
     }
 
-    /// Number of sessions, including dead ones that are not swept yet.
+    /// Number of sessions, including dead ones that are not swept yet. Parking sessions do not count.
     pub fn session_count(&self) -> usize {
-        self.sessions.len()
+        self.sessions.len() - self.sessions.parking_count
     }
 
     /// Whether more than three quarters of the lock entries are in use.
@@ -96,13 +96,13 @@ impl Machine {
 
     /// Whether the limit on sessions is reached.
     pub(crate) fn is_at_session_limit(&self) -> bool {
-        self.sessions.len() as u64 >= self.limits.sessions
+        self.session_count() as u64 >= self.limits.sessions
     }
 
     /// Whether the session is live and was opened with this nonce. The nonce is how a client proves
     /// that a session is its own.
     pub fn is_opened_by(&self, session: SessionId, nonce: u128) -> bool {
-        self.sessions.live(session).is_some_and(|entry| entry.nonce == nonce)
+        self.sessions.live(session).is_some_and(|entry| entry.nonce == nonce && !entry.is_parking)
     }
 
     /// Whether the session has ended. Always false for an op number that is not used yet, and
@@ -191,6 +191,15 @@ impl Machine {
             AddedOp::RaiseTokens { floor } => self.on_raise_tokens(floor),
             AddedOp::EnableLevel7 => Reply::Enabled,
             AddedOp::BeginRunAt { run, owner, quota, time_ms } => self.on_begin_run(run, &owner, quota, Some(time_ms)),
+            AddedOp::Transfer { session, floor, request, digest, within_ms, quota } => {
+                let transfer =
+                    |machine: &mut Self, request: &_| machine.transfer(session, request, digest, within_ms, quota);
+                Reply::Outcome(self.execute_once(session, floor, &request, transfer))
+            }
+            AddedOp::Claim { session, floor, request, digest, quota } => {
+                let claim = |machine: &mut Self, request: &_| machine.claim(session, request, digest, quota);
+                Reply::Outcome(self.execute_once(session, floor, &request, claim))
+            }
         }
     }
 
@@ -208,7 +217,7 @@ impl Machine {
         {
             return Reply::Refused(quota_reached("sessions", most, owner));
         }
-        if !self.has_place(self.sessions.len() as u64, self.limits.sessions, &options) {
+        if !self.has_place(self.session_count() as u64, self.limits.sessions, &options) {
             return Reply::Busy(format!("at most {} sessions", self.limits.sessions));
         }
         self.statistics.opened += 1;
@@ -229,7 +238,8 @@ impl Machine {
     /// sessions that have expired.
     fn on_tick(&mut self, elapsed_us: u64, keep_alives: &[(SessionId, RequestNumber)]) -> Reply {
         self.advance_time(elapsed_us);
-        let (expired, forced) = self.sessions.expire(self.applied, self.time, &mut self.statistics);
+        let unclaimed = &mut self.permit_statistics.unclaimed_tickets;
+        let (expired, forced) = self.sessions.expire(self.applied, self.time, &mut self.statistics, unclaimed);
         self.free_forced(forced);
         self.on_recovery_time();
         let mut gone = Vec::new();

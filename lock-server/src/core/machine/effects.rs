@@ -230,6 +230,8 @@ impl Machine {
     pub fn take_effects(&mut self) -> Vec<Effect> {
         let lost = std::mem::take(&mut self.effects.has_lost).then_some(Effect::Lost);
         self.effects.pending.extend(lost);
+        let has_no_client = |effect: &Effect| matches!(effect, Effect::Revoke { revoke, .. } if self.sessions.is_parking(revoke.session));
+        self.effects.pending.retain(|effect| !has_no_client(effect));
         std::mem::take(&mut self.effects.pending)
     }
 
@@ -297,9 +299,9 @@ impl Machine {
     }
 
     /// The revoke of this session's grant, derived from the lock. `None` for a dead session,
-    /// because a sweep frees its locks.
+    /// because a sweep frees its locks, and for a parking session.
     fn revoke_of(&self, session: SessionId, name: &LockName) -> Option<Revoke> {
-        self.sessions.live(session)?;
+        self.sessions.live(session).filter(|entry| !entry.is_parking)?;
         let lock = self.table.get(name)?;
         let grant = lock.holder(session)?;
         let target = lock.demand().target(grant.mode())?;

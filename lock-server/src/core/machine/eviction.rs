@@ -35,6 +35,7 @@ impl Machine {
         };
         (entry.is_evicted, entry.changed) = (true, self.applied);
         let permits = self.semaphores.of_session(session).map_or(0, |owned| owned.counts.held);
+        let now = now || entry.is_parking;
         if now || mutant::is(Mutant::EvictsAtOnce) || (entry.held.is_empty() && permits == 0 && !is_recovering) {
             self.statistics.forced += entry.held.len() as u64;
             self.end_now(session, Ending::Abandoned);
@@ -45,9 +46,9 @@ impl Machine {
         Reply::Evicted { answer: Evicted::Ending { lease_left_ms }, more }
     }
 
-    /// Whether the session is live and an operator has not ended it.
+    /// Whether the session is live and has a client, and an operator has not ended it.
     pub(super) fn is_served(&self, session: SessionId) -> bool {
-        self.sessions.live(session).is_some_and(|entry| !entry.is_evicted)
+        self.sessions.live(session).is_some_and(|entry| !entry.is_evicted && !entry.is_parking)
     }
 
     /// Removes the session from some of its queues. Returns whether it may still wait in others.

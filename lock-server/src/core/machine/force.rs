@@ -101,6 +101,10 @@ impl Machine {
             let is_unrecovered = self.sessions.get(session).is_some_and(|entry| entry.recovery().is_some());
             return Reply::Refused(if is_unrecovered { WAITS_FOR_RECOVERY } else { WAITS_FOR_DELAY }.into());
         }
+        if let Some(parked) = self.parked_lock(name).filter(|parked| parked.token == *token) {
+            self.on_evict(parked.session, true);
+            return Reply::Forced(vec![ForcedGrant { session: parked.session, withheld_ms: None }]);
+        }
         let holders = self.table.get(name).into_iter().flat_map(|lock| lock.holders());
         // Grants of dead sessions do not count, because a sweep frees them.
         let is_meant = |grant: &&Grant| grant.token() == *token && self.sessions.live(grant.session).is_some();

@@ -17,6 +17,8 @@ pub(super) const ENTRIES_MAX: u64 = 4_000_000;
 pub(super) const PLACE_ENTRIES: u64 = 4;
 /// Entries that a permit counts as, whether it is held or waits. So a grant never needs room.
 pub(super) const PERMIT_ENTRIES: u64 = 4;
+/// Entries that a parking session counts as, in addition to the one of its lock.
+pub(super) const PARKING_ENTRIES: u64 = 7;
 /// Entries that a mark counts as, until marks have their own budget. It has three texts of up to 255 bytes.
 pub(super) const MARK_ENTRIES: u64 = 4;
 /// Largest size of an entry in a snapshot: a name of 255 bytes, and seven numbers.

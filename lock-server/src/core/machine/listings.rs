@@ -4,8 +4,8 @@ use std::ops::Bound::{self, Excluded, Unbounded};
 use std::ops::ControlFlow;
 
 use lock_protocol::{
-    ClientIdentity, FencingToken, Job, Listed, Listing, LockName, Nesting, OwnedSession, PAGE_MAX_ENTRIES, Page, Party,
-    Resource, SessionEntry, SessionId, Share, WaitQueue, WaitsPosition,
+    ClientIdentity, FencingToken, Job, Listed, Listing, LockName, Nesting, OwnedSession, PAGE_MAX_ENTRIES, Page,
+    ParkedLock, Party, Resource, SessionEntry, SessionId, Share, WaitQueue, WaitsPosition,
 };
 
 use super::Machine;
@@ -134,6 +134,16 @@ impl Machine {
     pub fn jobs(&self, prefix: &str, after: Option<&LockName>) -> Page<Job> {
         let jobs = self.marks.behind(prefix, after).map(|stored| self.job_of(stored));
         let (entries, more) = page(jobs, |job| [job.run.name.as_str(), &job.run.client, &job.run.host]);
+        Page { entries, more }
+    }
+
+    /// A page of the parked locks with this prefix.
+    pub fn parked(&self, prefix: &str, after: Option<&LockName>) -> Page<ParkedLock> {
+        let start = first_name(prefix, after.map_or(Unbounded, Excluded));
+        let names = start.into_iter().flat_map(|start| self.sessions.parked.range((start, Unbounded)));
+        let parked =
+            names.take_while(|name| name.as_str().starts_with(prefix)).filter_map(|name| self.parked_lock(name));
+        let (entries, more) = page(parked, |lock| [lock.name.as_str(), &lock.sender.client, &lock.sender.host]);
         Page { entries, more }
     }
 

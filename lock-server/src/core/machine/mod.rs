@@ -39,6 +39,8 @@
 //! held: for a lock delay, or until a live session of its recovery group has reported the recovery
 //! as done.
 //!
+//! **Parked locks.** Between a transfer and its claim, a session without a client holds the lock.
+//!
 //! **Values.** The holder of a lock can publish a text with it. The text ends with the grant.
 //!
 //! **Semaphores** have a table of their own, because a session can hold several permits of one
@@ -86,6 +88,7 @@ mod long_ticks;
 mod marks;
 mod op;
 mod owners;
+mod parking;
 mod permits;
 mod queries;
 mod queue;

@@ -42,6 +42,34 @@ pub enum AddedOp {
         /// The primary's time of day in ms since 1970.
         time_ms: u64,
     },
+    /// Parks a lock (L40). Reply: `Outcome`.
+    Transfer {
+        /// Session that sent the request.
+        session: SessionId,
+        /// The client's floor when it sent the request.
+        floor: RequestNumber,
+        /// A release with its request number.
+        request: Request,
+        /// See [`lock_protocol::TicketSecret::digest`].
+        digest: u128,
+        /// Time for the claim, ms.
+        within_ms: u64,
+        /// Most lock entries of the session's owner.
+        quota: Option<u64>,
+    },
+    /// Takes a parked lock. Reply: `Outcome`.
+    Claim {
+        /// Session that sent the request.
+        session: SessionId,
+        /// The client's floor when it sent the request.
+        floor: RequestNumber,
+        /// An exclusive acquire with its request number.
+        request: Request,
+        /// See [`lock_protocol::TicketSecret::digest`].
+        digest: u128,
+        /// Most lock entries of the session's owner.
+        quota: Option<u64>,
+    },
 }
 
 /// A command in the replicated log. Programs match all its variants, so new ones belong in [`AddedOp`].

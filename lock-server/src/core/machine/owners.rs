@@ -79,7 +79,7 @@ impl Machine {
     /// Name, use and limit of each table of the state.
     pub fn resources(&self) -> [(&'static str, u64, u64); 3] {
         [
-            ("sessions", self.sessions.len() as u64, self.limits.sessions),
+            ("sessions", self.session_count() as u64, self.limits.sessions),
             ("lock_entries", self.sessions.entries.get(), self.limits.entries),
             ("marks", self.mark_count() as u64, self.limits.marks()),
         ]
@@ -129,6 +129,9 @@ impl Machine {
                 self.sessions.charge(grant.session, lock.value(grant.session).map_or(0, |value| value.entries()));
             }
         }
+        let parking = self.sessions.iter().filter(|(_, session)| session.is_parking);
+        let parked: Vec<_> = parking.filter_map(|(id, session)| Some((id, session.held.first()?.clone()))).collect();
+        parked.into_iter().for_each(|(session, name)| self.sessions.add_parked(session, name));
         for (_, permit) in self.semaphores.permits.iter() {
             self.sessions.charge(permit.session, PERMIT_ENTRIES);
         }

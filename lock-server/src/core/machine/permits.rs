@@ -43,6 +43,8 @@ pub(crate) struct PermitStatistics {
     pub(crate) failed_runs: u64,
     /// Runs that followed at least one scheduled start without a run.
     pub(crate) missed_starts: u64,
+    /// Parked locks that reached their deadline.
+    pub(crate) unclaimed_tickets: u64,
 }
 
 impl Machine {

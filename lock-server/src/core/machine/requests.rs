@@ -24,9 +24,23 @@ impl Machine {
         request: &Request,
         quota: Option<u64>,
     ) -> Outcome {
+        self.execute_once(session, floor, request, |machine, request| match quota {
+            Some(most) => machine.execute_within(session, request, most),
+            None => machine.execute(session, request),
+        })
+    }
+
+    /// Calls `execute` if the request is new, and otherwise answers it from the session's window (L20).
+    pub(super) fn execute_once(
+        &mut self,
+        session: SessionId,
+        floor: RequestNumber,
+        request: &Request,
+        execute: impl FnOnce(&mut Self, &Request) -> Outcome,
+    ) -> Outcome {
         self.sessions.hear(self.applied, session, floor);
         let window = self.window();
-        let Some(entry) = self.sessions.live(session).filter(|entry| !entry.is_evicted) else {
+        let Some(entry) = self.sessions.live(session).filter(|entry| !entry.is_evicted && !entry.is_parking) else {
             return Outcome::SessionGone;
         };
         let admission = match entry.window.admit(request.number, window) {
@@ -37,13 +51,10 @@ impl Machine {
         match admission {
             Admission::BelowFloor => self.below_floor(session, request),
             Admission::BeyondWindow => limit_reached("request numbers above the session's floor", window),
-            Admission::Repeated(Done::CancelledAhead) => self.after_its_cancel(session, request),
+            Admission::Repeated(Done::CancelledAhead) => self.after_its_cancel(session, request, execute),
             Admission::Repeated(done) => self.repeated(session, request, done),
             Admission::New => {
-                let outcome = match quota {
-                    Some(most) => self.execute_within(session, request, most),
-                    None => self.execute(session, request),
-                };
+                let outcome = execute(self, request);
                 self.record(session, request, &outcome);
                 outcome
             }
@@ -103,7 +114,7 @@ impl Machine {
         }
     }
 
-    fn has_room_for(&self, entries: u64) -> bool {
+    pub(super) fn has_room_for(&self, entries: u64) -> bool {
         self.sessions.entries.has_room_for(entries, &self.limits)
     }
 
@@ -165,14 +176,22 @@ impl Machine {
 
     /// Answers a request that arrives after its own cancel (L12). An acquire or upgrade is not
     /// executed. A release is executed without its requeue.
-    fn after_its_cancel(&mut self, session: SessionId, request: &Request) -> Outcome {
+    fn after_its_cancel(
+        &mut self,
+        session: SessionId,
+        request: &Request,
+        execute: impl FnOnce(&mut Self, &Request) -> Outcome,
+    ) -> Outcome {
         let outcome = match &request.command {
             Command::Acquire { .. } | Command::AcquireAll { .. } | Command::AcquirePermit { .. } => {
                 return Outcome::Gone;
             }
             Command::Upgrade { .. } => return Outcome::NotUpgraded,
-            Command::Release { name, token, .. } => self.release(session, name, *token, request.number, None),
-            _ => self.execute(session, request),
+            Command::Release { name, token, .. } => {
+                let command = Command::Release { name: name.clone(), token: *token, requeue: None };
+                execute(self, &Request { number: request.number, command })
+            }
+            _ => execute(self, request),
         };
         self.record(session, request, &outcome);
         outcome
@@ -258,7 +277,7 @@ impl Machine {
 
     /// Ends a grant, and requeues the session if requested. If the requeue would exceed a limit,
     /// only the release is done.
-    fn release(
+    pub(super) fn release(
         &mut self,
         session: SessionId,
         name: &LockName,
@@ -284,7 +303,7 @@ impl Machine {
     }
 
     /// Executes the requeue of a release whose grant has ended already.
-    fn requeue(
+    pub(super) fn requeue(
         &mut self,
         session: SessionId,
         name: &LockName,
@@ -360,7 +379,7 @@ impl Machine {
     }
 
     /// The grant that a request may change.
-    fn current_grant(&self, session: SessionId, name: &LockName, token: FencingToken) -> Option<&Grant> {
+    pub(super) fn current_grant(&self, session: SessionId, name: &LockName, token: FencingToken) -> Option<&Grant> {
         self.table.get(name)?.holder(session).filter(|grant| may_change(grant, token))
     }
 }

@@ -49,7 +49,8 @@ impl Machine {
                 old.applied
             ));
         }
-        let known = old.sessions.iter().map(|(_, session)| session.lease + session.lock_delay()).max();
+        let clients = old.sessions.iter().filter(|(_, session)| !session.is_parking);
+        let known = clients.map(|(_, session)| session.lease + session.lock_delay()).max();
         let longest = known.unwrap_or_default().max(longest_lease).min(WAIT_MAX);
         let opens_from_us = old.time.renewed_until(longest).max(old.opens_from_us);
         let Machine { limits, hash, time, marks, has_teams_enabled, .. } = old;

@@ -46,6 +46,8 @@ pub(super) struct Session {
     pub(super) parent: Option<SessionId>,
     /// Whether an operator has ended it; see `eviction.rs`.
     pub(super) is_evicted: bool,
+    /// Whether it holds a parked lock and has no client; see `parking.rs`.
+    pub(super) is_parking: bool,
     /// Lock entries that count for its owner's quota. Not part of snapshots.
     pub(super) entries: u64,
     pub(super) options: SessionOptions,
@@ -81,6 +83,10 @@ pub(super) struct Sessions {
     pub(super) blocked: BlockedLocks,
     pub(super) entries: EntryCount,
     pub(super) owners: Owners,
+    /// Number of parking sessions, including dead ones.
+    pub(super) parking_count: usize,
+    /// The locks that parking sessions hold.
+    pub(super) parked: BTreeSet<LockName>,
     /// Whether the log has had an [`super::AddedOp`]. [`Sessions::is_eligible`] depends on it.
     pub(super) has_level_7: bool,
 }
@@ -97,6 +103,37 @@ pub(super) enum Ending {
 }
 
 impl Session {
+    pub(super) fn new(op: u64, now: ServiceTime, open: Open, owner: Owner) -> Session {
+        let lease = Duration::from_millis(open.lease_ms).clamp(LEASE_MIN, LEASE_MAX);
+        let mut window = Window::default();
+        window.raise_floor(RequestNumber(1));
+        Session {
+            nonce: open.nonce,
+            lease,
+            deadline_us: now.opened_until(lease),
+            dead: false,
+            ending: None,
+            identity: ClientIdentity {
+                client: cut(open.identity.client),
+                host: cut(open.identity.host),
+                pid: open.identity.pid,
+            },
+            owner,
+            parent: None,
+            is_evicted: false,
+            is_parking: false,
+            entries: 0,
+            options: SessionOptions::default(),
+            retention: None,
+            window,
+            changed: op,
+            held: BTreeSet::new(),
+            exclusive: 0,
+            waiting: BTreeMap::new(),
+            forced: BTreeMap::new(),
+        }
+    }
+
     pub(super) fn lock_delay(&self) -> Duration {
         Duration::from_millis(self.options.lock_delay_ms)
     }
@@ -181,33 +218,7 @@ impl Sessions {
         owner: &str,
     ) -> &Session {
         options.lock_delay_ms = options.lock_delay_ms.min(LOCK_DELAY_MAX.as_millis() as u64);
-        let lease = Duration::from_millis(open.lease_ms).clamp(LEASE_MIN, LEASE_MAX);
-        let mut window = Window::default();
-        window.raise_floor(RequestNumber(1));
-        let session = Session {
-            nonce: open.nonce,
-            lease,
-            deadline_us: now.opened_until(lease),
-            dead: false,
-            ending: None,
-            identity: ClientIdentity {
-                client: cut(open.identity.client),
-                host: cut(open.identity.host),
-                pid: open.identity.pid,
-            },
-            owner: self.owners.shared(owner),
-            parent: None,
-            is_evicted: false,
-            entries: 0,
-            options,
-            retention: None,
-            window,
-            changed: op,
-            held: BTreeSet::new(),
-            exclusive: 0,
-            waiting: BTreeMap::new(),
-            forced: BTreeMap::new(),
-        };
+        let session = Session { options, ..Session::new(op, now, open, self.owners.shared(owner)) };
         self.insert(SessionId(op), session)
     }
 
@@ -229,10 +240,11 @@ impl Sessions {
                 self.recoveries.joined(group, id);
             }
             self.deadlines.insert((session.deadline_us, id));
-            self.nonces.insert(session.nonce, id);
+            self.nonces.extend((!session.is_parking).then_some((session.nonce, id)));
         }
         *self.leases.entry(session.lease).or_default() += 1;
-        self.owners.change(&session.owner, |used| used.sessions += 1);
+        self.owners.change(&session.owner, |used| used.sessions += u64::from(!session.is_parking));
+        self.parking_count += usize::from(session.is_parking);
         self.by_id.entry(id).or_insert(session)
     }
 
@@ -289,13 +301,14 @@ impl Sessions {
         }
     }
 
-    /// Renews a lease. Returns false if the session is dead, evicted or unknown.
+    /// Renews a lease. Returns false if the session is dead, evicted, parking or unknown.
     pub(super) fn renew(&mut self, op: u64, id: SessionId, floor: RequestNumber, now: ServiceTime) -> bool {
         if mutant::is(Mutant::Revives) {
             self.revive(id);
         }
         let is_evicted = |session: &Session| session.is_evicted && !mutant::is(Mutant::RenewsEvicted);
-        let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead && !is_evicted(session)) else {
+        let is_renewable = |session: &&mut Session| !session.dead && !session.is_parking && !is_evicted(session);
+        let Some(session) = self.by_id.get_mut(&id).filter(is_renewable) else {
             return false;
         };
         session.changed = op;
@@ -338,18 +351,23 @@ impl Sessions {
     }
 
     /// Ends all sessions that have expired. Returns their number, and the locks that
-    /// [`Sessions::end`] returned for them.
+    /// [`Sessions::end`] returned for them. Parking sessions count only in `unclaimed`.
     pub(super) fn expire(
         &mut self,
         op: u64,
         now: ServiceTime,
         statistics: &mut Statistics,
+        unclaimed: &mut u64,
     ) -> (u64, Vec<(SessionId, LockName)>) {
         let (mut expired, mut forced) = (0, Vec::new());
         while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline_us, _)| has_expired(*deadline_us, now)) {
-            statistics.lost += self.get(id).map_or(0, |session| session.held.len() as u64);
+            if self.is_parking(id) {
+                *unclaimed += 1;
+            } else {
+                statistics.lost += self.get(id).map_or(0, |session| session.held.len() as u64);
+                expired += 1;
+            }
             forced.extend(self.end(op, id, Ending::Expired, now));
-            expired += 1;
         }
         statistics.expired += expired;
         (expired, forced)
@@ -445,7 +463,9 @@ impl Sessions {
             "session {id} is removed while it is live or has locks"
         );
         self.unswept.remove(&id);
-        self.owners.change(&session.owner, |used| used.sessions -= u64::from(!mutant::is(Mutant::QuotaLeaks)));
+        let is_counted = !session.is_parking && !mutant::is(Mutant::QuotaLeaks);
+        self.owners.change(&session.owner, |used| used.sessions -= u64::from(is_counted));
+        self.parking_count -= usize::from(session.is_parking);
         if self.nonces.get(&session.nonce) == Some(&id) {
             self.nonces.remove(&session.nonce);
         }

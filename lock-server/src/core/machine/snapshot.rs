@@ -75,6 +75,7 @@ pub(super) enum Format {
     /// Can also express the owners of sessions and marks, and the outcomes of runs.
     V9,
     /// Marks level 7. The optional offset of the tokens follows the numbers of permits and marks.
+    /// Each session ends with whether it is a parking session.
     V10,
 }
 
@@ -261,6 +262,7 @@ impl Machine {
                 (session.owner, session.parent, session.is_evicted) =
                     (sessions.owners.shared(&owner), parent, is_evicted);
             }
+            session.is_parking = format >= Format::V10 && take(&mut rest)?;
             sessions.insert(id, session);
         }
         check_recoveries(&header, &sessions)?;
@@ -289,6 +291,7 @@ impl Machine {
         let mut table = Table::restored(locks);
         for (session, (names, exclusive)) in held {
             let holder = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a holder has no session"))?;
+            check(!holder.is_parking || (names.len(), exclusive) == (1, 1), "a parking session has other locks")?;
             (holder.held, holder.exclusive) = (names.into_iter().collect(), exclusive);
         }
         table.derive_sets().map_err(SnapshotError::Contradiction)?;
@@ -345,6 +348,9 @@ impl Object<SessionId> for Session {
         }
         if format >= Format::V9 {
             put(bytes, &OwnerRecord { owner: self.owner.clone(), parent: self.parent, is_evicted: self.is_evicted });
+        }
+        if format >= Format::V10 {
+            put(bytes, &self.is_parking);
         }
     }
 }

@@ -53,8 +53,8 @@ impl Machine {
 
     /// Ends the session and cleans up at once, as far as one op may. Sweeps do the rest.
     pub(super) fn end_now(&mut self, session: SessionId, ending: Ending) -> Reply {
-        if self.sessions.live(session).is_some() {
-            self.statistics.closed += 1;
+        if let Some(entry) = self.sessions.live(session) {
+            self.statistics.closed += u64::from(!entry.is_parking);
             let forced = self.sessions.end(self.applied, session, ending, self.time);
             self.free_forced(forced);
             self.clean_up(session, SWEEP_MAX_STEPS);

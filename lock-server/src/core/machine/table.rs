@@ -159,11 +159,7 @@ impl Table {
         };
         let before = lock.before_change();
         lock.changed = context.op;
-        let grant = lock.holders.remove(&session);
-        let grant = grant.unwrap_or_else(|| panic!("session {session} releases '{name}' without holding it"));
-        context.remove_holder(session, name, &grant, Some(lock));
-        context.remove_value(lock, session);
-        context.effects.withdraw(session, name);
+        context.end_grant(lock, session, name);
         if let Some((acquire, mode)) = requeue {
             let since_us = context.now_us;
             lock.queue.join(context.op, Waiter { session, acquire, mode, since_us, is_set: false });
@@ -385,6 +381,15 @@ impl OpContext<'_> {
         assert!(session.held.insert(name), "a session holds a lock twice");
     }
 
+    /// Ends a grant with its value and its revoke, without passing the lock on.
+    pub(super) fn end_grant(&mut self, lock: &mut FullLock, session: SessionId, name: &LockName) {
+        let grant = lock.holders.remove(&session);
+        let grant = grant.unwrap_or_else(|| panic!("session {session} releases '{name}' without holding it"));
+        self.remove_holder(session, name, &grant, Some(lock));
+        self.remove_value(lock, session);
+        self.effects.withdraw(session, name);
+    }
+
     fn remove_holder(&mut self, session: SessionId, name: &LockName, grant: &Grant, lock: Option<&FullLock>) {
         self.record_end(grant);
         self.report_end(name, session, grant.token());
@@ -393,6 +398,9 @@ impl OpContext<'_> {
         session.exclusive -= u64::from(grant.mode() == Mode::Exclusive);
         assert!(session.held.remove(name), "'{name}' is released by a session that does not hold it");
         let is_dead = session.dead;
+        if session.is_parking {
+            self.sessions.remove_parked(grant.session, name);
+        }
         self.note_hold(name, lock, grant, is_dead, Ended::Released);
     }
 

@@ -1,9 +1,13 @@
 //! Encodes the requests of clients as commands for the replica.
 
-use lock_protocol::{Refusal, SUBMISSION_MAX_REQUESTS, Submission};
+use std::collections::BTreeMap;
+
+use lock_protocol::{
+    Command, Mode, Refusal, Request, RequestNumber, SUBMISSION_MAX_REQUESTS, SessionId, Submission, TicketUse,
+};
 use rsm::limits::COMMAND_MAX_BYTES;
 
-use crate::core::machine::Op;
+use crate::core::machine::{AddedOp, Op};
 
 /// Checks that a submission is not too large.
 ///
@@ -24,6 +28,56 @@ pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
     bounded(&submission)?;
     let Submission { session, floor, requests } = submission;
     Ok(requests.into_iter().map(|request| Op::Request { session, floor, request }.encode()).collect())
+}
+
+/// The transfers and claims of a submission.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Tickets(BTreeMap<RequestNumber, TicketUse>);
+
+impl Tickets {
+    /// Pairs the uses of tickets with their requests.
+    ///
+    /// # Errors
+    /// A use has no request of its own with the right command. Without this check, a transfer could free its lock.
+    pub fn new(requests: &[Request], uses: &[(RequestNumber, TicketUse)]) -> Result<Tickets, Refusal> {
+        let fits = |(number, ticket): &&(RequestNumber, TicketUse)| {
+            let command = requests.iter().find(|request| request.number == *number).map(|request| &request.command);
+            matches!(
+                (ticket, command),
+                (TicketUse::Transfer { .. }, Some(Command::Release { .. }))
+                    | (TicketUse::Claim { .. }, Some(Command::Acquire { mode: Mode::Exclusive, .. }))
+            )
+        };
+        let fitting: BTreeMap<_, _> = uses.iter().take(requests.len()).filter(fits).copied().collect();
+        match fitting.len() == uses.len() {
+            true => Ok(Tickets(fitting)),
+            false => Err(Refusal::Invalid("each transfer needs a release, and each claim an exclusive acquire".into())),
+        }
+    }
+
+    pub(crate) fn contains(&self, request: &Request) -> bool {
+        self.0.contains_key(&request.number)
+    }
+
+    /// The op of a transfer or claim, which has only the hash of the secret. `None` for any other request.
+    pub fn op(
+        &self,
+        session: SessionId,
+        floor: RequestNumber,
+        request: &Request,
+        quota: Option<u64>,
+    ) -> Option<AddedOp> {
+        match (*self.0.get(&request.number)?, request.clone()) {
+            (TicketUse::Transfer { secret, within_ms }, request) => {
+                Some(AddedOp::Transfer { session, floor, request, digest: secret.digest(), within_ms, quota })
+            }
+            (TicketUse::Claim { secret }, request) => {
+                Some(AddedOp::Claim { session, floor, request, digest: secret.digest(), quota })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The op as a command.

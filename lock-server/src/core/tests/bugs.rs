@@ -61,6 +61,9 @@ fn scenario(mutant: Mutant) -> Option<Scenario> {
         | Mutant::EndsLostRun
         | Mutant::FailureMarks
         | Mutant::ChangeRepeatsRun
+        | Mutant::TransferFrees
+        | Mutant::ClaimIgnoresSecret
+        | Mutant::ClaimsTwice
         | Mutant::RaiseLowers
         | Mutant::RaiseUnbounded => return None,
     };

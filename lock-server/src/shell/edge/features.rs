@@ -20,6 +20,7 @@ use super::service::Service;
 use crate::core::machine::{AddedOp, Machine, Op};
 use crate::core::primary::answers;
 use crate::shell::application::{LockApplication, Pulse};
+use crate::shell::metrics::Request;
 
 /// How long the first use waits for a member to connect.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -92,6 +93,10 @@ impl Service {
             AddedCall::Level => self.level().await.map(AddedAnswer::Level),
             AddedCall::Upgrade => self.upgrade().await.map(AddedAnswer::Level),
             AddedCall::History(asked) => self.on_filtered_history(asked.0, asked.1).await.map(AddedAnswer::History),
+            AddedCall::Submit(submission, uses) => self.on_submit(submission, &uses).await.map(AddedAnswer::Outcomes),
+            AddedCall::Parked { prefix, after } => {
+                self.count(Request::Query, self.on_parked(prefix, after)).await.map(AddedAnswer::Parked)
+            }
             _ => Err(Refusal::Invalid("this member does not know the call".into())),
         }
     }

@@ -1,6 +1,8 @@
 //! The handlers that read a page of the primary's state.
 
-use lock_protocol::{Job, Listed, Listing, LockName, Nesting, OwnedSession, Page, Query, Refusal, SessionId};
+use lock_protocol::{
+    Job, Listed, Listing, LockName, Nesting, OwnedSession, Page, ParkedLock, Query, Refusal, SessionId,
+};
 
 use super::access::Action;
 use super::service::Service;
@@ -41,6 +43,11 @@ impl Service {
     pub(super) async fn on_jobs(&self, prefix: String, after: Option<LockName>) -> Result<Page<Job>, Refusal> {
         self.caller.may(Action::List, &prefix)?;
         self.read_page(move |application| application.machine().jobs(&prefix, after.as_ref())).await
+    }
+
+    pub(super) async fn on_parked(&self, prefix: String, after: Option<LockName>) -> Result<Page<ParkedLock>, Refusal> {
+        self.caller.may(Action::List, &prefix)?;
+        self.read_page(move |application| application.machine().parked(&prefix, after.as_ref())).await
     }
 
     pub(super) async fn on_owned_sessions(&self, after: Option<SessionId>) -> Result<Page<OwnedSession>, Refusal> {

@@ -4,25 +4,48 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::FutureExt;
-use lock_protocol::{Command, Outcome, Refusal, Request, Submission, TEAM_REVISION};
+use lock_protocol::{
+    Command, Outcome, Refusal, Request, RequestNumber, Submission, TEAM_REVISION, TRANSFER_REVISION, TicketUse,
+};
 use rsm::Handle;
+use tracing::Instrument;
 
 use super::limits::shares::Lane;
 use super::service::Service;
 use crate::core::machine::Op;
+use crate::core::primary::commands::Tickets;
 use crate::core::primary::{answers, commands};
 
 impl Service {
-    pub(super) async fn execute(&self, submission: Submission) -> Result<Vec<Outcome>, Refusal> {
+    pub(super) async fn on_submit(
+        &self,
+        submission: Submission,
+        uses: &[(RequestNumber, TicketUse)],
+    ) -> Result<Vec<Outcome>, Refusal> {
+        let (session, requests) = (submission.session, submission.requests.len());
+        // At debug level, so that it costs one comparison if no collector receives it.
+        let span = tracing::debug_span!("submit", %session, requests, view = self.edge.view());
+        self.edge.counters.answer(self.execute(submission, uses).instrument(span).await)
+    }
+
+    async fn execute(
+        &self,
+        submission: Submission,
+        uses: &[(RequestNumber, TicketUse)],
+    ) -> Result<Vec<Outcome>, Refusal> {
         let (began, edge) = (Instant::now(), &self.edge);
         edge.keep_alives.hear();
         edge.wait_for_primary().await;
         let acquires = edge.counters.commands(submission.requests.iter().map(|request| &request.command));
         commands::bounded(&submission)?;
         let Submission { session, floor, mut requests } = submission;
+        let tickets = Tickets::new(&requests, uses)?;
         self.check_owner(session).await?;
         let mut denied = self.caller.restrict(&mut requests);
         self.deny_permits(&requests, &mut denied).await?;
+        if !uses.is_empty() && !edge.uses_revision(TRANSFER_REVISION) {
+            Box::pin(self.deny_tickets(&requests, &tickets, &mut denied)).await?;
+        }
         if acquires > 0 && edge.pulse.borrow().is_crowded {
             Box::pin(self.free_entries_of_marks()).await?;
         }
@@ -31,18 +54,41 @@ impl Service {
         let withdraws = denied.iter().any(Option::is_some) && edge.uses_revision(TEAM_REVISION);
         let lane = if requests.iter().all(only_frees) { Lane::Release } else { Lane::Acquire };
         let has_release = requests.iter().any(releases);
-        let op = |(request, denied): (Request, &Option<Outcome>)| match quota {
-            _ if denied.is_some() => withdraws.then_some(Op::Withdraw { session, request }),
-            Some(quota) if !only_frees(&request) => Some(Op::RequestWithin { session, floor, request, quota }),
-            _ => Some(Op::Request { session, floor, request }),
-        };
-        let commands: Vec<_> = requests.into_iter().zip(&denied).filter_map(op).map(|op| op.encode()).collect();
+        let command =
+            |(request, denied): (Request, &Option<Outcome>)| match (tickets.op(session, floor, &request, quota), quota)
+            {
+                _ if denied.is_some() => withdraws.then(|| Op::Withdraw { session, request }.encode()),
+                (Some(op), _) => Some(op.encode()),
+                (_, Some(quota)) if !only_frees(&request) => {
+                    Some(Op::RequestWithin { session, floor, request, quota }.encode())
+                }
+                _ => Some(Op::Request { session, floor, request }.encode()),
+            };
+        let commands: Vec<_> = requests.into_iter().zip(&denied).filter_map(command).collect();
         let executed = answers::outcomes(self.with_room(lane, commands, has_release, Handle::submit_all).await?)?;
         let outcomes =
             if withdraws { after_withdrawals(denied, executed) } else { answers::in_place(denied, executed) };
         edge.counters.outcomes(&outcomes);
         edge.counters.acquired(acquires, began.elapsed());
         Ok(outcomes)
+    }
+
+    /// Denies transfers and claims until the operator has given up the way back to an older version (L36).
+    async fn deny_tickets(
+        &self,
+        requests: &[Request],
+        tickets: &Tickets,
+        denied: &mut [Option<Outcome>],
+    ) -> Result<(), Refusal> {
+        // A member that was replaced as primary may not know of the upgrade.
+        self.confirm_primary().await?;
+        if !self.edge.uses_revision(TRANSFER_REVISION) {
+            let reason = "this cluster cannot pass locks yet: install 0.1.4 on all members, and run `lockctl upgrade`";
+            for (_, denied) in requests.iter().zip(denied).filter(|(request, _)| tickets.contains(request)) {
+                denied.get_or_insert_with(|| Outcome::Denied { reason: reason.into() });
+            }
+        }
+        Ok(())
     }
 
     /// Calls `submit` when there is room for the commands, and waits for its reply.

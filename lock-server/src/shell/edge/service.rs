@@ -20,7 +20,6 @@ use rsm::limits::ADDRESS_MAX_BYTES;
 use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::{Call, TurnedAway};
 use tarpc::context::Context;
-use tracing::Instrument;
 
 use super::owners::CertificateNames;
 use super::{Edge, Visitor};
@@ -59,10 +58,7 @@ impl LockService for Service {
     }
 
     async fn submit(self, _: Context, submission: Submission) -> Result<Vec<Outcome>, Refusal> {
-        let (session, requests) = (submission.session, submission.requests.len());
-        // At debug level, so that it costs one comparison if no collector receives it.
-        let span = tracing::debug_span!("submit", %session, requests, view = self.edge.view());
-        self.edge.counters.answer(self.execute(submission).instrument(span).await)
+        self.on_submit(submission, &[]).await
     }
 
     async fn keep_alive(self, _: Context, keep_alive: KeepAlive) -> Result<Renewed, Refusal> {
@@ -383,7 +379,7 @@ impl Service {
 
     /// Counts the request, and its refusal if there is one. Without the box, every call would take the
     /// memory of the largest one.
-    fn count<T>(
+    pub(super) fn count<T>(
         &self,
         request: Request,
         work: impl Future<Output = Result<T, Refusal>>,

@@ -13,6 +13,8 @@ rsm_service::families! {
     OPENED: Counter "sessions_opened_total" "Sessions opened.";
     CLOSED: Counter "sessions_closed_total" "Sessions that their clients ended.";
     EXPIRED: Counter "sessions_expired_total" "Sessions whose lease expired.";
+    PARKED: Gauge "parked_locks" "Locks that were transferred and wait for their claim.";
+    UNCLAIMED: Counter "tickets_unclaimed_total" "Parked locks that became free because no client claimed them in time.";
     LOST: Counter "tenures_lost_total" "Locks that were held by a session when its lease expired.";
     FORCED: Counter "tenures_forced_total" "Locks that an operator took by force.";
     GRANTS: Counter "grants_total" "Locks granted: at once, or after waiting in the queue.";

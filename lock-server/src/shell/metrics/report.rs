@@ -40,6 +40,7 @@ struct MachineReport {
     statistics: Statistics,
     sessions: usize,
     locks: usize,
+    parked: usize,
     retained: RetainedCounts,
     terms: u64,
     has_clock_tokens: bool,
@@ -59,6 +60,7 @@ impl Families for LockFamilies {
                 statistics: application.machine().statistics().clone(),
                 sessions: application.machine().session_count(),
                 locks: application.machine().lock_count(),
+                parked: application.machine().parked_count(),
                 retained: application.machine().retained_counts(),
                 terms: application.terms(),
                 has_clock_tokens: application.machine().has_clock_tokens(),
@@ -164,6 +166,8 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&OPENED, statistics.opened);
     page.value(&CLOSED, statistics.closed);
     page.value(&EXPIRED, statistics.expired);
+    page.value(&PARKED, report.parked);
+    page.value(&UNCLAIMED, permits.unclaimed_tickets);
     page.value(&LOST, statistics.lost);
     page.value(&FORCED, statistics.forced);
     let grants = [("at_once", statistics.granted_at_once), ("queued", statistics.waits.count())];

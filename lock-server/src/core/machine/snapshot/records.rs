@@ -165,6 +165,7 @@ impl SessionRecordV6 {
             owner: Owner::default(),
             parent: None,
             is_evicted: false,
+            is_parking: false,
             entries: 0,
             options,
             retention,

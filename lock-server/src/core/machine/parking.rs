@@ -1,0 +1,186 @@
+//! Locks that wait for the process with their ticket (L40).
+//!
+//! A transfer opens a **parking session** and gives the lock to it. That session has the hash of the
+//! ticket's secret in the place of a nonce, and the time for the claim as its lease. So it expires,
+//! survives a restart and appears in listings like any other session.
+//!
+//! # Invariants
+//!
+//! - A live parking session holds one exclusive lock and waits for nothing. No client can attach it, renew
+//!   it, close it or send requests for it. So nothing moves its deadline, and an operator need not wait for it.
+//! - A transfer or claim replaces the holder within one op, so no waiter gets in.
+//! - The claim ends the parking session, so a ticket works once.
+//! - A parking session counts as lock entries and not as a session. Otherwise a backlog of jobs could keep
+//!   out the workers that would claim its locks.
+
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use lock_protocol::{
+    ClientIdentity, Command, FencingToken, LockName, Mode, Open, Outcome, ParkedLock, Request, RequestNumber,
+    SessionId, TRANSFER_MAX,
+};
+
+use super::Machine;
+use super::limits::{PARKING_ENTRIES, PLACE_ENTRIES};
+use super::lock::Grant;
+use super::requests::{limit_reached, no_entries_left};
+use super::sessions::{Ending, Session, Sessions};
+use super::table::pass_on;
+use super::time::{ServiceTime, tick_cap_us};
+use crate::mutant::{self, Mutant};
+
+/// Precedes the sender's name in the name of a parking session, as in "parked for 10m by shop".
+const BY: &str = " by ";
+const ONLY_EXCLUSIVE: &str = "only a single exclusive lock can be transferred or claimed";
+const NO_GROUPS: &str = "a client of a recovery group cannot transfer or claim a lock";
+
+impl Sessions {
+    pub(super) fn is_parking(&self, session: SessionId) -> bool {
+        self.parking_count > 0 && self.get(session).is_some_and(|entry| entry.is_parking)
+    }
+
+    /// Indexes and counts the lock that a parking session holds.
+    pub(super) fn add_parked(&mut self, session: SessionId, name: LockName) {
+        self.parked.insert(name);
+        self.charge(session, PARKING_ENTRIES);
+    }
+
+    /// The opposite of [`Sessions::add_parked`].
+    pub(super) fn remove_parked(&mut self, session: SessionId, name: &LockName) {
+        self.parked.remove(name);
+        self.refund(session, PARKING_ENTRIES);
+    }
+}
+
+impl Machine {
+    pub(super) fn transfer(
+        &mut self,
+        session: SessionId,
+        request: &Request,
+        digest: u128,
+        within_ms: u64,
+        quota: Option<u64>,
+    ) -> Outcome {
+        let Command::Release { ref name, token, requeue } = request.command else { return denied(ONLY_EXCLUSIVE) };
+        if mutant::is(Mutant::TransferFrees) {
+            return self.release(session, name, token, request.number, requeue);
+        }
+        if self.forced(session, name).is_some() {
+            // The sender's guard has ended, so this request confirms the forced release (L23).
+            self.release(session, name, token, request.number, None);
+            return Outcome::NotHeld;
+        }
+        let (Some(sender), Some(grant)) = (self.sessions.live(session), self.current_grant(session, name, token))
+        else {
+            return Outcome::NotHeld;
+        };
+        let within = Duration::from_millis(within_ms);
+        match self.beyond_quota(session, PARKING_ENTRIES, quota) {
+            _ if grant.mode() != Mode::Exclusive => return denied(ONLY_EXCLUSIVE),
+            _ if sender.group().is_some() => return denied(NO_GROUPS),
+            _ if within.is_zero() || within > TRANSFER_MAX => return denied("a lock can be parked for 1 ms to 1 h"),
+            Some(limit) => return Outcome::LimitReached { limit },
+            None if self.has_room_for(PARKING_ENTRIES) => {}
+            None => return Outcome::LimitReached { limit: no_entries_left(&self.limits) },
+        }
+        let client = format!("parked for {}{BY}{}", duration_text(within_ms), sender.identity.client);
+        let identity = ClientIdentity { client, ..sender.identity.clone() };
+        let open = Open { nonce: digest, lease_ms: within_ms, identity };
+        let entry = Session { is_parking: true, ..Session::new(self.applied, self.time, open, sender.owner.clone()) };
+        let parking = SessionId(self.applied);
+        self.sessions.insert(parking, entry);
+        self.sessions.add_parked(parking, name.clone());
+        self.replace_holder(name, session, parking, request.number);
+        let requeue = requeue.filter(|_| self.beyond_quota(session, PLACE_ENTRIES, quota).is_none());
+        self.requeue(session, name, request.number, requeue)
+    }
+
+    pub(super) fn claim(&mut self, session: SessionId, request: &Request, digest: u128, quota: Option<u64>) -> Outcome {
+        let Command::Acquire { name, mode: Mode::Exclusive } = &request.command else { return denied(ONLY_EXCLUSIVE) };
+        let fits = |(grant, holder): &(&Grant, &Session)| match holder.is_parking {
+            true => holder.nonce == digest || mutant::is(Mutant::ClaimIgnoresSecret),
+            false => mutant::is(Mutant::ClaimsTwice) && grant.session != session && holder.forced.is_empty(),
+        };
+        let (Some(claimer), Some((grant, holder))) =
+            (self.sessions.live(session), self.exclusive_holder(name).filter(fits))
+        else {
+            return Outcome::NotHeld;
+        };
+        if claimer.group().is_some() {
+            return denied(NO_GROUPS);
+        }
+        if let Some(forced) = self.forced(session, name) {
+            return Outcome::AlreadyHeld { token: forced.token, mode: forced.mode };
+        }
+        let parking = grant.session;
+        // Within one identity, a claim frees more entries than it takes.
+        let quota = quota.filter(|_| claimer.owner != holder.owner || claimer.owner.is_empty());
+        if claimer.waiting.contains_key(name) {
+            let (table, mut context) = self.table_and_context();
+            table.leave(&mut context, session, name);
+        } else if (claimer.held.len() + claimer.waiting.len()) as u64 >= self.limits.locks_per_session {
+            return limit_reached("locks of a session", self.limits.locks_per_session);
+        } else if let Some(limit) = self.beyond_quota(session, 1, quota) {
+            return Outcome::LimitReached { limit };
+        }
+        let granted = self.replace_holder(name, parking, session, request.number);
+        if self.sessions.is_parking(parking) {
+            self.end_now(parking, Ending::Closed);
+        }
+        granted
+    }
+
+    /// Ends an exclusive grant and begins one with a new token. The session `to` must not be in the queue.
+    fn replace_holder(&mut self, name: &LockName, from: SessionId, to: SessionId, acquire: RequestNumber) -> Outcome {
+        let (table, mut context) = self.table_and_context();
+        let Entry::Occupied(mut entry) = table.locks.entry(name.clone()) else { panic!("'{name}' has no holder") };
+        let (shared_name, before) = (entry.key().clone(), entry.get().before_change());
+        let lock = entry.get_mut().full(context.op);
+        context.end_grant(lock, from, name);
+        let token = FencingToken(context.op);
+        let grant = Grant::new(to, acquire, context.now_us, token, Mode::Exclusive);
+        lock.holders.insert(to, grant);
+        context.report_grant(name, &grant);
+        context.add_holder(to, shared_name, Mode::Exclusive);
+        context.statistics.granted_at_once += 1;
+        context.own = Some((to, acquire));
+        pass_on(lock, name, &mut context, before, vec![grant]);
+        let others_waiting = !lock.queue.is_empty();
+        entry.get_mut().compact();
+        table.settle_sets(&mut context);
+        Outcome::Granted { token, others_waiting }
+    }
+
+    /// The exclusive grant of a lock, if its session is live.
+    fn exclusive_holder(&self, name: &LockName) -> Option<(&Grant, &Session)> {
+        let grant = self.table.get(name)?.holders().next().filter(|grant| grant.mode() == Mode::Exclusive)?;
+        Some((grant, self.sessions.live(grant.session)?))
+    }
+
+    /// The lock, if a claim could take it.
+    pub(super) fn parked_lock(&self, name: &LockName) -> Option<ParkedLock> {
+        let (grant, parking) = self.exclusive_holder(name).filter(|(_, holder)| holder.is_parking)?;
+        let client = parking.identity.client.split_once(BY)?.1.to_owned();
+        let sender = ClientIdentity { client, ..parking.identity.clone() };
+        // The deadline includes one tick cap, which the sender has not asked for.
+        let left_ms = ServiceTime(parking.deadline_us.saturating_sub(tick_cap_us(parking.lease))).ms_since(self.time.0);
+        Some(ParkedLock::new(name.clone(), grant.token(), sender, self.time.ms_since(grant.since_us), left_ms))
+    }
+
+    /// Number of parked locks, including expired ones that are not swept yet.
+    pub(crate) fn parked_count(&self) -> usize {
+        self.sessions.parked.len()
+    }
+}
+
+fn denied(reason: &str) -> Outcome {
+    Outcome::Denied { reason: reason.into() }
+}
+
+/// The text is part of the state, so it must not depend on the version of a library.
+fn duration_text(ms: u64) -> String {
+    let (unit_ms, unit) =
+        [(60_000, "m"), (1000, "s")].into_iter().find(|unit| ms.is_multiple_of(unit.0)).unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / unit_ms)
+}
