@@ -134,11 +134,11 @@ func (h *hold) releaseAndWrite() error {
 	if wasUser && s.link != nil && !s.link.isStalled {
 		for _, l := range h.locks {
 			if l.isLeaving() {
-				writes = append(writes, l.ticket.whenWritten())
+				writes = append(writes, l.sending.whenWritten())
 			}
 		}
-		if h.permit != nil && h.permit.ticket.entry != nil {
-			writes = append(writes, h.permit.ticket.whenWritten())
+		if h.permit != nil && h.permit.sending.entry != nil {
+			writes = append(writes, h.permit.sending.whenWritten())
 		}
 	}
 	if writes == nil {

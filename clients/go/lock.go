@@ -45,7 +45,7 @@ type lock struct {
 	// Greatest token that the server has confirmed as released.
 	released  uint64
 	isPending bool
-	ticket    ticket
+	sending   outboxEntry
 
 	// Latest notices that have not taken effect. Their tokens are 0 if there are none.
 	granted, revoked, unconfirmed wire.Notice
@@ -154,7 +154,7 @@ func (l *lock) settle() {
 		delete(s.yielding, l)
 	}
 	_, due := l.nextStep()
-	s.outbox.setDue(&l.ticket, due)
+	s.outbox.setDue(&l.sending, due)
 	if l.isBlank() && l.waiters.Len() == 0 && !l.isFlushing && s.locks[l.name] == l {
 		delete(s.locks, l.name)
 	}

@@ -42,8 +42,8 @@ type requester interface {
 	nextRequest() *request
 }
 
-// ticket is the place of a requester in the outbox.
-type ticket struct {
+// outboxEntry is the place of a requester in the outbox.
+type outboxEntry struct {
 	owner requester
 	// Nil unless a request is due.
 	entry    *list.Element
@@ -52,7 +52,7 @@ type ticket struct {
 	written chan struct{}
 }
 
-func (t *ticket) whenWritten() chan struct{} {
+func (t *outboxEntry) whenWritten() chan struct{} {
 	if t.written == nil {
 		t.written = make(chan struct{})
 	}
@@ -70,7 +70,7 @@ type request struct {
 // outbox has the requests of a session. The session's mutex guards it.
 type outbox struct {
 	session *session
-	// By priority. The values are of type *ticket.
+	// By priority. The values are of type *outboxEntry.
 	due [asking + 1]list.List
 	// Requests whose submission was refused or whose connection has ended.
 	again []*request
@@ -82,7 +82,7 @@ type outbox struct {
 }
 
 // setDue adds a requester, or removes one whose users have given up (C7).
-func (o *outbox) setDue(t *ticket, due priority) {
+func (o *outbox) setDue(t *outboxEntry, due priority) {
 	if t.priority == due {
 		return
 	}
@@ -149,7 +149,7 @@ func (o *outbox) take(onlyFrees bool) []*request {
 			continue
 		}
 		for due, left := &o.due[share.priority], share.most; left > 0 && due.Len() > 0 && hasRoom(); left-- {
-			next := due.Front().Value.(*ticket)
+			next := due.Front().Value.(*outboxEntry)
 			o.setDue(next, notDue)
 			if r := next.owner.nextRequest(); r != nil {
 				r.written, next.written = next.written, nil

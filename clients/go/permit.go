@@ -33,7 +33,7 @@ type permit struct {
 	// The request must be released. Unless the wait is over, a new one follows.
 	mustRelease bool
 	isPending   bool
-	ticket      ticket
+	sending     outboxEntry
 	// The server has queued the request (C6).
 	wasQueued bool
 
@@ -45,7 +45,7 @@ type permit struct {
 
 func (p *permit) join() {
 	all := &p.session.permits
-	all.all[p], p.ticket.owner = struct{}{}, p
+	all.all[p], p.sending.owner = struct{}{}, p
 	if p.inUse != nil {
 		for other := range all.leaving {
 			if other.name == p.name {
@@ -94,7 +94,7 @@ func (p *permit) settle() {
 		p.triesBehind = nil
 	}
 	_, due := p.nextStep()
-	s.outbox.setDue(&p.ticket, due)
+	s.outbox.setDue(&p.sending, due)
 }
 
 func (p *permit) nextStep() (func(*permit) *request, priority) {

@@ -139,7 +139,7 @@ func (s *session) lock(name string) *lock {
 	l := s.locks[name]
 	if l == nil {
 		l = &lock{session: s, name: name}
-		l.ticket.owner, s.locks[name] = l, l
+		l.sending.owner, s.locks[name] = l, l
 	}
 	return l
 }
