@@ -72,6 +72,13 @@ func (o options) with(c *Client, given []Option) options {
 	return o
 }
 
+func (o options) check() error {
+	if err := o.caching.check(); err != nil {
+		return err
+	}
+	return checkMaxHold(o.maxHold)
+}
+
 // Guard is the use of a lock or of a lock set. Its methods are safe for concurrent use.
 type Guard struct {
 	*hold
@@ -163,10 +170,7 @@ func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []
 }
 
 func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {
-	if err := o.caching.check(); err != nil {
-		return nil, err
-	}
-	if err := checkMaxHold(o.maxHold); err != nil {
+	if err := o.check(); err != nil {
 		return nil, err
 	}
 	for _, one := range wanted {
@@ -178,7 +182,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 		}
 	}
 	g := gate{mayPass: !o.isBlock}
-	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o, &g) })
+	return withSession(ctx, c, func(s *session) (*Guard, error) { return s.acquire(ctx, wanted, o, &g, nil) })
 }
 
 func checkName(name string) error {
@@ -193,7 +197,8 @@ func checkName(name string) error {
 	return nil
 }
 
-func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate) (*Guard, error) {
+// acquire claims the lock if secret is not nil.
+func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate, secret *wire.Secret) (*Guard, error) {
 	flushed := s.lockOfHook(ctx)
 	s.enter()
 	defer s.mu.Unlock()
@@ -207,7 +212,14 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 			}
 			continue
 		}
-		switch h, err := s.take(ctx, wanted, o, flushed, g.mayPass); err {
+		var h *hold
+		var err error
+		if secret == nil {
+			h, err = s.take(ctx, wanted, o, flushed, g.mayPass)
+		} else {
+			h, err = s.claim(ctx, wanted[0].name, *secret, o)
+		}
+		switch err {
 		case nil:
 			guard := &Guard{hold: h}
 			h.handOut(guard)
@@ -253,12 +265,15 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	return w.hold, w.err
 }
 
-// refusal returns the error for an outcome that refuses an acquire, or nil.
+// refusalIn returns the error for an outcome that refuses an acquire, or nil.
 func refusalIn(name string, outcome wire.Outcome) error {
 	switch outcome.Kind {
 	case wire.LimitReached:
 		return &Error{Name: name, Kind: ErrLimit, Reason: outcome.Text}
 	case wire.Denied:
+		if outcome == tooOldForTickets {
+			return &Error{Name: name, Kind: ErrTooOld, Reason: outcome.Text}
+		}
 		return &Error{Name: name, Kind: ErrDenied, Reason: outcome.Text}
 	}
 	return nil

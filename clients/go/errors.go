@@ -13,7 +13,7 @@ var (
 	ErrInUse = errors.New("in use")
 	// ErrLost means that a guard became invalid while it was in use.
 	ErrLost = errors.New("lost")
-	// ErrReleased means that the program has released the guard.
+	// ErrReleased means that the program has released or transferred the guard.
 	ErrReleased = errors.New("released")
 	// ErrClosed means that the program has closed the client.
 	ErrClosed = errors.New("the client is closed")
@@ -35,6 +35,11 @@ var (
 	ErrTokenRegressed = errors.New("tokens have regressed")
 	// ErrUnsafeTransaction means that a fence cannot protect this transaction.
 	ErrUnsafeTransaction = errors.New("unsafe transaction")
+	// ErrTicketSpent means that the ticket of a claim was already used, has expired, or was ended by an operator.
+	ErrTicketSpent = errors.New("the ticket is spent")
+	// ErrTransferUnknown means that a transfer got no answer, so the lock may be parked. The error also
+	// matches ErrUnavailable.
+	ErrTransferUnknown = errors.New("the outcome of the transfer is unknown")
 )
 
 // Error is the type of the errors of this package.

@@ -28,6 +28,8 @@ type hold struct {
 	isHook bool
 	// The user is a function that the library calls, so its end is known (C5).
 	isBlock bool
+	// The user is a run-once job, which needs the grant to record its end.
+	isJob bool
 	// The program has read the token.
 	isSeen bool
 	// A later use had the same grant before that read.
@@ -146,7 +148,7 @@ func (h *hold) releaseAndWrite() error {
 	} else {
 		s.outbox.awaitWrites(writes)
 	}
-	if err == errReleased {
+	if err == errReleased || err == errTransferred {
 		return nil
 	}
 	return err

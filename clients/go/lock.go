@@ -34,6 +34,8 @@ type lock struct {
 	isExclusive bool
 	// Whether the revoke hook runs, or pauses after a failure.
 	isFlushing bool
+	// Whether the session has claims for this lock.
+	hasClaims bool
 	// Acquires for which the hook waits.
 	hookWaiters []*waiter
 
@@ -135,6 +137,9 @@ func (l *lock) settle() {
 				l.grant, l.toRelease = nil, g.token
 			}
 		} else if g != nil && s.isLive {
+			if l.hasClaims {
+				l.serveClaims()
+			}
 			l.serve()
 			l.giveBack()
 		}
@@ -155,7 +160,7 @@ func (l *lock) settle() {
 	}
 	_, due := l.nextStep()
 	s.outbox.setDue(&l.sending, due)
-	if l.isBlank() && l.waiters.Len() == 0 && !l.isFlushing && s.locks[l.name] == l {
+	if l.isBlank() && l.waiters.Len() == 0 && !l.hasClaims && !l.isFlushing && s.locks[l.name] == l {
 		delete(s.locks, l.name)
 	}
 }

@@ -116,6 +116,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			err = withLoss(ctx, err, loss)
 		}
 	}()
+	guard.isJob = true
 	record := runRecord{guard: guard, job: job, started: started}
 	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
 		return once, err

@@ -24,6 +24,8 @@ func (l *lock) nextStep() (func(*lock) *request, priority) {
 		if l.grant.mustDowngrade && l.grant.token > l.forced {
 			return (*lock).downgrade, freeing
 		}
+	case l.hasClaims:
+		return (*lock).claim, asking
 	case l.place.number != 0:
 		if !l.isPlaceUseful() {
 			return (*lock).cancel, freeing
@@ -143,6 +145,9 @@ func (l *lock) cancel() *request {
 
 // release joins the queue again in the same request if a local user waits.
 func (l *lock) release() *request {
+	if t := l.session.transfers[l]; t != nil && t.token == l.toRelease {
+		return l.transfer(t)
+	}
 	command, mode := wire.Command{Kind: wire.Release, Token: l.toRelease}, Exclusive
 	if w := l.front(); w != nil && !w.isSet() && l.grant == nil && l.place.number == 0 {
 		mode = w.wants[0].mode
@@ -154,16 +159,20 @@ func (l *lock) release() *request {
 			l.refuseWaiters(outcome)
 			return
 		}
-		if command.Token > l.released {
-			l.released = command.Token
-		}
-		if l.toRelease == command.Token {
-			l.toRelease = 0
-		}
+		l.onReleased(command.Token)
 		if outcome.Kind == wire.Released && outcome.Requeued != nil {
 			l.onAcquire(place{number: number, mode: mode}, *outcome.Requeued)
 		}
 	})
+}
+
+func (l *lock) onReleased(token uint64) {
+	if token > l.released {
+		l.released = token
+	}
+	if l.toRelease == token {
+		l.toRelease = 0
+	}
 }
 
 func (l *lock) downgrade() *request {

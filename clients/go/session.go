@@ -40,6 +40,9 @@ type session struct {
 
 	locks   map[string]*lock
 	permits permits
+	// Transfers that are not sent yet, and claims without a result. They are rare, so a lock has no field for them.
+	transfers map[*lock]*transfer
+	claims    map[*lock][]*claim
 	// Holds that count as users, and lost blocks. The values are of type *hold.
 	holds list.List
 	// Number of waiters so far, and of values and marks.
@@ -98,6 +101,7 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 	s.timer = time.AfterFunc(math.MaxInt64, s.onTimer)
 	s.stepped.L, s.outbox.session = &s.mu, s
 	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
+	s.transfers, s.claims = map[*lock]*transfer{}, map[*lock][]*claim{}
 	s.yielding = map[*lock]struct{}{}
 	s.cache.winners, s.cache.score = map[string]struct{}{}, 1
 	return s
@@ -224,6 +228,13 @@ func (s *session) refuseUsers(err error) {
 			w := entry.Value.(*waiter)
 			if entry = entry.Next(); s.refuses(w.options) {
 				w.finish(err)
+			}
+		}
+	}
+	for l := range s.claims {
+		for _, c := range l.claims() {
+			if s.refuses(c.options) {
+				c.finish(err)
 			}
 		}
 	}

@@ -93,6 +93,41 @@ func TestTheSamplesForLeaders(t *testing.T) {
 	}
 }
 
+func startJob(ctx context.Context, client *plumeria.Client, enqueue func(context.Context, string) error) error {
+	guard, err := client.Acquire(ctx, "orders/42")
+	if err != nil {
+		return err
+	}
+	defer guard.Release()
+	ticket, err := guard.Transfer(10 * time.Minute)
+	if err != nil {
+		return err
+	}
+	return enqueue(ctx, ticket)
+}
+
+func TestTheSamplesForTransfers(t *testing.T) {
+	client, calls := plumeriatest.Start(t, 1).Connect(t, plumeria.Config{}), 0
+	ship := func(context.Context, *plumeria.Guard) error { calls++; return nil }
+	deliver := func(ctx context.Context, ticket string) error {
+		err := client.DoClaim(ctx, ticket, ship)
+		if errors.Is(err, plumeria.ErrTicketSpent) {
+			log.Print("the job is late, or was delivered twice: ", err)
+			return nil
+		}
+		return err
+	}
+	err := startJob(context.Background(), client, func(ctx context.Context, ticket string) error {
+		if err := deliver(ctx, ticket); err != nil {
+			return err
+		}
+		return deliver(ctx, ticket)
+	})
+	if err != nil || calls != 1 {
+		t.Fatal(err, calls)
+	}
+}
+
 func TestLoss(t *testing.T) {
 	cluster := plumeriatest.Start(t, 1)
 	client := cluster.Connect(t, plumeria.Config{})

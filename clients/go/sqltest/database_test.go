@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 
 	plumeria "example.org/plumeria/clients/go"
 )
@@ -41,6 +42,17 @@ func nestedCall(s stage) {
 		return database.Fenced(ctx, guard, nothing)
 	}), plumeria.ErrUnsafeTransaction)
 	check(s.T, database.Fenced(kept, guard, nothing))
+}
+
+func claimedGuard(s stage) {
+	database, first := plumeria.SQL(s.db, s.dialect, nil), s.acquire(s.one)
+	check(s.T, database.Fenced(s.ctx, first, nothing))
+	ticket, err := first.Transfer(time.Minute)
+	check(s.T, err)
+	s.expect(database.Fenced(s.ctx, first, nothing), plumeria.ErrReleased)
+	check(s.T, s.other.DoClaim(s.ctx, ticket, func(ctx context.Context, second *plumeria.Guard) error {
+		return database.Fenced(ctx, second, nothing)
+	}))
 }
 
 func panicInTheWork(s stage) {

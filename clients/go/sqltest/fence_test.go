@@ -40,6 +40,7 @@ var scenarios = []struct {
 	{"a wrong table or dialect is an error", wrongSetup},
 	{"a paused holder is refused although the next one rolled back", laterHolderRollsBack},
 	{"a nested call is refused, but a later one with its context passes", nestedCall},
+	{"a claimed guard passes, and the transferred one is refused", claimedGuard},
 	{"a panic rolls back and leaves the connection as it was", panicInTheWork},
 	{"a second table needs the name of its schema", oneTable},
 	{"the sample of the guide changes the row", sampleOfTheGuide},

@@ -136,6 +136,10 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 			guard.(held).Release()
 		}
 		return "released", nil
+	case "transfer":
+		return d.transfer(id, milliseconds(arguments[0]))
+	case "claim":
+		return d.claim(id, strings.Join(arguments, ""))
 	case "once":
 		return d.runOnce(arguments[0], milliseconds(arguments[1]))
 	case "use":

@@ -52,11 +52,14 @@ type Command struct {
 	Set           []Wanted
 	Limit, Weight uint32
 	Waits         bool
+	// Nil unless this is a transfer or a claim.
+	Ticket *TicketUse
 }
 
 // OnlyFrees reports whether the command asks for nothing, so that no limit but the window applies.
 func (c Command) OnlyFrees() bool {
-	return c.Kind == Cancel || c.Kind == Downgrade || c.Kind == ReleasePermit || c.Kind == Release && !c.Requeues
+	return c.Kind == Cancel || c.Kind == Downgrade || c.Kind == ReleasePermit ||
+		c.Kind == Release && !c.Requeues && c.Ticket == nil
 }
 
 // Wanted is one lock of a set.
@@ -173,7 +176,7 @@ func Submit(session, floor uint64, requests []Request) Call[[]Outcome] {
 			requests[i].Command.write(e)
 		}
 	}
-	return Call[[]Outcome]{method: methodSubmit, encode: encode, decode: readOutcomes}
+	return withTickets(Call[[]Outcome]{method: methodSubmit, encode: encode, decode: readOutcomes}, requests)
 }
 
 func readOutcomes(d *decoder) []Outcome { return list(d, readOutcome) }

@@ -24,6 +24,7 @@ const (
 	methodBeginRun      = 28
 	methodEndRun        = 29
 	methodListWaits     = 38
+	methodAdded         = 100
 )
 
 // RevisionTeams is the first revision with the calls from RenewWaits on.

@@ -63,6 +63,12 @@ var calls = map[string]anyCall{
 		{134, Command{Kind: AcquirePermit, Name: "a", Limit: math.MaxUint32, Weight: 2, Waits: true}},
 		{135, Command{Kind: ReleasePermit, Name: "a", Acquire: 127}},
 	})),
+	"transfer": erased(Submit(session, 4, []Request{
+		{5, Command{Kind: Release, Name: "a", Token: token, Ticket: &TicketUse{secret, 10 * time.Minute}}},
+	})),
+	"claim": erased(Submit(session, 4, []Request{
+		{5, Command{Kind: Acquire, Name: "a", Mode: Exclusive, Ticket: &TicketUse{Secret: secret}}},
+	})),
 	"enable_permits":   erased(EnablePermits("a")),
 	"fetch_notices":    erased(FetchNotices()),
 	"publish":          erased(Publish(write, "10.0.0.7:80")),
@@ -103,6 +109,9 @@ var answers = map[string]any{
 		{Kind: SessionGone}, {Kind: BelowFloor}, {Kind: LimitReached, Text: "full"}, {Kind: Upgraded, Token: token},
 		{Kind: NotUpgraded}, {Kind: Denied, Text: "no"}, {Kind: PermitGranted, Token: token, Slot: 130}, {Kind: NoPermit},
 	},
+	"transfer":       []Outcome{{Kind: Released}},
+	"claim":          []Outcome{{Kind: Granted, Token: token, OthersWaiting: true}},
+	"claim/used":     []Outcome{{Kind: NotHeld}},
 	"enable_permits": struct{}{},
 	"fetch_notices": []SessionNotices{{session, []Notice{
 		{Kind: NoticeRevoke, Name: "a", Token: token},
@@ -155,8 +164,12 @@ type vector struct {
 func (v vector) call() anyCall { return calls[strings.Split(v.name, "/")[0]] }
 
 // vectors reads the frames that a test of the Rust types has written.
-func vectors(t testing.TB) (all []vector) {
-	text, err := os.ReadFile("../../../../spec/vectors.txt")
+func vectors(t testing.TB) []vector {
+	return append(vectorsIn(t, "vectors.txt"), vectorsIn(t, "transfer-vectors.txt")...)
+}
+
+func vectorsIn(t testing.TB, file string) (all []vector) {
+	text, err := os.ReadFile("../../../../spec/" + file)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,123 @@
+package plumeria
+
+import (
+	"context"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Claim takes the lock that [Guard.Transfer] has parked, ahead of all waiters and with a new token. It does
+// not wait for another holder. The options are a [MaxHold] and a [Caching].
+//
+// A used or expired ticket gives [ErrTicketSpent]. A damaged ticket, or one of another cluster, gives
+// [ErrInvalid]. If ctx ends while the request is under way, the ticket may be spent, and the client then
+// releases the lock.
+func (c *Client) Claim(ctx context.Context, ticket string, given ...Option) (*Guard, error) {
+	return c.claim(ctx, ticket, options{}.with(c, given))
+}
+
+// DoClaim is like [Client.Do] for the lock of [Client.Claim].
+func (c *Client) DoClaim(ctx context.Context, ticket string, work func(context.Context, *Guard) error, given ...Option) error {
+	guard, err := c.claim(ctx, ticket, options{isBlock: true}.with(c, given))
+	if err != nil {
+		return err
+	}
+	return guard.do(ctx, func(ctx context.Context) error { return work(ctx, guard) })
+}
+
+// claim is a local user with a ticket. It is not among the lock's waiters, and starts only with a grant that
+// the cluster has made for its secret (C13).
+type claim struct {
+	lock    *lock
+	secret  wire.Secret
+	options options
+	// The grant for this claim, or nil.
+	grant *grant
+	wait
+}
+
+func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, error) {
+	ticket, err := wire.ParseTicket(text, checkName)
+	if err != nil {
+		return nil, invalid("%v", err)
+	} else if o.mode != Exclusive {
+		return nil, invalid("a claimed lock is always exclusive")
+	} else if err := o.check(); err != nil {
+		return nil, err
+	}
+	g := gate{mayPass: !o.isBlock}
+	return withSession(ctx, c, func(s *session) (*Guard, error) {
+		if ticket.Cluster != s.cluster {
+			return nil, invalid("the ticket belongs to another cluster: %v, but this client uses %v", ticket.Cluster, s.cluster)
+		}
+		return s.acquire(ctx, []wantedLock{{ticket.Name, Exclusive}}, o, &g, &ticket.Secret)
+	})
+}
+
+func (s *session) claim(ctx context.Context, name string, secret wire.Secret, o options) (*hold, error) {
+	l := s.lock(name)
+	c := &claim{lock: l, secret: secret, options: o, wait: newWait(false)}
+	s.claims[l], l.hasClaims = append(s.claims[l], c), true
+	s.settle(l)
+	s.await(ctx, name, &c.wait, func() bool { return false }, c.finish)
+	return c.hold, c.err
+}
+
+// finish answers the claim, unless it has an answer. The caller must settle the session.
+func (c *claim) finish(err error) {
+	if l, s := c.lock, c.lock.session; c.end(err) {
+		if s.claims[l] = without(s.claims[l], c); len(s.claims[l]) == 0 {
+			delete(s.claims, l)
+			l.hasClaims = false
+		}
+		s.touch(l)
+	}
+}
+
+func (c *claim) refuse() {
+	c.finish(&Error{Name: c.lock.name, Kind: ErrTicketSpent,
+		Reason: "it was already used, has expired, or was ended by an operator"})
+}
+
+// claims returns a copy, in the order of their arrival.
+func (l *lock) claims() []*claim { return append([]*claim(nil), l.session.claims[l]...) }
+
+// serveClaims runs while the session holds the lock. The lock is not parked then, so all other tickets are spent.
+func (l *lock) serveClaims() {
+	for _, c := range l.claims() {
+		if c.grant != l.grant {
+			c.refuse()
+		} else if !l.isFlushing {
+			c.hold = new(hold)
+			c.hold.use(l, Exclusive, c.options.caching)
+			l.session.begin(c.hold, c.options)
+			c.finish(nil)
+		}
+	}
+}
+
+// claim makes the request of the first claim. Only a grant ends the session's place in the server's queue.
+func (l *lock) claim() *request {
+	c := l.session.claims[l][0]
+	command := wire.Command{Kind: wire.Acquire, Mode: wire.Exclusive, Ticket: &wire.TicketUse{Secret: c.secret}}
+	return l.ask(command, func(number uint64, outcome wire.Outcome) {
+		switch outcome.Kind {
+		case wire.Granted:
+			l.onGranted(place{number: number, mode: Exclusive}, outcome.Token, outcome.OthersWaiting)
+			// If the caller has given up, its next attempt with this ticket gets the grant.
+			for _, heir := range l.session.claims[l] {
+				if heir.secret == c.secret {
+					heir.grant = l.grant
+					break
+				}
+			}
+		case wire.AlreadyHeld:
+			// The release confirms the end of a forced grant. The claim is then sent again.
+			l.toRelease = outcome.Token
+		case wire.Denied, wire.LimitReached:
+			c.finish(refusalIn(l.name, outcome))
+		default:
+			c.refuse()
+		}
+	})
+}

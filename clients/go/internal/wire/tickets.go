@@ -1,0 +1,99 @@
+package wire
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"strings"
+	"time"
+)
+
+const (
+	// RevisionTransfers is the first revision that accepts a TicketUse.
+	RevisionTransfers = 7
+
+	ticketPrefix                             = "plt1_"
+	clusterBytes, secretBytes, checksumBytes = 16, 16, 4
+	// Variants of the call methodAdded and of its answer.
+	addedSubmit, addedOutcomes = 3, 2
+)
+
+// Secret proves that a claim has the ticket.
+type Secret [secretBytes]byte
+
+// Ticket names a parked lock.
+type Ticket struct {
+	Cluster Cluster
+	Secret  Secret
+	Name    string
+}
+
+// Text returns the form that programs pass on.
+func (t Ticket) Text() string {
+	body := binary.LittleEndian.AppendUint64(nil, t.Cluster.low)
+	body = binary.LittleEndian.AppendUint64(body, t.Cluster.high)
+	body = append(append(body, t.Secret[:]...), t.Name...)
+	sum := sha256.Sum256(body)
+	return ticketPrefix + base64.RawURLEncoding.EncodeToString(append(body, sum[:checksumBytes]...))
+}
+
+// ParseTicket ignores spaces and line ends around the text. Its errors never quote the text.
+func ParseTicket(text string, checkName func(string) error) (t Ticket, err error) {
+	if text = strings.Trim(text, " \t\r\n"); text == "" {
+		return t, errors.New("the ticket is empty")
+	} else if !strings.HasPrefix(text, ticketPrefix) {
+		return t, errors.New("this is not a ticket: a ticket begins with " + ticketPrefix)
+	}
+	body, err := base64.RawURLEncoding.DecodeString(text[len(ticketPrefix):])
+	if err == nil && len(body) > clusterBytes+secretBytes+checksumBytes {
+		t.Cluster = Cluster{low: binary.LittleEndian.Uint64(body), high: binary.LittleEndian.Uint64(body[8:])}
+		copy(t.Secret[:], body[clusterBytes:])
+		t.Name = string(body[clusterBytes+secretBytes : len(body)-checksumBytes])
+		// This checks the sum and the spelling.
+		if t.Text() == text && checkName(t.Name) == nil {
+			return t, nil
+		}
+	}
+	return Ticket{}, errors.New("the ticket is damaged: it was cut short or changed")
+}
+
+// TicketUse makes a transfer of a Release, or a claim of an exclusive Acquire.
+type TicketUse struct {
+	Secret Secret
+	// Time for which a transfer parks the lock.
+	Within time.Duration
+}
+
+// withTickets extends a submission by the tickets of its requests, if they have any.
+func withTickets(plain Call[[]Outcome], requests []Request) Call[[]Outcome] {
+	var found []*Request
+	for i := range requests {
+		if requests[i].Command.Ticket != nil {
+			found = append(found, &requests[i])
+		}
+	}
+	if found == nil {
+		return plain
+	}
+	encode := func(e *encoder) {
+		e.uint(addedSubmit)
+		plain.encode(e)
+		e.uint(uint64(len(found)))
+		for _, r := range found {
+			isClaim := r.Command.Kind == Acquire
+			e.uint(r.Number)
+			e.bool(isClaim)
+			if e.bytes = append(e.bytes, r.Command.Ticket.Secret[:]...); !isClaim {
+				e.milliseconds(r.Command.Ticket.Within)
+			}
+		}
+	}
+	decode := func(d *decoder) []Outcome {
+		if d.uint() != addedOutcomes {
+			d.fail("the answer to a submission has no outcomes")
+		}
+		return readOutcomes(d)
+	}
+	return Call[[]Outcome]{method: methodAdded, encode: encode, decode: decode}
+}

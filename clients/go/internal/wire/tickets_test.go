@@ -1,0 +1,47 @@
+package wire
+
+import (
+	"errors"
+	"math/rand"
+	"strings"
+	"testing"
+)
+
+var secret = Secret{240, 241, 242, 243, 244, 245, 246, 247, 248, 249, 250, 251, 252, 253, 254, 255}
+
+func anyName(string) error { return nil }
+
+func TestATicketHasTheTextOfTheProtocol(t *testing.T) {
+	text := Ticket{Cluster{0x0f0e0d0c0b0a0908, 0x0706050403020100}, secret, "orders/42"}.Text()
+	if text != "plt1_AAECAwQFBgcICQoLDA0OD_Dx8vP09fb3-Pn6-_z9_v9vcmRlcnMvNDJ2GYgi" {
+		t.Fatal(text)
+	}
+	if _, err := ParseTicket(text, errors.New); err == nil || !strings.Contains(err.Error(), "damaged") {
+		t.Fatal("a ticket with an invalid name: ", err)
+	}
+}
+
+func TestATicketSurvivesSpacesAroundItAndNoOtherChange(t *testing.T) {
+	random, letters := rand.New(rand.NewSource(13)), []rune("a/ ö€🔒")
+	for round := 0; round < 3000; round++ {
+		ticket := Ticket{Cluster: Cluster{random.Uint64(), random.Uint64()}}
+		random.Read(ticket.Secret[:])
+		for left := random.Intn(63); left >= 0; left-- {
+			ticket.Name += string(letters[random.Intn(len(letters))])
+		}
+		text := ticket.Text()
+		if got, err := ParseTicket(" \t"[random.Intn(3):]+text+" \r\n"[random.Intn(4):], anyName); got != ticket {
+			t.Fatalf("%s gives %v, %v", text, got, err)
+		}
+		at, other := random.Intn(len(text)), string([]byte{byte(random.Intn(256))})
+		head, tail := text[:at], text[at+1:]
+		for _, changed := range []string{
+			head, tail, head + tail, head + other + tail, head + other + text[at:], text[:len(text)-1] + other, text + "=",
+		} {
+			_, err := ParseTicket(changed, anyName)
+			if isSame := strings.Trim(changed, " \t\r\n") == text; isSame != (err == nil) {
+				t.Fatalf("%q in place of %q gives %v", changed, text, err)
+			}
+		}
+	}
+}

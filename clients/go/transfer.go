@@ -1,0 +1,133 @@
+package plumeria
+
+import (
+	"crypto/rand"
+	"fmt"
+	"runtime"
+	"time"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// Longest time for which the cluster parks a lock.
+const transferMax = time.Hour
+
+var (
+	errTransferred error = &Error{Kind: ErrReleased, Reason: "the program has called Transfer"}
+	// Takes the place of the answer of a member that does not know tickets.
+	tooOldForTickets = wire.Outcome{Kind: wire.Denied, Text: "passing a lock needs servers of version 0.1.4 or later"}
+)
+
+// transfer replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13).
+type transfer struct {
+	wire.TicketUse
+	token  uint64
+	isSent bool
+	wait
+}
+
+// Transfer ends the guard and parks its lock for the time within, from 1 ms to 1 h. Any client can take the
+// lock with the ticket, once: see [Client.Claim]. The revoke hook runs first. A later Release does nothing.
+// The guard's contexts end, including that of the work of [Client.Do], so enqueue the job with another one.
+//
+// The guard must have one exclusive lock, and must not belong to a run-once job. Otherwise the error is
+// [ErrInvalid], and the guard stays valid.
+//
+// Transfer waits for at most a lease or 5 s, whichever is longer. If its request has no answer by then, it
+// returns the ticket together with [ErrTransferUnknown]. After any other error, the lock is not parked.
+func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
+	defer runtime.KeepAlive(g)
+	s, l := g.session, g.locks[0]
+	t := &transfer{TicketUse: wire.TicketUse{Within: within}, token: g.token, wait: newWait(false)}
+	if _, err := rand.Read(t.Secret[:]); err != nil {
+		return "", fmt.Errorf("plumeria: no random number for the ticket: %w", err)
+	}
+	ticket = wire.Ticket{Cluster: s.cluster, Secret: t.Secret, Name: g.name}.Text()
+	g.enter()
+	defer s.mu.Unlock()
+	if err := g.checkTransfer(within); err != nil {
+		return "", err
+	}
+	grant := l.grant
+	s.transfers[l], grant.isSpent = t, true
+	g.invalidate(errTransferred)
+	g.release()
+	s.settle()
+	if s.awaitTransfer(t); s.transfers[l] == t {
+		// The grant goes back by a plain release.
+		delete(s.transfers, l)
+	}
+	switch {
+	case t.err != nil:
+		return "", t.err
+	case t.isOver:
+		return ticket, nil
+	case t.isSent:
+		return ticket, &Error{Name: g.name, Kind: ErrTransferUnknown, also: ErrUnavailable,
+			Reason: "no primary has answered; if the lock is parked, the ticket works"}
+	case s.ended != nil:
+		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "the session has ended before the transfer", also: s.ended}
+	case l.grant == grant && l.isFlushing:
+		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "it is not transferred, because the revoke hook has not succeeded"}
+	}
+	return "", s.client.unavailable(g.name, nil)
+}
+
+func (h *hold) checkTransfer(within time.Duration) error {
+	switch k := h.session.link; {
+	case within < time.Millisecond || within > transferMax:
+		return invalid("a lock can be parked for 1 ms to 1 h, not for %v", within)
+	case len(h.locks) > 1 || h.mode(0) == Shared:
+		return invalid("only a single exclusive lock can be transferred, not a shared lock or a set")
+	case h.isJob:
+		return invalid("the lock of a run-once job cannot be transferred")
+	case h.err == nil && k != nil && k.conn.Revision < wire.RevisionTransfers:
+		return refusalIn(h.name, tooOldForTickets)
+	}
+	return h.err
+}
+
+// awaitTransfer unlocks the session while it waits.
+func (s *session) awaitTransfer(t *transfer) {
+	timer := time.NewTimer(longer(s.lease.length, s.timeout(answerWait)))
+	defer timer.Stop()
+	s.waiting++
+	s.mu.Unlock()
+	select {
+	case <-t.done:
+	case <-timer.C:
+	case <-s.context.Done():
+	}
+	s.enter()
+	s.waiting--
+}
+
+// transfer makes the request. After a refusal, the release is still due.
+func (l *lock) transfer(t *transfer) *request {
+	delete(l.session.transfers, l)
+	t.isSent = true
+	return l.ask(wire.Command{Kind: wire.Release, Token: t.token, Ticket: &t.TicketUse}, func(_ uint64, outcome wire.Outcome) {
+		err := refusalIn(l.name, outcome)
+		if err == nil {
+			if l.onReleased(t.token); outcome.Kind != wire.Released {
+				err = &Error{Name: l.name, Kind: ErrLost, Reason: "an operator took it by force"}
+			}
+		}
+		t.end(err)
+	})
+}
+
+// refuseTickets answers the transfers and claims for an old member, which would close the connection. It
+// returns the other requests.
+func refuseTickets(batch []*request) []*request {
+	others := batch[:0]
+	for _, r := range batch {
+		if r.Command.Ticket == nil {
+			others = append(others, r)
+		} else {
+			r.isAnswered = true
+			r.answered(r.Number, tooOldForTickets)
+		}
+	}
+	return others
+}

@@ -1,0 +1,212 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// The call that carries transfers and claims.
+const ticketsCall = 100
+
+func park(t *testing.T, client *Client) string {
+	t.Helper()
+	return must(must(client.Acquire(limited(t), t.Name()))(t).Transfer(time.Hour))(t)
+}
+
+func claiming(ctx context.Context, client *Client, ticket string) *future[*Guard] {
+	return start(func() (*Guard, error) { return client.Claim(ctx, ticket) })
+}
+
+func untilClaim(t *testing.T, client *Client) {
+	t.Helper()
+	until(t, "a claim", client, func(s *session) bool { return len(s.claims) > 0 })
+}
+
+func untilEmpty(t *testing.T, client *Client) {
+	t.Helper()
+	until(t, "an empty client", client, func(s *session) bool { return len(s.locks)+len(s.claims)+len(s.transfers) == 0 })
+	untilState(t, client, t.Name(), 0, 0)
+}
+
+// delayTickets holds back the answers to transfers and claims until resume. arrived ends with the first one.
+func (n *network) delayTickets(t *testing.T) (arrived context.Context, resume func()) {
+	arrived, arrive := context.WithCancel(context.Background())
+	resumed, resume := context.WithCancel(limited(t))
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == ticketsCall {
+			arrive()
+			<-resumed.Done()
+		}
+		return answer
+	})
+	return arrived, resume
+}
+
+func TestATransferEndsTheGuardAndThenRunsTheHookUntilItSucceeds(t *testing.T) {
+	var guard *Guard
+	var client *Client
+	var calls atomic.Int32
+	client = commonCluster(t).connect(t, Config{OnRevoke: func(ctx context.Context, r *Revocation) error {
+		state, err := client.Inspect(ctx, r.Name)
+		if err != nil || state.Holders[0].Token != r.Token || guard.Context().Err() == nil {
+			t.Errorf("the hook sees %v, %v, %v", state, err, guard.Err())
+		}
+		if calls.Add(1) == 1 {
+			return errors.New("the store is down")
+		}
+		return nil
+	}})
+	guard = must(client.Acquire(limited(t), t.Name()))(t)
+	ticket := must(guard.Transfer(time.Hour))(t)
+	equal(t, calls.Load(), 2)
+	expect(t, errorOf(guard.Transfer(time.Hour)), ErrReleased, "Transfer")
+	claimed := must(client.Claim(limited(t), ticket))(t)
+	check(t, guard.Release())
+	check(t, claimed.Publish(limited(t), "still held"))
+	rises(t, guard.Token(), claimed.Token())
+}
+
+func TestATransferWhoseHookKeepsFailingBecomesARelease(t *testing.T) {
+	var isRepaired atomic.Bool
+	hook := func(context.Context, *Revocation) error {
+		if !isRepaired.Load() {
+			return errors.New("the store is down")
+		}
+		return nil
+	}
+	client := commonCluster(t).connect(t, Config{Lease: 8 * time.Second, extraTimeout: 1, OnRevoke: hook})
+	ticket, err := must(client.Acquire(limited(t), t.Name()))(t).Transfer(time.Hour)
+	expect(t, err, ErrLost, "revoke hook")
+	equal(t, ticket, "")
+	isRepaired.Store(true)
+	untilEmpty(t, client)
+}
+
+func TestATransferOfAForcedLockReportsTheLoss(t *testing.T) {
+	c, n := commonCluster(t), network{filter: withoutNotices}
+	client := c.connect(t, Config{Dial: n.dial})
+	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	c.force(t, forceRelease, t.Name(), guard.Token(), 0)
+	expect(t, errorOf(guard.Transfer(time.Hour)), ErrLost, "force")
+	guard.Release()
+	untilEmpty(t, client)
+}
+
+func TestARefusedTransferIsFollowedByARelease(t *testing.T) {
+	var n network
+	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	var releases atomic.Int32
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == ticketsCall {
+			// Ok(Outcomes([LimitReached("full")]))
+			return append([]byte{0, 2, 1, 10, 4}, "full"...)
+		} else if method == submitCall {
+			releases.Add(1)
+		}
+		return answer
+	})
+	expect(t, errorOf(guard.Transfer(time.Hour)), ErrLimit, "full")
+	eventually(t, "a release", func() bool { return releases.Load() > 0 })
+}
+
+func TestAJobCannotTransferAndAClaimCannotShare(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{})
+	_, err := client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Hour}, func(_ context.Context, run Run) error {
+		return errorOf(run.Guard.Transfer(time.Hour))
+	})
+	expect(t, err, ErrInvalid, "run-once")
+	ticket := park(t, client)
+	expect(t, errorOf(client.Claim(limited(t), ticket, Shared)), ErrInvalid, "exclusive")
+	expect(t, must(client.Claim(limited(t), ticket, MaxHold(0)))(t).Release(), ErrLost, "maximum hold")
+}
+
+func TestTheGrantOfACancelledClaimGoesToItsRetryOrIsReleased(t *testing.T) {
+	var n network
+	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	for _, retries := range []bool{false, true} {
+		ticket := park(t, client)
+		arrived, resume := n.delayTickets(t)
+		expect(t, errorOf(client.Claim(arrived, ticket)), context.Canceled, "")
+		if retries {
+			retry := claiming(limited(t), client, ticket)
+			untilClaim(t, client)
+			resume()
+			check(t, must(retry.get())(t).Release())
+		}
+		resume()
+		untilEmpty(t, client)
+		expect(t, errorOf(client.Claim(limited(t), ticket)), ErrTicketSpent, "used")
+	}
+}
+
+func TestAClaimThatEndsBeforeItIsSentKeepsItsTicket(t *testing.T) {
+	var n network
+	c := commonCluster(t)
+	client := c.connect(t, Config{Dial: n.dial})
+	ticket := park(t, client)
+	n.reset(true)
+	until(t, "no link", client, func(s *session) bool { return s.link == nil })
+	expect(t, errorOf(client.Claim(within(t, 10*time.Millisecond), ticket)), context.DeadlineExceeded, "")
+	waiting := claiming(limited(t), client, ticket)
+	untilClaim(t, client)
+	go client.Close()
+	expect(t, errorOf(waiting.get()), ErrClosed, "")
+	n.reset(false)
+	check(t, client.Close())
+	must(c.connect(t, Config{}).Claim(limited(t), ticket))(t)
+}
+
+func TestTheBlockOfAClaimWaitsForALostBlock(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{})
+	var ticket string
+	work := func(context.Context, *Guard) error { return nil }
+	expect(t, client.Do(limited(t), t.Name(), func(context.Context, *Guard) error {
+		check(t, client.loseSession(limited(t)))
+		ticket = park(t, client)
+		ctx := within(t, 200*time.Millisecond)
+		block := start(func() (any, error) { return nil, client.DoClaim(ctx, ticket, work) })
+		expect(t, errorOf(block.get()), context.DeadlineExceeded, "")
+		return nil
+	}), ErrLost, "")
+	check(t, client.DoClaim(limited(t), ticket, work))
+}
+
+func TestNoUserComesBetweenATransferAndItsClaim(t *testing.T) {
+	c := commonCluster(t)
+	var n network
+	clients := []*Client{c.connect(t, Config{Dial: n.dial}), c.connect(t, Config{Caching: AlwaysCache})}
+	var users atomic.Int32
+	var workers []*future[any]
+	for worker := 0; worker < 8; worker++ {
+		worker := worker
+		sender, receiver := clients[worker%2], clients[worker/2%2]
+		workers = append(workers, start(func() (_ any, err error) {
+			for round := 0; round < shortOrLong(10, 300) && err == nil; round++ {
+				err = sender.Do(limited(t), t.Name(), func(_ context.Context, guard *Guard) error {
+					if users.Add(1) != 1 {
+						t.Error("two users at once")
+					}
+					if worker == 0 && round%4 == 0 {
+						n.loseOnce(ticketsCall)
+					}
+					ticket, err := guard.Transfer(time.Hour)
+					if err != nil {
+						return err
+					}
+					return receiver.DoClaim(limited(t), ticket, func(context.Context, *Guard) error {
+						users.Add(-1)
+						return nil
+					})
+				})
+			}
+			return nil, err
+		}))
+	}
+	for _, worker := range workers {
+		must(worker.get())(t)
+	}
+}
