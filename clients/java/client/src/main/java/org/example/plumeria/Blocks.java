@@ -27,6 +27,7 @@ final class Blocks {
         block.locks.forEach(lock -> lock.lostBlocks.add(block));
         for (LocalLock lock : block.locks) {
             List.copyOf(lock.waiters).forEach(this::excludeIfNeeded);
+            lock.claims().forEach(this::excludeIfNeeded);
         }
     }
 

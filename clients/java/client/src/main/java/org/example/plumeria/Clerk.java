@@ -52,6 +52,8 @@ final class Clerk {
     private @Nullable Promise<Boolean> progress;
 
     final Map<String, LocalLock> locks = new HashMap<>();
+    /** Claims without a result. They are rare, so a lock has no field for them. */
+    final Map<LocalLock, List<Claim>> claims = new HashMap<>();
     /** The locks with a shared grant that another session waits for. */
     final Set<LocalLock> yielding = new LinkedHashSet<>();
 

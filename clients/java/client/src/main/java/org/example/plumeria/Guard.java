@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CancellationException;
 import org.example.plumeria.wire.Answers.Written;
@@ -15,6 +16,8 @@ public final class Guard extends Hold implements AutoCloseable {
     private final Caching caching;
     /** The result of the first read of the token. */
     private volatile long readToken = UNREAD;
+    /** Whether a job, a task or a reentrant view owns the guard, and needs the lock until its own end. */
+    boolean isManaged;
 
     Guard(Clerk clerk, List<LocalLock> locks, Caching caching) {
         super(new HoldState(clerk, locks.get(0).name, locks.get(0).heldGrant().token, locks, grantsOf(locks), null));
@@ -76,6 +79,24 @@ public final class Guard extends Hold implements AutoCloseable {
             throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + state.locks.size());
         }
         checked(ask(Call.publish(nextWrite(), value)));
+    }
+
+    /**
+     * Ends this guard and parks its lock, so that any client can {@linkplain Plumeria#claim claim} it once. The revoke
+     * hook runs first. A later {@link #close} does nothing.
+     *
+     * <p>The call waits at most for a lease or 5 s, whichever is longer, and ignores interrupts.
+     *
+     * @param within time for which the lock waits for the claim, from 1 ms to 1 h
+     * @return the ticket
+     * @throws IllegalArgumentException if the time is out of range, or the lock is shared, part of a set, or owned by
+     *     a job, task or view. The guard stays valid.
+     * @throws TransferUnknownException if the request got no answer. After any other exception, the lock is not parked.
+     * @throws LockLostException if the guard is invalid
+     * @throws RefusedException if the cluster is too old or a limit is reached
+     */
+    public String transfer(Duration within) {
+        return new Transfer(this, within).run();
     }
 
     /** Numbers a value or mark. */

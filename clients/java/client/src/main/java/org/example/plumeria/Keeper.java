@@ -34,7 +34,7 @@ final class Keeper {
     /** A backup holds back its answer while the members choose a primary, for less than this time. */
     private static final long ELECTION_WAIT = Clerk.SECOND;
 
-    private static final SecureRandom SECRETS = new SecureRandom();
+    static final SecureRandom SECRETS = new SecureRandom();
 
     final Route route;
     private final Clerk clerk;
@@ -257,7 +257,7 @@ final class Keeper {
         if (opened.leaseMs() != settings.lease().toMillis()) {
             throw new ProtocolException("it opened a session with a lease of " + opened.leaseMs() + " ms");
         }
-        return new Session(opened.session(), nonce, lease);
+        return new Session(opened.session(), nonce, connection.cluster(), lease);
     }
 
     private void serve(Endpoint endpoint, Link link) {

@@ -186,6 +186,10 @@ final class Link {
         return connection.knows(call);
     }
 
+    boolean knowsTickets() {
+        return connection.knowsTickets();
+    }
+
     <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
         long id = expect(call, onAnswer, onRefusal);
         if (isPrompt) {
@@ -256,6 +260,9 @@ final class Link {
             if (batch.isEmpty()) {
                 return;
             }
+            if (!knowsTickets() && batch.removeIf(this::refuseIfTicket) && batch.isEmpty()) {
+                continue;
+            }
             submissions.add(batch);
             send(
                     Call.submit(
@@ -270,6 +277,16 @@ final class Link {
                         onRefusal(refusal);
                     });
         }
+    }
+
+    /** Answers a transfer or claim for an old member, which would close the connection. */
+    private boolean refuseIfTicket(Outbox.Entry entry) {
+        boolean hasTicket = entry.request.command().hasTicket();
+        if (hasTicket) {
+            session.outbox.onOutcome(entry, Transfer.TOO_OLD);
+            clerk.settle();
+        }
+        return hasTicket;
     }
 
     private void onOutcomes(List<Outbox.Entry> batch, List<Outcome> outcomes) {

@@ -4,6 +4,7 @@ import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import org.example.plumeria.Outbox.Due;
@@ -29,6 +30,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         RELEASE(Due.FREEING),
         CANCEL(Due.FREEING),
         REPEAT(Due.REPEATING),
+        CLAIM(Due.ASKING),
         ACQUIRE(Due.ASKING),
         ACQUIRE_SET(Due.ASKING);
 
@@ -86,6 +88,15 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     @Nullable
     LockWaiter front() {
         return waiters.isEmpty() ? null : waiters.iterator().next();
+    }
+
+    private boolean hasClaims() {
+        return !clerk.claims.isEmpty() && clerk.claims.containsKey(this);
+    }
+
+    /** Returns a copy, in the order of their arrival. */
+    List<Claim> claims() {
+        return List.copyOf(clerk.claims.getOrDefault(this, List.of()));
     }
 
     Grant heldGrant() {
@@ -225,6 +236,9 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     void settle() {
         if (!isPending) {
             takeNotices();
+            if (hasClaims()) {
+                claims().forEach(claim -> claim.settle(this));
+            }
             if (grant != null && grant.token <= forced) {
                 if (users == 0) {
                     release();
@@ -247,7 +261,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             uninformed.clear();
         }
         due = clerk.setDue(this, due, nextStep().due);
-        if (isBlank() && waiters.isEmpty() && !isInHook && lostBlocks.isEmpty()) {
+        if (isBlank() && waiters.isEmpty() && !isInHook && lostBlocks.isEmpty() && !hasClaims()) {
             clerk.locks.remove(name, this);
         }
     }
@@ -362,6 +376,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private Step nextStep() {
         if (isPending || toRelease != 0 || grant != null) {
             return !isPending && toRelease != 0 ? Step.RELEASE : Step.NONE;
+        } else if (hasClaims()) {
+            return Step.CLAIM;
         }
         LockWaiter first = front();
         if (place != null) {
@@ -387,6 +403,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             case RELEASE -> askRelease(outbox);
             case CANCEL -> askCancel(outbox, Objects.requireNonNull(place));
             case REPEAT -> askAgain(Objects.requireNonNull(place));
+            case CLAIM -> claims().get(0).ask(outbox, this);
             case ACQUIRE -> askAcquire(outbox, Objects.requireNonNull(front()).mode(this));
             case ACQUIRE_SET -> Objects.requireNonNull(front()).askForSet(outbox);
         };
@@ -417,6 +434,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     private Outbox.Entry askRelease(Outbox outbox) {
+        Map<LocalLock, Transfer> transfers = clerk.openSession().transfers;
+        Transfer transfer = transfers.isEmpty() ? null : transfers.get(this);
+        if (transfer != null && transfer.isDue()) {
+            return transfer.ask(outbox);
+        }
         long token = toRelease;
         LockWaiter first = front();
         Mode next = first != null && !first.isSet() && grant == null && place == null ? first.mode(this) : null;
@@ -425,15 +447,19 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                         ? Command.release(name, token)
                         : Command.releaseAndRequeue(name, token, next == Mode.EXCLUSIVE),
                 then((number, outcome) -> {
-                    if (!outcome.isRefusal()) {
-                        released = Math.max(released, token);
-                        toRelease = toRelease == token ? 0 : toRelease;
-                    }
+                    onRelease(token, outcome);
                     Outcome requeued = outcome.requeued();
                     if (next != null && requeued != null) {
                         onAcquire(new Place(number, next, false), requeued);
                     }
                 }));
+    }
+
+    void onRelease(long token, Outcome outcome) {
+        if (!outcome.isRefusal()) {
+            released = Math.max(released, token);
+            toRelease = toRelease == token ? 0 : toRelease;
+        }
     }
 
     /** Adds what each outcome needs. A refusal fails all waiters. */

@@ -18,14 +18,22 @@ public final class LockRequest extends Request<Guard> {
     private final SortedMap<String, Mode> locks;
     private final Caching caching;
     private final @Nullable Duration maxHold;
+    /** Null unless this is a claim. */
+    private final @Nullable Ticket ticket;
 
-    LockRequest(Clerk clerk, String name, Mode mode) {
-        this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null);
+    LockRequest(Clerk clerk, String name, Mode mode, @Nullable Ticket ticket) {
+        this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null, ticket);
         locks.put(Names.check(name), Objects.requireNonNull(mode, "mode"));
     }
 
-    private LockRequest(Clerk clerk, SortedMap<String, Mode> locks, Caching caching, @Nullable Duration maxHold) {
+    private LockRequest(
+            Clerk clerk,
+            SortedMap<String, Mode> locks,
+            Caching caching,
+            @Nullable Duration maxHold,
+            @Nullable Ticket ticket) {
         super(clerk);
+        this.ticket = ticket;
         this.locks = locks;
         this.caching = caching;
         this.maxHold = maxHold;
@@ -39,6 +47,9 @@ public final class LockRequest extends Request<Guard> {
      * @return a new request
      */
     public LockRequest and(String name, Mode mode) {
+        if (ticket != null) {
+            throw new IllegalArgumentException("a claim cannot be part of a set");
+        }
         SortedMap<String, Mode> more = new TreeMap<>(locks);
         more.merge(
                 Names.check(name),
@@ -47,7 +58,7 @@ public final class LockRequest extends Request<Guard> {
         if (more.size() > SET_MAX) {
             throw new IllegalArgumentException("a set has at most " + SET_MAX + " locks");
         }
-        return new LockRequest(clerk, more, caching, maxHold);
+        return new LockRequest(clerk, more, caching, maxHold, null);
     }
 
     /**
@@ -57,7 +68,7 @@ public final class LockRequest extends Request<Guard> {
      * @return a new request
      */
     public LockRequest cache(boolean cache) {
-        return new LockRequest(clerk, locks, cache ? Caching.EXPLICIT : Caching.NEVER, maxHold);
+        return new LockRequest(clerk, locks, cache ? Caching.EXPLICIT : Caching.NEVER, maxHold, ticket);
     }
 
     /**
@@ -67,18 +78,20 @@ public final class LockRequest extends Request<Guard> {
      * @return a new request
      */
     public LockRequest maxHold(Duration maxHold) {
-        return new LockRequest(clerk, locks, caching, Builder.bounded("the maximum hold", maxHold));
+        return new LockRequest(clerk, locks, caching, Builder.bounded("the maximum hold", maxHold), ticket);
     }
 
     @Override
     Waiter<Guard> waiter() {
-        return new LockWaiter(clerk, locks, caching, maxHold);
+        return ticket == null
+                ? new LockWaiter(clerk, locks, caching, maxHold)
+                : new Claim(clerk, locks, caching, maxHold, ticket);
     }
 
     @Override
     @Nullable
     Guard useCached(Use use) {
-        return locks.size() == 1 && maxHold == null
+        return locks.size() == 1 && maxHold == null && ticket == null
                 ? clerk.cache.use(locks.firstKey(), locks.values().iterator().next(), caching, use)
                 : null;
     }

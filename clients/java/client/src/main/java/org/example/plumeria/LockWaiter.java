@@ -15,10 +15,10 @@ import org.jspecify.annotations.Nullable;
  * <p>A set joins the local queues of all its locks in one step, so two sets have the same order in every queue.
  * When it is first in all of them and the session holds none of the locks, one request asks for all (L19).
  */
-final class LockWaiter extends Waiter<Guard> {
+sealed class LockWaiter extends Waiter<Guard> permits Claim {
     final Caching caching;
     private final SortedMap<String, Mode> modes;
-    private final List<LocalLock> locks = new ArrayList<>(1);
+    final List<LocalLock> locks = new ArrayList<>(1);
     /** Number of the request for the whole set, or 0. */
     long number;
     /** Whether this block counts as nested in a lost one. */

@@ -2,7 +2,7 @@ package org.example.plumeria;
 
 /** Why a lock or permit is invalid. */
 public enum Loss {
-    /** The program has released it. */
+    /** The program has released or transferred it. */
     RELEASED("the program has released it"),
     /** Its maximum hold has passed. */
     MAX_HOLD("its maximum hold has passed"),

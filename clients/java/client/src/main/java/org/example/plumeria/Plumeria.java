@@ -101,7 +101,34 @@ public final class Plumeria implements AutoCloseable {
      * @return a request
      */
     public LockRequest request(String name, Mode mode) {
-        return new LockRequest(clerk, name, mode);
+        return new LockRequest(clerk, name, mode, null);
+    }
+
+    /**
+     * Takes the lock that {@link Guard#transfer} has parked, ahead of all waiters and with a new token. It waits for a
+     * primary, but never for another holder.
+     *
+     * @param ticket the result of the transfer
+     * @return the guard
+     * @throws TicketSpentException if the ticket was used or has expired
+     * @throws IllegalArgumentException if the ticket is damaged or belongs to another cluster
+     * @throws InterruptedException if the thread is interrupted. The ticket may be spent, and the client then releases
+     *     the lock.
+     */
+    public Guard claim(String ticket) throws InterruptedException {
+        return requestClaim(ticket).acquire();
+    }
+
+    /**
+     * Describes a {@link #claim}, for blocks, timeouts, options and futures.
+     *
+     * @param ticket the result of the transfer
+     * @return a request, which succeeds at most once
+     * @throws IllegalArgumentException if the ticket is damaged
+     */
+    public LockRequest requestClaim(String ticket) {
+        Ticket parsed = Ticket.parse(ticket);
+        return new LockRequest(clerk, parsed.name, Mode.EXCLUSIVE, parsed);
     }
 
     /**

@@ -25,6 +25,7 @@ final class Run {
 
     Run(Guard guard, Instant start, Instant end, boolean marksOnSuccess) {
         this.guard = guard;
+        guard.isManaged = true;
         this.marksOnSuccess = marksOnSuccess;
         clerk = guard.state.clerk;
         write = guard.nextWrite();

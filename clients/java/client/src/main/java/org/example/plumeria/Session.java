@@ -3,14 +3,18 @@ package org.example.plumeria;
 import java.math.BigInteger;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.UUID;
 
 /** One registration with the cluster. It survives changes of the connection. */
 final class Session {
     final long id;
     final BigInteger nonce;
+    final UUID cluster;
     final Outbox outbox = new Outbox();
     /** Permits by the number of their acquire. */
     final Map<Long, PermitWaiter> permits = new HashMap<>();
+    /** Transfers that are not sent yet. */
+    final Map<LocalLock, Transfer> transfers = new HashMap<>();
 
     volatile Lease lease;
     /** Numbers of the last keep-alive, and of the last value or mark. */
@@ -22,9 +26,10 @@ final class Session {
     /** Whether the primary has allowed permits. */
     boolean hasPermits;
 
-    Session(long id, BigInteger nonce, Lease lease) {
+    Session(long id, BigInteger nonce, UUID cluster, Lease lease) {
         this.id = id;
         this.nonce = nonce;
+        this.cluster = cluster;
         this.lease = lease;
     }
 }

@@ -24,6 +24,7 @@ public final class TaskLock implements AutoCloseable {
 
     private TaskLock(Guard guard) {
         this.guard = guard;
+        guard.isManaged = true;
     }
 
     /**

@@ -42,6 +42,7 @@ public final class ThreadLock implements Lock {
 
         Owned(Guard guard, Mode mode) {
             this.guard = guard;
+            guard.isManaged = true;
             this.mode = mode;
         }
 

@@ -1,7 +1,7 @@
 package org.example.plumeria;
 
 /** A request got no answer, so the client does not know whether the lock is in use. */
-public final class UnavailableException extends PlumeriaException {
+public sealed class UnavailableException extends PlumeriaException permits TransferUnknownException {
     private static final long serialVersionUID = 1;
 
     /** Whether the timeout of the caller has passed. */

@@ -46,6 +46,7 @@ public final class Call<T> {
     private static final int RENEW_WAITS = 27;
 
     private static final int TEAM_REVISION = 6;
+    static final int TRANSFER_REVISION = 7;
     private static final int DEADLINE_S = 3600;
     /** The id of the trace and that of the span. */
     private static final int TRACE_BYTES = 17;
@@ -156,13 +157,36 @@ public final class Call<T> {
     }
 
     public static Call<List<Outcome>> submit(long session, long floor, List<Request> requests) {
-        return new Call<>(
+        Call<List<Outcome>> plain = new Call<>(
                 1,
                 out -> {
                     out.number(session).number(floor).number(requests.size());
                     requests.forEach(request -> request.command().writer.accept(out.number(request.number())));
                 },
                 in -> in.list(Outcome::read));
+        for (Request request : requests) {
+            if (request.command().hasTicket()) {
+                return withTickets(plain, requests);
+            }
+        }
+        return plain;
+    }
+
+    private static Call<List<Outcome>> withTickets(Call<List<Outcome>> plain, List<Request> requests) {
+        List<Request> found = requests.stream()
+                .filter(request -> request.command().hasTicket())
+                .toList();
+        Consumer<Encoder> arguments = out -> {
+            plain.arguments.accept(out.number(3));
+            out.number(found.size());
+            for (Request request : found) {
+                Objects.requireNonNull(request.command().ticketUse).accept(out.number(request.number()));
+            }
+        };
+        return new Call<>(100, arguments, in -> {
+            Decoder.require(in.number() == 2, "it has no outcomes");
+            return plain.reader.read(in);
+        });
     }
 
     public static Call<Boolean> close(long session) {

@@ -2,6 +2,7 @@ package org.example.plumeria.wire;
 
 import java.util.List;
 import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
 
 /** A change of locks or permits. A mode is written as whether it is exclusive. */
 public final class Command {
@@ -11,12 +12,19 @@ public final class Command {
     final Consumer<Encoder> writer;
     /** Whether the command asks for nothing, so that no limit but the window applies. */
     public final boolean onlyFrees;
+    /** Writes the part that makes a transfer of a release, or a claim of an acquire. */
+    final @Nullable Consumer<Encoder> ticketUse;
 
     Command(Consumer<Encoder> writer) {
         this(false, writer);
     }
 
     private Command(boolean onlyFrees, Consumer<Encoder> writer) {
+        this(onlyFrees, writer, null);
+    }
+
+    private Command(boolean onlyFrees, Consumer<Encoder> writer, @Nullable Consumer<Encoder> ticketUse) {
+        this.ticketUse = ticketUse;
         this.onlyFrees = onlyFrees;
         this.writer = writer;
     }
@@ -36,6 +44,22 @@ public final class Command {
     public static Command releaseAndRequeue(String name, long token, boolean isExclusive) {
         return new Command(
                 out -> out.number(2).text(name).number(token).flag(true).flag(isExclusive));
+    }
+
+    public static Command transfer(String name, long token, byte[] secret, long withinMs) {
+        return new Command(
+                false,
+                release(name, token).writer,
+                out -> out.number(0).raw(secret).number(withinMs));
+    }
+
+    public static Command claim(String name, byte[] secret) {
+        return new Command(
+                false, acquire(name, true).writer, out -> out.number(1).raw(secret));
+    }
+
+    public boolean hasTicket() {
+        return ticketUse != null;
     }
 
     /** The locks must be ordered by the bytes of their names. */

@@ -112,6 +112,10 @@ public final class Connection {
         return call.isKnownIn(revision);
     }
 
+    public boolean knowsTickets() {
+        return revision >= Call.TRANSFER_REVISION;
+    }
+
     public UUID cluster() {
         return cluster;
     }

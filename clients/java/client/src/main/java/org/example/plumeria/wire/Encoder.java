@@ -40,6 +40,11 @@ public final class Encoder {
         return this;
     }
 
+    Encoder raw(byte[] value) {
+        bytes.writeBytes(value);
+        return this;
+    }
+
     Encoder zeros(int count) {
         bytes.writeBytes(new byte[count]);
         return this;

@@ -10,6 +10,7 @@ import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -31,6 +32,8 @@ import org.example.plumeria.Permit;
 import org.example.plumeria.Plumeria;
 import org.example.plumeria.PlumeriaException;
 import org.example.plumeria.Request;
+import org.example.plumeria.TicketSpentException;
+import org.example.plumeria.TransferUnknownException;
 import org.example.plumeria.UnavailableException;
 import org.example.plumeria.Watch;
 
@@ -113,7 +116,7 @@ public final class Driver {
 
     private void serve(String command, String id, List<String> words) {
         BlockingQueue<String> block = blocks.get(id);
-        if (block != null && !command.equals("valid")) {
+        if (block != null && !command.equals("valid") && !command.equals("transfer")) {
             block.add(command);
             return;
         }
@@ -121,6 +124,10 @@ public final class Driver {
             say(id, execute(command, id, words));
         } catch (InUseException e) {
             say(id, "timeout");
+        } catch (TicketSpentException e) {
+            say(id, "spent");
+        } catch (TransferUnknownException e) {
+            say(id, "unknown " + e.ticket() + " " + e);
         } catch (UnavailableException e) {
             say(id, (e.isTimeout() ? "lost timeout+unavailable " : "lost unavailable ") + e.getMessage());
         } catch (LockLostException e) {
@@ -159,6 +166,13 @@ public final class Driver {
             }
             case "valid" ->
                 "valid " + Objects.requireNonNull(holds.get(id)).validFor().toMillis();
+            case "transfer" ->
+                "ticket " + ((Guard) Objects.requireNonNull(holds.get(id))).transfer(millis(words.get(0)));
+            case "claim" -> {
+                Guard guard = client.claim(new String(HexFormat.of().parseHex(words.get(0)), UTF_8));
+                holds.put(id, guard);
+                yield "granted " + guard.token();
+            }
             case "enter" -> enter(id, words);
             case "late" -> late(words.get(0), Integer.parseInt(words.get(1)));
             case "throw" -> fail(words.get(0));

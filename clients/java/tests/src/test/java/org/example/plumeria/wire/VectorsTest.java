@@ -43,6 +43,7 @@ class VectorsTest {
 
     private static final long TOKEN = (1L << 53) - 1;
     private static final BigInteger NONCE = new BigInteger("338770000845734292516042252062085074415");
+    private static final byte[] SECRET = HexFormat.of().parseHex("f0f1f2f3f4f5f6f7f8f9fafbfcfdfeff");
     private static final Call.Write WRITE = new Call.Write(7, "a", TOKEN, 3);
     private static final Position POSITION = new Position(-1, 128);
     private static final Party HOLDER = new Party(7, "indexer", "höst", 70000, true, TOKEN, null);
@@ -59,6 +60,8 @@ class VectorsTest {
             Map.entry("close", Call.close(7)),
             Map.entry("status", Call.status()),
             Map.entry("submit", submission()),
+            Map.entry("transfer", alone(Command.transfer("a", TOKEN, SECRET, 600_000))),
+            Map.entry("claim", alone(Command.claim("a", SECRET))),
             Map.entry("enable_permits", Call.enablePermits("a")),
             Map.entry("fetch_notices", Call.fetchNotices()),
             Map.entry("publish", Call.publish(WRITE, "10.0.0.7:80")),
@@ -86,9 +89,15 @@ class VectorsTest {
         return Call.submit(7, 126, requests);
     }
 
+    private static Call<List<Outcome>> alone(Command command) {
+        return Call.submit(7, 4, List.of(new Call.Request(5, command)));
+    }
+
     @BeforeEach
     void read() throws IOException {
-        for (String line : Files.readAllLines(Path.of("../../../spec/vectors.txt"))) {
+        List<String> lines = new ArrayList<>(Files.readAllLines(Path.of("../../../spec/vectors.txt")));
+        lines.addAll(Files.readAllLines(Path.of("../../../spec/transfer-vectors.txt")));
+        for (String line : lines) {
             if (!line.isEmpty() && !line.startsWith("#")) {
                 vectors.put(
                         line.substring(0, line.indexOf(' ')),
@@ -161,6 +170,9 @@ class VectorsTest {
                         ((Outcome) outcomes.get(3)).requeued(),
                         ((Outcome) outcomes.get(4)).requeued()));
         assertEquals(new Outcome(Outcome.Kind.PERMIT_GRANTED, TOKEN, false, 130, "", null), outcomes.get(16));
+        assertEquals(List.of(outcomes.get(2)), answer("transfer"));
+        assertEquals(List.of(granted), answer("claim"));
+        assertEquals(List.of(outcomes.get(8)), answer("claim/used"));
         assertEquals(
                 List.of(
                         new Notice(Notice.Kind.REVOKE, "a", 0, TOKEN, false, 0),

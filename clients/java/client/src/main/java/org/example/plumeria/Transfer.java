@@ -1,0 +1,98 @@
+package org.example.plumeria;
+
+import java.time.Duration;
+import org.example.plumeria.wire.Command;
+import org.example.plumeria.wire.Outcome;
+import org.jspecify.annotations.Nullable;
+
+/** Replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13). */
+final class Transfer {
+    /** Takes the place of the answer of a member that does not know tickets. */
+    static final Outcome TOO_OLD = new Outcome(
+            Outcome.Kind.DENIED, 0, false, 0, "passing a lock needs servers of version 0.1.4 or later", null);
+
+    private final Clerk clerk;
+    private final Guard guard;
+    private final LocalLock lock;
+    private final long withinMs;
+    private final byte[] secret = new byte[Ticket.SECRET_BYTES];
+    private boolean isSent;
+    private @Nullable Outcome outcome;
+
+    Transfer(Guard guard, Duration within) {
+        this.guard = guard;
+        clerk = guard.state.clerk;
+        lock = guard.state.locks.get(0);
+        if (within.compareTo(Duration.ofMillis(1)) < 0 || within.compareTo(Duration.ofHours(1)) > 0) {
+            throw new IllegalArgumentException("a lock can be parked for 1 ms to 1 h, not for " + within);
+        } else if (guard.state.locks.size() > 1 || guard.state.mode(lock) == Mode.SHARED) {
+            throw new IllegalArgumentException(
+                    "only a single exclusive lock can be transferred, not a shared lock or a set");
+        } else if (guard.isManaged) {
+            throw new IllegalArgumentException(
+                    "the lock of a run-once job, a task or a reentrant view cannot be transferred");
+        }
+        withinMs = within.toMillis();
+        Keeper.SECRETS.nextBytes(secret);
+    }
+
+    /** Returns the ticket. Call it outside a step. */
+    String run() {
+        Session session = clerk.get(this::begin);
+        String ticket = new Ticket(session.cluster, secret, lock.name).text();
+        long limit = Math.max(session.lease.length(), clerk.get(clerk::answerTimeout));
+        clerk.await(limit, () -> outcome != null || clerk.session != session);
+        clerk.step(() -> end(session, ticket));
+        return ticket;
+    }
+
+    private Session begin() {
+        guard.check();
+        Link link = clerk.link;
+        if (link != null && !link.knowsTickets()) {
+            throw RefusedException.of(lock.name, TOO_OLD);
+        }
+        clerk.openSession().transfers.put(lock, this);
+        lock.giveUp();
+        guard.state.release(false);
+        return clerk.openSession();
+    }
+
+    boolean isDue() {
+        return lock.isReleasing(guard.state.token);
+    }
+
+    /** After a refusal, the release is still due. */
+    Outbox.Entry ask(Outbox outbox) {
+        clerk.openSession().transfers.remove(lock);
+        isSent = true;
+        return outbox.number(Command.transfer(lock.name, guard.state.token, secret, withinMs), (number, answer) -> {
+            outcome = answer;
+            lock.isPending = false;
+            lock.onRelease(guard.state.token, answer);
+            clerk.touch(lock);
+            clerk.onProgress();
+        });
+    }
+
+    /** Throws unless the lock is parked. If the transfer was not sent, the grant goes back by a plain release. */
+    private void end(Session session, String ticket) {
+        session.transfers.remove(lock, this);
+        if (outcome == null) {
+            throw isSent ? new TransferUnknownException(lock.name, ticket) : whyUnsent(session);
+        } else if (outcome.isRefusal()) {
+            throw RefusedException.of(lock.name, outcome);
+        } else if (outcome.kind() != Outcome.Kind.RELEASED) {
+            throw new LockLostException(lock.name, Loss.FORCED, "");
+        }
+    }
+
+    private PlumeriaException whyUnsent(Session session) {
+        if (clerk.session != session) {
+            return new LockLostException(lock.name, clerk.isClosing ? Loss.CLOSED : Loss.SESSION_LOST, "");
+        }
+        return lock.isInHook
+                ? new PlumeriaException(lock.name, "it is not transferred, because the revoke hook has not succeeded")
+                : clerk.unavailable(lock.name, false);
+    }
+}

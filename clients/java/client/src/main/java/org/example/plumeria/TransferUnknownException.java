@@ -1,0 +1,19 @@
+package org.example.plumeria;
+
+/** A transfer got no answer, so the lock may be parked. The guard has ended. */
+public final class TransferUnknownException extends UnavailableException {
+    private static final long serialVersionUID = 1;
+
+    /** Ticket of the transfer. The message does not contain it. */
+    private final String ticket;
+
+    TransferUnknownException(String name, String ticket) {
+        super(name, "the outcome of the transfer is unknown, because no primary has answered");
+        this.ticket = ticket;
+    }
+
+    /** {@return the ticket, which works if the lock is parked} */
+    public String ticket() {
+        return ticket;
+    }
+}

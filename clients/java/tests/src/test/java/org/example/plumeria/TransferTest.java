@@ -1,0 +1,196 @@
+package org.example.plumeria;
+
+import static org.example.plumeria.Support.DEADLINE;
+import static org.example.plumeria.Support.get;
+import static org.example.plumeria.Support.inThread;
+import static org.example.plumeria.Support.lockctl;
+import static org.example.plumeria.Support.lossOf;
+import static org.example.plumeria.Support.waitUntil;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.Future;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.example.plumeria.junit.PlumeriaCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+@ExtendWith(LongTimeouts.class)
+class TransferTest {
+    @RegisterExtension
+    static final PlumeriaCluster cluster = new PlumeriaCluster();
+
+    private static final Duration HOUR = Duration.ofHours(1);
+
+    private static void waitUntilEmpty(Plumeria client, String name) throws Exception {
+        Clerk clerk = client.clerk;
+        waitUntil(() -> clerk.get(() -> clerk.locks.isEmpty()
+                && clerk.claims.isEmpty()
+                && clerk.openSession().transfers.isEmpty()));
+        assertEquals(List.of(), client.inspect(name).holders());
+    }
+
+    @Test
+    void onlyTheClaimedGuardPassesAFence(Plumeria client) throws Exception {
+        Guard first = client.acquire("fenced");
+        try (Connection db = DriverManager.getConnection("jdbc:sqlite::memory:");
+                Guard second = client.claim(first.transfer(HOUR))) {
+            first.close();
+            Fence.createTable(db);
+            Fence.run(db, second, connection -> assertTrue(second.token() > first.token()));
+            assertThrows(LockLostException.class, () -> Fence.run(db, first, connection -> {}));
+            assertThrows(LockLostException.class, () -> first.transfer(HOUR));
+        }
+        waitUntilEmpty(client, "fenced");
+    }
+
+    @Test
+    void theGuardEndsBeforeTheHookAndAForcedReleaseFailsTheTransfer(Plumeria observer) throws Exception {
+        Semaphore flushed = new Semaphore(0);
+        try (Plumeria client = cluster.builder()
+                .lease(HOUR)
+                .onRevoke(lock -> flushed.acquire())
+                .connect()) {
+            Guard guard = client.acquire("forced");
+            Future<LockLostException> failure =
+                    inThread(() -> assertThrows(LockLostException.class, () -> guard.transfer(HOUR)));
+            waitUntil(flushed::hasQueuedThreads);
+            assertFalse(guard.isValid());
+            lockctl(cluster.endpoints(), "force-release", "--now", "--token=" + guard.token(), "forced");
+            flushed.release();
+            assertEquals(Loss.FORCED, get(failure).loss());
+            assertEquals(List.of(), observer.inspect("forced").holders());
+        }
+    }
+
+    @Test
+    void aTransferThatLosesItsSessionBeforeItIsSentHasNoTicket() throws Exception {
+        Semaphore flushed = new Semaphore(0);
+        try (Plumeria client = cluster.builder()
+                .lease(HOUR)
+                .onRevoke(lock -> flushed.acquire())
+                .connect()) {
+            Guard guard = client.acquire("unsent");
+            Future<LockLostException> failure =
+                    inThread(() -> assertThrows(LockLostException.class, () -> guard.transfer(HOUR)));
+            waitUntil(flushed::hasQueuedThreads);
+            client.loseLocks();
+            assertEquals(Loss.SESSION_LOST, get(failure).loss());
+            flushed.release();
+        }
+    }
+
+    private static void assertKept(Guard guard) {
+        assertThrows(IllegalArgumentException.class, () -> guard.transfer(HOUR));
+        guard.check();
+    }
+
+    @Test
+    void aJobATaskAndAViewKeepTheirLocks(Plumeria client) throws Exception {
+        assertEquals(
+                Turn.Status.RUNS,
+                client.job("job", HOUR, Duration.ZERO)
+                        .runOnce(TransferTest::assertKept)
+                        .status());
+        try (TaskLock task = TaskLock.tryAcquire(client, "task", Instant.now(), Duration.ZERO, HOUR)
+                .orElseThrow()) {
+            assertKept(task.guard());
+        }
+        ThreadLock view = client.lock("view");
+        view.lock();
+        try {
+            assertKept((Guard) view.hold());
+        } finally {
+            view.unlock();
+        }
+    }
+
+    @Test
+    void aClaimKeepsItsTicketWithEachOptionAndJoinsNoSet(Plumeria client) throws Exception {
+        LockRequest claim = client.requestClaim(client.acquire("options").transfer(HOUR));
+        assertThrows(IllegalArgumentException.class, () -> claim.and("other", Mode.EXCLUSIVE));
+        assertEquals(
+                Loss.MAX_HOLD,
+                lossOf(get(claim.cache(true).maxHold(Duration.ZERO).acquireAsync())));
+        assertThrows(TicketSpentException.class, claim::tryAcquire);
+    }
+
+    /** Cancels a claim whose request has its number, so that it will be sent. Call it in a step. */
+    private static void cancelUnderWay(LockRequest claim) {
+        Future<Guard> future = claim.acquireAsync();
+        claim.clerk.settle();
+        Outbox outbox = claim.clerk.openSession().outbox;
+        outbox.again.addAll(outbox.take());
+        future.cancel(false);
+    }
+
+    @Test
+    void aCancelledClaimKeepsItsTicketOrReleasesItsGrant(Plumeria client) throws Exception {
+        LockRequest claim = client.requestClaim(client.acquire("cancelled").transfer(HOUR));
+        client.clerk.step(() -> claim.acquireAsync().cancel(false));
+        assertEquals(1, client.inspect("cancelled").holders().size());
+        client.clerk.step(() -> cancelUnderWay(claim));
+        waitUntilEmpty(client, "cancelled");
+        assertThrows(TicketSpentException.class, claim::acquire);
+    }
+
+    @Test
+    void aRetryGetsTheGrantOfACancelledClaim(Plumeria client) throws Exception {
+        LockRequest claim = client.requestClaim(client.acquire("retried").transfer(HOUR));
+        Future<Guard> retry = client.clerk.get(() -> {
+            cancelUnderWay(claim);
+            return claim.acquireAsync();
+        });
+        get(retry).close();
+        waitUntilEmpty(client, "retried");
+    }
+
+    @Test
+    void theBlockOfAClaimWaitsForALostBlock(Plumeria client) throws Exception {
+        ThreadLock view = client.lock("lost");
+        view.lock();
+        client.loseLocks();
+        LockRequest claim = client.requestClaim(client.acquire("lost").transfer(HOUR));
+        get(inThread(() -> assertThrows(InUseException.class, () -> claim.use(Duration.ZERO, Guard::check))));
+        Future<Boolean> block = inThread(() -> {
+            claim.use(Guard::check);
+            return true;
+        });
+        waitUntil(() -> client.clerk.get(() -> !client.clerk.waiters.isEmpty()));
+        assertThrows(LockLostException.class, view::unlock);
+        assertTrue(get(block));
+    }
+
+    @Test
+    void noUserComesBetweenATransferAndItsClaim(Plumeria first, Plumeria second) throws Exception {
+        AtomicInteger users = new AtomicInteger();
+        List<Future<Boolean>> workers = new ArrayList<>();
+        for (int worker = 0; worker < 8; worker++) {
+            LockRequest request =
+                    (worker % 2 == 0 ? first : second).request("passed").cache(worker < 4);
+            Plumeria receiver = worker / 2 % 2 == 0 ? first : second;
+            workers.add(inThread(() -> {
+                for (int round = 0; round < Support.shortOrLong(10, 100); round++) {
+                    request.use(DEADLINE, guard -> {
+                        assertEquals(1, users.incrementAndGet());
+                        receiver.requestClaim(guard.transfer(HOUR)).use(claimed -> users.decrementAndGet());
+                    });
+                }
+                return true;
+            }));
+        }
+        for (Future<Boolean> worker : workers) {
+            assertTrue(get(worker));
+        }
+    }
+}
