@@ -11,11 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 import blocks
 import kills
 import scenarios
+import transfers
 from stage import stage
 
 # Most scenarios wait for timeouts and leases.
 SCENARIOS_AT_ONCE = 4
-FUNCTIONS = vars(blocks) | vars(scenarios)
+FUNCTIONS = vars(blocks) | vars(transfers) | vars(scenarios)
 
 
 def passes(driver: str, name: str) -> bool:

@@ -7,9 +7,11 @@ import socket
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
 
 # Numbers of calls.
-SUBMIT, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS = 1, 26, 27, 38
+SUBMIT, FETCH_NOTICES, RENEW_WAITS, LIST_WAITS, ADDED = 1, 26, 27, 38, 100
+HELLO_BYTES = 51
 # Length of a welcome that accepts. It ends with the revision.
 WELCOME_BYTES = 41
 
@@ -26,6 +28,10 @@ class Relay:
         self.answers: Counter[int] = Counter()
         # Delay of each answer to a submission.
         self.delay_s = 0.0
+        # Takes the body of each frame of the client.
+        self.change_call: Callable[[bytes], bytes] = lambda body: body
+        # Whether the connection ends in place of an answer to the call of this number.
+        self.is_cut_at: Callable[[int], bool] = lambda _: False
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
@@ -43,9 +49,11 @@ class Relay:
                     threading.Thread(target=work, args=ends, daemon=True).start()
 
     def _pass_calls(self, client: socket.socket, member: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while data := client.recv(1 << 16):
-                member.sendall(data)
+        with contextlib.suppress(OSError), client.makefile("rb") as got:
+            member.sendall(got.read(HELLO_BYTES))
+            while body := got.read(int.from_bytes(got.read(4), "big")):
+                body = self.change_call(body)
+                member.sendall(len(body).to_bytes(4, "big") + body)
             member.shutdown(socket.SHUT_RDWR)
 
     def _pass_answers(self, client: socket.socket, member: socket.socket) -> None:
@@ -58,8 +66,11 @@ class Relay:
                 # The number of the call follows the id and one further byte.
                 at = next(i for i, byte in enumerate(body) if byte < 0x80) + 2
                 self.answers[body[at]] += 1
+                if self.is_cut_at(body[at]):
+                    break
                 if body[at] == SUBMIT and self.delay_s:
                     time.sleep(self.delay_s)
                 if body[at] == FETCH_NOTICES:
                     body = body[: at + 1] + b"\0\0"
                 client.sendall(len(body).to_bytes(4, "big") + body)
+            client.shutdown(socket.SHUT_RDWR)

@@ -16,6 +16,7 @@ from relay import Relay
 LONG_LEASE_MS = 120_000
 # For scenarios that wait for the end of a lease.
 SHORT_LEASE_MS = 3_000
+LANGUAGES = ["rust", "python", "node", "go", "java"]
 
 
 class Stage:
@@ -37,9 +38,15 @@ class Stage:
         self._stack.callback(relay.close)
         return relay
 
+    def all_drivers(self) -> list[str]:
+        """The driver under test, and those of the other libraries in its folder."""
+        others = [Path(self._driver).absolute().with_name(name) for name in LANGUAGES]
+        return sorted({self._driver, *(str(it) for it in others if it.is_file())})
+
     def client(
         self,
         *,
+        driver: str | None = None,
         endpoints: str | None = None,
         lease_ms: int = LONG_LEASE_MS,
         variables: dict[str, str] | None = None,
@@ -47,7 +54,8 @@ class Stage:
     ) -> Driver:
         self._clients += 1
         name = f"client-{self._clients}"
-        command = [self._driver, endpoints or self.cluster.address, name, str(lease_ms)]
+        driver = driver or self._driver
+        command = [driver, endpoints or self.cluster.address, name, str(lease_ms)]
         command += [f"{key}={value}" for key, value in settings.items()]
         client = Driver(command, self.folder / f"{name}.log", variables or {})
         self._stack.callback(client.kill)
