@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use lock_protocol::{
     ClientIdentity, Command, FencingToken, LockName, Mode, Open, Outcome, Request, RequestNumber, SessionId,
 };
-use lock_server::machine::{Limits, Machine, Op, Reply};
+use lock_server::machine::{AddedOp, Limits, Machine, Op, Reply};
 use rsm::StateMachine;
 
 /// The system's allocator with a count of the bytes in use.
@@ -56,6 +56,29 @@ impl Client {
         }
     }
 
+    /// Returns the memory of a parked lock, and of the same lock after its claim, in bytes.
+    fn parked_and_claimed_bytes(&mut self) -> [usize; 2] {
+        let (before, session) = (IN_USE_BYTES.load(Ordering::Relaxed), self.session);
+        [false, true].map(|claims| {
+            for name in (LOCKS..LOCKS + LOCKS / 50).map(name) {
+                let mut command = Command::Acquire { name: name.clone(), mode: Mode::Exclusive };
+                if !claims {
+                    self.ask(command);
+                    command = Command::Release { name, token: FencingToken(self.op), requeue: None };
+                }
+                self.op += 1;
+                let floor = RequestNumber(self.op);
+                let request = Request { number: floor, command };
+                let op = match claims {
+                    true => AddedOp::Claim { session, floor, request, digest: 1, quota: None },
+                    false => AddedOp::Transfer { session, floor, request, digest: 1, within_ms: 1000, quota: None },
+                };
+                self.machine.apply(self.op, &op.encode());
+            }
+            (IN_USE_BYTES.load(Ordering::Relaxed) - before) / (LOCKS / 50) as usize
+        })
+    }
+
     /// Returns the memory for the first waiter of a held lock, in bytes.
     fn place_bytes(&mut self) -> usize {
         let acquire = |client: &mut Client, at| client.ask(Command::Acquire { name: name(at), mode: Mode::Exclusive });
@@ -101,6 +124,9 @@ fn a_held_lock_needs_at_most_200_bytes_and_a_free_one_none() {
     }
     let left = IN_USE_BYTES.load(Ordering::Relaxed).saturating_sub(before);
     assert!(left < 4096, "free locks still use {left} bytes");
+    let [parked, claimed] = client.parked_and_claimed_bytes();
+    println!("measured: {parked} bytes for each parked lock, and {claimed} after its claim");
+    assert!(parked <= 8 * MAX_BYTES && (40..=MAX_BYTES).contains(&claimed), "{parked} and {claimed} bytes");
     let per_place = client.place_bytes();
     println!("measured: {per_place} bytes for each place in a queue");
     assert!(per_place <= PLACE_MAX_BYTES, "{per_place} bytes for each place in a queue");

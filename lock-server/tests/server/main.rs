@@ -22,4 +22,5 @@ mod session_owner;
 mod sharing;
 mod standby;
 mod teams;
+mod transfers;
 mod waits;

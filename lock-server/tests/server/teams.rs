@@ -23,7 +23,7 @@ const RULES: &str = "rule = [
 ]";
 
 /// Starts one member. Also returns the port of its metrics.
-fn start(rules: &str) -> (Secured, u16) {
+pub(crate) fn start(rules: &str) -> (Secured, u16) {
     let (mut cluster, ports) = watched(1);
     let path = cluster.dir.path().join("rules.toml");
     std::fs::write(&path, rules).expect("written");

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use lock_protocol::{
-    ClientIdentity, Command, KeepAlive, LockServiceClient, Open, Outcome, Refusal, Request, RequestNumber, Role,
-    SessionId, Submission,
+    AddedAnswer, AddedCall, ClientIdentity, Command, Extended, KeepAlive, LockServiceClient, LockServiceRequest,
+    LockServiceResponse, Open, Outcome, Refusal, Request, RequestNumber, Role, SessionId, Submission,
 };
 use lock_server::certificates::{Authority, Holder, Issued};
 use wire::{Connection, Expected, Hello, Tls, TlsFiles};
@@ -79,6 +79,17 @@ impl Secured {
             }
             assert!(started.elapsed() < DEADLINE, "no member serves as primary");
             tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Makes a call on a new connection with the client's certificate.
+    pub(crate) async fn added(&self, client: &Client, added: AddedCall) -> Result<AddedAnswer, Refusal> {
+        let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
+        let connection = self.dial(&client.tls, client.member, hello).await.expect("a connection");
+        let channel = tarpc::client::new(Default::default(), wire::transport(connection)).spawn();
+        match channel.call(context(), Extended::<LockServiceRequest, _>::Added(added)).await.expect("an answer") {
+            Extended::<LockServiceResponse, _>::Added(answer) => answer,
+            Extended::Base(other) => panic!("the answer to another call: {other:?}"),
         }
     }
 

@@ -4,6 +4,7 @@ mod formats;
 mod history;
 mod lock_delay;
 mod locks;
+mod parking;
 mod permits;
 mod queries;
 mod requests;

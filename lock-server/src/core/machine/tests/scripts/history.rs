@@ -252,3 +252,20 @@ fn a_session_that_dies_with_thousands_of_locks_leaves_room_for_other_records() {
     assert_eq!(lines.len() as u64 + dropped.count, 3001);
     assert_eq!(["", "many/7", "other"].map(|prefix| dropped.affects(&query(prefix))), [true, true, false]);
 }
+
+#[test]
+fn a_parked_lock_is_recorded_with_its_sender_as_released_forced_or_lost() {
+    let mut member = Member::new(Standing::Primary);
+    let forced = member.script.park(A);
+    member.script.force_a(forced.0, false);
+    member.script.park(A);
+    member.pass(12);
+    member.script.apply(&Op::Sweep);
+    member.script.park(A);
+    member.pass(3);
+    member.script.claim(B);
+    member.pass(1);
+    let ends: Vec<_> =
+        member.records().map(|record| format!("{}{:?}", record.identity.client, record.outcome)).collect();
+    assert_eq!(ends, ["Forced", "Lost", "Released"].map(|end| format!("parked for 10s by {end}")));
+}

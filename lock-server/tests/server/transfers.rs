@@ -1,0 +1,116 @@
+//! Transfers and claims at a member with access rules.
+
+use lock_protocol::{
+    AddedAnswer, AddedCall, Command, Outcome, Query, QueryAnswer, Refusal, Request, RequestNumber, SessionId,
+    Submission, TicketSecret, TicketUse,
+};
+
+use crate::cluster::metrics::wait_for;
+use crate::cluster::secured::{Client, Secured};
+use crate::cluster::{acquire, context, damage, name, run, token};
+use crate::teams::start;
+
+const RULES: &str = "rule = [
+    { client = 'shop', prefix = 'a/', may = ['acquire', 'list'], quota.lock-entries = 12 },
+    { client = 'mail', prefix = 'b/', may = ['acquire', 'list'] },
+]";
+const SECRET: TicketSecret = TicketSecret(*b"sixteen letters!");
+const CLAIM: TicketUse = TicketUse::Claim { secret: SECRET };
+const PARKED: Outcome = Outcome::Released { requeued: None };
+
+struct User {
+    client: Client,
+    session: SessionId,
+    number: u64,
+}
+
+impl User {
+    async fn open(secured: &Secured, name: &str, nonce: u128) -> User {
+        let client = secured.connect(secured.issue(name)).await;
+        User { session: client.open(nonce).await, client, number: 0 }
+    }
+
+    async fn ask(&mut self, secured: &Secured, command: Command, ticket: TicketUse) -> Result<Outcome, Refusal> {
+        self.number += 1;
+        let number = RequestNumber(self.number);
+        let submission =
+            Submission { session: self.session, floor: number, requests: vec![Request { number, command }] };
+        match secured.added(&self.client, AddedCall::Submit(submission, vec![(number, ticket)])).await? {
+            AddedAnswer::Outcomes(mut outcomes) => Ok(outcomes.remove(0)),
+            other => panic!("no outcomes: {other:?}"),
+        }
+    }
+
+    async fn park(&mut self, secured: &Secured, lock: &str, within_ms: u64) -> Result<Outcome, Refusal> {
+        self.number += 1;
+        let token = token(&self.client.acquire(self.session, self.number, lock).await?);
+        let release = Command::Release { name: name(lock), token, requeue: None };
+        self.ask(secured, release, TicketUse::Transfer { secret: SECRET, within_ms }).await
+    }
+}
+
+#[test]
+fn a_parked_lock_survives_a_restart_without_its_secret_on_disk_and_the_rules_apply_to_it() {
+    run(async {
+        let (mut secured, port) = start(RULES);
+        let mut sender = User::open(&secured, "shop", 1).await;
+        assert_eq!(sender.park(&secured, "a/1", 600_000).await, Ok(PARKED));
+        assert!(matches!(sender.park(&secured, "a/2", 600_000).await, Ok(Outcome::LimitReached { .. })));
+        secured.cluster.kill(1);
+        assert_eq!(damage(&secured.cluster.data_dir(1), &SECRET.0), 0);
+        secured.cluster.spawn(1);
+
+        let (mut worker, mut mail) = (User::open(&secured, "shop", 2).await, User::open(&secured, "mail", 3).await);
+        wait_for(port, "plumeria_parked_locks", |count| count == 1.0).await;
+        let list = |prefix: &str, after| AddedCall::Parked { prefix: prefix.into(), after };
+        let Ok(AddedAnswer::Parked(page)) = secured.added(&worker.client, list("a/", None)).await else {
+            panic!("no page")
+        };
+        let inspected = worker.client.service.query(context(), Query::Inspect { name: name("a/1") }).await;
+        let Ok(Ok(QueryAnswer::Inspect(lock))) = inspected else { panic!("{inspected:?}") };
+        assert_eq!((&*lock.holders[0].client, lock.holders[0].token), ("parked for 10m by ", page.entries[0].token));
+        for call in [list("a/0", None), list("a/", Some(name("a/1")))] {
+            let answer = secured.added(&worker.client, call).await;
+            assert!(matches!(answer, Ok(AddedAnswer::Parked(page)) if page.entries.is_empty()));
+        }
+        assert!(matches!(secured.added(&mail.client, list("a/", None)).await, Err(Refusal::Denied(_))));
+        assert!(matches!(mail.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Denied { .. })));
+        let token = token(&worker.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
+        let release = Command::Release { name: name("a/1"), token, requeue: None };
+        assert!(matches!(worker.ask(&secured, release, CLAIM).await, Err(Refusal::Invalid(_))));
+    });
+}
+
+#[test]
+fn an_unclaimed_ticket_expires_in_a_cluster_without_sessions_and_is_counted() {
+    run(async {
+        let (secured, port) = start(RULES);
+        let mut sender = User::open(&secured, "shop", 1).await;
+        assert_eq!(sender.park(&secured, "a/1", 500).await, Ok(PARKED));
+        sender.client.service.close(context(), sender.session).await.expect("an answer").expect("closed");
+        wait_for(port, "plumeria_tickets_unclaimed_total", |count| count == 1.0).await;
+        for metric in ["plumeria_parked_locks", "plumeria_locks", "plumeria_sessions_expired_total"] {
+            wait_for(port, metric, |count| count == 0.0).await;
+        }
+    });
+}
+
+#[test]
+fn a_transfer_and_a_claim_each_take_one_op() {
+    run(async {
+        let (secured, _) = start(RULES);
+        let mut user = User::open(&secured, "shop", 1).await;
+        let mut held = token(&user.client.acquire(user.session, 1, "a/1").await.expect("an outcome"));
+        user.number = 1;
+        // Tokens count ops. A tick can add one to a round, but an additional op of the calls would be in all rounds.
+        let mut ops = Vec::new();
+        while ops.last() != Some(&2) {
+            assert!(ops.len() < 100, "{ops:?}");
+            let release = Command::Release { name: name("a/1"), token: held, requeue: None };
+            let transfer = TicketUse::Transfer { secret: SECRET, within_ms: 600_000 };
+            assert_eq!(user.ask(&secured, release, transfer).await, Ok(PARKED));
+            let claimed = token(&user.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
+            ops.push(claimed.0 - std::mem::replace(&mut held, claimed).0);
+        }
+    });
+}
